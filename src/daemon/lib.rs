@@ -9,6 +9,11 @@
 //!      └────── store ◀──────────┴────────────────┘        log ── writes the messages of all threads
 //! ```
 //!
+//! This crate is both daemons: `twinblkd` on a data node, and `twinblk-arbitrator`, the third voter. The board is the
+//! state that all threads share. The beacon thread exchanges heartbeats and votes, and runs the controller, which
+//! decides who is Primary. The store thread makes its votes durable. A shard is an event loop thread that runs the
+//! replication engines of some resources. The same executable also serves as helper processes: see `data_node_task`.
+//!
 //! An arbitrator has no shard, and its threads serve many clusters: see `arbitrator`.
 //!
 //! A folder uses only folders below it in this table; `tests/architecture/` has the arrows. A function takes the
@@ -24,7 +29,7 @@
 //! | `notifications` | mail and webhooks |
 //! | `migration` | the tunnel that carries a live migration |
 //! | `readiness` | whether this host could run a guest or service |
-//! | `operations` | records and exclusion of long changes; the worker process |
+//! | `tasks` | records and exclusion of long changes; the worker process |
 //! | `preflight` | what a start needs and checks |
 //! | `quorum` | the threads of the controller and of the voter store |
 //! | `mapping` | volumes as block devices of this host |

@@ -1,7 +1,8 @@
-//! Runs a hook whose answer counts: its exit code, and the last line that it prints.
+//! Runs a hook, an administrator's program, whose answer decides something: `pre-promote` or `fence`. The exit code is
+//! the answer, and the last line of output is the reason.
 //!
-//! Invariant: whatever the hook does, the caller gets an answer within its patience, and holds only a few lines of what
-//! the hook prints.
+//! Invariant: whatever the hook does, the caller gets an answer within its timeout, and only the tail of the hook's
+//! output is kept in memory.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use serde::Serialize;
 use twinblk_api::{ResourceStatus, Status};
 
-use super::run::{STDIN_LEN_MAX, cannot_run, is_there};
+use super::run::{cannot_run, is_there, stdin_line};
 use super::{DIRECTORY, SCHEMA, defect};
 use crate::state::daemon::Daemon;
 use twinblk_host::program::{Program, ProgramError};
@@ -46,7 +47,7 @@ pub(crate) struct Subject<'a> {
 
 /// What such a hook reads from its standard input: one line of JSON. Later versions only add fields.
 #[derive(Serialize)]
-struct Asked<'a> {
+struct HookInput<'a> {
     schema: &'static str,
     hook: &'static str,
     time: &'a str,
@@ -103,28 +104,17 @@ fn judged(path: &Path, said: Result<Said, ProgramError>) -> Said {
 
 /// The line for the hook's standard input.
 fn line_for(subject: Subject<'_>, peer: &str, status: &Status) -> Vec<u8> {
-    let line = |resource: Option<&ResourceStatus>| {
-        let asked = Asked {
-            schema: SCHEMA,
-            hook: subject.hook,
-            time: &status.generated,
-            cluster: &status.cluster.name,
-            node: &status.node,
-            peer,
-            resource: subject.resource,
-            reason: subject.reason,
-            status: resource,
-        };
-        let mut line = serde_json::to_vec(&asked).unwrap_or_default();
-        line.push(b'\n');
-        line
-    };
-    let mut resources = status.resources.iter();
-    let whole = line(resources.find(|it| Some(it.name.as_str()) == subject.resource));
-    match whole.len() <= STDIN_LEN_MAX {
-        true => whole,
-        false => line(None),
-    }
+    stdin_line(status, subject.resource, |resource| HookInput {
+        schema: SCHEMA,
+        hook: subject.hook,
+        time: &status.generated,
+        cluster: &status.cluster.name,
+        node: &status.node,
+        peer,
+        resource: subject.resource,
+        reason: subject.reason,
+        status: resource,
+    })
 }
 
 fn ask(hook: Command, stdin: &[u8], timeout: Duration) -> Result<Said, ProgramError> {

@@ -7,7 +7,9 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 use std::{fs, io};
 
+use serde::Serialize;
 use thiserror::Error;
+use twinblk_api::{ResourceStatus, Status};
 
 use twinblk_host::program::{Program, ProgramError};
 
@@ -94,6 +96,26 @@ pub(crate) fn run(
         Ok(output) => Err(Failure::Ended(output.status)),
         Err(ProgramError::TimedOut { timeout, .. }) => Err(Failure::TimedOut(timeout)),
         Err(error) => Err(Failure::NotStarted(error)),
+    }
+}
+
+/// The line of JSON for a hook's standard input. `input` builds the object around the status of `resource`, which is
+/// left out if the line would be too long with it.
+pub(crate) fn stdin_line<'a, T: Serialize>(
+    status: &'a Status,
+    resource: Option<&str>,
+    input: impl Fn(Option<&'a ResourceStatus>) -> T,
+) -> Vec<u8> {
+    let line = |shown: Option<&'a ResourceStatus>| {
+        let mut line = serde_json::to_vec(&input(shown)).unwrap_or_default();
+        line.push(b'\n');
+        line
+    };
+    let mut resources = status.resources.iter();
+    let whole = line(resources.find(|it| Some(it.name.as_str()) == resource));
+    match whole.len() <= STDIN_LEN_MAX {
+        true => whole,
+        false => line(None),
     }
 }
 

@@ -1,4 +1,8 @@
-//! A device's side of its conversation with the shard: the claim, and the NBD handshake that the kernel leaves to others.
+//! Connects a mapped block device to the shard, the event loop thread that serves its volume.
+//!
+//! The kernel's NBD driver expects a socket on which the NBD handshake is already done. So this file makes a socket
+//! pair, gives one end to the shard, and negotiates on the other. It also sends the shard the requests that take, renew
+//! or release the device's claim: its exclusive right to write to the volume.
 
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;

@@ -1,6 +1,9 @@
 //! Volumes as block devices of this host, through the kernel's NBD driver.
 //!
-//! A device is a client of the shard, on a socket pair. It has a *claim* on its volume, which keeps other writers out, and
+//! `twinadm map` and managed services use such devices. The shard is the event loop thread that serves the volume; it
+//! publishes its state on the board, which all threads of the daemon share.
+//!
+//! A device is an NBD client of the shard, on a socket pair. It has a *claim* on its volume, which keeps other writers out, and
 //! which the shard drops as soon as anybody else may have written. The kernel holds the device's requests while it has no
 //! connection; [`Mapper::reconcile`] gives it a new one if it still has its claim, and else makes it fail for good.
 

@@ -1,4 +1,9 @@
-//! What has to open a device, and so runs in a child process: see [`nbd_device`](twinblk_os::nbd_device).
+//! Operations that have to open a mapped NBD device: finding out whether it is in use, flushing it, and having its
+//! partition table read.
+//!
+//! They run in a child process, since this very daemon serves the device's I/O. A thread of the daemon that waited for
+//! the device would keep the daemon's sockets and disks open even after SIGKILL, so that no new daemon could start and
+//! end that wait.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -18,6 +23,7 @@ use twinblk_os::subprocess;
 /// First argument of a daemon process that only opens the next one exclusively, and syncs the further ones.
 pub(crate) const PROBE: &str = "--probe-device";
 
+/// Exit code of the child if somebody else holds the device (`EBUSY`).
 const BUSY: u8 = 16;
 
 /// What `main` does in a process started with [`PROBE`].

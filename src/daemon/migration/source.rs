@@ -1,4 +1,8 @@
-//! The source's end: sockets that stand in for those of the target, for as long as one migration lasts.
+//! The source host's end of the tunnel that carries a live migration through the cluster's TLS.
+//!
+//! For as long as one migration lasts, it listens on Unix sockets that stand in for the target's libvirt and QEMU, and
+//! gives `virsh migrate` their addresses. Each accepted connection is copied to a stream of its own to the peer's
+//! daemon. The ticket is the number by which the peer recognises the migration that it has agreed to.
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -54,13 +58,13 @@ pub(crate) struct Tunnel<'a> {
 }
 
 /// The listening sockets, which are removed when this is dropped.
-struct Entrances {
+struct TunnelSockets {
     listeners: Vec<(TunnelStream, UnixListener)>,
     libvirt: PathBuf,
     memory_dir: Option<SocketDir>,
 }
 
-impl Drop for Entrances {
+impl Drop for TunnelSockets {
     fn drop(&mut self) {
         fs::remove_file(&self.libvirt).ok();
     }
@@ -89,14 +93,14 @@ impl Tunnel<'_> {
         Ok((outcome, failure.into_inner()))
     }
 
-    fn listen(&self, options: &[String]) -> io::Result<(Entrances, Vec<String>)> {
+    fn listen(&self, options: &[String]) -> io::Result<(TunnelSockets, Vec<String>)> {
         let libvirt = self
             .daemon
             .run_dir()
             .join(format!("tunnel-{:x}", self.ticket));
         let libvirt = std::path::absolute(libvirt)?;
         let mut arguments = [&[libvirt_uri(&libvirt)], options].concat();
-        let mut entrances = Entrances {
+        let mut entrances = TunnelSockets {
             listeners: vec![(TunnelStream::Libvirt, UnixListener::bind(&libvirt)?)],
             libvirt,
             memory_dir: None,
@@ -126,7 +130,7 @@ impl Tunnel<'_> {
     fn accept<'scope>(
         &'scope self,
         scope: &'scope Scope<'scope, '_>,
-        entrances: &Entrances,
+        entrances: &TunnelSockets,
         stop: BorrowedFd<'scope>,
         failure: &'scope OnceLock<TunnelError>,
     ) -> Result<(), TunnelError> {

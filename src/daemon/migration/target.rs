@@ -1,4 +1,9 @@
-//! The target's end: decides which streams are admitted, and connects each stream to libvirt or QEMU.
+//! The target host's end of the tunnel that carries a live migration through the cluster's TLS. It connects each stream
+//! from the source to the local libvirt, or to the socket on which QEMU receives the guest's memory.
+//!
+//! Access to libvirt amounts to root. So a stream is admitted only with TLS, only for a guest that is configured for
+//! the tunnel, and only while this host awaits the migration with that ticket (the number that identifies one
+//! migration).
 
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;

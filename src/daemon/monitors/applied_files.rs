@@ -1,4 +1,9 @@
-//! Brings applied files and backup events to nodes that were away, and learns in which files the nodes agree.
+//! A background monitor that delivers configuration files, and the results of backups, to nodes that were away.
+//!
+//! `twinadm apply` sends changed files to all nodes. For a node that misses them, the ledger keeps an offer: the
+//! version that is still to be delivered. The ledger also keeps each file's bases: digests of the versions that were
+//! loaded here, from the last one that both nodes had. They tell an update from a conflicting edit. More than one base
+//! means that the nodes have not compared that file since it changed.
 
 use std::time::Duration;
 
@@ -24,6 +29,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) struct AppliedFilesMonitor {
     /// Which nodes were heard at the last pass.
     seen: [bool; 3],
+    /// Whether something is left to deliver, or a conflict is shown, so that the next pass comes soon.
     is_pending: bool,
     /// Why each node did not take its files, as it was logged last.
     logged: [Option<String>; 3],

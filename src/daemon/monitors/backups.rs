@@ -1,9 +1,13 @@
-//! Runs the backups of the `[backup]` tables, one at a time, in the order of the resources' priorities.
+//! A background monitor that runs the scheduled backups (the `[backup]` tables of the configuration), one at a time, in
+//! the order of the resources' priorities.
 //!
 //! A due time stays pending on both hosts until one of them has fulfilled it, so neither a failover nor downtime loses
-//! it. Both start a worker, which decides whether it is its host's turn; the directory's lock settles a race.
+//! it. Both start a worker, a `twinadm` process, which decides whether it is its host's turn; the backup directory's
+//! lock settles a race. A Primary normally leaves the backup to the Secondary, and steps in if that fails or takes too
+//! long.
 //!
-//! A worker that is stalled is set aside, so that one hung file server delays no backup of another resource.
+//! A worker that is stalled (makes no progress) is set aside, so that one hung file server delays no backup of another
+//! resource.
 
 mod worker;
 
@@ -59,6 +63,7 @@ impl Situation {
     }
 }
 
+/// The tries of one pending backup: when the first and the last were made, and the pause before the next.
 struct Attempt {
     situation: Situation,
     first: Instant,
@@ -168,7 +173,7 @@ impl BackupMonitor {
         };
         loop {
             match worker.poll(WORKER_POLL_INTERVAL, self.is_shutting_down(node)) {
-                WorkerState::Works => {}
+                WorkerState::Working => {}
                 WorkerState::Stalled => {
                     self.stalled.insert(name.clone(), (worker, attempt));
                     return None;

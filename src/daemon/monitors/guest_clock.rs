@@ -1,7 +1,9 @@
-//! Has the clock of a guest checked after twinblk has paused or frozen it.
+//! A background monitor that corrects a guest's clock, through its QEMU guest agent, after twinblk has paused the guest
+//! or stopped its process.
 //!
-//! The first attempt may fail: libvirt is restarting, or a backup has frozen the filesystems, during which the agent
-//! refuses everything. So a check is repeated for some minutes. No guest waits for it.
+//! A check is requested by another monitor at the end of a pause, or here when the guest's count of thaws (ends of such
+//! a stop) has grown. The first attempt may fail: libvirt is restarting, or a backup has frozen the filesystems, during
+//! which the agent refuses everything. So a check is repeated for some minutes. No guest waits for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

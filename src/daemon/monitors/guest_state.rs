@@ -1,7 +1,10 @@
-//! Notices changes of guests' definitions, UEFI variables and TPM states, and has them recorded and transferred.
+//! A background monitor that keeps each guest's state outside its disks (libvirt definition, UEFI variables, TPM state)
+//! equal on both hosts, so that a failover starts the guest as it was.
 //!
-//! The Primary sends a change as soon as the kernel reports it; the Secondary fetches the Primary's state again if its
-//! own has changed. Three `stat` calls a second for each guest find the changes that the kernel does not report.
+//! The Primary records a change, and sends it as soon as the kernel reports it. The Secondary fetches the Primary's
+//! state again if its own has changed. Three `stat` calls a second for each guest find the changes that the kernel does
+//! not report; a stamp is the result of one such call. A transfer is also due after each new view (the voters' record
+//! of who is Primary). An activation is one period in which this node is Primary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,8 +1,12 @@
-//! Keeps a guest's `ib700` watchdog from resetting it at the end of a freeze.
+//! Keeps a guest's emulated `ib700` watchdog from resetting it at the end of a freeze.
 //!
-//! QEMU's clock runs during a freeze, and its timers fire before it reads any command. Other watchdogs need two expiries,
-//! and the guest feeds them in between. This one needs only one. So it is disarmed when half of a lease has passed without
-//! a renewal, and armed again once the guest runs under a steady one.
+//! A Primary may run its guest only while it has a lease, the peer's time-limited promise not to take over. When the
+//! lease expires, a separate process, the guardian, freezes QEMU with SIGSTOP until the lease returns.
+//!
+//! QEMU's clock runs during a freeze, and its timers fire before it reads any command. Other watchdog models need two
+//! expiries, and the guest feeds them in between. The `ib700` needs only one. So this background monitor disarms it
+//! when half of a lease has passed without a renewal, and arms it again once the guest has run for a while with a
+//! steady lease.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,6 @@
-//! Pauses the managed guests whose requests get no answer, by [`twinblk_policy::held_io`].
+//! Pauses a managed guest whose disk requests have been held for long, so that they do not time out inside the guest.
+//! This background monitor collects the facts from the board (the daemon's shared state), and
+//! [`twinblk_policy::held_io`] decides.
 //!
 //! QEMU's pause stops the processors at once, but then waits for the requests, and libvirt reports the guest as running
 //! meanwhile. That cannot be told from a libvirt that hangs, so the process also gets SIGSTOP. It gets SIGCONT when the
@@ -49,6 +51,7 @@ pub(crate) struct HeldIoMonitor {
 #[derive(Default)]
 struct Tracked {
     pid: i32,
+    /// Since when the guest may run here without interruption: this node is Primary with a lease, and is not stopping.
     allowed_since: Option<Instant>,
     /// Since when [`Observation::is_locked_out`] has been true.
     locked_out_since: Option<Instant>,

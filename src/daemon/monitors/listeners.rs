@@ -1,5 +1,9 @@
-//! Opens the listeners that a start could not, and reports them until then. A node exporter that had the port of the
-//! metrics at boot costs them only until it is stopped.
+//! A background monitor that opens the optional TCP listeners (metrics, NBD) that the daemon could not bind at its
+//! start, and reports them as problems until then. For example, a node exporter that had the metrics port at boot
+//! blocks the metrics only until it is stopped.
+//!
+//! A `Shortfall` is a need of the daemon that the start could not meet, with its cause. A `Lack` is its form in
+//! `status`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +11,7 @@ use std::time::Duration;
 use replicator::types::Role;
 use twinblk_api::{Code, Problem, Severity};
 
-use super::scheduler::{Monitor, Node};
+use super::scheduler::{IDLE, Monitor, Node};
 use crate::preflight::listener::{OptionalListener, Purpose, Shortfall};
 use crate::preflight::start::Optional;
 use crate::report::metrics::{Audience, Server};
@@ -17,9 +21,6 @@ use twinblk_net::binding;
 /// The first pause between attempts: a killed predecessor releases its addresses within moments. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-
-/// Time between passes once all listeners are open.
-const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Owns the listeners until they are open, and then the server of the metrics.
 pub(crate) struct ListenerMonitor {
@@ -140,7 +141,7 @@ impl ListenerMonitor {
 impl Monitor for ListenerMonitor {
     fn interval(&self) -> Duration {
         match self.closed.is_empty() {
-            true => IDLE_INTERVAL,
+            true => IDLE,
             false => self.pause,
         }
     }

@@ -1,4 +1,6 @@
-//! Reconnects, enlarges and revokes the devices of mapped volumes.
+//! A background monitor for volumes that are mapped as block devices of this host. It has the `Mapper` reconnect,
+//! enlarge or revoke the devices whenever their claims change. A claim is a device's exclusive right to write to its
+//! volume, as shown on the board, the daemon's shared state.
 
 use std::sync::Arc;
 use std::time::Duration;

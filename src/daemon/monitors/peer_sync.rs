@@ -1,7 +1,10 @@
-//! Exchanges records with the peer when the hosts meet, after each change, and again while either has not stored them.
+//! A background monitor that keeps two kinds of records equal on both hosts: those of tasks (long-running commands,
+//! which may lock a half-written resource), and the power records (which workloads stay off, and the cluster stop). For
+//! example, a guest is stopped while the peer reboots, and the peer must know that before it takes over.
 //!
-//! A guest is stopped while the peer reboots, and the peer must know that before it takes over. The rules for merging
-//! are in `operations/reconcile.rs` and `commands/power/exchange.rs`.
+//! It exchanges the records when the hosts meet, after each change, and again while either host has not stored them.
+//! For the same reason, the proposal to add the peer to the in-sync replicas (an Add), after which the peer could take
+//! over, may be deferred until the peer has the records. `deliver_adds` releases those proposals.
 
 use std::time::Duration;
 
@@ -37,6 +40,7 @@ pub(crate) struct PeerSync {
 /// A change of this causes a pass.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Trigger {
+    /// Counts the changes of the records.
     news: u64,
     is_peer_seen: bool,
     /// The records are unsaved, or have a lock. That may end with a resync, which changes no record.

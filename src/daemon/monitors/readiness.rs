@@ -1,4 +1,8 @@
-//! Keeps asking whether this host could run each guest and service, whether it serves them or not.
+//! A background monitor that keeps checking whether this host could run each guest and service, whether it is their
+//! Primary or not. A missing network or disk image would otherwise show only at a failover.
+//!
+//! `assess_all` does the checks. This file schedules them, adds the warning about a failed live migration, and
+//! publishes a report for each resource, which `status` and the checks before a move read.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -105,7 +109,7 @@ impl Monitor for ReadinessMonitor {
         let began = clock::now();
         let assessments = assess_all(&node.daemon, Some(&node.peers), &mut self.check, &all);
         for (resource, assessment) in all.into_iter().zip(assessments) {
-            // A libvirt that does not answer is a problem of its own, and ends none.
+            // If libvirt does not answer, the last report stays. That silence is reported elsewhere.
             let Ok(Assessment {
                 mut report, guest, ..
             }) = assessment
@@ -113,7 +117,7 @@ impl Monitor for ReadinessMonitor {
                 continue;
             };
             let id = resource.id();
-            // A peer that does not answer ends none either.
+            // If the peer does not answer, the last known migration blockers stay.
             if report.migration_blockers.is_none() {
                 let known = node
                     .daemon

@@ -1,5 +1,10 @@
-//! Probes and attaches the replicas that are out of use without a command: after a hang, errors or a full filesystem,
-//! or because their disk was missing at the start. [`Reattach`] decides when.
+//! A background monitor that puts local replicas back into use which no command has detached: their disk has hung,
+//! failed or filled up, or was missing at the start.
+//!
+//! Each pass classifies the replica from the board (the daemon's shared state), and the pure [`Reattach`] chooses the
+//! next step: probe the disk with a test read, release it, attach it, announce its return, or give up. A failed
+//! replica's `Stake` says how much depends on it: it is a spare, the view (the voters' record of the in-sync replicas)
+//! still counts on it, or its Primary is stranded on it.
 //!
 //! Each step runs on a thread of its own, at most one for each resource, so a disk that hangs delays no other.
 
@@ -20,7 +25,7 @@ use super::scheduler::{IDLE, Monitor, Node};
 use crate::commands::disk::attach::release_failed_disk;
 use crate::commands::local::Local;
 use crate::commands::resource::up_down::{Claim, add_and_attach, attach_disk, may_be_there_later};
-use crate::report::decisions::note_history;
+use crate::report::decisions::note_local;
 use crate::state::attachments::Returns;
 use crate::state::board::{BoardState, Presence, Publisher, subject};
 use crate::state::daemon::Daemon;
@@ -53,12 +58,12 @@ struct Watched {
     /// As of the last pass.
     state: Option<Replica>,
     cause: Option<DiskError>,
-    job: Option<(Step, JoinHandle<Ended>)>,
+    job: Option<(Step, JoinHandle<StepResult>)>,
     shown: Returns,
 }
 
 /// How the thread of a step has ended.
-enum Ended {
+enum StepResult {
     Attached,
     With(Outcome),
     /// The step has no result, or a command has overtaken it.
@@ -88,8 +93,8 @@ impl ReattachMonitor {
         watched.state = Some(state);
         match ended.and_then(|(_, job)| job.join().ok()) {
             // It may have failed again by now, which is a relapse.
-            Some(Ended::Attached) if state != Replica::UpToDate => state = Replica::Behind,
-            Some(Ended::With(outcome)) => {
+            Some(StepResult::Attached) if state != Replica::UpToDate => state = Replica::Behind,
+            Some(StepResult::With(outcome)) => {
                 // A write to a device that was unplugged fails as if that were full.
                 if outcome == Outcome::Gone {
                     watched.cause = Some(DiskError::Gone);
@@ -121,9 +126,11 @@ impl ReattachMonitor {
                     Arc::clone(resource),
                 );
                 let run = move || match step {
-                    Step::Probe if needs_peer(state, cause) => Ended::With(Outcome::Fails),
-                    Step::Probe => Ended::With(probe_all(&resource, node.daemon.node(), cause)),
-                    _ => change(&node, &claims, &resource, state, step),
+                    Step::Probe if needs_peer(state, cause) => StepResult::With(Outcome::Fails),
+                    Step::Probe => {
+                        StepResult::With(probe_all(&resource, node.daemon.node(), cause))
+                    }
+                    _ => apply_step(&node, &claims, &resource, state, step),
                 };
                 // Without a thread, the next pass comes to the same step.
                 watched.job = spawn_named("reattach-step", STACK_LEN, run)
@@ -279,40 +286,40 @@ fn lacks_space(path: &Path) -> bool {
 }
 
 /// Carries out a step that was chosen for `state`. A command goes first.
-fn change(
+fn apply_step(
     node: &Node,
     claims: &Claims,
     resource: &ResourceConfig,
     state: Replica,
     step: Step,
-) -> Ended {
+) -> StepResult {
     let (local, shards) = (Local::new(&node.daemon, resource), &*node.shards);
     let claim = Claim::take(local.daemon, claims, resource, Duration::ZERO);
     if claim.is_err() || state_of(node, resource) != state {
-        return Ended::Nothing;
+        return StepResult::Nothing;
     }
     if step == Step::GiveUp {
         shards.attachments.end_retries(local.id());
-        return Ended::Nothing;
+        return StepResult::Nothing;
     }
     shards.attachments.begin_retries(local.id());
     if step == Step::Release {
         shards.admin(resource, AdminRequest::Detach);
-        return Ended::Nothing;
+        return StepResult::Nothing;
     }
     let is_closed =
         state == Replica::Closed || release_failed_disk(local, shards, Timeout::Disk.get()).is_ok();
     if !is_closed || node.daemon.read(|board| board.stopping) {
-        return Ended::With(Outcome::NotAttached);
+        return StepResult::With(Outcome::NotAttached);
     }
     let attached = match local.presence() {
         Presence::Away => add_and_attach(local, shards),
         _ => attach_disk(local, shards, Timeout::Change.get()),
     };
     match attached {
-        Ok(()) => Ended::Attached,
-        Err(_) if may_be_there_later(local) => Ended::With(Outcome::NotAttached),
-        Err(_) => Ended::With(Outcome::Refused),
+        Ok(()) => StepResult::Attached,
+        Err(_) if may_be_there_later(local) => StepResult::With(Outcome::NotAttached),
+        Err(_) => StepResult::With(Outcome::Refused),
     }
 }
 
@@ -341,16 +348,7 @@ fn announce(node: &Node, resource: &ResourceConfig, watched: &mut Watched) {
 
 fn record(node: &Node, resource: &ResourceConfig, text: String) {
     tracing::warn!(resource = resource.name, "{text}");
-    let by = Some(node.daemon.name().to_owned());
-    note_history(
-        &node.daemon,
-        &node.history,
-        resource.id(),
-        "disk",
-        None,
-        by,
-        text,
-    );
+    note_local(&node.daemon, &node.history, resource.id(), "disk", text);
 }
 
 fn left_out(name: &str, node: &str) -> Problem {

@@ -1,7 +1,10 @@
-//! Has the QEMU of each guest connect again to the volumes that it has lost, as in a restart of the daemon.
+//! A background monitor that has the QEMU of each guest connect again to the volumes that it has lost, as in a restart
+//! of the daemon.
 //!
 //! A busy guest does that itself: it pauses on its first errors, and is resumed. An idle, paused or sleeping one does
-//! not, and the errors would hit its next migration, backup or shutdown. [`twinblk_host::qemu_disks`] has the means.
+//! not, and the errors would hit its next migration, backup or shutdown. So this monitor makes QEMU read from each such
+//! block node, through QEMU's own monitor (`Control`), which triggers the reconnect. Disks that need no help, such as
+//! those with a reconnect delay, are noted as harmless on the board, the daemon's shared state.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,13 @@
-//! Resumes the guests that were paused for a planned interruption, for held I/O or at a thaw, once their disks are connected again.
+//! A background monitor that resumes the guests that twinblk has paused, once their disks are connected again.
 //!
-//! Being served is not enough: without a reconnect delay, QEMU fails the first two requests after any interruption.
+//! A guest is paused for a planned interruption such as a restart of the daemon (`reexec`), while its I/O is held, or
+//! at a thaw: the end of a SIGSTOP for an expired lease. Each pause is recorded in the run directory (`Pauses`), so
+//! that a new daemon finds it.
+//!
+//! It is not enough that the volumes are served: without a reconnect delay, QEMU fails the first two requests after any
+//! interruption. So the monitor first has QEMU read from each disk, and checks on the board (the daemon's shared state)
+//! that the connections exist. With `forward`, a guest on the Secondary has its connections passed on to the Primary,
+//! which is asked, too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The loop that runs the monitors.
+//! The loop that runs the monitors: the daemon's background checks. A monitor runs one pass when its interval is over,
+//! or when it sees news on the board, the state that all threads of the daemon share.
 //!
 //! A pass may hang on a disk or on another node, so each monitor has a worker, and the loop itself only waits. A monitor
 //! whose pass hangs is not run again until that has ended; no other one is delayed by it. The workers start with the

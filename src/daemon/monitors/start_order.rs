@@ -1,4 +1,10 @@
-//! Lets a guest with `after` start once its predecessors run, on either host, or will not.
+//! The background monitor that enforces the start order of guests: one with `after` starts once its predecessors run,
+//! on either host, or will not.
+//!
+//! Such a guest is held after each activation (promotion of this node, identified by a number). This monitor finds each
+//! predecessor's progress on the board (the daemon's shared state) or in the peer's status, and the pure `waits`
+//! decides whether to wait on. When no predecessor is left, it publishes the activation's number as released, and the
+//! guest's supervisor starts it.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;

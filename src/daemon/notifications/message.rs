@@ -1,4 +1,9 @@
-//! Puts a notice into words. The result is the body of a webhook, and the source of a mail.
+//! Words a notification. The resulting `Message` is the JSON body of a webhook, and the source of a mail.
+//!
+//! A `Notice` is the notification policy's decision to report something: incidents (lasting problems) that have begun
+//! or are resolved, failovers, unexpected exits of guests, disks that are back in use, or a test. An incident's `Topic`
+//! says what it is about, such as a node that does not answer. Text from guests and other programs is limited to single
+//! lines of bounded length.
 
 use replicator::io::clock;
 use replicator::types::NodeId;

@@ -2,6 +2,11 @@
 //!
 //! A message is stored together with the decision to send it, so a restart neither loses nor repeats it, unless it
 //! interrupts the delivery. Each receiver has its own thread while messages are due, and a delivery holds no lock.
+//!
+//! A receiver is the mail address list or one webhook, and has an outbox of queued messages. The ledger records which
+//! incidents (lasting problems) were reported. So that one event is not reported by every node, the hosts exchange
+//! digests of their incidents, and tell the other nodes their intent: whether they run, or stop on purpose. A message
+//! that this node cannot deliver is relayed through another one.
 
 mod format;
 mod mail;
@@ -23,7 +28,7 @@ use twinblk_api::{Code, ErrorReport, NodeIntent, NotifyDigest, Problem, Reply, T
 use self::message::Message;
 use self::receiver::{DeliveryError, Receiver};
 use crate::peer::relay::PeerClient;
-use crate::state::board::{BoardState, Publisher, subject};
+use crate::state::board::{Publisher, subject};
 use crate::state::daemon::Daemon;
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
@@ -141,7 +146,7 @@ impl Notifier {
     }
 
     fn intent(&self) -> NodeIntent {
-        match self.daemon.read(is_cluster_stopping) {
+        match self.daemon.read(|board| board.power.is_stopped()) {
             true => NodeIntent::ClusterStop,
             false if self.state().is_stopping => NodeIntent::Stop,
             false => NodeIntent::Run,
@@ -370,9 +375,4 @@ impl Notifier {
         self.publish();
         Ok(Reply::NotifyTested { deliveries })
     }
-}
-
-/// Whether `cluster stop` has reached this host.
-pub(crate) fn is_cluster_stopping(board: &BoardState) -> bool {
-    board.power.is_stopped()
 }

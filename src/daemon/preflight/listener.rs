@@ -2,6 +2,10 @@
 //!
 //! If a node exporter has taken the port of the metrics, the guests of this host must get their disks all the same. So
 //! the socket is created at the start and given to its user at once, and begins to listen whenever its address is free.
+//!
+//! The start and its rehearsal call `open` once; a background monitor repeats it until nothing is missing. The NBD
+//! socket is used by the shard, the event loop thread that serves volumes. It may be inherited from systemd or from the
+//! daemon's previous process.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};

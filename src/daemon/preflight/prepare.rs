@@ -1,5 +1,9 @@
 //! Acquires what a daemon needs before it starts: addresses, directories and the voter store. Each refusal says
 //! what is wrong, why, and what to do next.
+//!
+//! The voter store is the file in which this node durably keeps its votes, and each resource's view: the agreed record
+//! of its Primary and in-sync replicas. Views name the data nodes by place, first or second in the sort order of their
+//! names. The real start calls these functions, and a rehearsal of a start uses the variants that only check.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;

@@ -3,6 +3,9 @@
 //!
 //! Pure: the configuration in force, the files and what runs are inputs. Reports only what would take a disk away
 //! from a guest or give it another one: the other changes may be the reason for the restart.
+//!
+//! The periodic self-check warns of these changes. A resource's volumes lie one after another in one address space, the
+//! row, whose size is in the view, the voters' agreed record of the resource.
 
 use std::path::Path;
 

@@ -1,4 +1,11 @@
 //! How other threads reach the controller and the voter store.
+//!
+//! The controller is the state machine that decides, with the other nodes, who is Primary of each resource. It runs on
+//! the beacon thread. The voter store makes its votes durable, on a thread of its own. Each has a bounded mailbox.
+//!
+//! There are three ways to address the controller. An input (`tell`) has no answer. A question (`ask`) is answered at
+//! once, for what the status copies on the board (the daemon's shared state) lack. An order, such as "become Primary",
+//! may need a vote, so it has an id and a deadline, and the caller waits for its outcome.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,6 +1,10 @@
 //! The file that says that this node waits for its peer's planned restart, and the thread that writes it.
 //!
-//! Guests on the peer rely on that wait. If this daemon is restarted meanwhile, its next process has to keep it (P3).
+//! Before the peer's daemon restarts, it announces that, and this node promises not to take over for [`RESTART_GRANT`].
+//! The peer's guests keep running on that promise. If this daemon is restarted meanwhile, its next process has to keep
+//! it, or a guest could run on both hosts (P3). So the controller, the quorum state machine, confirms the announcement
+//! only once this file is durable. The write has a thread of its own, since the controller's thread must not wait for a
+//! disk.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Checks that the event loops of the data path still turn.
+//! Checks that the event loop threads of the data path (the shards) still make progress. A turn is one iteration of such
+//! a loop. The thread that sends the beacons, this node's heartbeats, calls the check.
 //!
 //! A thread that waits for work and one that is stuck in a system call look the same from outside. So the thread is
 //! woken: if it was waiting it makes a turn, if it hangs it does not. A daemon whose data path hangs must not go on

@@ -1,7 +1,9 @@
-//! The thread that makes records durable, so that neither the beacon thread nor the event loop ever waits for a
-//! disk.
+//! The thread that writes the voter store: the file with this node's votes and views (who is Primary) for each
+//! resource. A vote may be sent only once it is durable. The write has a thread of its own, so that neither the beacon
+//! thread, which runs the voting state machine (the controller), nor the data path ever waits for this disk.
 //!
-//! All records that wait when a write begins are written together: one fsync for a hundred resources.
+//! All records that wait when a write begins are written together: one fsync for a hundred resources. While nothing is
+//! written, the store is tested now and then, so that a full or failed disk shows before a vote is needed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -130,7 +132,7 @@ pub(crate) struct Watched {
     /// Whether there was room for the newest resource.
     has_room: bool,
     /// Whether the last test found the disk full.
-    is_tight: bool,
+    is_disk_full: bool,
     /// Whether the store was tested since the start.
     is_tried: bool,
     /// When the last turn ended.
@@ -143,7 +145,7 @@ impl Watched {
             store,
             ok: true,
             has_room: true,
-            is_tight: false,
+            is_disk_full: false,
             is_tried: false,
             quiet_since: clock::now(),
         }
@@ -155,7 +157,7 @@ impl Watched {
             return self.quiet_since.plus(RETRY_INTERVAL);
         }
         self.quiet_since
-            .plus(match self.is_tight || !self.is_tried {
+            .plus(match self.is_disk_full || !self.is_tried {
                 true => TRIED_SOON,
                 false => TRIED_EVERY,
             })
@@ -203,17 +205,17 @@ impl Watched {
     /// for an hour costs no vote, as nothing had to be recorded.
     fn note_try(&mut self, tried: io::Result<()>, sink: &impl StoreSink) {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
-        let was_tight = self.is_tight;
+        let was_disk_full = self.is_disk_full;
         match tried {
-            Ok(()) if was_tight => {
-                self.is_tight = false;
+            Ok(()) if was_disk_full => {
+                self.is_disk_full = false;
                 self.has_room = true;
                 sink.full(None);
             }
             Ok(()) => {}
             Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
-                self.is_tight = true;
-                if !was_tight {
+                self.is_disk_full = true;
+                if !was_disk_full {
                     sink.full(Some(&error));
                 }
             }

@@ -1,4 +1,8 @@
 //! Compares this host with the one that has the guests: could they migrate here, and would their clocks be right?
+//!
+//! The readiness check, which asks whether this host could run a guest, fetches a `Comparison`: the profiles of both
+//! hosts, and the descriptions of the peer's guests. Pure policy code judges them. A `Route` holds what the options of
+//! `virsh migrate` change about those requirements.
 
 use std::time::Duration;
 

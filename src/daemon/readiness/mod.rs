@@ -1,4 +1,10 @@
-//! Assesses this host for guests and services. The monitor, `move` and `guest protect` all get their answer here.
+//! Assesses this host's readiness: whether it has all that a guest or service needs to start here, or to migrate here.
+//! The readiness monitor, `move` and `guest protect` all get their answer here.
+//!
+//! For libvirt guests, `HostCheck` reads their definitions and surveys the host for their needs, such as networks and
+//! files. The pure `assess` turns that into findings, and this file sorts those into obstacles, which prevent a start,
+//! and warnings. A store is a disk, device or directory to which a guest writes. A guest's home is the host that is
+//! Primary of its resource.
 
 mod comparison;
 pub(crate) mod copy;
@@ -94,7 +100,8 @@ impl Assessment {
     }
 }
 
-fn libvirt_guest(resource: &ResourceConfig) -> Option<&GuestConfig> {
+/// The resource's guest, if libvirt runs it.
+pub(crate) fn libvirt_guest(resource: &ResourceConfig) -> Option<&GuestConfig> {
     (resource.guest.as_ref()).filter(|it| it.qemu.is_none() && it.service.is_none())
 }
 

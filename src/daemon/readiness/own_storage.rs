@@ -1,8 +1,13 @@
-//! Keeps this host's record of who has the data of a guest's unreplicated disks and directories, and refuses a start on
-//! those of another host. [`twinblk_policy::readiness::storage`] decides.
+//! Keeps a guest from starting on the wrong copy of storage that twinblk does not replicate.
 //!
-//! Invariant: a store is recorded before a definition with it leaves the Primary, and before that is installed on the
-//! peer. So a failover at any moment finds both records.
+//! A guest may also write to disks or directories outside its volumes. Each of these is a store, identified by its
+//! place (such as its path). After a failover the same path may exist here, with stale or unrelated data. So each host
+//! records the `Owner` of each store: whether its data is here, on the other host, or on a file server. A start is
+//! refused if a store's data is on another host (foreign), unless `allow-unreplicated` lists it.
+//! [`twinblk_policy::readiness::storage`] decides; `Residence` tells it which host is the guest's Primary.
+//!
+//! Invariant: a store is recorded before a definition with it leaves the Primary, and before that definition is
+//! installed on the peer. So a failover at any moment finds both records.
 
 use std::collections::BTreeMap;
 use std::io;

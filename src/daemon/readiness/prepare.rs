@@ -1,4 +1,9 @@
 //! Gives this host what a guest of either host needs, as far as that is harmless: networks, directories, read-only files.
+//!
+//! `twinadm guest protect` calls this on each host. `describe` runs on the guest's home, the host that has it, and
+//! lists its definition and files. `prepare` compares that with this host. Each unmet need is a finding, for which
+//! there may be a remedy, such as copying a file. Only the remedies that the operator has agreed to, identified by
+//! their text, are carried out.
 
 use std::collections::BTreeSet;
 use std::path::Path;

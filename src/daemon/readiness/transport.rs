@@ -1,5 +1,9 @@
-//! Collects the facts for [`twinblk_policy::readiness::transport`], and words its conflicts. Only the monitor
-//! has a [`TransportCheck`], since a look at a hung disk must not delay a move away from it.
+//! Checks the guests whose disks use the vhost-user transport instead of NBD. That needs shared guest memory, a socket
+//! that QEMU can open, a QEMU that reconnects after a restart of the daemon, and snapshots for live backups.
+//!
+//! This file collects the facts, [`twinblk_policy::readiness::transport`] finds the conflicts, and `problem` words them
+//! for `status`. Only the periodic readiness monitor has a [`TransportCheck`]: it touches the disks, and a hung disk
+//! must not delay a move away from it.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

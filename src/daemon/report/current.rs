@@ -1,4 +1,5 @@
-//! The status at this moment, as far as the settings and the board have it.
+//! Assembles this node's present `Status` from memory alone: the configuration in force, and the board, the shared
+//! state in which the daemon's threads publish what they know. It reads no file.
 
 use replicator::io::clock;
 use twinblk_api::Status;

@@ -1,4 +1,9 @@
 //! Puts the controller's events and changes of states into words: one sentence each, for the log and for `history`.
+//!
+//! The controller is the state machine that decides, with the other voters, who is Primary. A view is their agreed,
+//! numbered record of a resource's Primary and in-sync replicas. A lease is the peer's time-limited promise not to take
+//! over. Before a takeover a node seals the older views: it refuses them for good. `twinadm history` shows each
+//! resource's stored entries; other modules add theirs through `note_local`.
 
 use replicator::io::clock;
 use replicator::types::{BLOCK_LEN, ResourceId, View, ViewCause};

@@ -1,4 +1,10 @@
-//! Puts refusals and failures into words: what, why, and what to do next.
+//! Puts refusals and failures into words: what has happened, why, and what to do next, with an id (`Code`) of the error
+//! catalogue. In this order, the file covers:
+//! - orders, such as a promotion, that the controller (the quorum state machine) has refused or not decided; a
+//!   `Blocker` is an unmet precondition;
+//! - disks that cannot be attached, or have failed;
+//! - why a guest is in its state, or has not started (`Fault`);
+//! - the daemon's own errors on stderr, and directories that it cannot use.
 
 use std::io;
 use std::path::Path;

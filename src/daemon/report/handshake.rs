@@ -1,4 +1,8 @@
-//! What the two nodes decided when they met, for `status`, `events2` and the log. Pure.
+//! Words the result of the replicas' handshake, for `status`, `events2` and the log. Pure.
+//!
+//! When two replicas connect, the replication engine compares their states, and the first `Rule` that applies gives a
+//! verdict: mirror, resync, forward the Primary's I/O to the peer's disk, stay idle, or refuse. `Snapshot` is a copy of
+//! the engine's status.
 
 use replicator::engine::Snapshot;
 use replicator::engine::handshake::Rule;

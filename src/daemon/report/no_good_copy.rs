@@ -1,6 +1,8 @@
-//! What to do if neither node can serve a resource, because neither replica is whole and up to date.
+//! The advice if neither node can serve a resource, because neither replica is consistent and up to date.
 //!
-//! A node whose replica is not sends the operator to the other one. If that one does the same, only force helps.
+//! A node that refuses `primary` because of its replica normally sends the operator to its peer. If the peer would do
+//! the same, that advice goes in a circle, and only force helps. The peer's state is known from its claim, which is
+//! what its last heartbeat says about the resource, and from the view, the voters' record of the in-sync replicas.
 
 use replicator::types::{NodeId, View};
 

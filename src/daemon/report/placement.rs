@@ -1,4 +1,8 @@
-//! Describes how a resource stands to its preferred node.
+//! Words, for `status` and `why`, whether a resource is on its preferred node, and what keeps it from failing back.
+//!
+//! The placement monitor computes a `PlacementState` each second. On the Primary, a `Stay` gives the reason for not
+//! moving. On the preferred node, the short word of the result also tells the Primary whether to fail back, so those
+//! words are part of the protocol. A `Mark` records that an operator has chosen a node against the preference.
 
 use std::time::Duration;
 

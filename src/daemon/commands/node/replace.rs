@@ -1,6 +1,9 @@
-//! This node's part in `node replace`.
+//! A surviving node's part in `twinadm node replace`, which sets up a new host in place of a lost one. twinadm sends
+//! one `ReplaceStep` at a time: find the node that has the cluster's CA key, confirm that the lost host is silent, get
+//! new TLS keys if the CA key is lost, check that the disk paths are free, and create a replica.
 //!
-//! Invariant: no request yields a token or key, or disturbs a rotation, which may be locking the asker out.
+//! Invariant: no request yields a join token or a key, or disturbs a key rotation, whose purpose may be to lock the
+//! requesting node out.
 
 use replicator::types::NodeId;
 use twinblk_api::{Code, Job, ReplaceStep};
@@ -88,6 +91,7 @@ fn has_newest_authority(daemon: &Daemon) -> bool {
     matches!(authority, Ok(Some(_)))
 }
 
+/// Fails if this node still hears `holder`, the node that is said to be lost and may have the CA key.
 fn check_gone(daemon: &Daemon, holder: Option<NodeId>) -> Result<(), RenewalError> {
     match holder.filter(|it| daemon.read(|board| is_heard(board, *it))) {
         Some(holder) => Err(RenewalError::StillHeard(
@@ -97,7 +101,8 @@ fn check_gone(daemon: &Daemon, holder: Option<NodeId>) -> Result<(), RenewalErro
     }
 }
 
-/// Returns whether the keys are new.
+/// Joins the new CA of the requesting node with its join `token`, and stores the keys as the next ones of a rotation.
+/// Returns false if this node has keys from that CA already.
 fn renew_keys(daemon: &Daemon, token: &str, asker: Option<NodeId>) -> Result<bool, RenewalError> {
     let (config, state_dir) = (daemon.config(), daemon.state_dir());
     let (mut token, keys) = (Token::parse(token)?, NodeKeys::open_newest(state_dir)?);

@@ -1,5 +1,10 @@
 //! `voter readmit` and `voter replace`: give a vote back to a voter whose store was lost, or to its replacement
 //! (R11). Each data node decides for the resources whose Primary it is; `twinadm` asks both.
+//!
+//! Each of the up to three nodes is a voter, and keeps its votes in a voter store on disk. A resource's view (the
+//! agreed record of its Primary and in-sync replicas) lists the voters by the ids of their stores. A new store has
+//! forgotten its promises, so it may vote only once the Primary has committed a view that lists it. The quorum
+//! controller, the thread that proposes views, does that on an order from here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +27,9 @@ use twinblk_host::wait::Timeout;
 use twinblk_net::request::Answers;
 use twinblk_quorum::controller::Command;
 
-/// How many resources are ordered at the same time: fewer than the outcomes that are kept for orders.
-const AT_ONCE: usize = 64;
+/// How many resources get their order at the same time. It is below the number of order outcomes that are kept, so that
+/// none is dropped before it is read.
+const BATCH_SIZE: usize = 64;
 
 /// A command about the vote of one node.
 struct VoteOrder<'a> {
@@ -63,7 +69,7 @@ pub(crate) fn restore_vote(
         .all()
         .into_iter()
         .partition(|it| primary(it.id()) == Some(daemon.node()));
-    let its_own: Vec<String> = others
+    let served_by_voter: Vec<String> = others
         .iter()
         .filter(|it| gone && primary(it.id()) == Some(command.voter))
         .map(|it| it.name.clone())
@@ -97,9 +103,9 @@ pub(crate) fn restore_vote(
         }
         return Err(report);
     }
-    if let Some(first) = its_own.first() {
+    if let Some(first) = served_by_voter.first() {
         // Only the Primary decides for these resources, and that is the very node in question.
-        let all = its_own.join(", ");
+        let all = served_by_voter.join(", ");
         let what = format!("the vote of {name} is not changed for {all}");
         let why = format!(
             "{name} is their Primary in the newest view, and only a Primary can revoke a vote"
@@ -119,9 +125,9 @@ pub(crate) fn restore_vote(
     )
 }
 
-/// Waits until the voter has answered since the command came. If it was started just now with a new store, it still
-/// passes for the voter that it replaces, which has its vote. If it is silent it may be starting, but an operator
-/// who forgot to start it should soon know.
+/// Waits for a message that the voter has sent after this command began. Until then, a voter that has just restarted
+/// with a new store is still known by its old store's id, and seems to have its vote. If the voter stays silent, the
+/// command's timeout becomes zero, so that an operator who forgot to start it learns that soon.
 fn await_voter(board: &Board, command: &mut VoteOrder<'_>) {
     let (begun, voter) = (clock::now(), command.voter);
     let timeout = Timeout::Peer.get().min(command.timeout);
@@ -150,7 +156,7 @@ fn order_all(
     let (name, timeout) = (command.name, command.timeout);
     let (mut changed, mut refused) = (0, Vec::new());
     let mut progress = Progress::new(answers);
-    for some in resources.chunks(AT_ONCE) {
+    for some in resources.chunks(BATCH_SIZE) {
         let begun: Vec<_> = some
             .iter()
             .map(|it| (it, quorum.begin_order(it, order, timeout)))

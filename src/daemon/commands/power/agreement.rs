@@ -1,7 +1,10 @@
-//! Gets the peer's acknowledgement for a `start`, and says how far a command is agreed.
+//! Gets the peer's acknowledgement for `twinadm start`, and warns if a start or stop is not stored on both hosts.
 //!
-//! Invariant: a stopped workload starts only once every host that could take it over knows that the stop has ended. A
-//! peer that is out of sync cannot take over, and is told before it rejoins.
+//! `twinadm stop` records an intent: that the workload (a guest or service) stays off, also after a failover. Each host
+//! stores the intents, and the two merge them in an exchange of reports. `start` clears the intent.
+//!
+//! Invariant: a stopped workload starts only once every host that could take it over knows that the intent is cleared.
+//! Otherwise a failover would leave it off. A peer that is out of sync cannot take over, and is told before it rejoins.
 
 use std::time::Duration;
 

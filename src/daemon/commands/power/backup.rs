@@ -1,4 +1,8 @@
-//! A backup of disks without snapshots keeps a stopped workload off for the whole copy. It gives way to `start`.
+//! Lets `twinadm start` and `restart` cancel a backup that keeps their guest or service off.
+//!
+//! If a resource's disks cannot take snapshots, a backup reads the volumes themselves. Its process reserves the
+//! resource, so that nothing writes for the whole copy. Starting the workload matters more, so the backup is cancelled.
+//! The reservation and the records of running tasks are read from the board, the daemon's shared state.
 
 use twinblk_api::{Code, ErrorReport, TaskKind, TaskRecord};
 
@@ -34,8 +38,8 @@ pub(super) fn reserving_backup(local: Local<'_>) -> Option<TaskRecord> {
     })
 }
 
-/// Returns whether there was such a backup. Its process has to end: without the reservation it would go on reading a
-/// volume that changes.
+/// Cancels the backup that has reserved the resource, and returns whether there was one. Its process has to end:
+/// without the reservation it would go on reading a volume that changes.
 pub(super) fn end_reserving_backup(
     local: Local<'_>,
     progress: &mut Progress<'_>,

@@ -1,5 +1,9 @@
 //! `cluster stop` and `cluster start`. They only set the goal and report; a monitor on each host does the work, so it goes
 //! on without the client and without the other host.
+//!
+//! A cluster stop shuts down all workloads (guests and services) on both hosts by a deadline, for example before a
+//! power outage. The monitor, a background thread of the daemon, publishes its progress and the peer's last report on
+//! the board, the daemon's shared state. The commands wait for that, and word the result.
 
 use std::time::Duration;
 
@@ -40,7 +44,7 @@ pub(crate) fn is_on_here(board: &BoardState, resource: &ResourceConfig) -> bool 
     shown.is_some_and(|it| !it.looked || it.is_made || it.here && it.stopped.is_none())
 }
 
-/// Whether it may be on either host.
+/// Whether the resource's workload may be running on either host.
 pub(crate) fn is_on(daemon: &Daemon, board: &BoardState, resource: &ResourceConfig) -> bool {
     let mut theirs = board.power.peer.workloads.iter();
     let is_there =
@@ -117,6 +121,8 @@ fn has_peer_stopped(board: &BoardState) -> bool {
     board.power.stop.phase_of(&board.power.peer.stop) == Some(StopPhase::Stopped)
 }
 
+/// The result of a cluster stop: an error if it is unfinished, otherwise a message with warnings about what was killed,
+/// is still in use, or is up to date on one host only.
 fn summary<'a>(
     daemon: &Daemon,
     board: &BoardState,
@@ -137,7 +143,7 @@ fn summary<'a>(
         } else {
             &[]
         };
-        // Both hosts report the same.
+        // Sorted, so that the command prints the same text on either host.
         let mut names = [list(&power.leftovers), theirs].concat();
         names.sort();
         names

@@ -1,4 +1,10 @@
-//! Exchanges reports with the peer. They travel only in answers, since a request is too short for them.
+//! Keeps both hosts informed of what is stopped on purpose, so that a failover neither starts a stopped guest or
+//! service nor leaves a started one off.
+//!
+//! A host's `PowerReport` holds its intents (which workloads stay off), its progress in a cluster stop, and the state
+//! and memory use of its workloads. A report is too long for a request, so it travels only in a reply. To push its own
+//! report, a host therefore sends `Refresh`: the peer then fetches that report with `Report`, stores the intents, and
+//! replies with its own. The power commands and the power monitor call this.
 
 use replicator::io::clock;
 use replicator::types::ResourceId;
@@ -14,6 +20,7 @@ use twinblk_host::wait::{self, Timeout};
 use twinblk_policy::guests::footprint::MemoryUse;
 use twinblk_policy::run_intents::Intents;
 
+/// Answers `Report` from the board, the daemon's shared state.
 pub(super) fn report(power: Power<'_>) -> Reply {
     let resources = power.daemon.resources().all();
     let mut report = PowerReport::default();
@@ -50,7 +57,8 @@ pub(super) fn report(power: Power<'_>) -> Reply {
     Reply::Power(Box::new(report))
 }
 
-/// Succeeds only if the peer's intents are stored: that is the acknowledgement.
+/// Answers `Refresh`. Succeeds only if the peer's intents are stored on this host's disk, since the peer takes success
+/// as the acknowledgement.
 pub(super) fn refresh(power: Power<'_>) -> Result<Reply, ErrorReport> {
     let error = match ask(power, PowerRequest::Report) {
         Ok(()) => (&power.daemon.board).read(|board| board.power.unsaved.get(FILE).cloned()),
@@ -94,7 +102,7 @@ fn check_seen(power: Power<'_>) -> Result<(), PeerError> {
 fn ask(power: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
     let theirs = power.peers.ask(rpc::power_report(request));
     let theirs = theirs.map_err(|error| PeerError::NoAnswer(error.report().what.clone()))?;
-    // Before the write, so that a cluster stop waits for no disk.
+    // Comes before the intents are written to disk, so that a slow disk does not delay a cluster stop.
     power.daemon.power().merge_peer_report(&theirs);
     for (resource, &bytes) in &theirs.memory_use {
         let record = MemoryUse {

@@ -1,4 +1,9 @@
 //! `start`, `stop` and `restart` of a guest or service, and `cluster stop` and `cluster start`.
+//!
+//! A workload is the guest or service that runs on a resource, on the host that is its Primary. This file routes a
+//! command to that host, and dispatches it there. It also dispatches the requests by which the two daemons exchange
+//! their lists of workloads that stay off. Where a resource is served is read from the board, the daemon's shared
+//! state, which has the peer's last heartbeat and the view: the voters' agreed record of who is Primary.
 
 mod agreement;
 mod backup;
@@ -86,7 +91,7 @@ fn keep_off(power: Power<'_>, resource: &str) -> Outcome {
     let daemon = power.daemon;
     let name = &find_resource(daemon, resource)?.name;
     store_stop(daemon, name).map_err(|error| directory_refusal(daemon.state_dir(), &error))?;
-    // The monitor repeats this.
+    // A failure is harmless: the power monitor repeats the exchange.
     exchange::exchange(power).ok();
     done(true, format!("the guest of {name} stays off"))
 }
@@ -109,10 +114,10 @@ pub(crate) fn answer(
             record(&resource, text);
         }
     };
-    let outcome = match *request {
+    match *request {
         _ if !daemon.node().is_data() => Err(holds_no_data(daemon)),
-        PowerRequest::Report => return Ok(exchange::report(power)),
-        PowerRequest::Refresh => return exchange::refresh(power),
+        PowerRequest::Report => Ok(exchange::report(power)),
+        PowerRequest::Refresh => exchange::refresh(power),
         PowerRequest::Workload {
             ref resource,
             action,
@@ -133,6 +138,5 @@ pub(crate) fn answer(
             cluster::stop(power, within, resume_after, dry_run, record_all, progress)
         }
         PowerRequest::ClusterStart { dry_run } => cluster::start(power, dry_run, record_all),
-    };
-    outcome
+    }
 }

@@ -1,9 +1,14 @@
-//! `start`, `stop` and `restart`, on the host that has the workload.
+//! `twinadm start`, `stop` and `restart`, on the host that has the workload (a resource's guest or service).
 //!
-//! Both hosts store a stop before the workload is asked to shut down, so a failover meanwhile does not start it. And
-//! the peer knows the end of a stop before the workload starts, so a failover does not leave it off.
+//! The command checks what forbids it, records the intent (whether the workload stays off), and sends a request to the
+//! supervisor, the thread that starts and stops the workload. It then waits for the result on the board, the daemon's
+//! shared state, where the supervisor publishes the workload's state as `GuestShown`.
 //!
-//! Commands take turns, except `stop --force`, which waits for no other command and overrules it.
+//! Both hosts store a stop before the workload is asked to shut down, so that a failover meanwhile does not start it.
+//! The peer learns that a stop has ended before the workload starts, so that a failover does not leave it off.
+//!
+//! Commands on one resource run one at a time, except `stop --force`, which waits for no other command and overrules
+//! it.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -112,7 +117,7 @@ impl<'a> Workload<'a> {
         let daemon = self.local.daemon;
         let (domain, node) = (&self.guest.domain, daemon.name());
         match self.is_forced_stop() {
-            // One that is refused must overrule nothing.
+            // A forced stop is checked before it takes its turn: if it is refused, it must not overrule another command.
             true => self.check()?,
             false => check_not_halted(self.local, || self.not_done())?,
         }
@@ -214,7 +219,8 @@ impl<'a> Workload<'a> {
         });
     }
 
-    /// Waits for an earlier command. With `force`, the workload is killed for one that waits for its shutdown.
+    /// Waits for an earlier command on the resource. With `force`, if the earlier command is waiting for the workload
+    /// to shut down, the workload is killed.
     fn take_turn(&self) -> Result<Turn<'a>, ErrorReport> {
         let daemon = self.local.daemon;
         let id = self.local.id();
@@ -255,6 +261,8 @@ impl<'a> Workload<'a> {
         Ok(())
     }
 
+    /// Refuses the command if the workload is on the peer or migrating, or if another operation needs it to stay as it
+    /// is.
     fn check(&self) -> Result<(), ErrorReport> {
         let daemon = self.local.daemon;
         let (name, id, peer) = (self.local.name(), self.local.id(), daemon.peer_name());
@@ -316,7 +324,7 @@ impl<'a> Workload<'a> {
         if incomplete(&daemon.board, name).is_some() {
             return Err(self.refusal(Code::VolumesIncomplete, format!("{name} is half written")));
         }
-        // That is ended first, and then everything is checked again.
+        // The caller cancels the backup that has reserved the resource, and then repeats all checks.
         if reserving_backup(self.local).is_some() {
             return Ok(());
         }
@@ -586,7 +594,7 @@ impl<'a> Workload<'a> {
         format!("{} is not {done}", self.guest.domain)
     }
 
-    /// The refusal that a move would get, as one of this command.
+    /// Rewords another operation's refusal as a refusal of this command.
     fn blocked_by(&self, report: ErrorReport) -> ErrorReport {
         let what = self.not_done();
         ErrorReport { what, ..report }

@@ -1,4 +1,8 @@
-//! `events2`: the snapshot, then each change until the client leaves.
+//! `twinadm events2`, modelled on `drbdsetup events2`: sends the current status as events, then each change until the
+//! client leaves.
+//!
+//! Changes are found by comparing two copies of the status and of the task records (long-running commands). A new copy
+//! is taken whenever the generation counter of the board, the daemon's shared state, has advanced.
 
 use std::io;
 use std::time::Duration;
@@ -13,7 +17,7 @@ use crate::tasks::report::{self, records_of};
 use twinblk_net::request::Answers;
 
 /// How often an idle `events2` looks whether its client is still there.
-const EVENTS_LOOK: Duration = Duration::from_secs(1);
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn stream_events(
     daemon: &Daemon,
@@ -36,7 +40,7 @@ pub(crate) fn stream_events(
     }
     answers.send(&Reply::Event(Event::end_of_snapshot(millis)))?;
     while !now_only && !answers.is_gone() {
-        let changed = daemon.wait(EVENTS_LOOK, |board| {
+        let changed = daemon.wait(CLIENT_CHECK_INTERVAL, |board| {
             (board.generation != seen).then_some(board.generation)
         });
         let Some(generation) = changed else { continue };

@@ -1,4 +1,8 @@
 //! `quorum show`: which voters there are, which are seen, what this one has recorded, and what the deadlines mean.
+//!
+//! The voters are the two data nodes and the optional arbitrator. For each resource they agree, in Paxos-style ballots,
+//! on a view: the record of its Primary and in-sync replicas. The data comes from the quorum controller, the thread
+//! that runs this node's voter. `NodeSnapshot` is a copy of what that thread knows about the liveness of the voters.
 
 use replicator::types::{Ballot, NodeId, ResourceId, ViewNumber, VoterSet};
 use twinblk_api::{
@@ -41,7 +45,7 @@ pub(crate) fn show_quorum(daemon: &Daemon, quorum: &QuorumHandle) -> Outcome {
     })))
 }
 
-/// Like `seen`, but without voters that answer and have no vote because their store is new.
+/// Returns `seen` with those voters marked as unseen that answer, but have no vote because their voter store is new.
 fn counted(board: &Board, mut seen: NodeSnapshot) -> NodeSnapshot {
     let forgot = board.read(|board| {
         let known = board.resources.values();

@@ -1,4 +1,6 @@
-//! `status`: what the board says, completed by what is read from files.
+//! Assembles `twinadm status`. Most of it comes from the board, the shared state in which the daemon's threads publish
+//! what they know. This file adds where each resource is meant to run, its idle clients, and the state of the warden,
+//! the separate process that feeds the hardware watchdog.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! `what-if kill NODE`: a dry run on the live state, answered by a data node that would survive.
+//!
+//! The quorum controller, the thread that decides on failovers, predicts each resource's `Fate` if that node died now.
+//! This file words the predictions, and adds why a guest would not start after its resource has moved here.
 
 use std::time::Duration;
 
@@ -73,10 +76,10 @@ fn fate_report(local: Local<'_>, reporter: &Reporter, dead: &str, fate: &Fate) -
         .daemon
         .read(|board| primary_now(daemon, board, local.id()));
     let now = now.map(|node| daemon.node_name(node).to_owned());
-    let mut told = tell(fate, &names, dead, now.as_deref());
+    let mut told = describe_fate(fate, &names, dead, now.as_deref());
     if told.kind == FateKind::Moves {
         local.daemon.read(|board| {
-            // A failover boots the guest.
+            // A failover boots the guest, so obstacles to live migration or live backup do not matter.
             let all = readiness::problems(board).into_iter();
             let unrelated = [
                 Code::MigrationBlocked,
@@ -127,7 +130,7 @@ fn why_guest_stays_off(local: Local<'_>, reporter: &Reporter) -> Option<String> 
     Some(format!("{domain} would not be started on {node}: {why}"))
 }
 
-struct Told {
+struct FateText {
     kind: FateKind,
     text: String,
     after: Option<Duration>,
@@ -135,14 +138,15 @@ struct Told {
     help: Vec<String>,
 }
 
-fn tell(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> Told {
+/// Words `fate`. `dead` names the node that is assumed to die, and `now` the current Primary.
+fn describe_fate(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> FateText {
     let Names {
         resource,
         node,
         peer,
         ..
     } = names;
-    let told = |kind, text: String| Told {
+    let told = |kind, text: String| FateText {
         kind,
         text,
         after: None,
@@ -161,14 +165,14 @@ fn tell(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> Told {
         Fate::GoesOn { after } => {
             let wait = about(*after);
             let text = format!("stays on {node}; writes wait {wait}, until {dead} is left behind");
-            Told {
+            FateText {
                 after: Some(*after),
                 ..told(FateKind::GoesOn, text)
             }
         }
         Fate::ServesHere { after } => {
             let text = format!("moves to {node} after {}", about(*after));
-            Told {
+            FateText {
                 after: Some(*after),
                 ..told(FateKind::Moves, text)
             }
@@ -176,7 +180,7 @@ fn tell(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> Told {
         Fate::Held { blocker } => {
             let text =
                 format!("stays on {node}, but its guests wait: {dead} cannot be left behind");
-            Told {
+            FateText {
                 why: vec![names.why(*blocker)],
                 help: vec!["bring back the other voters first: twinadm quorum show".to_owned()],
                 ..told(FateKind::Held, text)
@@ -184,7 +188,7 @@ fn tell(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> Told {
         }
         Fate::NoData => {
             let text = format!("no node could serve it: only {peer} has the data");
-            Told {
+            FateText {
                 why: vec![format!("{node} serves it from the disk of {peer}")],
                 help: vec![format!(
                     "unless {node} has a disk again: twinadm attach {resource}; then: twinadm wait-sync {resource}"
@@ -200,7 +204,7 @@ fn tell(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> Told {
                 }
             };
             let first = Blocker::first_of(blockers.iter().copied());
-            Told {
+            FateText {
                 why: blockers.iter().map(|it| names.why(*it)).collect(),
                 help: first
                     .map(|it| names.next_steps(it, Command::Primary))

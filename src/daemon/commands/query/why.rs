@@ -1,5 +1,12 @@
-//! `why RES [NODE]`: puts the controller's own facts into words. The controller decides by the same checks; nothing
-//! here judges.
+//! `twinadm why RES [NODE]`: explains why a node is, or is not, Primary of a resource.
+//!
+//! The quorum controller, the thread that decides on promotions, supplies its own checks as a `Why`. This file only
+//! words them, so the explanation cannot disagree with the decision. It also words what `primary --force` would lose.
+//!
+//! Terms: a view is the voters' agreed, numbered record of a resource's Primary and in-sync replicas. A blocker is an
+//! unmet precondition of a promotion. A lease is the time for which the peer has promised not to take over; a grant is
+//! that promise as the peer measures it. The gate is the check that holds requests on a Primary that lacks a lease.
+//! `Snapshot` is a copy of the replication engine's status.
 
 use std::time::Duration;
 
@@ -119,6 +126,7 @@ pub(crate) fn explain(
     })))
 }
 
+/// Combines the controller's facts with the names and the engine's status that are needed to word them.
 pub(crate) fn told<'a>(local: Local<'a>, why: &'a Why, engine: Option<&'a Snapshot>) -> Told<'a> {
     Told {
         config: local.daemon.config(),
@@ -279,7 +287,7 @@ impl Told<'_> {
 
     /// Whether the peer serves and this node receives what it misses: neither has refused the other, and no
     /// operator has disconnected them.
-    fn is_made_equal(&self) -> bool {
+    fn will_resync_from_peer(&self) -> bool {
         let joins =
             |it: &&Snapshot| it.refused.is_none() && it.connection != ConnectionState::StandAlone;
         if self.engine.filter(joins).is_none() {
@@ -369,17 +377,18 @@ impl Told<'_> {
         (text, known)
     }
 
-    /// Whether the view leaves out the replica here, which is no state that the volume ever had (promise 8). A
-    /// replica that is only outdated is one.
+    /// Whether the replica here is both out of sync in the view and inconsistent: a mix of old and new blocks that the
+    /// volume never held at any one time. A replica that is merely outdated holds an earlier state of the volume
+    /// (promise 8).
     pub(crate) fn is_left_unwhole(&self) -> bool {
         let left_out = self.why.force_loss(self.node) == ForceLoss::LeftOut;
         let disk = self.engine.map(|it| it.disk);
         left_out && disk == Some(DiskState::Inconsistent)
     }
 
-    /// How much the replica here may lack. Writes that a Primary had acknowledged but its peer had not made durable
-    /// are marked here, and a power cut loses no more than those. The marks of a replica that may have been restored
-    /// from a backup say nothing.
+    /// Words how much the replica here may lack. Writes that a Primary has acknowledged, but its peer has not made
+    /// durable, are marked in the dirty bitmap here, and a power cut loses no more than those. The bitmap of a replica
+    /// that may have been restored from a backup gives no such bound.
     fn lacks_at_most(&self, view: &View, blocker: &Blocker) -> String {
         let marked = self
             .engine
@@ -421,7 +430,7 @@ impl Told<'_> {
             NodeRelation::Waiting if self.waits_for_lease() => {
                 vec!["none: it then takes over automatically".to_owned()]
             }
-            _ if self.is_made_equal() => vec![
+            _ if self.will_resync_from_peer() => vec![
                 format!("none: {node} resyncs from {peer} automatically"),
                 format!("twinadm wait-sync {resource}"),
             ],

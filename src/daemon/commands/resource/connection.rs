@@ -1,4 +1,6 @@
-//! `connect` and `disconnect`: the data link of a resource.
+//! `twinadm connect` and `disconnect`: open or close a resource's replication link, as in DRBD. The request goes to the
+//! resource's replication engine on its event loop thread (shard). The command then waits until the engine's connection
+//! state has left or reached `StandAlone`.
 
 use std::time::Duration;
 
@@ -21,13 +23,14 @@ pub(crate) fn set_connected(
     timeout: Option<Duration>,
 ) -> Outcome {
     check_running(local)?;
-    let is_so = |state: ConnectionState| (state != ConnectionState::StandAlone) == connect;
+    let is_as_requested =
+        |state: ConnectionState| (state != ConnectionState::StandAlone) == connect;
     let (name, peer) = (local.name(), local.peer_name());
     let (word, request) = match connect {
         true => ("connecting to", AdminRequest::Connect),
         false => ("disconnected from", AdminRequest::Disconnect),
     };
-    if local.engine(|it| is_so(it.connection) && it.refused.is_none()) {
+    if local.engine(|it| is_as_requested(it.connection) && it.refused.is_none()) {
         return done(false, format!("{name} is {word} {peer} already"));
     }
     if !connect {
@@ -36,7 +39,7 @@ pub(crate) fn set_connected(
     }
     shards.admin(local.resource, request);
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    if local.wait_engine(timeout, |it| is_so(it.connection)) {
+    if local.wait_engine(timeout, |it| is_as_requested(it.connection)) {
         return done(true, format!("{name} is {word} {peer}"));
     }
     let refused = local.snapshot().and_then(|engine| engine.refused);

@@ -5,7 +5,8 @@ use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::local::Local;
 
-/// `refused` says what the command then leaves undone.
+/// Refuses if the daemon's periodic self-check has found the resource's disk file deleted, and the peer has no
+/// up-to-date copy. `refused` is the error's first line, which says what the command leaves undone.
 pub(crate) fn check_copy_outlasts_close(
     local: Local<'_>,
     refused: &str,

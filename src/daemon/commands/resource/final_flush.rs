@@ -2,6 +2,9 @@
 //!
 //! A silent peer may return at any moment, so its silence does not end the wait. Only the deadline does, and all
 //! resources share it.
+//!
+//! The caller has asked each resource's replication engine to quiesce: to hold new requests and flush. The engines
+//! report the result on the board, the daemon's shared state.
 
 use std::time::Duration;
 

@@ -1,10 +1,12 @@
-//! Processes that have a volume without a connection. After a restart of the daemon, QEMU reconnects only with its
-//! guest's next request, so an idle guest would lose its disk to every command that only counts connections.
+//! Finds idle clients: processes that use a volume, but have no NBD connection at the moment. After a restart of the
+//! daemon, QEMU reconnects only with its guest's next request. A command that only counted connections would take an
+//! idle guest's disk away.
 //!
-//! The shard records these processes in a file beside the NBD socket. The file and `/proc` are read when somebody asks,
-//! since a process that ends without a connection tells nobody.
+//! The shard (the event loop thread that serves the resource) records its clients' processes in a file beside the NBD
+//! socket. The file and `/proc` are read on each call, since the daemon is not notified when a process without a
+//! connection ends.
 //!
-//! Invariant: none of this is called while the board is locked.
+//! Invariant: none of this is called while the board, the daemon's shared state, is locked.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};
@@ -16,7 +18,7 @@ use twinblk_datapath::snapshot::NbdClient;
 
 /// Running processes and mapped devices of this host that have a volume of the resource to write to, but no connection now.
 pub(crate) fn idle_clients(local: Local<'_>) -> Vec<NbdClient> {
-    // In this order, a client that says goodbye meanwhile is in neither list.
+    // The connections are read before the file, so that a client that disconnects cleanly in between is not taken for idle.
     let connected = local.clients();
     let is_idle = |pid| !connected.iter().any(|it| it.pid == Some(pid));
     let owners = shard::owners_on_record(&local.nbd_socket(), is_idle);
@@ -47,8 +49,8 @@ pub(crate) fn idle_passed_on(local: Local<'_>) -> Vec<NbdClient> {
     idle
 }
 
-/// The next step if such a process does not use the volume any more: a disk that was detached while it had no
-/// connection has said no goodbye.
+/// The advice for a listed process that no longer uses the volume. That can happen, since QEMU sends no disconnect for
+/// a disk that is unplugged while it has no connection.
 pub(crate) fn forget_idle_clients(local: Local<'_>) -> String {
     let file = shard::owners_file(&local.nbd_socket());
     let node = local.node_name();

@@ -1,8 +1,10 @@
-//! Makes this node's part of a new resource: volumes, file, metadata, `up`. A separate `twinadm` process does it, so
-//! that an LVM that hangs cannot block a thread that the daemon needs. Its answers are passed on to the client.
+//! Creates this node's part of a new resource (its disks, configuration file and metadata), and creates or extends
+//! disks for an existing one. An order is the request that describes such a step; it may come from the local `twinadm`
+//! or from another node. The daemon checks the order, and runs a separate `twinadm` process for it, so that a hanging
+//! LVM cannot block a thread that the daemon needs. That process's answers are passed on to the client.
 //!
-//! Invariant: another node can have disks created or extended here, but these requests give it no existing data, and
-//! no file of its choice. That does not confine a data node: with `apply` it can replace this node's configuration.
+//! Invariant: another node can have disks created or extended here, but these requests give it no existing data, and no
+//! file of its choice. That does not confine a data node: with `apply` it can replace this node's configuration.
 
 use std::io;
 
@@ -21,7 +23,7 @@ use crate::tasks::worker;
 use twinblk_net::request::{Answers, Asker};
 
 /// Directories in /dev that belong to other devices, so no volume group is called like them.
-const OF_DEVICES: [&str; 18] = [
+const RESERVED_DEV_DIRS: [&str; 18] = [
     "block", "bsg", "bus", "char", "cpu", "disk", "dri", "drbd", "input", "loop", "mapper", "md",
     "net", "pts", "shm", "snd", "vfio", "zvol",
 ];
@@ -157,7 +159,9 @@ fn check_path(path: &str) -> Result<(), &'static str> {
             Err("its path contains unusual characters")
         }
         // Everything else below /dev is an existing device, or memory.
-        ["dev", group, name] if is_name(group) && is_name(name) && !OF_DEVICES.contains(group) => {
+        ["dev", group, name]
+            if is_name(group) && is_name(name) && !RESERVED_DEV_DIRS.contains(group) =>
+        {
             Ok(())
         }
         ["dev", ..] => Err("below /dev, only logical volumes are allowed, as /dev/VG/LV"),

@@ -1,6 +1,9 @@
-//! `remove` on one node: the voters end the resource, then each data node removes its part
-//! (docs/dev/design.md#removing-a-resource). `twinadm` erases the data and edits the files, in a process of its own, as
-//! it does when it creates a resource.
+//! One node's part of `twinadm remove`, and of renaming or deleting a guest (docs/dev/design.md#removing-a-resource).
+//!
+//! A removal has two phases. First the voters (the nodes of the quorum) end the resource: they agree that no node
+//! serves it any more, and forget its view, their record of its Primary. Then each data node erases its data, and
+//! forgets its files and records. A separate `twinadm` process, the worker, erases the data and edits the
+//! configuration.
 //!
 //! Invariant: nothing of a resource is removed before this node's own voter knows that it has ended, whoever asks.
 
@@ -183,7 +186,7 @@ fn check_unused(local: Local<'_>) -> Result<(), ErrorReport> {
 /// Refuses unless this node's voter knows that the resource has ended. Waits for that news for a while.
 fn check_ended(daemon: &Daemon, quorum: &QuorumHandle, name: &str) -> Result<(), ErrorReport> {
     let id = ResourceId::of_name(name);
-    // The next beacon of the other node repeats a committed view.
+    // If this node has missed the decision, the other node's next heartbeat repeats it.
     let mut wait = Wait::new(Timeout::Peer);
     while daemon.node().is_data() {
         if !remembers(daemon, quorum, id)? {

@@ -1,8 +1,9 @@
 //! Reserves a resource for one process, until the process releases it or ends.
 //!
-//! `bench volume` writes back what it has read, which is safe only while nobody else writes. So the shard lets no
-//! other client attach ([`twinblk_datapath`]), and the daemon undoes everything that was changed for it, whatever
-//! happens to the process (docs/dev/design.md#administration).
+//! `twinadm bench volume` writes back what it has read, which is safe only while nobody else writes. So the shard, the
+//! event loop thread that serves the resource, lets no other client attach. On request the peer is disconnected too.
+//! The reservation lasts as long as the process's control connection, so the daemon undoes both changes even if the
+//! process is killed (docs/dev/design.md#administration).
 
 use std::io;
 use std::sync::mpsc::sync_channel;

@@ -1,4 +1,12 @@
 //! `suspend-io` and `resume-io`: guests' writes wait while an administrator takes snapshots.
+//!
+//! Two kinds of command exclude each other on a resource: those that suspend writes (`Way::Suspending`), and those that
+//! end a suspension or give up the Primary role (`Way::Leaving`). Otherwise writes could continue, here or on the next
+//! Primary, just after an administrator was told that they are suspended. `Claims` counts the running commands of each
+//! kind in the resource's passage, and a `Passing` is one command's entry in that count.
+//!
+//! The replication engine holds the writes; `Snapshot` here is a copy of its status. A suspension proves something only
+//! while this node has a lease, the peer's time-limited promise not to take over.
 
 use std::time::Duration;
 
@@ -20,7 +28,7 @@ use twinblk_host::wait::{Deadline, Timeout};
 use twinblk_net::request::Asker;
 use twinblk_policy::preconditions;
 
-/// Keeps orders of the other kind from beginning. An order holds it until its end.
+/// While it exists, commands of the opposite `Way` cannot begin on the resource.
 pub(crate) struct Passing<'a> {
     claims: &'a Claims,
     resource: ResourceId,
@@ -170,6 +178,8 @@ fn no_longer_primary(local: Local<'_>) -> ErrorReport {
     unmet.report(local.name(), local.node_name(), local.peer_name())
 }
 
+/// Registers a command of the kind `way`. `None` if a command of the opposite kind is running, unless `force` overrides
+/// that.
 pub(crate) fn pass<'a>(
     claims: &'a Claims,
     resource: &ResourceConfig,

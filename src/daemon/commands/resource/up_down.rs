@@ -1,4 +1,14 @@
-//! Brings resources up and down: the steps between the shard, the controller and the disks.
+//! Brings resources up and down: for `twinadm up` and `down`, at the daemon's start, and at its orderly stop.
+//!
+//! Going up adds the resource to a shard (the event loop thread that runs its replication engine and NBD socket),
+//! attaches its disks, and then gives the order `Up` to the controller, the quorum thread that decides who is Primary.
+//! Going down does the reverse, after the guest and other clients have left. An orderly stop calls `hand_over_all`,
+//! `quiesce_all` and `remove_all`.
+//!
+//! Both threads publish their state on the board, the daemon's shared state, where these functions wait for each step.
+//! A `Claim` is a per-resource lock against concurrent ups and downs. The view is the voters' agreed record of the
+//! Primary and the in-sync replicas. A hold is a flag in the view, set when an operator demotes the Primary, that
+//! forbids automatic promotion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,12 +54,14 @@ use twinblk_net::request::Answers;
 use twinblk_policy::guests::Stop;
 use twinblk_quorum::controller::{Command, OrderRefusal};
 
+/// How long an orderly stop waits for the peer to take a resource over.
 fn hand_over_timeout(board: &BoardState, resource: ResourceId) -> Duration {
     let is_held_off = board
         .controller_state(resource)
         .is_some_and(|it| it.hold_off.is_some());
     match is_held_off || board.hooks.may_ask() {
-        // The peer must be added first, or asks its hook. Without an arbitrator it cannot take over later.
+        // The peer must first rejoin the in-sync replicas, or run its hook `pre-promote`. The wait is worth it: without an
+        // arbitrator, the peer cannot take over once this daemon is gone.
         true => fixed::PRE_PROMOTE_HOOK + Timeout::Peer,
         false => Timeout::Brief.get(),
     }
@@ -211,7 +223,7 @@ pub(crate) fn up(
 /// The end of the answer to `up`: what has become of an operator's hold on `holder`, and what ends it.
 fn tell_of_hold(local: Local<'_>, holder: NodeId) -> String {
     let name = local.name();
-    // It had served from its peer's disk, and gets a resync only from a Primary.
+    // The holder served from its peer's disk, so its own replica is stale, and only a Primary can resync it.
     if counts_on_only(local, holder.peer()) {
         let peer = local.daemon.node_name(holder.peer());
         return format!(

@@ -1,4 +1,8 @@
-//! Orders about resyncs: pause them, resume them, set their speed.
+//! Commands that steer a resource's resyncs: pause and resume them, set their speed, or put one ahead of the others.
+//!
+//! Pause and speed are settings of the replication engine. They are sent to its event loop thread (shard), and the
+//! command waits until the engine's status shows them. A priority is noted in the daemon's shared state, for the
+//! scheduler that limits how many resyncs run in parallel.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -105,10 +109,10 @@ fn order_resync(
     shards: &Shards,
     order: ResyncOrder,
     timeout: Option<Duration>,
-    is_so: impl Fn(&replicator::engine::Snapshot) -> bool,
+    is_applied: impl Fn(&replicator::engine::Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
     shards.admin(local.resource, AdminRequest::Resync(order));
-    if local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), is_so) {
+    if local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), is_applied) {
         return Ok(());
     }
     let what = format!("no answer about the resyncs of {}", local.name());

@@ -1,7 +1,9 @@
-//! `invalidate` and `invalidate-remote`: throw a Secondary's data away.
+//! `invalidate` and `invalidate-remote`: discard a Secondary's data, so that all of it is resynced from the peer.
 //!
-//! An order that cannot succeed is refused here, at once and with a reason. The rest is up to the engine: it waits
-//! for a view without this replica, and then records that the replica holds nothing of use.
+//! A command that cannot succeed, or would destroy the last good copy, is refused here, at once and with a reason. The
+//! rest is up to the replication engine. It waits for a view (the voters' agreed record of the Primary and the in-sync
+//! replicas) that no longer lists this replica as in sync, and then records in its metadata that the replica is
+//! invalid. `Snapshot` is a copy of the engine's status, and the board is the daemon's shared state.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -26,12 +28,12 @@ use twinblk_policy::preconditions;
 use twinblk_quorum::controller::PeerClaim;
 
 /// Lets only one client at a time wait for this order, so that a client that takes the order back takes back its own.
-struct Sole<'a> {
+struct InvalidateGuard<'a> {
     all: &'a Mutex<BTreeSet<ResourceId>>,
     mine: ResourceId,
 }
 
-impl<'a> Sole<'a> {
+impl<'a> InvalidateGuard<'a> {
     fn of(all: &'a Mutex<BTreeSet<ResourceId>>, mine: ResourceId) -> Option<Self> {
         let fresh = lock(all).insert(mine);
         // Made only for the first client: dropping it lets the next one in.
@@ -39,7 +41,7 @@ impl<'a> Sole<'a> {
     }
 }
 
-impl Drop for Sole<'_> {
+impl Drop for InvalidateGuard<'_> {
     fn drop(&mut self) {
         lock(self.all).remove(&self.mine);
     }
@@ -50,7 +52,7 @@ fn lock(all: &Mutex<BTreeSet<ResourceId>>) -> MutexGuard<'_, BTreeSet<ResourceId
 }
 
 /// What decides whether data may be thrown away.
-struct Known {
+struct ReplicaFacts {
     engine: Snapshot,
     view: Option<View>,
     /// The peer's daemon was heard lately, whether or not the replicas are connected.
@@ -75,7 +77,8 @@ pub(crate) fn invalidate(
     }
     check_may_invalidate(local.daemon, local.resource, from, &known)?;
     check_discard(local.daemon, local.resource, from, &known, yes_discard)?;
-    let Some(_sole) = Sole::of(&local.daemon.resources().invalidating, local.id()) else {
+    let Some(_sole) = InvalidateGuard::of(&local.daemon.resources().invalidating, local.id())
+    else {
         let why = "another client is waiting for the same command".to_owned();
         let what = refusing(local.daemon, local.name(), from);
         return Err(Code::OrderUnderWay.error(what, why));
@@ -125,17 +128,17 @@ fn check_kept(
 
 /// Collects what decides about the order. A peer that has just started gets time for its first word about the
 /// resource.
-fn known(local: Local<'_>) -> Option<Known> {
-    let told = |known: &Known| known.peer.is_some() || !known.peer_seen;
+fn known(local: Local<'_>) -> Option<ReplicaFacts> {
+    let told = |known: &ReplicaFacts| known.peer.is_some() || !known.peer_seen;
     let patient = local
         .daemon
         .wait(Timeout::Brief, |board| known_to(local, board).filter(told));
     patient.or_else(|| local.daemon.read(|board| known_to(local, board)))
 }
 
-fn known_to(local: Local<'_>, board: &BoardState) -> Option<Known> {
+fn known_to(local: Local<'_>, board: &BoardState) -> Option<ReplicaFacts> {
     let known = board.resources.get(&local.id())?;
-    Some(Known {
+    Some(ReplicaFacts {
         engine: known.shard.as_ref()?.engine.clone(),
         view: known.controller.as_ref().and_then(|it| it.view),
         peer: known.controller.as_ref().and_then(|it| it.peer),
@@ -147,7 +150,7 @@ fn check_may_invalidate(
     daemon: &Daemon,
     resource: &ResourceConfig,
     from: &str,
-    known: &Known,
+    known: &ReplicaFacts,
 ) -> Result<(), ErrorReport> {
     let (name, node) = (&resource.name, daemon.name());
     let engine = &known.engine;
@@ -207,7 +210,7 @@ fn check_discard(
     daemon: &Daemon,
     resource: &ResourceConfig,
     from: &str,
-    known: &Known,
+    known: &ReplicaFacts,
     yes_discard: Option<u64>,
 ) -> Result<(), ErrorReport> {
     let engine = &known.engine;
@@ -303,13 +306,13 @@ mod tests {
     #[test]
     fn a_client_that_is_refused_lets_no_other_one_in() {
         let (all, resource) = (Mutex::default(), ResourceId(1));
-        let first = Sole::of(&all, resource);
+        let first = InvalidateGuard::of(&all, resource);
         assert!(first.is_some());
         for _ in 0..2 {
-            assert!(Sole::of(&all, resource).is_none());
+            assert!(InvalidateGuard::of(&all, resource).is_none());
         }
         drop(first);
-        assert!(Sole::of(&all, resource).is_some());
+        assert!(InvalidateGuard::of(&all, resource).is_some());
     }
 
     /// Story: the first resync to kvm-b waits for its turn, and somebody wants to hurry it with `invalidate`. Then
@@ -335,11 +338,11 @@ mod tests {
     #[test]
     fn an_order_belongs_to_one_client_until_it_is_over() {
         let all = Mutex::default();
-        let first = Sole::of(&all, ResourceId(1)).expect("nobody else waits");
-        assert!(Sole::of(&all, ResourceId(1)).is_none());
-        assert!(Sole::of(&all, ResourceId(2)).is_some());
+        let first = InvalidateGuard::of(&all, ResourceId(1)).expect("nobody else waits");
+        assert!(InvalidateGuard::of(&all, ResourceId(1)).is_none());
+        assert!(InvalidateGuard::of(&all, ResourceId(2)).is_some());
         drop(first);
-        assert!(Sole::of(&all, ResourceId(1)).is_some());
+        assert!(InvalidateGuard::of(&all, ResourceId(1)).is_some());
     }
 
     #[test]
@@ -371,7 +374,7 @@ mod tests {
                         InSync::only(daemon.node())
                     }
                 });
-                let known = Known {
+                let known = ReplicaFacts {
                     engine,
                     view: in_sync.map(|in_sync| View { in_sync, ..view() }),
                     peer_seen: true,

@@ -1,4 +1,9 @@
-//! `verify`: compares both replicas, repairs differences if ordered to, or stops.
+//! `twinadm verify`: starts or stops an online comparison of both replicas, optionally with a repair that rewrites
+//! differing blocks from the Primary's copy.
+//!
+//! The replication engine does the work in the background. This file checks that it may begin, sends the request to the
+//! engine's event loop thread (shard), and waits until a copy of the engine's status (`Snapshot`) shows that it has
+//! begun or stopped.
 
 use std::time::Duration;
 
@@ -169,9 +174,9 @@ pub(crate) fn until_in_sync(
 fn await_verify(
     local: Local<'_>,
     timeout: Option<Duration>,
-    is_so: impl Fn(&Snapshot) -> bool,
+    is_applied: impl Fn(&Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
-    if local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), is_so) {
+    if local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), is_applied) {
         return Ok(());
     }
     Err(no_answer(local.resource))

@@ -1,7 +1,10 @@
-//! `primary --accept-loss`: ends the warning about a lossy activation, and its hold on failback.
+//! `primary --accept-loss`: the operator acknowledges that a promotion may have lost writes. That ends the warning, and
+//! allows automatic failback again.
 //!
-//! The view keeps its mark, so clients from before the loss stay locked out (R17). Nothing is stored: a restart of the
-//! Primary ends the activation, and a Secondary asks the Primary.
+//! Such a promotion marks its view (the voters' agreed record of who is Primary) as lossy. The view keeps that mark, so
+//! that clients from before the loss, whose caches may not match the disk, stay locked out (R17). The acceptance is
+//! kept only in memory: after a restart the Primary needs a new view anyway, and a Secondary learns of the acceptance
+//! from the Primary's status.
 
 use replicator::types::{ResourceId, Role, ViewNumber};
 use twinblk_api::{Code, Verb};

@@ -1,6 +1,9 @@
 //! Disks that an operator declared equal (`create-md --assume-clean`). Before the first Primary serves, both must
 //! have been declared so, for the same data. Otherwise everything would be copied although the operator was promised
 //! that nothing is.
+//!
+//! The replication engines compare the declarations when they connect, and report an `Equality`. So `primary` waits
+//! briefly for that first connection. A planned move is refused until a verify has confirmed the declaration.
 
 use replicator::engine::Equality;
 use replicator::types::ConnectionState;
@@ -13,19 +16,19 @@ use twinblk_host::wait::Timeout;
 
 /// What is known of the peer of a new resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Meeting {
+enum PeerContact {
     /// Nothing more will be learnt, or nothing more matters.
     Over(Equality),
     /// The peer's replica may connect at any moment.
     Awaited,
-    /// By its last beacon, the peer does not have the resource up.
+    /// By its last heartbeat, the peer does not have the resource up.
     Unlikely,
 }
 
 /// Refuses the first Primary of a resource if only one replica was declared equal, or if both were and they are
 /// not.
 pub(crate) fn check_said_equal(local: Local<'_>) -> Result<(), ErrorReport> {
-    let Some(equality) = meet(local) else {
+    let Some(equality) = await_equality(local) else {
         return Ok(());
     };
     let (name, node) = (local.name(), local.node_name());
@@ -93,34 +96,35 @@ pub(crate) fn check_compared(local: Local<'_>) -> Result<(), ErrorReport> {
         .next("then run this command again"))
 }
 
-fn meet(local: Local<'_>) -> Option<Equality> {
-    let over = |board: &BoardState| match meeting(local, board) {
-        Meeting::Over(equality) => Some(equality),
-        Meeting::Awaited | Meeting::Unlikely => None,
+/// Waits until the replicas have connected, or are not expected to. `None` if that stays open.
+fn await_equality(local: Local<'_>) -> Option<Equality> {
+    let over = |board: &BoardState| match peer_contact(local, board) {
+        PeerContact::Over(equality) => Some(equality),
+        PeerContact::Awaited | PeerContact::Unlikely => None,
     };
-    // The last beacon may be older than the command.
+    // The peer's last heartbeat may be older than the command, so a short wait is always needed.
     let soon = local.daemon.wait(Timeout::Brief.get() / 2, over);
-    let patient = || match local.daemon.read(|board| meeting(local, board)) {
+    let patient = || match local.daemon.read(|board| peer_contact(local, board)) {
         // Only a replica that was declared equal waits for a peer that seems not to have the resource up.
-        Meeting::Unlikely if !local.engine(|it| it.equality == Equality::Assumed) => None,
+        PeerContact::Unlikely if !local.engine(|it| it.equality == Equality::Assumed) => None,
         _ => local.daemon.wait(Timeout::Thread, over),
     };
     soon.or_else(patient)
 }
 
-fn meeting(local: Local<'_>, board: &BoardState) -> Meeting {
+fn peer_contact(local: Local<'_>, board: &BoardState) -> PeerContact {
     let id = local.id();
     let (Some(controller), Some(shard)) = (board.controller_state(id), board.shard_state(id))
     else {
-        return Meeting::Awaited;
+        return PeerContact::Awaited;
     };
     let greets = shard.engine.connection == ConnectionState::Connecting;
     match controller.peer {
-        _ if controller.view.is_some() => Meeting::Over(Equality::Known),
+        _ if controller.view.is_some() => PeerContact::Over(Equality::Known),
         _ if !greets || !is_heard(board, local.daemon.peer()) => {
-            Meeting::Over(shard.engine.equality)
+            PeerContact::Over(shard.engine.equality)
         }
-        Some(peer) if peer.up => Meeting::Awaited,
-        _ => Meeting::Unlikely,
+        Some(peer) if peer.up => PeerContact::Awaited,
+        _ => PeerContact::Unlikely,
     }
 }

@@ -1,5 +1,6 @@
-//! Lets the peer catch up while guests continue, before the Primary moves. Under protocols A and B the peer may lack
-//! many seconds of writes, and `Quiesce` would hold guests until it has them.
+//! Lets the peer catch up while guests continue, before a planned move of the Primary. Under the asynchronous protocols
+//! A and B the peer may lack many seconds of writes, and the move would hold all guest I/O until the peer has them. So
+//! the replication engine is first told to throttle the guests (`Hurry`), until its status shows a small lag.
 
 use std::time::Duration;
 

@@ -1,4 +1,9 @@
-//! `primary` and `secondary`: change the role of this node.
+//! `twinadm primary` and `secondary`: change this node's role for a resource.
+//!
+//! The role change itself is an order to the controller, the quorum thread, which has the voters commit a new view:
+//! their agreed record of who is Primary. This file does what surrounds it. Before a demotion it stops the guest and
+//! waits for NBD clients to leave. After a promotion it waits until the replication engine serves and has a lease, the
+//! peer's time-limited promise not to take over. Progress is read from the board, the daemon's shared state.
 
 use std::time::Duration;
 

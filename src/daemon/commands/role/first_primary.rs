@@ -1,4 +1,10 @@
-//! Examines the disks of both nodes before the first `primary` of a resource, for [`twinblk_policy::first_promotion`].
+//! Guards the first `twinadm primary` of a new resource. The first Primary's disks are copied over the peer's, so
+//! promoting the wrong node would destroy data.
+//!
+//! This file examines the local disks (known signatures, all zeroes or not, size), asks the peer for the same, and
+//! words the refusals. The pure module [`twinblk_policy::first_promotion`] decides. If the operator accepts that the
+//! peer's data is overwritten, the peer records that permission in its metadata; without it, the peer refuses the
+//! resync.
 
 use std::path::PathBuf;
 use std::sync::mpsc;
@@ -111,7 +117,11 @@ pub(crate) fn new_disks(daemon: &Daemon, resource: &ResourceConfig) -> Option<Ve
     let disks: Vec<_> = replicas.map(|it| it.disk.clone()).collect();
     let (found, told) = mpsc::channel();
     // Fails if the caller has given up waiting for a disk that hung.
-    let look = move || found.send(look_at(&meta, &disks)).unwrap_or_default();
+    let look = move || {
+        found
+            .send(examine_new_disks(&meta, &disks))
+            .unwrap_or_default()
+    };
     let thread = std::thread::Builder::new().name("look".to_owned());
     thread.spawn(look).ok()?;
     Wait::new(Timeout::Disk).recv(&told).known()
@@ -210,7 +220,7 @@ fn refused_first(daemon: &Daemon, name: &str, refusal: FirstPromotionRefusal<'_>
     }
 }
 
-fn look_at(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
+fn examine_new_disks(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
     let own = superblock_in(meta);
     let own = own.filter(|it| it.is_new() && !it.assumed_equal);
     let Some(own) = own else {
@@ -364,7 +374,7 @@ mod tests {
         for page in plan.pages {
             file.write_all_at(&page.bytes, page.offset.0).unwrap();
         }
-        let there = look_at(&MetaPlace::external(meta), &[image]);
+        let there = examine_new_disks(&MetaPlace::external(meta), &[image]);
         // Everything will be copied, so it does not matter what the disk held when it was made.
         assert_eq!(there[0].still_zeroes, None);
         let here = disk(None, Some(true));

@@ -1,6 +1,9 @@
-//! `primary RES --force` first says what would be lost. It is carried out only when the operator confirms that with
-//! the resource's name and the number of the view that is given up. What can be forced at all is decided by the
-//! controller.
+//! `twinadm primary RES --force`: promotes a node although it may lack data or quorum.
+//!
+//! The command first tries an ordinary promotion if that can succeed, and otherwise says what would be lost. Force is
+//! used only when the operator confirms with `--yes-lose=RES@VIEW`. A view is the voters' agreed, numbered record of
+//! the Primary and the in-sync replicas. The controller, the quorum thread, decides what can be forced at all. Its
+//! `Why` lists the blockers: the unmet preconditions of a promotion.
 
 use std::time::Duration;
 
@@ -23,7 +26,7 @@ use twinblk_quorum::controller::{Blocker, Command, ForceLoss, Keeper, Why};
 
 /// Waited in addition to the longest lease: by then a silent voter counts as absent, and a replica that may have more
 /// data had time to appear.
-const SILENCE_TELLS: Duration = Duration::from_secs(6);
+const SILENCE_MARGIN: Duration = Duration::from_secs(6);
 
 /// Whether the node serves, or should, and cannot go on without force: its lease is over, or too few voters are left
 /// that could ever add a peer to its view.
@@ -52,7 +55,7 @@ fn is_hopeless(why: &Why) -> bool {
 /// order, since force cannot replace a missing disk.
 fn silence_timeout(blockers: &[Blocker], grant: Duration) -> Option<Duration> {
     let no_disk = blockers.contains(&Blocker::NoReplica);
-    (!no_disk).then_some(grant + SILENCE_TELLS)
+    (!no_disk).then_some(grant + SILENCE_MARGIN)
 }
 
 /// What the operator must type: the resource, and the view that is given up.
@@ -281,7 +284,7 @@ mod tests {
         let silent = Blocker::NoQuorum { seen: 1 };
         assert_eq!(
             silence_timeout(&[silent], grant),
-            Some(grant + SILENCE_TELLS)
+            Some(grant + SILENCE_MARGIN)
         );
         assert_eq!(silence_timeout(&[Blocker::NoReplica, silent], grant), None);
     }

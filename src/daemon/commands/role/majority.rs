@@ -1,4 +1,6 @@
-//! Checks that an order can be recorded at all, before a guest is stopped for it.
+//! Checks that a majority of the voters is reachable, before `secondary` or `down` stops a guest. Giving up the Primary
+//! role must be committed by a vote. Without a majority the controller (the quorum thread) would refuse the command,
+//! and the guest would have been stopped for nothing.
 
 use replicator::types::VoterSet;
 use twinblk_api::ErrorReport;

@@ -1,4 +1,12 @@
-//! An operator's choice of a node that overrides the preferred one, and how a resource stands to that preference.
+//! Keeps automatic failback from undoing an operator's command, and describes a resource's placement for `status` and
+//! `why`.
+//!
+//! A resource may have a preferred node, to which the placement monitor (a background thread) moves it back. A `move`
+//! or `primary` that puts it on the other node is a choice against that preference. The choice is stored as a `Mark` in
+//! the placement file, and suspends failback until `twinadm up`. That file also has each resource's `Trial`, which
+//! records whether its guest has failed to start here.
+//!
+//! The file ends with this node's ping results, by which placement compares the two hosts' networks.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -25,8 +33,8 @@ use twinblk_policy::guests::Trial;
 use twinblk_quorum::controller::placement::PlacementPolicy;
 use twinblk_quorum::controller::placement::reach::{Seen, lost};
 
-/// Records the choice of an order by hand against the preference, before it is carried out: it holds from now
-/// on, whatever happens to this process. `None` for any other order.
+/// If `verb` puts a resource on the node that is not preferred, records that choice before the command is carried out,
+/// so that it survives a crash of the daemon. `None` for any other command.
 pub(crate) fn begin_choice(
     daemon: &Daemon,
     placement_file: &PlacementFile,

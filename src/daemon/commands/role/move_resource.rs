@@ -1,7 +1,16 @@
-//! `move RES NODE`: the planned change of the Primary, in one order, given on any node.
+//! `twinadm move RES NODE`: the planned change of the Primary. `node drain` and automatic placement use the same
+//! `Mover`.
 //!
-//! The Primary carries it out: the data node that gives the resource up. Any other node that is asked passes the
-//! order on to it, once.
+//! The command may be given on any node, and is passed on, once, to the current Primary. That node
+//! 1. runs every check that can refuse while the workload (guest or service) still runs (`prepare`),
+//! 2. migrates the guest live, or stops the workload and sends its definition, UEFI variables and TPM state to the
+//! peer,
+//! 3. has the controller (the quorum thread) step down, so that the voters commit a view, their agreed record, that
+//! names the peer as Primary (`hand_over`),
+//! 4. waits until the peer serves and the workload runs there.
+//!
+//! State is read from the board, the daemon's shared state. A peer's claim is what its last heartbeat (beacon) says
+//! about a resource.
 
 #[cfg(test)]
 mod tests;
@@ -159,8 +168,8 @@ impl Mover {
         name_kill(outcome, resource, kill)
     }
 
-    /// Like [`Self::move_resource`], but does not check that the guest runs on the other node. `still` may refuse once the
-    /// guest has stopped.
+    /// Like [`Self::move_resource`], but does not check that the guest runs on the other node. `final_check` may refuse
+    /// once the guest has stopped.
     pub(crate) fn move_volume(
         &self,
         reason: Reason,
@@ -168,13 +177,14 @@ impl Mover {
         resource: &ResourceConfig,
         timeout: Option<Duration>,
         progress: &mut Progress<'_>,
-        still: impl FnOnce() -> Result<(), ErrorReport>,
+        final_check: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
         let local = self.local(resource);
         let clients = clients_left_behind(local);
         let guest = guest_left_off(local, stop);
         let to = self.daemon.peer_name();
-        let mut outcome = self.move_stopping(reason, stop, resource, timeout, progress, still);
+        let mut outcome =
+            self.move_stopping(reason, stop, resource, timeout, progress, final_check);
         if let Ok(Reply::Done { changed, message }) = &mut outcome
             && *changed
         {
@@ -266,8 +276,9 @@ impl Mover {
         })
     }
 
-    /// Moves the volume unless `still` refuses. That is called last, when the guest has stopped as `stop` says and only
-    /// the order itself is left. A guest that migrates cannot come back, so then it is called before the migration.
+    /// Stops or migrates the guest as `stop` says, and moves the volume. `final_check` may refuse just before the
+    /// handover, when the guest has stopped. A guest that migrates cannot come back, so in that case it is called
+    /// before the migration.
     pub(crate) fn move_stopping(
         &self,
         reason: Reason,
@@ -275,16 +286,16 @@ impl Mover {
         resource: &ResourceConfig,
         timeout: Option<Duration>,
         progress: &mut Progress<'_>,
-        still: impl FnOnce() -> Result<(), ErrorReport>,
+        final_check: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
         let mut prepared = self.prepare(reason, stop, resource, timeout, progress)?;
         let (local, name, timeout) = (self.local(resource), &resource.name, prepared.timeout);
         // Stopping the guest may take a minute, and the peer may be drained meanwhile.
-        let still = || {
+        let final_check = || {
             prepared
                 .destination
                 .check(Load::Volume)
-                .and_then(|()| still())
+                .and_then(|()| final_check())
         };
         let refused = || format!("{name} was not moved to {}", self.daemon.peer_name());
         let mut forwarded = ForwardedPause::new(&self.daemon);
@@ -295,7 +306,7 @@ impl Mover {
             stop => stop,
         };
         if stop == Stop::Migrates {
-            return migrate(self, resource, timeout, progress, still);
+            return migrate(self, resource, timeout, progress, final_check);
         }
         // Somebody may have started it during the checks.
         let request = match prepared.was_off {
@@ -306,7 +317,7 @@ impl Mover {
         let _stopped = stop_guest(local, request, progress)?;
         // Again, for what the guest wrote while it shut down. A migration carries that itself.
         send_state(prepared.transfer.as_ref(), stop, progress)?;
-        still()?;
+        final_check()?;
         let handed = hand_over(self, local, timeout, progress)?;
         see_successor_serve(local, &handed)
     }

@@ -1,5 +1,9 @@
-//! The hook `pre-promote`: answers the controller's questions, and those of a Primary that is about to move a resource
-//! here (docs/dev/design.md#administration).
+//! Runs the administrator's hook `pre-promote`, a program that can veto this node's promotion
+//! (docs/dev/design.md#administration).
+//!
+//! There are two callers. The controller, the quorum thread, must not block, so it posts a numbered question on the
+//! board (the daemon's shared state), and gets the answer later. A Primary that is about to move a resource here asks
+//! over the network, before it stops the guest.
 //!
 //! Invariant: only a hook that ends by itself, and not with exit code 0, refuses. One that hangs or cannot be run
 //! delays a promotion, and prevents none.

@@ -1,4 +1,10 @@
-//! Tells `twinadm` what this host's replica or snapshot holds, so that it can compare copies without moving their data.
+//! Answers `ContentQuery`: the questions that `twinadm` and the peer ask about this host's replica and snapshots during
+//! backups, snapshots and restores.
+//!
+//! Most return allocated extents or digests of chunks, so that copies can be compared without moving their data. Others
+//! report free space in the pool, the clock, or the resource's identity. Three change something: they record that a
+//! snapshot was checked, enlarge a snapshot's copy-on-write space, or merge the record of removed volumes
+//! (generations).
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -73,7 +79,8 @@ pub(crate) fn answer(
     Ok(report)
 }
 
-/// A mapped volume admits no second client, so it is read through its device.
+/// Digests of a volume as the Primary serves it. A volume that is mapped as a block device admits no second NBD client,
+/// so it is read through that device.
 fn served_digests(
     subject: Subject<'_>,
     volume: u16,

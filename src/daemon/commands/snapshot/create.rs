@@ -5,6 +5,10 @@
 //! ```
 //!
 //! The guest waits only from the freeze to the thaw, and each step in between has a timeout.
+//!
+//! Freeze and thaw apply to the guest's filesystems, suspend and resume to the replication engine's writes. Prepare
+//! stores an incomplete record on each host, and commit marks it ready once the engine's status proves that no write
+//! happened in between. The Rust type `Snapshot` is a copy of that status; the storage snapshot is `SnapshotInfo`.
 
 use std::thread;
 use std::time::Duration;
@@ -233,7 +237,8 @@ impl Creation<'_> {
     /// Takes the copies while writes are suspended. Succeeds only if they were suspended all the time.
     fn take(&self, info: &SnapshotInfo, before: &Snapshot) -> Result<(), ErrorReport> {
         let (it, timeout) = (self.context, Some(self.timeout));
-        // `suspend_io` takes this command's `Passing` for another one that still waits, and withdraws nothing itself.
+        // `run` has registered this command as a suspender already. If `suspend_io` fails, it therefore believes that another
+        // command still wants the suspension, and leaves it in place. So the suspension is withdrawn here.
         let suspended =
             suspend_io(it.local(), it.claims, it.shards, timeout).map_err(|report| {
                 withdraw_suspension(it.local(), it.shards);

@@ -1,5 +1,8 @@
-//! Freezes the guest's filesystems for a snapshot. The thaw is recorded first, so a monitor does it if the agent answers
-//! late, or if the daemon is killed in between.
+//! Freezes the guest's filesystems through the QEMU guest agent while a snapshot is taken.
+//!
+//! A guest must never stay frozen. So the duty to thaw it (the debt) is stored on disk before the freeze, and settled
+//! after the thaw. If the agent answers late, or the daemon is killed in between, a background monitor finds the debt
+//! and thaws the guest.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
-//! Remembers on both hosts which volumes were removed, since a later volume may get the same number.
+//! Remembers on both hosts when each volume number was last removed from a resource. A later volume may get the same
+//! number, and a snapshot or backup from before the removal must not be taken for a copy of that new volume.
+//!
+//! Each host stores these times as `Generations`, and the hosts merge their records whenever they exchange them.
 
 use replicator::io::clock;
 use twinblk_api::{ContentQuery, ErrorReport, Generations};
@@ -7,7 +10,8 @@ use super::Subject;
 use super::records::{self, Records};
 use crate::state::daemon::Daemon;
 
-/// Call it once the volume has left the view, and before its number is free. Repeating it does no harm.
+/// Records that `volume` was removed, at a time no earlier than any existing snapshot. Call it once the voters have
+/// committed the removal, and before the number can be reused. Repeating it does no harm.
 pub(crate) fn note_removal(subject: Subject<'_>, volume: u16) -> Result<(), ErrorReport> {
     let times = subject
         .records()
@@ -46,7 +50,8 @@ pub(super) fn merge(subject: Subject<'_>, other: &Generations) -> Result<Generat
     Ok(new)
 }
 
-/// A resource that is created again gets the volumes of its backups by their numbers.
+/// Deletes the record of a removed resource, so that a resource that is created again under its name can be restored
+/// from its backups by volume number.
 pub(crate) fn forget(daemon: &Daemon, resource: &str) {
     if let Err(report) = Records::new(daemon, resource).set_generations(None) {
         tracing::warn!(resource, why = report.why, "{}", report.what);

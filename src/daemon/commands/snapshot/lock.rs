@@ -1,6 +1,8 @@
 //! The lock that keeps clients off a resource while a rollback or restore has left it half written.
 //!
-//! A task's record holds the lock. Version 0.2.0 stored it in a file of its own, which is converted when it is found.
+//! The lock is part of the stored record of the task (long-running command) that replaces the content: the record lists
+//! the incomplete volumes. This file reads the lock, and releases it on a Secondary once the Primary has. It also
+//! converts the file `replacement`, in which version 0.2.0 stored the lock, into a task record.
 
 use twinblk_api::{ContentOrigin, Replacement, TaskKind, TaskRecord};
 
@@ -30,7 +32,8 @@ pub(super) fn replacement(context: Subject<'_>) -> Option<Replacement> {
     })
 }
 
-/// The stored file does not say which volumes are written. `None`: it cannot be read.
+/// The task record for a lock file of version 0.2.0. That file does not say which volumes are written, so all count as
+/// incomplete. `origin` is `None` if the file cannot be read.
 fn operation(resource: &ResourceConfig, origin: Option<&ContentOrigin>) -> TaskRecord {
     let mut operation = TaskRecord::new(TaskKind::Restore, &resource.name);
     operation.incomplete = resource.volumes.iter().map(|it| it.id.0).collect();

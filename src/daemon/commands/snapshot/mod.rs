@@ -159,10 +159,7 @@ impl<'a> Subject<'a> {
 
     /// The resource's guest, if it is one of libvirt.
     fn domain(self) -> Option<&'a GuestConfig> {
-        self.resource
-            .guest
-            .as_ref()
-            .filter(|it| it.qemu.is_none() && it.service.is_none())
+        crate::readiness::libvirt_guest(self.resource)
     }
 
     /// Refuses if an external snapshot of libvirt lies on top of the volume. The volume then lacks the newest data, and

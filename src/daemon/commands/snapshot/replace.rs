@@ -1,5 +1,8 @@
-//! The daemon's steps of replacing a resource's content. A `twinadm` process writes the data through NBD, and its
-//! operation locks the resource.
+//! The daemon's steps of a rollback or restore, which replace a resource's content.
+//!
+//! A `twinadm` process writes the data through NBD. The record of its task (long-running command) locks the resource
+//! against other clients meanwhile. The process calls `begin`, writes, calls `sync` to make the data durable on both
+//! replicas and `restore_guest` for the guest's UEFI variables and TPM state, and unlocks with `end`.
 
 use std::path::Path;
 
@@ -31,7 +34,8 @@ pub(super) fn check_guest(context: Subject<'_>, has_guest_files: bool) -> Result
     })
 }
 
-/// One that `resumes` goes on whatever the peer says, since the resource is half written.
+/// Checks that the peer is ready, too. If it is not, the resource is unlocked again, unless the task `resumes` an
+/// interrupted one: the resource is half written then, so the task has to go on.
 pub(super) fn begin(context: Subject<'_>, resumes: bool, asker: Asker) -> Outcome {
     if !is_replacing(context, asker) {
         return Err(refusal(
@@ -52,7 +56,8 @@ fn prepare_peer(context: Subject<'_>) -> Outcome {
     send_guest_state(context)
 }
 
-/// A FLUSH is not enough: with `flush-sync = false` it does not wait for the peer. An operator's `suspend-io` stays.
+/// Makes all writes durable on both replicas, by suspending and resuming I/O. An NBD FLUSH is not enough: with
+/// `flush-sync = false` it does not wait for the peer. A suspension by an operator's `suspend-io` stays in effect.
 pub(super) fn sync(context: Subject<'_>) -> Outcome {
     let timeout = Some(Timeout::Change.get());
     let is_operators = context

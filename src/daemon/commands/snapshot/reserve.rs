@@ -1,4 +1,8 @@
 //! Gives a resource to one `twinadm` process, and keeps its guest and all other clients away meanwhile.
+//!
+//! A rollback, a restore, or a backup without snapshots needs that. The reservation is noted in the daemon's shared
+//! state (the board), and enforced by the shard, the event loop thread that accepts the resource's NBD clients. It
+//! lasts as long as the process's control connection.
 
 use std::sync::mpsc::sync_channel;
 

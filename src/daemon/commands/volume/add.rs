@@ -1,8 +1,12 @@
-//! `volume add`: a further volume joins a running resource (docs/dev/design.md#growing-adding-and-removing).
+//! `twinadm volume add`: a further volume joins a running resource (docs/dev/design.md#growing-adding-and-removing).
 //!
-//! This takes two steps. First each node takes the volume from its files and opens its disk (`adjust`, which this
-//! order gives on both): the volume waits. Then the Primary extends the view over it, as for a volume that grows
-//! (`resize_orders`). Nothing here decides about safety.
+//! All volumes of a resource lie one after another in one address space, the row. The view, the voters' agreed record
+//! of the resource, holds the row's total size. A volume that is configured, but lies beyond that size, is waiting.
+//!
+//! Adding takes two steps. First each node reads the volume from its configuration and opens its disk (`adjust`, which
+//! this command runs on both), so that it is waiting. Then the Primary's replication engine zeroes the disks and
+//! extends the view over the volume, as it does for a resize. The engine keeps the replicas consistent; this file
+//! checks that the configurations agree, and that no foreign data is zeroed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -224,7 +228,7 @@ fn open_volume(
     volume: &VolumeConfig,
 ) -> Result<Disk, ErrorReport> {
     let path = &volume.replica(daemon.node()).disk;
-    check_nobodys(daemon, resource, path)?;
+    check_disk_unowned(daemon, resource, path)?;
     // The process that held a busy device may still be exiting (R14).
     let opened = Wait::new(Timeout::Thread).retry(OpenError::is_transient, || Disk::open(path));
     let checked = opened.and_then(|mut disk| match volume.size {
@@ -329,12 +333,6 @@ pub(super) fn check_same_volumes(
 ) -> Result<(), ErrorReport> {
     let peer = daemon.peer_name();
     let what = format!("{} cannot be added or enlarged", growing.name);
-    if there.volumes == 0 {
-        let why = format!("the daemon of {peer} does not support this");
-        return Err(Code::VolumesDiffer
-            .error(what, why)
-            .next(format!("install this version of twinblk on {peer}, too")));
-    }
     if here.volumes != there.volumes {
         let why = format!("{peer} does not have the same volumes in its files");
         return Err(Code::VolumesDiffer.error(what, why).next(format!(
@@ -414,7 +412,7 @@ pub(crate) fn occupied(local: Local<'_>) -> Result<Vec<String>, ErrorReport> {
     let disks = waiting.map(|(_, volume)| &volume.replica(daemon.node()).disk);
     let mut occupied = Vec::new();
     for disk in disks {
-        check_nobodys(daemon, local.resource, disk)?;
+        check_disk_unowned(daemon, local.resource, disk)?;
         let guest = || defined_with(daemon.config().node(daemon.node()), disk, None);
         if needs_force(disk, is_blank(disk, ByteLen::ALL).ok().into(), guest)? {
             occupied.push(disk.display().to_string());
@@ -452,7 +450,7 @@ fn needs_force(
 }
 
 /// Refuses the disk of a running guest, of a loop device, or of another resource.
-fn check_nobodys(
+fn check_disk_unowned(
     daemon: &Daemon,
     resource: &ResourceConfig,
     disk: &Path,

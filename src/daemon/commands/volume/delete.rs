@@ -1,9 +1,11 @@
-//! `volume del`: a volume leaves its resource while the others are served; the last one also while none is
-//! (docs/dev/design.md#growing-adding-and-removing).
+//! `twinadm volume del`: removes a volume from its resource while the others are served. The last volume can also be
+//! removed while no node serves (docs/dev/design.md#growing-adding-and-removing).
 //!
-//! The voters decide a view that ends where the last volume begins, or one that includes the volume's tombstone, which
-//! `twinadm` has written into the files. From then on no client can open the volume, and each node releases its disk
-//! once its files do not define it any more (`adjust`).
+//! All volumes of a resource lie one after another in one address space, the row. The view, the voters' agreed record
+//! of the resource, holds the row's size. The last volume is removed by a view that ends where it begins. Any other
+//! volume is removed by a view that grows over its tombstone: a marker segment that `twinadm` has appended to the
+//! layout in the configuration files. From then on no client can open the volume, and each node releases its disk once
+//! its files no longer define it (`adjust`).
 //!
 //! Invariant: nothing is written to the disks of the volume. The operator is asked to change the files only after both
 //! nodes have recorded the view, because a replica whose files lack a volume of the view is not attached.
@@ -40,29 +42,29 @@ use twinblk_policy::guests::definition::{Source, names_export, sources};
 use twinblk_quorum::controller::Command;
 
 /// The volume that an order removes from its resource.
-struct Leaving<'a> {
+struct VolumeRemoval<'a> {
     resource: &'a ResourceConfig,
     volume: u16,
     /// `RESOURCE/VOLUME`, for messages.
     label: String,
-    way: Way,
+    way: RemovalMethod,
 }
 
 /// How the view comes to lack a volume.
 #[derive(Clone, Copy)]
-enum Way {
+enum RemovalMethod {
     /// It ends at this block, where the volume begins.
     Shorter(BlockCount),
     /// It grows by the tombstone at this block.
     Tombstone(BlockIndex),
 }
 
-impl Leaving<'_> {
+impl VolumeRemoval<'_> {
     /// Whether a resource of `blocks` has the volume.
     fn is_in(&self, blocks: Option<u64>) -> bool {
         blocks.is_none_or(|blocks| match self.way {
-            Way::Shorter(end) => blocks > end.0,
-            Way::Tombstone(block) => blocks <= block.0,
+            RemovalMethod::Shorter(end) => blocks > end.0,
+            RemovalMethod::Tombstone(block) => blocks <= block.0,
         })
     }
 
@@ -96,17 +98,17 @@ pub(crate) fn delete_volume(
     if is_in {
         check_may_leave(replicas, &leaving, &view)?;
         match leaving.way {
-            Way::Shorter(end) if view.held => {
+            RemovalMethod::Shorter(end) if view.held => {
                 shorten(daemon, quorum, &leaving, (end, &view), timeout, answers)?;
             }
-            Way::Shorter(to) => {
+            RemovalMethod::Shorter(to) => {
                 let request = AdminRequest::Shorten {
                     to,
                     view: view.number,
                 };
                 change_served(replicas, &leaving, request, timeout)?;
             }
-            Way::Tombstone(block) => {
+            RemovalMethod::Tombstone(block) => {
                 let request = tombstone_request(replicas, &leaving, block)?;
                 change_served(replicas, &leaving, request, timeout)?;
             }
@@ -118,7 +120,7 @@ pub(crate) fn delete_volume(
     drop(claim);
     let adjusted = adjust(adjuster, Some(name), false)
         .and_then(|_| Ok(replicas.ask_peer(rpc::adjust(Some(name), false))?));
-    let named = naming(daemon, &uses(replicas, &leaving, false)?);
+    let named = nodes_defining(daemon, &uses(replicas, &leaving, false)?);
     let label = &leaving.label;
     if named.is_empty() {
         let message = format!("{label} is gone: both nodes have released its disks");
@@ -141,7 +143,7 @@ pub(crate) fn delete_volume(
 /// The growth by the volume's tombstone, once both nodes have made room for it in their metadata.
 fn tombstone_request(
     replicas: Replicas<'_>,
-    leaving: &Leaving<'_>,
+    leaving: &VolumeRemoval<'_>,
     block: BlockIndex,
 ) -> Result<AdminRequest, ErrorReport> {
     let (resource, row) = (leaving.resource, leaving.resource.row());
@@ -175,7 +177,7 @@ fn leaving<'a>(
     daemon: &Daemon,
     resource: &'a ResourceConfig,
     volume: u16,
-) -> Result<Leaving<'a>, ErrorReport> {
+) -> Result<VolumeRemoval<'a>, ErrorReport> {
     let name = &resource.name;
     let volumes = &resource.volumes;
     let row = resource.row();
@@ -188,12 +190,14 @@ fn leaving<'a>(
             "if {peer} still has it: twinadm adjust {name} --node {peer}"
         )));
     };
-    let leaving = Leaving {
+    let leaving = VolumeRemoval {
         resource,
         volume,
         label: format!("{name}/{volume}"),
-        way: (row.tombstone(place))
-            .map_or(Way::Shorter(BlockCount(row.start(place).0)), Way::Tombstone),
+        way: (row.tombstone(place)).map_or(
+            RemovalMethod::Shorter(BlockCount(row.start(place).0)),
+            RemovalMethod::Tombstone,
+        ),
     };
     let refused =
         |why: String, next: String| Err(Code::NotTheLast.error(leaving.stays(), why).next(next));
@@ -250,7 +254,7 @@ fn view_known(local: Local<'_>) -> Result<View, ErrorReport> {
 /// Refuses unless this node serves the resource or none may, both replicas are up to date, and no known guest has the volume.
 fn check_may_leave(
     replicas: Replicas<'_>,
-    leaving: &Leaving<'_>,
+    leaving: &VolumeRemoval<'_>,
     view: &View,
 ) -> Result<(), ErrorReport> {
     let local = replicas.local;
@@ -322,7 +326,7 @@ fn check_may_leave(
 /// What this node and its peer know about the volume.
 fn uses(
     replicas: Replicas<'_>,
-    leaving: &Leaving<'_>,
+    leaving: &VolumeRemoval<'_>,
     may_leave: bool,
 ) -> Result<[VolumeUse; 2], ErrorReport> {
     let daemon = replicas.local.daemon;
@@ -434,7 +438,7 @@ fn guests_with(defined: Result<Vec<Defined>, LibvirtError>, export: &str) -> Vec
 fn shorten(
     daemon: &Daemon,
     quorum: &QuorumHandle,
-    leaving: &Leaving<'_>,
+    leaving: &VolumeRemoval<'_>,
     (end, view): (BlockCount, &View),
     timeout: Duration,
     answers: &dyn Answers,
@@ -464,7 +468,7 @@ fn shorten(
 /// Has the engine close the volume, and propose the view without it.
 fn change_served(
     replicas: Replicas<'_>,
-    leaving: &Leaving<'_>,
+    leaving: &VolumeRemoval<'_>,
     request: AdminRequest,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
@@ -504,14 +508,14 @@ fn change_served(
 /// configuration in force still defines it.
 fn await_records<'a>(
     replicas: Replicas<'a>,
-    leaving: &Leaving<'_>,
+    leaving: &VolumeRemoval<'_>,
 ) -> Result<Vec<&'a str>, ErrorReport> {
     let mut wait = Wait::new(Timeout::Disk).slow();
     loop {
         let has_it = |it: &VolumeUse| leaving.is_in(it.recorded_blocks);
         let why = match uses(replicas, leaving, false) {
             Ok(uses) if !uses.iter().any(has_it) => {
-                return Ok(naming(replicas.local.daemon, &uses));
+                return Ok(nodes_defining(replicas.local.daemon, &uses));
             }
             Ok(_) => "one of the nodes has not recorded the removal".to_owned(),
             Err(report) => report.why,
@@ -529,11 +533,12 @@ fn await_records<'a>(
     }
 }
 
-fn naming<'a>(daemon: &'a Daemon, [here, there]: &[VolumeUse; 2]) -> Vec<&'a str> {
+/// Names of the nodes whose configuration in force still defines the volume.
+fn nodes_defining<'a>(daemon: &'a Daemon, [here, there]: &[VolumeUse; 2]) -> Vec<&'a str> {
     let peer = daemon.peer_name();
     let nodes = [(here, daemon.name()), (there, peer)];
-    let naming = nodes.into_iter().filter(|(it, _)| it.is_named);
-    naming.map(|(_, node)| node).collect()
+    let defining = nodes.into_iter().filter(|(it, _)| it.is_named);
+    defining.map(|(_, node)| node).collect()
 }
 
 /// The node that can serve the resource after `view`, so that the other one gets what it lacks. It is not the last

@@ -1,4 +1,10 @@
-//! `map` and `unmap`: volumes as block devices of this host.
+//! `twinadm map` and `unmap`: make volumes block devices of this host, through the kernel's NBD driver, and remove them
+//! again.
+//!
+//! The `Mapper` creates and removes the devices. A mapped device has a claim on its volume, which keeps all other
+//! writers out. This file selects the volumes, refuses those that a managed service maps itself or that a guest on the
+//! peer may use, and words the errors. It also has the check by which other commands refuse to demote or move a mapped
+//! resource.
 
 use replicator::types::VolumeId;
 use twinblk_api::{Code, ErrorReport};

@@ -1,7 +1,9 @@
-//! Tells the guest that runs here the present size of one of its volumes.
+//! Tells the guest that runs here the new size of one of its volumes, after a resize.
 //!
-//! That takes a new connection. A QEMU without `reconnect-delay` fails the requests that meet the old one's end, so the
-//! guest is paused meanwhile. The pause is recorded first, so a daemon that dies in it resumes the guest when it starts.
+//! NBD reports the size only in the handshake, so the guest's connection is closed, and QEMU makes a new one. A QEMU
+//! without `reconnect-delay` fails the requests that are in flight then, so the guest is paused meanwhile. The duty to
+//! resume it (the debt) is stored on disk first. If this command fails or the daemon dies, a background monitor finds
+//! the debt and resumes the guest.
 
 use replicator::types::{BlockCount, VolumeId};
 use twinblk_api::{Code, Undo, UndoAction};

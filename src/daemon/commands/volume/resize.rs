@@ -1,5 +1,10 @@
-//! `resize`: makes a volume larger. The Primary measures both nodes' devices, refuses a size for which there is no
-//! room, and leaves the rest to the engines and the controller. Nothing here decides about safety.
+//! `twinadm resize`: makes a volume larger, on the Primary. `volume add` and `volume del` share its helpers.
+//!
+//! All volumes of a resource lie one after another in one address space, the row, and only the row's last segment can
+//! grow. This file measures both nodes' data and metadata devices (their room), refuses a size that does not fit, sends
+//! `Grow` to the replication engine on its event loop thread (shard), and reports progress. The engines zero the new
+//! space, and the voters then commit the new size; they alone keep the replicas consistent. `Snapshot` is a copy of the
+//! engine's status.
 
 use std::path::Path;
 use std::sync::mpsc::sync_channel;
@@ -186,7 +191,9 @@ impl Replicas<'_> {
         self.peers.ask_as(self.asker, peer, request)
     }
 
-    /// The value of `joins` for the growth: an inner volume goes on in a segment that waits on both nodes.
+    /// The field `joins` of the `Grow` request: a checksum of the row if the growth takes in a new segment, and 0
+    /// otherwise. A volume that is not the last one continues in such a segment, which both nodes must have configured
+    /// alike.
     fn joining(&self, growing: &Growing<'_>, total: BlockCount) -> Result<u32, ErrorReport> {
         let (resource, row) = (growing.resource, growing.resource.row());
         match row.waiting(total).count() {

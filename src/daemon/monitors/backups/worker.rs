@@ -1,5 +1,8 @@
-//! The process of one scheduled backup. It may hang on its file server for any time, even after it was killed, so it is
-//! polled, and its records say when to stop waiting for it.
+//! The `twinadm` process that makes one scheduled backup, as the backup monitor sees it.
+//!
+//! The process may hang on its file server for any time, even after it was killed, so it is polled instead of awaited.
+//! It registers its work with the daemon as a task record, and reports its progress there. Those records tell whether
+//! it is working, stalled or interrupted.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +25,7 @@ const NICE: i32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WorkerState {
-    Works,
+    Working,
     Stalled,
     /// It has ended, or nothing more is expected of it.
     Over,
@@ -71,7 +74,7 @@ impl BackupWorker {
         let records = self.records();
         match records.iter().find(|it| it.is_running()) {
             Some(record) if record.is_stalled() => WorkerState::Stalled,
-            Some(_) => WorkerState::Works,
+            Some(_) => WorkerState::Working,
             // A shutdown finds only backups that have a record.
             None if is_shutting_down || records.iter().any(TaskRecord::is_interrupted) => {
                 WorkerState::Over
@@ -80,7 +83,7 @@ impl BackupWorker {
             None if records.is_empty() && clock::now().since(self.began) >= STALL_TIMEOUT => {
                 WorkerState::Stalled
             }
-            None => WorkerState::Works,
+            None => WorkerState::Working,
         }
     }
 

@@ -1,8 +1,12 @@
-//! Probes and measures the volumes that share the same hardware.
+//! Probes and measures the volumes that share the same physical disks, to find dead or slow hardware.
+//!
+//! A probe is a small test read. The disk monitor calls `check` at the end of each measuring window. That turns the
+//! window's request latencies into speeds, allowing for the load from other volumes on the same hardware, and starts a
+//! round of probes. A disk's twin is its counterpart on the peer, with whose speed it is compared.
 //!
 //! A hundred probes at once would keep a hard disk busy for a second, and push a slow one over its timeout. So one
-//! thread probes its volumes in turn, within a budget of time. While a volume is dead, each probe gets a
-//! thread of its own, so that the others are still tested. A volume that hangs keeps one thread.
+//! thread probes its volumes in turn, within a budget of time. While a volume is dead, each probe gets a thread of its
+//! own, so that the others are still tested. A volume that hangs keeps one thread.
 
 use std::path::PathBuf;
 use std::thread::JoinHandle;
@@ -133,9 +137,9 @@ impl Hardware {
                 .chain(&others)
                 .map(|disk| (disk.path.clone(), disk.probe.clone())),
         );
-        let is_well = failed.is_empty() && self.rounds.is_empty();
+        let is_healthy = failed.is_empty() && self.rounds.is_empty();
         for due in due
-            .chunks(if is_well { usize::MAX } else { 1 })
+            .chunks(if is_healthy { usize::MAX } else { 1 })
             .map(<[_]>::to_vec)
         {
             let round = spawn_named("disk-probe", STACK_LEN, move || run_round(due));

@@ -3,6 +3,11 @@
 //! The Secondary's disk of an archive may get no request for months, and its death would show only at a failover.
 //! `hardware.rs` probes and measures, `policy::disk_health` judges, and `text.rs` describes. The peer repeats the
 //! warnings, as it does all others.
+//!
+//! This file keeps the list of watched disks: data, metadata, and the disk of the state directory. Time is divided into
+//! windows. At the end of each, the disks are grouped by their backing (the physical disks below them), their latencies
+//! are judged, and new probes (small test reads) are started. A disk counts as slow by comparison with its own past and
+//! with its counterpart on the peer.
 
 mod hardware;
 mod text;

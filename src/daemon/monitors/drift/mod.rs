@@ -1,8 +1,11 @@
-//! Asks the other nodes whether they run with the same configuration files as this one, and whether they hear each
-//! other: while the peer is silent, it matters whether the arbitrator hears it; otherwise, whether there is only one
-//! arbitrator. Only the hook `fence` depends on an answer: it is not run while the arbitrator may hear the peer.
+//! A background monitor that asks the other nodes four questions, each at its own interval:
+//! - Do they run with the same configuration files as this node? A difference (drift) is a warning in `status`.
+//! - While the peer is silent: does the arbitrator (the third voter, here the witness) still hear it? Then only the
+//!   link is down, and the hook `fence` is not run.
+//! - While all nodes answer: do both hosts reach the same arbitrator, and not two copies of it?
+//! - Does a guest on the peer write to a file outside its mirrored volume? Such a guest must not be started here.
 //!
-//! It also has the peer asked where the newest data of its guests are. That decides whether they are started here.
+//! The answers are published on the board, the daemon's shared state.
 
 pub(crate) mod probe;
 mod shared_problems;

@@ -61,7 +61,8 @@ const TO_SECONDARY: &[Code] = &[
     Code::GuestUnprotected,
 ];
 
-/// Fills the lists of problems.
+/// Sorts the problems in the other node's status, `theirs`, into the lists that this node repeats. An alarm is a
+/// problem that is more severe than a note.
 pub(super) fn of(own: &Status, theirs: &Status) -> Probed {
     let (known, mut shared) = (own.problems(), Probed::default());
     for mut problem in theirs.problems() {

@@ -1,5 +1,10 @@
-//! Ends the wait of guests for a fence: by the hook `fence` while the peer is silent, and by a question to the peer while
-//! it answers. [`twinblk_policy::fencing`] decides which, and when.
+//! Makes sure that a guest no longer runs on the peer, before it is started here after a takeover.
+//!
+//! If the administrator has installed the hook `fence`, such a guest owes a fence (a debt), and waits. While the peer
+//! is silent, the hook is run to fence that host. While the peer answers, it is asked whether the guest has ended
+//! there. The peer is spared (not fenced) while the arbitrator may still hear it. [`twinblk_policy::fencing`] decides
+//! which step is due; this file supplies the facts from the board, the daemon's shared state, and carries the step out.
+//! A `Waiting` is a resource, with the number of the promotion (activation) that the debt belongs to.
 //!
 //! Invariant: the hook runs only for a guest whose volume is served here. No volume waits for it.
 

@@ -6,7 +6,7 @@
 //! hooks except its orderly stop, and that not for long.
 //!
 //! Only two hooks are asked, and may say no: `pre_promote` and `fence`. The thread that watches starts a thread for each
-//! of their calls (`hooks::ask`); what they need to know is on the board (`state::hook_state`). No hook can delay a write.
+//! of their calls. The board is the daemon's shared state, and its generation counts its changes. No hook can delay a write.
 
 mod fence;
 mod triggers;
@@ -84,7 +84,7 @@ pub(crate) struct HooksThread {
 
 /// What a hook reads from its standard input: one line of JSON. Later versions only add fields.
 #[derive(Serialize)]
-struct Told<'a> {
+struct HookInput<'a> {
     schema: &'static str,
     hook: &'static str,
     time: &'a str,
@@ -97,7 +97,7 @@ struct Told<'a> {
     status: Option<&'a ResourceStatus>,
 }
 
-struct Errand {
+struct QueuedCall {
     call: Call,
     status: Arc<Status>,
 }
@@ -106,12 +106,12 @@ struct Errand {
 /// and a hook that waits for it must not delay the move of an address to the new host.
 struct Queues {
     progress: Arc<Progress>,
-    roles: SyncSender<Errand>,
-    others: SyncSender<Errand>,
+    roles: SyncSender<QueuedCall>,
+    others: SyncSender<QueuedCall>,
 }
 
 impl Queues {
-    fn of(&self, hook: Hook) -> &SyncSender<Errand> {
+    fn of(&self, hook: Hook) -> &SyncSender<QueuedCall> {
         match hook.is_of_roles() {
             true => &self.roles,
             false => &self.others,
@@ -119,11 +119,11 @@ impl Queues {
     }
 
     /// Queues a call. `false`: there is no room.
-    fn take(&self, errand: Errand) -> bool {
-        let hook = errand.call.hook;
+    fn take(&self, queued: QueuedCall) -> bool {
+        let hook = queued.call.hook;
         let of_roles = usize::from(hook.is_of_roles());
         self.progress.roles.fetch_add(of_roles, Ordering::AcqRel);
-        let is_taken = self.of(hook).try_send(errand).is_ok();
+        let is_taken = self.of(hook).try_send(queued).is_ok();
         if !is_taken {
             self.progress.roles.fetch_sub(of_roles, Ordering::AcqRel);
         }
@@ -149,7 +149,7 @@ pub(crate) fn start(
     let (ending, barrier) = (Arc::<AtomicBool>::default(), Arc::<Barrier>::default());
     let progress = Arc::<Progress>::default();
     let queue = || {
-        let (errands, queue) = mpsc::sync_channel(CALLS_MAX);
+        let (sender, queue) = mpsc::sync_channel(CALLS_MAX);
         let runner = Runner {
             directory: directory.clone(),
             barrier: Arc::clone(&barrier),
@@ -159,14 +159,15 @@ pub(crate) fn start(
         let progress = Arc::clone(&progress);
         let run = move || {
             let _ending = ending;
-            for errand in queue {
-                runner.run(&errand);
-                let of_roles = usize::from(errand.call.hook.is_of_roles());
-                progress.roles.fetch_sub(of_roles, Ordering::AcqRel);
+            for queued in queue {
+                runner.run(&queued);
+                let of_roles = usize::from(queued.call.hook.is_of_roles());
+                let counted = progress.roles.fetch_sub(of_roles, Ordering::AcqRel);
+                debug_assert!(counted >= of_roles, "a call is counted before it is queued");
             }
         };
         spawn_named("hooks", STACK_LEN, run)?;
-        io::Result::Ok(errands)
+        io::Result::Ok(sender)
     };
     let queues = Queues {
         progress: Arc::clone(&progress),
@@ -237,7 +238,7 @@ impl HookWatcher {
         let fences_from = clock::now().plus(timing(node.daemon.config().quorum.timing).suspicion);
         loop {
             let last = ending.load(Ordering::Acquire);
-            // One that cannot be looked at may hold a hook `fence`.
+            // Only a directory that is certainly absent counts as empty: an unreadable one may hold a hook `fence`.
             let found = std::fs::metadata(&directory).map_err(|error| error.kind());
             if found.map_or_else(|kind| kind == io::ErrorKind::NotFound, |it| !it.is_dir()) {
                 observer = None;
@@ -259,12 +260,12 @@ impl HookWatcher {
                 ));
                 let observer = observer.get_or_insert_with(Observer::default);
                 for call in observer.look(clock::now(), &status) {
-                    let errand = Errand {
+                    let queued = QueuedCall {
                         call,
                         status: Arc::clone(&status),
                     };
-                    let name = errand.call.hook.name();
-                    if !queues.take(errand) {
+                    let name = queued.call.hook.name();
+                    if !queues.take(queued) {
                         tracing::error!(
                             "{name}: {CALLS_MAX} calls of hooks are already waiting; it is not called"
                         );
@@ -301,15 +302,15 @@ struct Runner {
 }
 
 impl Runner {
-    fn run(&self, errand: &Errand) {
+    fn run(&self, queued: &QueuedCall) {
         self.barrier.pass();
-        let hook = errand.call.hook;
+        let hook = queued.call.hook;
         let path = self.directory.join(hook.name());
-        let about = errand.call.resource.as_deref().unwrap_or("the cluster");
+        let about = queued.call.resource.as_deref().unwrap_or("the cluster");
         let outcome = match run::is_there(&path) {
             Ok(false) => return,
             Ok(true) => {
-                let (status, call) = (&errand.status, &errand.call);
+                let (status, call) = (&queued.status, &queued.call);
                 let variables = [
                     ("TWINBLK_HOOK", hook.name()),
                     ("TWINBLK_NODE", status.node.as_str()),
@@ -322,7 +323,7 @@ impl Runner {
                 run::run(
                     subprocess::command(&path),
                     &variables,
-                    &told(errand),
+                    &told(queued),
                     fixed::HOOK,
                 )
                 .map_err(|why| defect::find(&path).map_or(why.to_string(), run::cannot_run))
@@ -337,33 +338,19 @@ impl Runner {
 }
 
 /// The line for the hook's standard input.
-fn told(errand: &Errand) -> Vec<u8> {
-    let (status, call) = (&errand.status, &errand.call);
+fn told(queued: &QueuedCall) -> Vec<u8> {
+    let (status, call) = (&queued.status, &queued.call);
     let name = call.resource.as_deref();
-    let resource = status
-        .resources
-        .iter()
-        .find(|it| Some(it.name.as_str()) == name);
-    let line = |resource: Option<&ResourceStatus>| {
-        let told = Told {
-            schema: SCHEMA,
-            hook: call.hook.name(),
-            time: &status.generated,
-            cluster: &status.cluster.name,
-            node: &status.node,
-            resource: name,
-            problem: call.problem.as_ref().map(Code::code),
-            status: resource,
-        };
-        let mut line = serde_json::to_vec(&told).unwrap_or_default();
-        line.push(b'\n');
-        line
-    };
-    let whole = line(resource);
-    match whole.len() <= run::STDIN_LEN_MAX {
-        true => whole,
-        false => line(None),
-    }
+    run::stdin_line(status, name, |resource| HookInput {
+        schema: SCHEMA,
+        hook: call.hook.name(),
+        time: &status.generated,
+        cluster: &status.cluster.name,
+        node: &status.node,
+        resource: name,
+        problem: call.problem.as_ref().map(Code::code),
+        status: resource,
+    })
 }
 
 #[cfg(test)]

@@ -188,7 +188,7 @@ fn a_warning_of_a_resource_hides_no_critical_problem() {
 #[test]
 fn a_hook_reads_one_line_that_fits_into_a_pipe() {
     let mut status = quiet();
-    let errand = |status: &Status| Errand {
+    let queued = |status: &Status| QueuedCall {
         call: Call {
             hook: Hook::PostPromote,
             resource: Some(status.resources[0].name.clone()),
@@ -196,12 +196,12 @@ fn a_hook_reads_one_line_that_fits_into_a_pipe() {
         },
         status: Arc::new(status.clone()),
     };
-    let line = told(&errand(&status));
+    let line = told(&queued(&status));
     let value: serde_json::Value = serde_json::from_slice(&line).unwrap();
     assert_eq!(value["hook"], "post-promote");
     assert_eq!(value["status"]["role"], "Primary");
     status.resources[0].status = Some("x".repeat(run::STDIN_LEN_MAX));
-    let line = told(&errand(&status));
+    let line = told(&queued(&status));
     assert!(line.len() < run::STDIN_LEN_MAX);
     let value: serde_json::Value = serde_json::from_slice(&line).unwrap();
     assert!(value["status"].is_null());
@@ -219,12 +219,12 @@ fn what_is_due_while_the_daemon_leaves_is_called_if_it_cannot() {
         barrier: Arc::clone(&barrier),
     };
     let (sender, done) = mpsc::channel();
-    let errand = Errand {
+    let queued = QueuedCall {
         call: Observer::default().look(at(0), &quiet()).remove(0),
         status: Arc::new(quiet()),
     };
     let run = thread::spawn(move || {
-        runner.run(&errand);
+        runner.run(&queued);
         sender.send(()).unwrap();
     });
     let held = done.recv_timeout(Duration::from_millis(200));

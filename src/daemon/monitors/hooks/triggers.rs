@@ -2,6 +2,10 @@
 //!
 //! Invariant: a script that follows the calls of `post-promote` and `post-demote` knows the role, and one that
 //! follows those of `problem` knows the problem that lasts.
+//!
+//! The hook thread feeds the `Observer`; nothing here does I/O. Changes are debounced: a `Settling` holds the value
+//! that was last `seen` and the one that was last `told` to a hook, and yields a call once the two have differed for
+//! long enough. A Primary that has lost its lease (the peer's promise not to take over) counts as demoted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,7 +40,7 @@ pub(super) struct Call {
 /// What hooks were called for so far.
 #[derive(Debug, Default)]
 pub(super) struct Observer {
-    resources: BTreeMap<String, Known>,
+    resources: BTreeMap<String, ResourceCalls>,
     problems: Problems,
 }
 
@@ -53,7 +57,7 @@ enum Standing {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ResourceCalls {
     /// Whether this node is Primary and has not lost its lease; `None` until a hook was called for that.
     primary: Settling<Option<bool>>,
     standing: Standing,
@@ -90,12 +94,12 @@ impl Observer {
 
     /// When to look again although nothing changed.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let resources = self.resources.values().filter_map(Known::due);
+        let resources = self.resources.values().filter_map(ResourceCalls::due);
         resources.chain(self.problems.next_deadline()).min()
     }
 }
 
-impl Known {
+impl ResourceCalls {
     fn standing_in(&self, resource: &ResourceStatus) -> Standing {
         let was_lost = self.standing == Standing::HasLostLease && self.primary.told != Some(true);
         match (resource.role, resource.suspended.as_deref()) {

@@ -1,5 +1,6 @@
-//! The monitor that pings the addresses of `[quorum] ping`. It puts the results on the board; the placement draws
-//! conclusions from them.
+//! A background monitor that pings the addresses of `[quorum] ping`, such as the guests' gateway. It publishes the
+//! results on the board, the daemon's shared state. The placement monitor moves resources away from a host that has
+//! lost an address which its peer still reaches.
 
 mod echo;
 
@@ -22,7 +23,7 @@ use twinblk_quorum::controller::placement::reach::{ROUND, Target};
 /// Pings all addresses once in each round.
 pub(crate) struct PingMonitor {
     publisher: Publisher<subject::Ping>,
-    watch: Watch,
+    pinger: Pinger,
     /// What is left of the last round.
     rest: Duration,
 }
@@ -34,8 +35,8 @@ impl PingMonitor {
         if addresses.is_empty() {
             return None;
         }
-        let watch = match Watch::new(addresses) {
-            Ok(watch) => watch,
+        let pinger = match Pinger::new(addresses) {
+            Ok(pinger) => pinger,
             Err(error) => {
                 tracing::warn!(
                     %error,
@@ -47,7 +48,7 @@ impl PingMonitor {
         };
         Some(Self {
             publisher,
-            watch,
+            pinger,
             rest: Duration::ZERO,
         })
     }
@@ -60,21 +61,21 @@ impl Monitor for PingMonitor {
 
     fn run(&mut self, _: &Node) {
         let begin = clock::now();
-        if self.watch.round(begin) {
-            self.watch.tell(&self.publisher);
+        if self.pinger.round(begin) {
+            self.pinger.tell(&self.publisher);
         }
         self.rest = ROUND.saturating_sub(clock::now().since(begin));
     }
 }
 
-struct Watch {
+struct Pinger {
     /// One socket for each address family in use.
     sockets: Vec<Echo>,
     targets: Vec<Target>,
     random: SystemRandom,
 }
 
-impl Watch {
+impl Pinger {
     fn new(addresses: &[IpAddr]) -> io::Result<Self> {
         let mut sockets = Vec::new();
         let mut refused = None;
@@ -172,8 +173,8 @@ mod tests {
     #[test]
     fn loopback_answers_and_a_broadcast_address_does_not() {
         let addresses = ["127.0.0.1", "127.255.255.255"].map(|it| it.parse().unwrap());
-        let mut watch = match Watch::new(&addresses) {
-            Ok(watch) => watch,
+        let mut pinger = match Pinger::new(&addresses) {
+            Ok(pinger) => pinger,
             Err(error) => {
                 assert!(std::env::var_os("CI").is_none(), "no ICMP socket: {error}");
                 println!("skipped: no ICMP socket: {error}");
@@ -181,9 +182,9 @@ mod tests {
             }
         };
         for _ in 0..5 {
-            watch.round(clock::now());
+            pinger.round(clock::now());
         }
-        let told = heard(&ping_status(&watch.targets, clock::now()));
+        let told = heard(&ping_status(&pinger.targets, clock::now()));
         let reached = told.iter().map(|it| (it.address, it.reached));
         assert_eq!(
             reached.collect::<Vec<_>>(),

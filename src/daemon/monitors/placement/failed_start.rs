@@ -1,7 +1,12 @@
 //! Moves a resource back to the node that it came from, if its guest does not start here.
 //!
-//! The order is `move`, with its checks and its way back. [`WayBack`] says whether it is time. What has to survive
-//! a restart of the daemon is in the [`Trial`](twinblk_policy::guests::Trial) of the placement file.
+//! The placement monitor calls this once a second. A guest is given up when its supervisor has stopped retrying the
+//! start. Each pass records how the guest fares in its [`Trial`](twinblk_policy::guests::Trial), which is stored in the
+//! placement file and so survives a restart of the daemon. For a guest that was given up, the pure [`WayBack`] decides
+//! whether to move back, from this node's facts and the peer's answer. The move is an ordinary one, with all its
+//! checks.
+//!
+//! An activation is one period in which this node is Primary. The board is the daemon's shared state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,18 +36,18 @@ const ASK_EVERY: Duration = Duration::from_secs(5);
 
 /// After this many checks in a row that find a client at the volume of a guest that was given up, somebody is
 /// working on it. A guest that has just ended leaves a connection for a moment.
-const LOOKS_IN_HAND: u32 = 3;
+const IN_USE_CHECKS: u32 = 3;
 
 /// A guest that was off for less than this may have been shut down because its host shuts down, which says nothing
 /// about the guest: libvirt stops guests first, and gives each of them five minutes by default.
-const OFF_FOR_GOOD: Duration = Duration::from_secs(30 * 60);
+const OFF_DELIBERATELY_AFTER: Duration = Duration::from_secs(30 * 60);
 
 /// What was seen of the guests here since the daemon started.
 #[derive(Default)]
-pub(super) struct Trials(BTreeMap<ResourceId, Seen>);
+pub(super) struct Trials(BTreeMap<ResourceId, GuestHistory>);
 
 #[derive(Default)]
-struct Seen {
+struct GuestHistory {
     /// Number of the newest activation here that followed one of the other node.
     taken: u64,
     /// Since when the guest runs.
@@ -71,7 +76,7 @@ impl Placer<'_> {
             let obstacle = self.obstacle(&resource, placement, seen);
             self.show_way_back(
                 &resource,
-                tell(obstacle.as_ref(), &names_of(self.daemon, &resource)),
+                describe_way_back(obstacle.as_ref(), &names_of(self.daemon, &resource)),
             );
             if obstacle.is_none() {
                 seen.said = None;
@@ -111,7 +116,7 @@ impl Placer<'_> {
     }
 
     /// Records how far the guest is. Returns why it was given up here, if it was.
-    fn note_attempt(&self, resource: &ResourceConfig, seen: &mut Seen) -> Option<String> {
+    fn note_attempt(&self, resource: &ResourceConfig, seen: &mut GuestHistory) -> Option<String> {
         let id = resource.id();
         let old = self.placement_file.trial(&resource.name);
         let now = clock::now();
@@ -137,7 +142,7 @@ impl Placer<'_> {
         };
         // Somebody restores or repairs the guest. What follows is for that operator to decide, also between two
         // steps of the work.
-        trial.came &= seen.used < LOOKS_IN_HAND;
+        trial.came &= seen.used < IN_USE_CHECKS;
         if trial != old {
             self.placement_file.note_trial(&resource.name, &trial);
         }
@@ -156,9 +161,9 @@ impl Placer<'_> {
         &self,
         resource: &ResourceConfig,
         placement: &Placement,
-        seen: &mut Seen,
+        seen: &mut GuestHistory,
     ) -> Option<MoveBackBlocker> {
-        let said = |seen: &Seen| seen.said.as_ref().map(|(_, said)| said.clone());
+        let said = |seen: &GuestHistory| seen.said.as_ref().map(|(_, said)| said.clone());
         let way = self.way_back(resource, placement, false);
         let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
         if way.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
@@ -204,8 +209,9 @@ impl Placer<'_> {
 
     /// Checks again right before the step that cannot be undone: somebody may be working on the guest.
     fn may_still_go(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
-        let look =
-            |board: &BoardState| attempt(board, resource, &mut Seen::default(), clock::now());
+        let look = |board: &BoardState| {
+            attempt(board, resource, &mut GuestHistory::default(), clock::now())
+        };
         let is_given_up = matches!(self.daemon.read(look), Some((_, Attempt::GivenUp(_))));
         is_given_up && (self.way_back(resource, placement, true).obstacle()).is_none()
     }
@@ -222,7 +228,7 @@ impl Placer<'_> {
 fn attempt(
     board: &BoardState,
     resource: &ResourceConfig,
-    seen: &mut Seen,
+    seen: &mut GuestHistory,
     now: Instant,
 ) -> Option<(u64, Attempt)> {
     let guest = &board.resources.get(&resource.id())?.guest;
@@ -234,7 +240,7 @@ fn attempt(
     // What was reported for an earlier activation does not count any more.
     let shown = guest.shown.as_ref();
     let shown = shown.filter(|it| it.activation == activation.number);
-    let look = Look {
+    let look = GuestCheck {
         runs: shown.is_some_and(|it| it.runs),
         past_mirror: shown.is_some_and(|it| it.is_past_mirror()),
         off_by_hand: shown.is_some_and(|it| it.off_by_hand),
@@ -253,7 +259,7 @@ fn remember(old: &Trial, arrived: bool, attempt: &Attempt, past_mirror: bool) ->
 }
 
 /// What one check finds about a guest whose volume is served here.
-struct Look {
+struct GuestCheck {
     runs: bool,
     /// It writes to a file of this host instead of the volume.
     past_mirror: bool,
@@ -261,9 +267,9 @@ struct Look {
     given_up: Option<String>,
 }
 
-impl Seen {
+impl GuestHistory {
     /// How far the guest is, by this check and the earlier ones.
-    fn judge(&mut self, look: Look, now: Instant) -> Attempt {
+    fn judge(&mut self, look: GuestCheck, now: Instant) -> Attempt {
         let since = |is_so: bool, old| is_so.then(|| earliest(old, Some(now))).flatten();
         self.runs_since = since(look.runs, self.runs_since);
         self.off_since = since(look.off_by_hand, self.off_since);
@@ -273,7 +279,7 @@ impl Seen {
                 settled: look.past_mirror || lasts(self.runs_since, SETTLED),
             },
             Some(why) => Attempt::GivenUp(why),
-            None if lasts(self.off_since, OFF_FOR_GOOD) => Attempt::Off,
+            None if lasts(self.off_since, OFF_DELIBERATELY_AFTER) => Attempt::Off,
             None => Attempt::Open,
         }
     }
@@ -320,7 +326,10 @@ fn says(view: &PeerView, resource: &str, peer: &str) -> PeerSays {
 
 /// Describes what happens to a guest that was given up here. `None` if its resource did not come from the other
 /// node.
-fn tell(obstacle: Option<&MoveBackBlocker>, names: &Names<'_>) -> Option<WayBackShown> {
+fn describe_way_back(
+    obstacle: Option<&MoveBackBlocker>,
+    names: &Names<'_>,
+) -> Option<WayBackShown> {
     let Names { resource, peer, .. } = names;
     let by_hand = format!("to move it there: twinadm move {resource} {peer}");
     let stays =
@@ -358,14 +367,14 @@ mod tests {
     /// that was off for the whole evening does not.
     #[test]
     fn a_guest_that_went_down_with_its_host_is_one_that_ran_there() {
-        let look = |runs| Look {
+        let look = |runs| GuestCheck {
             runs,
             past_mirror: false,
             off_by_hand: !runs,
             given_up: None,
         };
         for (minutes, ran) in [(25, true), (31, false)] {
-            let (mut seen, mut trial) = (Seen::default(), Trial::default());
+            let (mut seen, mut trial) = (GuestHistory::default(), Trial::default());
             let begin = Instant(1);
             trial = trial.after(false, &seen.judge(look(true), begin));
             assert!(trial.ran);
@@ -403,14 +412,14 @@ mod tests {
     #[test]
     fn a_guest_that_wrote_to_a_snapshots_file_here_is_not_given_back() {
         for past_mirror in [false, true] {
-            let look = Look {
+            let look = GuestCheck {
                 runs: true,
                 past_mirror,
                 off_by_hand: false,
                 given_up: None,
             };
             let came = Trial::default().after(true, &Attempt::Open);
-            let trial = came.after(false, &Seen::default().judge(look, Instant(1)));
+            let trial = came.after(false, &GuestHistory::default().judge(look, Instant(1)));
             assert_eq!(trial.came, !past_mirror);
         }
     }

@@ -1,7 +1,12 @@
-//! The monitor that moves resources back to their preferred nodes.
+//! The background monitor that moves resources without a command. Once a second it looks, in this order, for
+//! 1. a guest that does not start here, and may go back to the peer (`failed_start`),
+//! 2. a guest network that this host has lost, and the peer has not (`network_loss`),
+//! 3. a resource that may fail back to its preferred node (this file), or else one to relocate (`relocation`).
 //!
-//! It decides nothing: [`Placement`] judges facts from the board, and what it wishes is ordered as an operator
-//! would order `move`. While a pass hangs, nothing goes back.
+//! It decides nothing itself. It collects facts from the board (the daemon's shared state), the pure [`Placement`]
+//! judges them, and a due move runs like an operator's `twinadm move`. The placement file stores what must survive a
+//! restart: the times of past moves, which limit flapping, and a mark if an operator has chosen a node against the
+//! preference. While a pass hangs, nothing moves.
 
 mod failed_start;
 mod network_loss;
@@ -34,7 +39,7 @@ use crate::state::history::History;
 use crate::state::placement::{Chosen, PlacementFile};
 use crate::state::replicas::{self, serves};
 use failed_start::Trials;
-use network_loss::Loss;
+use network_loss::NetworkLoss;
 use relocation::Relocation;
 use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
@@ -64,7 +69,7 @@ pub(crate) struct PlacementMonitor {
     publisher: Publisher<subject::Placement>,
     mover: Arc<Mover>,
     placement: Placement,
-    loss: Loss,
+    loss: NetworkLoss,
     trials: Trials,
     relocation: Relocation,
 }
@@ -75,7 +80,7 @@ impl PlacementMonitor {
         mover.moves.recall_departures(daemon);
         let mut placement = Placement::default();
         for resource in daemon.resources().all() {
-            mend_clock(placement_file, &resource, &mut placement, clocks());
+            correct_move_times(placement_file, &resource, &mut placement, clocks());
             for unix_seconds in placement_file.went(&resource.name) {
                 placement.remember(resource.id(), unix_seconds);
             }
@@ -84,7 +89,7 @@ impl PlacementMonitor {
             publisher,
             mover: Arc::clone(mover),
             placement,
-            loss: Loss::default(),
+            loss: NetworkLoss::default(),
             trials: Trials::default(),
             relocation: Relocation::default(),
         }
@@ -140,7 +145,8 @@ impl Placer<'_> {
     fn go_back(&self, resource: &ResourceConfig, placement: &mut Placement) {
         let (id, name) = (resource.id(), &resource.name);
         let peer = self.daemon.peer_name();
-        // It will be off, and then stays. The failback would take its end for obedience, and boot it on the peer.
+        // The guest is powering off by itself, and should stay off. A failback would take that for the shutdown that it
+        // requests, and boot the guest on the peer.
         if is_exiting(&self.daemon.board, resource) {
             return;
         }
@@ -240,7 +246,7 @@ impl Placer<'_> {
         for resource in &resources {
             self.end_mark(resource);
             let clocks = clocks();
-            mend_clock(self.placement_file, resource, placement, clocks);
+            correct_move_times(self.placement_file, resource, placement, clocks);
             let (serves, went_late) = self
                 .daemon
                 .read(|board| (serves(board, resource), went_late(board, resource)));
@@ -353,7 +359,9 @@ impl Placer<'_> {
     }
 }
 
-fn mend_clock(
+/// Passes the wall clock to the records of past moves, so that times in the future are corrected after the clock was
+/// set back.
+fn correct_move_times(
     placement_file: &PlacementFile,
     resource: &ResourceConfig,
     placement: &mut Placement,

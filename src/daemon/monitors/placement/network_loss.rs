@@ -1,8 +1,17 @@
-//! Moves resources away from a host that lost the network of their guests, while the other host has it.
+//! Evacuates resources from a host that has lost its guests' network, while the peer still has it.
 //!
-//! The order is `move`, with its checks and its way back. [`reach`](twinblk_quorum::controller::placement::reach) says whether the
-//! other host is better off, [`Placement::may_leave`] which resource may go. Resources move one after the other, but
-//! their guests shut down at the same time, since that may take a minute.
+//! Both hosts ping the addresses of `[quorum] ping`. An address is lost if it has answered before, and no longer does.
+//! The placement monitor calls `look_at_network` once a second. While an address is lost, each resource goes through
+//! these steps:
+//! 1. [`Placement::may_leave`] says that it may move automatically now, and the peer's status shows that the peer
+//! reaches more addresses and can receive it.
+//! 2. The checks of an ordinary `twinadm move` pass, and its guest is asked to shut down. From here on it is an
+//! `Evacuation`.
+//! 3. Once the guest is off, the resource is moved, and the peer starts the guest.
+//!
+//! Guests shut down in parallel, since that may take a minute; the resources then move one after the other. An
+//! evacuation is cancelled if the network returns, the resource may no longer move, or the guest does not stop in time.
+//! A guest that is off then starts here again.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,35 +40,36 @@ use twinblk_quorum::controller::placement::reach::lost;
 use twinblk_quorum::controller::placement::{Ended, Placement};
 
 /// How often the peer is asked what it reaches, while this node does not reach everything.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const PEER_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// At most this many resources are on their way at a time. If the network returns meanwhile, their guests have shut
-/// down for nothing.
-const GOING_MAX: usize = 16;
+/// Most guests that shut down at a time. If the network returns meanwhile, they have shut down for nothing.
+const EVACUATIONS_MAX: usize = 16;
 
-/// What is remembered while this node does not reach everything.
+/// The state of the evacuation, kept for as long as an address is lost.
 #[derive(Default)]
-pub(super) struct Loss {
-    /// When the peer was last asked.
-    asked: Option<Instant>,
-    /// Resources that were moved away since the network was last complete. If a guest did not start there, its
-    /// resource came back (`failed_start.rs`), and would otherwise be moved back and forth for as long as the loss
+pub(super) struct NetworkLoss {
+    /// When the peer's status was last fetched without an evacuation beginning. It limits the rate of such requests.
+    peer_asked_at: Option<Instant>,
+    /// Resources that were moved away during this loss. One whose guest does not start on the peer is moved back here.
+    /// Its next evacuation must meet stricter requirements, or it would move back and forth for as long as the loss
     /// lasts.
-    left: BTreeSet<ResourceId>,
+    evacuated: BTreeSet<ResourceId>,
     /// Resources that leave as soon as their guests are off.
-    going: BTreeMap<ResourceId, Going>,
-    /// Resources whose move was refused before their guests were asked, and the id of that error.
+    evacuations: BTreeMap<ResourceId, Evacuation>,
+    /// Resources whose move was refused before their guests were asked to shut down, and the id of that error. The same
+    /// refusal is logged only once.
     refused: BTreeMap<ResourceId, Code>,
 }
 
-impl Loss {
+impl NetworkLoss {
     /// Whether guests were asked to shut down, and their resources have not left yet.
     pub(super) fn is_leaving(&self) -> bool {
-        !self.going.is_empty()
+        !self.evacuations.is_empty()
     }
 
+    /// The kind of move, which selects the requirements on the peer.
     fn reason(&self, id: ResourceId) -> Reason {
-        match self.left.contains(&id) {
+        match self.evacuated.contains(&id) {
             true => Reason::NetworkLossAgain,
             false => Reason::NetworkLoss,
         }
@@ -67,44 +77,46 @@ impl Loss {
 }
 
 /// A resource whose guest was asked to shut down.
-struct Going {
-    /// Without this, a guest that is off starts here again.
+struct Evacuation {
+    /// The request to stop the guest. It keeps the guest off; when it is dropped, the guest starts here again.
     stopped: GuestStopped,
-    /// A guest that has not stopped by then hangs, and others have its turn.
-    until: Instant,
+    /// Shutdown deadline. After it the guest counts as hung, and frees its slot.
+    deadline: Instant,
 }
 
 impl Placer<'_> {
-    /// Moves resources away, if this host lost an address that the other one reaches: those whose guests are off.
-    pub(super) fn look_at_network(&self, placement: &mut Placement, loss: &mut Loss) {
+    /// One pass: cancels the evacuations that cannot go on, begins new ones, and moves the resources whose guests are
+    /// off.
+    pub(super) fn look_at_network(&self, placement: &mut Placement, loss: &mut NetworkLoss) {
         let is_lost = || reached(&self.daemon.board).iter().any(lost);
         if !is_lost() {
-            loss.left.clear();
+            loss.evacuated.clear();
             loss.refused.clear();
-            let all: Vec<_> = loss.going.keys().copied().collect();
-            cancel_evacuations(&mut loss.going, &all, placement);
+            let all: Vec<_> = loss.evacuations.keys().copied().collect();
+            cancel_evacuations(&mut loss.evacuations, &all, placement);
             return;
         }
         let mut resources = self.daemon.resources().all();
+        // Guests that have shut down late, after an earlier request, come first: they are off already.
         resources.sort_by_key(|it| (!placement.is_late(it.id()), it.priority));
         let now = clock::now();
-        let stay = loss.going.iter().filter(|(id, going)| {
+        let cancelled = loss.evacuations.iter().filter(|(id, evacuation)| {
             let resource = resources.iter().find(|it| it.id() == **id);
-            let hangs = now >= going.until && !going.stopped.is_over();
+            let hangs = now >= evacuation.deadline && !evacuation.stopped.is_over();
             hangs || !resource.is_some_and(|it| self.may_leave(it, placement, true))
         });
-        let stay: Vec<_> = stay.map(|(id, _)| *id).collect();
-        cancel_evacuations(&mut loss.going, &stay, placement);
+        let cancelled: Vec<_> = cancelled.map(|(id, _)| *id).collect();
+        cancel_evacuations(&mut loss.evacuations, &cancelled, placement);
         self.start_evacuations(&resources, placement, loss);
         for resource in &resources {
-            let going = loss.going.get(&resource.id());
+            let evacuation = loss.evacuations.get(&resource.id());
             // Each move takes a second or more, and the peer may fail meanwhile.
-            if going.is_some_and(|it| it.stopped.is_over())
+            if evacuation.is_some_and(|it| it.stopped.is_over())
                 && is_lost()
                 && self.may_leave(resource, placement, true)
-                && self.leave(resource, placement, loss)
+                && self.finish_evacuation(resource, placement, loss)
             {
-                loss.left.insert(resource.id());
+                loss.evacuated.insert(resource.id());
             }
         }
     }
@@ -114,42 +126,45 @@ impl Placer<'_> {
         &self,
         resources: &[Arc<ResourceConfig>],
         placement: &Placement,
-        loss: &mut Loss,
+        loss: &mut NetworkLoss,
     ) {
-        // The peer says of each guest only whether it would fit there by itself.
+        // The peer reports whether each guest would fit into its memory alone, not whether several would together. With a
+        // memory limit there, guests therefore leave one at a time.
         let is_limited = self.daemon.guest_memory(self.daemon.peer()).is_some();
-        let at_once = if is_limited { 1 } else { GOING_MAX };
-        let before = loss.going.len();
+        let at_once = if is_limited { 1 } else { EVACUATIONS_MAX };
+        let before = loss.evacuations.len();
         if before >= at_once
             || loss
-                .asked
-                .is_some_and(|at| clock::now().since(at) < ASK_EVERY)
+                .peer_asked_at
+                .is_some_and(|at| clock::now().since(at) < PEER_QUERY_INTERVAL)
         {
             return;
         }
         let view = OnceCell::new();
         for resource in resources {
             let (id, reason) = (resource.id(), loss.reason(resource.id()));
-            // Another refusal may be slow, and must not delay the guests that are off already.
-            let must_wait =
-                loss.going.len() >= at_once || loss.is_leaving() && loss.refused.contains_key(&id);
+            // A resource that was refused is not checked again while others are leaving: the checks may be slow, and would
+            // delay the moves of guests that are off already.
+            let must_wait = loss.evacuations.len() >= at_once
+                || loss.is_leaving() && loss.refused.contains_key(&id);
             if must_wait
-                || loss.going.contains_key(&id)
+                || loss.evacuations.contains_key(&id)
                 || !self.may_leave(resource, placement, false)
             {
                 continue;
             }
             let view = view.get_or_init(|| self.peers.view(None));
             if Destination::new(self.mover, reason, resource).is_candidate(view) {
-                self.begin_leaving(resource, loss);
+                self.begin_evacuation(resource, loss);
             }
         }
-        if view.get().is_some() && loss.going.len() == before {
-            loss.asked = Some(clock::now());
+        if view.get().is_some() && loss.evacuations.len() == before {
+            loss.peer_asked_at = Some(clock::now());
         }
     }
 
-    fn begin_leaving(&self, resource: &ResourceConfig, loss: &mut Loss) {
+    /// Runs the checks of a move, and asks the guest to shut down if they pass. Does not wait for the shutdown.
+    fn begin_evacuation(&self, resource: &ResourceConfig, loss: &mut NetworkLoss) {
         let (id, mut nobody) = (resource.id(), Nobody);
         let progress = &mut Progress::new(&mut nobody);
         let addresses = name_lost_addresses(&self.daemon.board);
@@ -169,23 +184,32 @@ impl Placer<'_> {
             "leaving for {peer}, which reaches addresses that {here} does not: {addresses}"
         );
         // Nobody reaches the guest here, so it has nothing to lose: it is stopped as by an operator's order.
-        let going = Going {
+        let evacuation = Evacuation {
             stopped: ask_guest(Local::new(self.daemon, resource), Stop::Asked),
-            until: clock::now().plus(time_to_stop(resource)),
+            deadline: clock::now().plus(time_to_stop(resource)),
         };
-        loss.going.insert(id, going);
+        loss.evacuations.insert(id, evacuation);
+        debug_assert!(
+            loss.evacuations.len() <= EVACUATIONS_MAX,
+            "an evacuation begins only in a free slot"
+        );
     }
 
     /// Moves the resource to the peer. Returns whether it left.
-    fn leave(&self, resource: &ResourceConfig, placement: &mut Placement, loss: &mut Loss) -> bool {
+    fn finish_evacuation(
+        &self,
+        resource: &ResourceConfig,
+        placement: &mut Placement,
+        loss: &mut NetworkLoss,
+    ) -> bool {
         let addresses = name_lost_addresses(&self.daemon.board);
-        let (going, reason) = (
-            loss.going.remove(&resource.id()),
+        let (evacuation, reason) = (
+            loss.evacuations.remove(&resource.id()),
             loss.reason(resource.id()),
         );
         let outcome = self.move_over(reason, Stop::Asked, resource, placement, |placement| {
-            // By now the move itself keeps the guest off.
-            drop(going);
+            // This runs just before the handover. The move has its own stop request by now, which keeps the guest off.
+            drop(evacuation);
             let current = self.daemon.resources().named(&resource.name);
             let may_leave =
                 current.is_some_and(|current| self.may_leave(&current, placement, true));
@@ -196,7 +220,7 @@ impl Placer<'_> {
             Ok(_) => return false,
             Err(report) => self.record(resource, &addresses, Err(report)),
         }
-        // A resource has left even if it was not seen to be served there.
+        // The move may report an error after this node has stepped down. The resource has left all the same.
         outcome.is_ok() || !self.daemon.read(|board| serves(board, resource))
     }
 
@@ -219,9 +243,15 @@ impl Placer<'_> {
         note_local(self.daemon, self.history, id, "network", text);
     }
 
-    /// Whether the resource may be moved away. `own`: a move under way asks this, and its own effects do not count.
-    fn may_leave(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> bool {
-        let mut facts = self.facts_of(resource, own);
+    /// Whether the resource may be moved away. With `is_under_way`, its evacuation has begun, so the stop request and
+    /// the guest being off are no obstacles.
+    fn may_leave(
+        &self,
+        resource: &ResourceConfig,
+        placement: &Placement,
+        is_under_way: bool,
+    ) -> bool {
+        let mut facts = self.facts_of(resource, is_under_way);
         self.count_idle_clients(resource, &mut facts);
         let policy = placement_policy(self.daemon, resource);
         placement.may_leave(resource.id(), &policy, &facts, clocks())
@@ -236,15 +266,16 @@ fn name_lost_addresses(board: &Board) -> String {
     addresses.join(", ")
 }
 
-/// Lets the resources `stay` after all. Their guests were asked to shut down for nothing, so they are not asked again
-/// at once: a bad cable may lose and find the network all day. But one that still shuts down may leave.
+/// Ends the evacuations of the `cancelled` resources. Their guests were asked to shut down for nothing, so `placement`
+/// notes the attempt, and delays the next one: a bad cable may lose and regain the network all day. A guest that shuts
+/// down late, after the cancellation, may still leave.
 fn cancel_evacuations<T>(
-    going: &mut BTreeMap<ResourceId, T>,
-    stay: &[ResourceId],
+    evacuations: &mut BTreeMap<ResourceId, T>,
+    cancelled: &[ResourceId],
     placement: &mut Placement,
 ) {
-    for id in stay {
-        going.remove(id);
+    for id in cancelled {
+        evacuations.remove(id);
         placement.end(*id, Ended::Asked { counts: false }, clocks());
     }
 }
@@ -262,9 +293,9 @@ mod tests {
     fn guests_that_were_asked_for_nothing_are_left_alone_for_a_while() {
         let (web, mail) = (ResourceId(1), ResourceId(2));
         let mut placement = Placement::default();
-        let mut going = BTreeMap::from([(web, "asked"), (mail, "asked")]);
-        cancel_evacuations(&mut going, &[web], &mut placement);
-        assert!(going.keys().eq([&mail]));
+        let mut evacuations = BTreeMap::from([(web, "asked"), (mail, "asked")]);
+        cancel_evacuations(&mut evacuations, &[web], &mut placement);
+        assert!(evacuations.keys().eq([&mail]));
         let policy = PlacementPolicy {
             prefer: None,
             failback: Failback::Never,

@@ -1,5 +1,10 @@
-//! Asks the peer which guests have their newest data only there, and records that in
-//! [`NewerThere`](crate::state::newer_there::NewerThere).
+//! Keeps a guest from being started here from stale data after a failover.
+//!
+//! A guest on the peer may write to a file outside its mirrored volume, for example the overlay of an external libvirt
+//! snapshot. Its newest data is then only on that host. The drift monitor periodically calls `look_for_newer_data`,
+//! which reads the peer's status, and records such guests in [`NewerThere`](crate::state::newer_there::NewerThere). The
+//! note ends once the peer reports that the guest writes to its volume again. A `Trial` is the stored record of whether
+//! a guest has failed to start here.
 
 use replicator::types::Role;
 use twinblk_api::Status;
@@ -14,14 +19,14 @@ use twinblk_policy::evidence::Fact;
 use twinblk_policy::guests::Trial;
 use twinblk_policy::newer_data::{self, GuestReport, NewestData};
 
-/// Whether every guest of the node with this status has its newest data in its volume. The status of a single resource
-/// is enough: the problems of all are counted in it, and such a guest is one.
-fn is_quiet(status: &Status) -> bool {
+/// A guest with data outside its volume is a problem in `status`, and even the status of one resource counts the
+/// problems of all. So a count of zero rules such guests out.
+fn has_no_problems(status: &Status) -> bool {
     status.cluster.problems == 0
 }
 
 /// Whether the guest was not started here because of newer data on the other host.
-fn is_blamed(trial: &Trial) -> bool {
+fn failed_for_newer_data(trial: &Trial) -> bool {
     // The stored record has only the words.
     (trial.failed.iter()).any(|why| why.contains(NEWEST_ELSEWHERE))
 }
@@ -36,9 +41,10 @@ pub(crate) fn look_for_newer_data(node: &Node) {
         return;
     };
     let mut trials = theirs.iter().map(|it| node.placement_file.trial(&it.name));
-    let is_noted = !node.placement_file.newer_there().is_empty() || trials.any(|it| is_blamed(&it));
+    let is_noted = !node.placement_file.newer_there().is_empty()
+        || trials.any(|it| failed_for_newer_data(&it));
     // The whole status of hundreds of resources costs much more.
-    if !is_noted && node.peers.view(Some(&first.name)).fact(is_quiet) != Fact::No {
+    if !is_noted && node.peers.view(Some(&first.name)).fact(has_no_problems) != Fact::No {
         return;
     }
     let asked = node.placement_file.newer_there().tellings();
@@ -77,7 +83,7 @@ fn end_note(placement_file: &PlacementFile, name: &str, asked: Tellings) {
         tracing::info!(resource = name, "its guest may be started here again");
     }
     let trial = placement_file.trial(name);
-    if is_blamed(&trial) {
+    if failed_for_newer_data(&trial) {
         let failed = None;
         placement_file.note_trial(name, &Trial { failed, ..trial });
     }

@@ -1,6 +1,11 @@
-//! Moves a running guest to a healthy peer: back after that host's reboot, or away from a guest of `apart-from`.
+//! Moves a running guest to a healthy peer for one of two reasons:
+//! - Return: the guest left the peer because that host shut down, and the peer's status now asks for it back.
+//! - Separation: it runs on the same host as a partner, a guest that its `apart-from` rule names. The rules divide such
+//!   guests into two sides, and the pure `separate` chooses which guests move.
 //!
-//! Both are moves like a failback: they never kill a guest, and keep to its window and its daily limit.
+//! A `Departure` is this host's record of why a guest has left it: a shutdown, or an operator's move, which overrules
+//! `apart-from`. The placement monitor calls this when nothing else is due. Both are moves like a failback: they never
+//! kill a guest, and keep to the failback's time window and daily limit.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -36,7 +41,8 @@ const RETURN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 pub(super) struct Relocation {
     started: Option<Instant>,
     next_at: Option<Instant>,
-    /// For each resource that the peer does not want back: since when it was ready when it said so.
+    /// The resources that the peer does not want back, each with the time since which the peer was healthy when it said
+    /// so. The peer is asked again only when that time changes.
     unwanted: BTreeMap<ResourceId, Instant>,
 }
 
@@ -91,7 +97,7 @@ impl Placer<'_> {
             let is_ready =
                 now.since(since) >= destination.hold_down() && destination.is_candidate(&peer);
             if is_ready && self.may_relocate(resource, placement) {
-                // What is known about the others is old after a move.
+                // One move for each pass: it takes time, so the peer's status is stale afterwards.
                 return self.send_over(resource, placement, reason);
             }
         }

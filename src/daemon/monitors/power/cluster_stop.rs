@@ -1,8 +1,13 @@
-//! Carries out this host's part of a cluster stop, and undoes it.
+//! The background monitor that carries out this host's part of `twinadm cluster stop`, and undoes it at `cluster
+//! start`.
 //!
-//! Once the workloads are off, each Primary is *parked*: it flushes both replicas and steps down without a new view. That
-//! needs no quorum, and leaves no Primary that would drop a host from `in_sync` when it goes off. So the hosts may go in
-//! any order, and either may serve after its boot.
+//! It turns failover off (maintenance), and shuts the workloads (guests and services) down. Then each Primary is
+//! *parked*: it flushes both replicas and steps down without a new view, the voters' record of the Primary and the
+//! in-sync replicas. That needs no quorum, and leaves no Primary that would mark a host as outdated when it powers off.
+//! So the hosts may go off in any order, and either may serve after its boot.
+//!
+//! The phase, and the leftovers that did not stop cleanly, are published on the board (the daemon's shared state) for
+//! the command and the peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,7 +197,8 @@ impl ClusterStopMonitor {
         }
     }
 
-    /// All leases have expired, so with failover on at once the faster host would take everything.
+    /// Ends the stop. Failover stays off until each resource has its Primary back: all leases have expired, so the
+    /// faster host would otherwise take every resource.
     fn resume(&self, node: &Node) {
         tracing::info!("the cluster starts again");
         node.quorum.set_parked(false);

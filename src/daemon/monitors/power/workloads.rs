@@ -1,4 +1,8 @@
 //! Shuts down this host's workloads for a cluster stop, in the reverse of the start order of both hosts.
+//!
+//! A workload is a guest or a service, and its rank is its position in the start order. The cluster stop monitor calls
+//! `advance` repeatedly. Each call asks the workloads whose rank is due to shut down, and kills them once the stop's
+//! kill time has come. A `GuestStopped` is such a request: it keeps the workload off until it is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,6 @@
-//! Publishes which managed guests were renamed or undefined in libvirt, or have a useless snapshot there.
+//! A background monitor that publishes, as problems in `status`, which managed guests were renamed or undefined in
+//! libvirt, or have a libvirt snapshot that lacks their twinblk volumes. `LostDomains` and `without_volumes` do the
+//! checks.
 
 use std::time::Duration;
 

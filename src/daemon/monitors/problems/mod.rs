@@ -1,4 +1,9 @@
-//! Reports problems that have lasted for a while, to the log and to hooks.
+//! Reports the problems of `status` once they have lasted for a while, and again when they are over.
+//!
+//! `ProblemMonitor`, a background monitor, logs each problem. `Problems` chooses the one worst problem of each
+//! resource, for which the hook thread calls the hook `problem`. Both debounce with `Settling`. The submodules are
+//! monitors that find further problems, or send notifications. The board is the daemon's shared state, and its
+//! generation counts its changes.
 
 pub(crate) mod domains;
 pub(crate) mod guest_risks;

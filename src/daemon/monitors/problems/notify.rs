@@ -1,4 +1,9 @@
-//! Feeds a host's problems, failovers and unexpected exits of guests to its notifier.
+//! The background monitor that feeds the notifier, which sends mail and webhooks.
+//!
+//! Each pass gives it an `Observation`: this host's present problems, what the peer has notified already, and the
+//! events since the last pass. Events are failovers to this host, unexpected exits of guests, and disks that are back
+//! in use. They are found by comparing counters on the board, the daemon's shared state. The scratch resource of
+//! `twinadm qualify` is left out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +13,7 @@ use replicator::types::{NodeId, ResourceId};
 use twinblk_api::{Urgency, rfc3339_seconds};
 
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
-use crate::notifications::{Notifier, is_cluster_stopping};
+use crate::notifications::Notifier;
 use crate::report::current::board_status;
 use crate::report::exits;
 use crate::state::board::BoardState;
@@ -164,13 +169,13 @@ impl Monitor for NotifyMonitor {
 
     fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
         !Arc::ptr_eq(&self.config, &daemon.live())
-            || self.is_cluster_stopping != is_cluster_stopping(board)
+            || self.is_cluster_stopping != board.power.is_stopped()
             || self.new_exits(board).next().is_some()
     }
 
     fn run(&mut self, node: &Node) {
         let old = std::mem::replace(&mut self.config, node.daemon.live());
-        self.is_cluster_stopping = node.daemon.read(is_cluster_stopping);
+        self.is_cluster_stopping = node.daemon.read(|board| board.power.is_stopped());
         let before = std::mem::replace(&mut self.failovers, node.daemon.read(failover_counts));
         // Failovers from before the first receiver was configured are history.
         let was_enabled = !(old.notify.mail.is_empty() && old.notify.webhooks.is_empty());

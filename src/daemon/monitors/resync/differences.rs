@@ -1,6 +1,10 @@
 //! Remembers differences that verifies found and nobody has repaired. The record outlives the process and the role
 //! in which they were found: the copies still differ, and after a change of roles a repair would keep the other
 //! copy.
+//!
+//! Only the Primary verifies, so the resync monitor also asks the other node at two occasions. A Secondary asks whether
+//! known differences are repaired by now (settled). A new Primary asks what the other node found while that was
+//! Primary. This file says when each question is due, and reads the answers from the other node's status.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,7 +30,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(5);
 
 /// The known differences, and when to ask the other node about them.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct KnownDifferences {
     known: Stored<BTreeMap<String, LastVerify>>,
     /// When to ask the other node whether the known differences of a resource are repaired.
     ask_at: BTreeMap<ResourceId, Instant>,
@@ -43,7 +47,7 @@ struct Served {
     ask_at: Option<Instant>,
 }
 
-impl Found {
+impl KnownDifferences {
     /// Reads the differences that were found in earlier runs. If that fails, any resource may have some.
     pub(super) fn open(daemon: &Daemon) -> Self {
         let lost = LastVerify {
@@ -75,7 +79,7 @@ impl Found {
 
     /// Whether to ask the other node, which is Primary now, if both copies have become equal. Asks at the end of
     /// each of its verifies, and now and then, since a short one may have been missed.
-    pub(super) fn may_be_settled(
+    pub(super) fn should_ask_if_settled(
         &mut self,
         (id, name): (ResourceId, &str),
         engine: &Snapshot,
@@ -101,7 +105,7 @@ impl Found {
 
     /// Whether to ask the other node what it found while it was Primary. Asks once in each period in which this
     /// node is Primary, unless more is known here.
-    pub(super) fn may_be_told(
+    pub(super) fn should_ask_for_findings(
         &mut self,
         (id, name): (ResourceId, &str),
         engine: &Snapshot,
@@ -189,9 +193,9 @@ mod tests {
     fn an_unreadable_record_leaves_each_resource_in_doubt_until_it_is_compared() {
         let (a, _b) = pair();
         fs::write(a.state_file(NAME), "").unwrap();
-        Found::open(&a.daemon()).note("web", None);
+        KnownDifferences::open(&a.daemon()).note("web", None);
 
-        let restarted = Found::open(&a.daemon());
+        let restarted = KnownDifferences::open(&a.daemon());
         assert_eq!(restarted.of("web"), None);
         assert!(is_lost(&restarted.of("data").unwrap()));
         assert!(a.state_file("unreadable.differences").exists());
@@ -200,7 +204,7 @@ mod tests {
     #[test]
     fn differences_that_a_full_disk_did_not_take_are_a_problem_until_they_are_written() {
         let (a, _b) = pair();
-        let mut found = Found::open(&a.daemon());
+        let mut found = KnownDifferences::open(&a.daemon());
         a.set_writable(NAME, false);
         found.note("web", Some(LastVerify::default()));
         found.save(&a.daemon());
@@ -209,6 +213,6 @@ mod tests {
         a.set_writable(NAME, true);
         found.save(&a.daemon());
         assert!(!a.warns_of(Code::StateUnsaved));
-        assert!(Found::open(&a.daemon()).of("web").is_some());
+        assert!(KnownDifferences::open(&a.daemon()).of("web").is_some());
     }
 }

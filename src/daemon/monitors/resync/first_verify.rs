@@ -7,21 +7,21 @@ use core::time::Duration;
 
 use replicator::types::{Instant, ResourceId};
 
-use super::verify_schedule::Looked;
+use super::verify_schedule::VerifyCandidate;
 
 /// A comparison begins only after this long without any: by then whatever the last one led to has begun.
 const QUIET_MIN: Duration = Duration::from_secs(3);
 
 /// Chooses the next comparison.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Proofs {
+pub(super) struct FirstVerifies {
     /// Since when nothing is compared, by this node or the peer.
     quiet_since: Option<Instant>,
 }
 
-impl Proofs {
+impl FirstVerifies {
     /// The resource to compare now, if any.
-    pub(super) fn next(&mut self, now: Instant, all: &[Looked]) -> Option<ResourceId> {
+    pub(super) fn next(&mut self, now: Instant, all: &[VerifyCandidate]) -> Option<ResourceId> {
         if all.iter().any(|it| it.verifying) {
             self.quiet_since = None;
             return None;
@@ -30,7 +30,8 @@ impl Proofs {
         if now < quiet_since.plus(QUIET_MIN) {
             return None;
         }
-        let owed = |it: &&Looked| it.assumed && it.serves && it.ready && it.compared.is_none();
+        let owed =
+            |it: &&VerifyCandidate| it.assumed && it.serves && it.ready && it.compared.is_none();
         let next = all.iter().filter(owed).min_by_key(|it| it.priority)?;
         self.quiet_since = None;
         Some(next.id)
@@ -43,8 +44,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn looked(id: u64) -> Looked {
-        Looked {
+    fn looked(id: u64) -> VerifyCandidate {
+        VerifyCandidate {
             id: ResourceId(id),
             priority: u32::try_from(id).unwrap(),
             serves: true,
@@ -56,7 +57,7 @@ mod tests {
     }
 
     /// The resource whose comparison begins within ten seconds from `start` on.
-    fn begun(proofs: &mut Proofs, start: u32, all: &[Looked]) -> Option<u64> {
+    fn begun(proofs: &mut FirstVerifies, start: u32, all: &[VerifyCandidate]) -> Option<u64> {
         let moments = (start..start + 10).map(|second| Instant::ZERO.plus(SECOND * second));
         let mut begun = moments.filter_map(|now| proofs.next(now, all));
         begun.next().map(|id| id.0)
@@ -64,7 +65,7 @@ mod tests {
 
     #[test]
     fn one_at_a_time_until_none_is_owed() {
-        let mut proofs = Proofs::default();
+        let mut proofs = FirstVerifies::default();
         let mut all = [looked(2), looked(1)];
         assert_eq!(begun(&mut proofs, 0, &all), Some(1));
         all[1].verifying = true;
@@ -78,7 +79,7 @@ mod tests {
 
     #[test]
     fn only_by_the_primary_of_two_whole_replicas_and_never_against_an_operator() {
-        let cases: [fn(&mut Looked); 4] = [
+        let cases: [fn(&mut VerifyCandidate); 4] = [
             |it| it.serves = false,
             |it| it.ready = false,
             |it| it.assumed = false,
@@ -87,7 +88,11 @@ mod tests {
         for change in cases {
             let mut one = looked(1);
             change(&mut one);
-            assert_eq!(begun(&mut Proofs::default(), 0, &[one]), None, "{one:?}");
+            assert_eq!(
+                begun(&mut FirstVerifies::default(), 0, &[one]),
+                None,
+                "{one:?}"
+            );
         }
     }
 }

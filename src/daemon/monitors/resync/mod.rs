@@ -1,8 +1,14 @@
-//! The monitor that looks after the replicas: which resyncs go on, and when replicas are compared automatically.
+//! The background monitor that schedules resyncs and online verifies. Each pass has four parts:
+//! - `look_at_resyncs`: which resyncs into this node run, and which wait for their turn ([`Turns`]);
+//! - `look_at_findings`: the stored record of differences that verifies have found and nobody has repaired;
+//! - `look_at_rounds`: the first verify of replicas that were only declared equal, and the verifies of a configured
+//!   schedule ([`Rounds`]);
+//! - `look_at_routine`: the verifies every four weeks and after an unclean stop ([`Routine`]).
 //!
-//! It decides nothing: [`Turns`], [`Rounds`] and [`Routine`] judge facts from the board, and what they say is ordered as an
-//! operator would order it. If a pass hangs, nothing is lost: resyncs go on as they were last ordered
-//! to, those that wait for their turn still wait, and nothing is compared.
+//! The types in brackets are pure, and decide. This file gives them facts from the board (the daemon's shared state,
+//! where `Snapshot` is a copy of a replication engine's status), and sends the resulting requests. If a pass hangs,
+//! nothing is lost: resyncs go on as they were last told to, those that wait for their turn still wait, and nothing is
+//! compared.
 
 mod differences;
 mod first_verify;
@@ -19,11 +25,11 @@ use replicator::io::clock;
 use replicator::types::{ConnectionState, DiskState, Instant, ReplicationState, ResourceId, Role};
 use twinblk_api::{LastVerify, Reply, Status};
 
-use self::differences::{Found, found_there, is_settled};
-use self::first_verify::Proofs;
+use self::differences::{KnownDifferences, found_there, is_settled};
+use self::first_verify::FirstVerifies;
 use self::queue::{Resync, Turns};
 use self::routine::{Occasion, Pair, Records, Routine};
-use self::verify_schedule::{Looked, Rounds};
+use self::verify_schedule::{Rounds, VerifyCandidate};
 use super::scheduler::{Monitor, Node};
 use crate::commands::local::Local;
 use crate::commands::resync::control::{ResyncPriorities, resyncs_take_turns};
@@ -51,10 +57,10 @@ pub(crate) struct ResyncMonitor {
     publisher: Publisher<subject::Differences>,
     turns: Turns,
     rounds: Rounds,
-    proofs: Proofs,
+    first_verifies: FirstVerifies,
     routine: Routine,
     records: Stored<Records>,
-    found: Found,
+    found: KnownDifferences,
     answered: Answered,
     begin: Instant,
     /// How many resyncs had this node for their target at the last pass.
@@ -78,8 +84,8 @@ impl ResyncMonitor {
             publisher,
             turns: Turns::default(),
             rounds: Rounds::default(),
-            proofs: Proofs::default(),
-            found: Found::open(daemon),
+            first_verifies: FirstVerifies::default(),
+            found: KnownDifferences::open(daemon),
             answered: Answered::open(daemon.state_dir(), daemon.config().quorum.timing),
             begin: clock::now(),
             targets: 0,
@@ -106,7 +112,7 @@ impl Monitor for ResyncMonitor {
         );
         look_at_resyncs(node, &self.priorities, &mut self.turns);
         look_at_findings(node, &self.publisher, &mut self.found);
-        look_at_rounds(node, &mut self.rounds, &mut self.proofs);
+        look_at_rounds(node, &mut self.rounds, &mut self.first_verifies);
         look_at_routine(node, &self.publisher, &mut self.routine, &self.records);
     }
 }
@@ -114,7 +120,7 @@ impl Monitor for ResyncMonitor {
 /// Puts the differences found in earlier runs on the board, before the first pass: the other node may be
 /// Primary now, and asks only once.
 pub(crate) fn recall(daemon: &Daemon, publisher: &Publisher<subject::Differences>) {
-    let found = Found::open(daemon);
+    let found = KnownDifferences::open(daemon);
     publisher.publish(|step| {
         for name in found.names() {
             *step.found(ResourceId::of_name(&name)) = found.of(&name);
@@ -197,7 +203,11 @@ fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns
     }
 }
 
-fn look_at_findings(node: &Node, publisher: &Publisher<subject::Differences>, found: &mut Found) {
+fn look_at_findings(
+    node: &Node,
+    publisher: &Publisher<subject::Differences>,
+    found: &mut KnownDifferences,
+) {
     forget_removed(&node.daemon.board, found);
     // One question for all resources: a peer that does not answer holds this monitor up.
     let said = OnceCell::new();
@@ -209,7 +219,7 @@ fn look_at_findings(node: &Node, publisher: &Publisher<subject::Differences>, fo
 }
 
 /// Forgets what was found on removed resources: it does not concern the next ones of their names.
-fn forget_removed(board: &Board, found: &mut Found) {
+fn forget_removed(board: &Board, found: &mut KnownDifferences) {
     for name in found.names() {
         let is_over = board.read(|board| {
             let controller = board.controller_state(ResourceId::of_name(&name));
@@ -226,7 +236,7 @@ fn look_at_finding<'s>(
     board: &Board,
     publisher: &Publisher<subject::Differences>,
     resource: &ResourceConfig,
-    found: &mut Found,
+    found: &mut KnownDifferences,
     ask: impl Fn() -> Option<&'s Status>,
 ) {
     let (id, name) = (resource.id(), &resource.name);
@@ -239,7 +249,7 @@ fn look_at_finding<'s>(
         return;
     };
     let now = clock::now();
-    if found.may_be_settled((id, name), &engine, now)
+    if found.should_ask_if_settled((id, name), &engine, now)
         && ask().is_some_and(|said| is_settled(said, name, found.of(name).as_ref()))
     {
         found.note(name, None);
@@ -249,7 +259,7 @@ fn look_at_finding<'s>(
         });
         return;
     }
-    if found.may_be_told((id, name), &engine, now)
+    if found.should_ask_for_findings((id, name), &engine, now)
         && let Some(said) = ask()
     {
         found.note_told(id);
@@ -281,7 +291,7 @@ fn look_at_finding<'s>(
     publisher.set(|step| step.found(id), fresh);
 }
 
-fn look_at_rounds(node: &Node, rounds: &mut Rounds, proofs: &mut Proofs) {
+fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVerifies) {
     let configured = node.daemon.resources().all();
     let resources = Vec::from_iter(
         configured
@@ -291,7 +301,7 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, proofs: &mut Proofs) {
     let all: Vec<_> = node.daemon.read(|board| {
         let looked = resources.iter().filter_map(|resource| {
             let engine = &board.shard_state(resource.id())?.engine;
-            Some(Looked {
+            Some(VerifyCandidate {
                 id: resource.id(),
                 priority: resource.priority,
                 serves: engine.role == Role::Primary,
@@ -305,7 +315,7 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, proofs: &mut Proofs) {
     });
     let clocks = (clock::now(), clock::unix_millis() / 1000);
     let schedule = node.daemon.verify().schedule;
-    let proof = proofs.next(clocks.0, &all);
+    let proof = first_verifies.next(clocks.0, &all);
     let round = || match schedule {
         VerifySchedule::At(times) => rounds.next(&times, clocks, &all),
         VerifySchedule::Auto | VerifySchedule::Never => None,
@@ -429,7 +439,7 @@ fn pair_of<'n>(name: &'n str, engine: &Snapshot) -> Pair<'n> {
     Pair {
         name,
         serves: engine.role == Role::Primary,
-        // Replicas that were only declared equal have their first verify from `Proofs`.
+        // Replicas that were only declared equal have their first verify from `FirstVerifies`.
         ready: is_ready(engine) && engine.equality != Equality::Assumed,
         verifying: is_verifying(engine),
         resyncing: matches!(

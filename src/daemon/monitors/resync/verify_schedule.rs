@@ -45,7 +45,7 @@ pub(super) struct Rounds {
 
 /// The present state of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Looked {
+pub(super) struct VerifyCandidate {
     pub(super) id: ResourceId,
     /// The lowest value goes first.
     pub(super) priority: u32,
@@ -67,7 +67,7 @@ impl Rounds {
         &mut self,
         schedule: &Schedule,
         (now, unix_seconds): (Instant, u64),
-        all: &[Looked],
+        all: &[VerifyCandidate],
     ) -> Option<ResourceId> {
         if let Some(due) = schedule.due_at(unix_seconds)
             && self.due != Some(due)
@@ -117,7 +117,7 @@ impl Rounds {
     }
 
     /// Adds resources that came to this node before their turn, unless the peer had compared all of them.
-    fn note_moved(&mut self, all: &[Looked]) {
+    fn note_moved(&mut self, all: &[VerifyCandidate]) {
         for one in all {
             if !one.serves {
                 self.served.remove(&one.id);
@@ -151,8 +151,8 @@ mod tests {
         (now, SUNDAY_AT_THREE + seconds)
     }
 
-    fn served(id: u64, priority: u32) -> Looked {
-        Looked {
+    fn served(id: u64, priority: u32) -> VerifyCandidate {
+        VerifyCandidate {
             id: ResourceId(id),
             priority,
             serves: true,
@@ -164,7 +164,7 @@ mod tests {
     }
 
     /// Checks once a second from `from` on, until a verify begins or ten seconds are over.
-    fn begins(rounds: &mut Rounds, all: &[Looked], from: u64) -> Option<u64> {
+    fn begins(rounds: &mut Rounds, all: &[VerifyCandidate], from: u64) -> Option<u64> {
         (from..from + 10).find_map(|second| Some(rounds.next(&sundays(), at(second), all)?.0))
     }
 

@@ -1,4 +1,8 @@
-//! Reports named snapshots that are filling up or cannot be used. Without snapshots it runs no program, and sleeps.
+//! A background monitor that reports, as problems in `status`, the named snapshots (those of `twinadm snapshot`) that
+//! are filling up, invalid or incomplete.
+//!
+//! It asks LVM or the filesystem through a `twinadm` process: for all resources periodically, and for one resource when
+//! its snapshot records change. Without snapshots it runs no program, and sleeps.
 
 use std::time::Duration;
 

@@ -7,6 +7,10 @@
 //! every 10 s: the view counts on the replica again → drop      it overflowed, or was merged back → noted
 //! ```
 //!
+//! The engine is a resource's replication engine, and its request for a snapshot is a `Question`, posted on the board
+//! (the daemon's shared state). The worker is a `twinadm` process that runs LVM. The view is the voters' record of the
+//! in-sync replicas. `Kept` is the stored record of one snapshot, which lets `twinadm undo-resync` go back to it.
+//!
 //! Invariants: each question is answered, whatever LVM does. A snapshot counts only if LVM had finished before the
 //! answer, and the engine confirms that it waited the whole time. Any other may show a replica that is partly old
 //! and partly new, and is only removed.
@@ -154,7 +158,8 @@ impl SnapshotMonitor {
         let noted = self.file.set(&resource.name, Some(begun));
         noted.map_err(StepError::NotRecorded)?;
         let bytes = BlockCount(question.blocks).bytes().0;
-        self.errand(node, resource, Step::Take { bytes }).map(drop)
+        self.run_worker(node, resource, Step::Take { bytes })
+            .map(drop)
     }
 
     /// Removes snapshots that are not needed any more, and notes those that are of no use.
@@ -169,7 +174,7 @@ impl SnapshotMonitor {
             let view = board.read(|board| board.controller_state(id)?.view);
             let is_over = view.is_some_and(|view| is_over(&view, &kept, node.daemon.node()));
             let step = step(is_over, &kept);
-            match self.errand(node, &resource, step) {
+            match self.run_worker(node, &resource, step) {
                 Ok(answer) if is_over || answer == "gone" => {
                     tracing::info!(
                         resource = name,
@@ -215,7 +220,7 @@ impl SnapshotMonitor {
             return;
         }
         let name = &resource.name;
-        match self.errand(node, resource, Step::Drop) {
+        match self.run_worker(node, resource, Step::Drop) {
             Ok(_) => {
                 let why = "its thin pool is nearly full";
                 tracing::warn!(
@@ -252,7 +257,7 @@ impl SnapshotMonitor {
     }
 
     /// Runs this node's own `twinadm` for one step, and returns its answer within [`Timeout::Cluster`].
-    fn errand(
+    fn run_worker(
         &mut self,
         node: &Node,
         resource: &ResourceConfig,

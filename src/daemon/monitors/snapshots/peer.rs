@@ -1,4 +1,8 @@
-//! Tells a peer that has been away which volumes were removed meanwhile.
+//! A background monitor that tells a peer which has been away which volumes were removed meanwhile.
+//!
+//! A removed volume's number can be used again. Both hosts therefore record the times of removals (generations), so
+//! that an older snapshot is not taken for a copy of the new volume. This monitor exchanges those records whenever they
+//! change, or a resource that has some connects again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,7 +68,7 @@ impl Monitor for SnapshotPeer {
         self.watched.clear();
         self.has_work = false;
         for resource in node.daemon.resources().all() {
-            let it = Subject {
+            let subject = Subject {
                 daemon: &node.daemon,
                 claims: &self.claims,
                 snapshots: &self.snapshots,
@@ -72,17 +76,17 @@ impl Monitor for SnapshotPeer {
                 peers: &node.peers,
                 resource: &resource,
             };
-            let has_removals = !it
+            let has_removals = !subject
                 .records()
                 .generations()
                 .is_ok_and(|known| known.newest() == 0);
-            let is_connected = it.is_connected();
+            let is_connected = subject.is_connected();
             if has_removals {
                 self.watched.insert(resource.id(), is_connected);
             }
             if has_removals && is_connected {
-                let may_pass = |it: ErrorReport| it.id == Code::NodeUnreachable;
-                self.has_work |= generations::exchange(it).is_err_and(may_pass);
+                let may_pass = |report: ErrorReport| report.id == Code::NodeUnreachable;
+                self.has_work |= generations::exchange(subject).is_err_and(may_pass);
             }
         }
     }

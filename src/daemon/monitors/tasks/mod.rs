@@ -1,4 +1,5 @@
-//! Keeps the records of operations equal on both hosts, and cleans up after interrupted ones.
+//! Background monitors for tasks, the long-running commands that have a stored record: `watch` finds stalled ones, and
+//! `recovery` cleans up after interrupted ones.
 
 pub(crate) mod recovery;
 pub(crate) mod watch;

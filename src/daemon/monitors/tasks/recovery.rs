@@ -1,5 +1,10 @@
-//! Finishes or undoes what an interrupted operation has left: a paused or frozen guest, or a locked resource. Closes
-//! one that has left neither once its goal holds.
+//! A background monitor that cleans up after interrupted tasks.
+//!
+//! A task is a long-running command, such as a restore, with a stored record. The record lists what has to be undone (a
+//! paused or frozen guest), and the half-written volumes that keep the resource locked. If the task's process dies,
+//! this monitor applies a `Remedy` with growing pauses, by itself or through a worker, a `twinadm` process. A task that
+//! has left nothing behind is closed once its goal holds, that is, once the state that its command was to bring about
+//! exists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

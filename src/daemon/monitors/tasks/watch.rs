@@ -1,4 +1,6 @@
-//! Looks for tasks without progress while any runs, and ends the backups of a cluster that is being stopped.
+//! A background monitor for running tasks (long commands with a stored record, such as backups). It has `StallWatch`
+//! mark those that make no progress, and cancels the backups during a cluster stop, which would otherwise wait for
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +20,7 @@ const STOP_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct TaskMonitor {
     stalls: StallWatch,
-    /// The count of news at the last pass.
+    /// The count of changes to the task records at the last pass.
     seen: Option<u64>,
     has_tasks: bool,
     is_stopping: bool,

@@ -1,4 +1,6 @@
-//! Passes a request on to the node that it is about.
+//! `PeerClient`: all requests to the other nodes' daemons. `pass_on` relays a client's request to the node that it is
+//! about. `ask`, `query` and their variants send this daemon's own requests the same way, and parse the final answer.
+//! `open` and `hold` keep the connection for a stream, or for a command that lasts as long as the connection.
 //!
 //! Runs on the asking client's thread: dials the node's addresses in order, says on whose behalf it asks, sends the
 //! request, and hands each line of the answer back as it arrives. It parses a line only to see whether it is the
@@ -23,6 +25,7 @@ use crate::peer::deadline::with_deadline;
 use crate::peer::view::PeerView;
 use crate::state::board::{Board, BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
+use crate::state::guest_state::is_heard;
 use crate::state::hook_state::PRE_PROMOTE;
 use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
 use twinblk_host::wait::{Deadline, Timeout, Unknown, time_left};
@@ -75,14 +78,14 @@ struct LineKind {
 }
 
 /// Keeps the last line of an answer, and gives up at the deadline or when this node stops.
-struct Asked<'a> {
+struct LastAnswer<'a> {
     board: &'a Board,
     deadline: Deadline,
     last: Option<Vec<u8>>,
     on_wait: &'a dyn Fn(),
 }
 
-impl Answers for Asked<'_> {
+impl Answers for LastAnswer<'_> {
     fn send_line(&mut self, line: &[u8]) -> io::Result<()> {
         match self.is_gone() {
             true => Err(io::ErrorKind::TimedOut.into()),
@@ -104,9 +107,11 @@ pub(crate) struct PeerClient {
     daemon: Arc<Daemon>,
     publisher: Publisher<subject::PeerHooks>,
     security: Option<Arc<Security>>,
+    /// Set during a drill, in which this node cuts itself off on purpose.
     isolation: Arc<Isolation>,
     /// How many requests are being passed on.
     relays: Arc<AtomicUsize>,
+    /// How many connections another node has open to measure the link to this one.
     measured: Arc<AtomicUsize>,
     #[cfg(test)]
     pub(crate) test_dialer: std::sync::OnceLock<TestDialer>,
@@ -200,7 +205,7 @@ impl PeerClient {
         let name = self.daemon.node_name(other);
         let deadline = Deadline::after(request.time() + Timeout::Peer);
         let limit = deadline.left();
-        let mut asked = Asked {
+        let mut asked = LastAnswer {
             board: &self.daemon.board,
             deadline,
             last: None,
@@ -376,9 +381,7 @@ impl PeerClient {
         let mut order: Vec<_> = theirs.iter().enumerate().collect();
         order.retain(|(index, _)| path.is_none_or(|only| only == *index));
         order.sort_by_key(|(index, _)| Some(*index) != used);
-        let is_seen = self
-            .daemon
-            .read(|board| (board.node.as_ref()).is_some_and(|it| it.voters[target.index()].seen));
+        let is_seen = self.daemon.read(|board| is_heard(board, target));
         let last = order.last().map(|(index, _)| *index);
         for (index, &to) in order {
             // A node that is known to run may be busy, so its last address gets all the time that is left.

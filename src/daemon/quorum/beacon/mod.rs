@@ -1,5 +1,16 @@
-//! The beacon thread: runs the controller. Datagrams and requests in, datagrams and commands out;
-//! no disk, no lock that is held for long, no log that could block (see `log`).
+//! The beacon thread, which does the I/O for the controller: the pure state machine that votes on views (the agreed
+//! record of each resource's Primary and in-sync replicas) and manages leases.
+//!
+//! Each turn feeds the controller with requests of other threads, UDP datagrams (beacons, which are heartbeats, and
+//! votes) and expired deadlines, and carries out its actions: it sends datagrams, hands records to the voter store's
+//! thread, and sends commands to the shards, the event loop threads of the replication engines. It then publishes
+//! snapshots, copies of the controller's state, on the board that all threads share.
+//!
+//! A lease is the time for which the peer has promised not to take over, so this thread must never be late: it touches
+//! no disk, holds no lock for long, and does not block on the log. It passes each lease's end to the guardians, the
+//! processes that freeze a guest when its lease expires, and to the warden, the process that feeds the hardware
+//! watchdog. It ends the daemon if the machine was suspended or a shard hangs. In a drill, it drops datagrams on
+//! purpose.
 
 mod omission;
 
@@ -119,7 +130,9 @@ pub(crate) fn take_priority() -> bool {
 pub(crate) struct Beacon {
     handles: BeaconHandles,
     controller: Controller,
+    /// The UDP sockets, one for each network path.
     carrier: Carrier,
+    /// Measures loss and round trip time on each path.
     prober: Prober,
     /// Filled by the controller, emptied here; kept for its capacity.
     actions: Vec<Action>,
@@ -143,6 +156,7 @@ pub(crate) struct Beacon {
     cut_resource: Option<ResourceId>,
     /// How close the leases of this node came to expiring.
     margin: LeaseMargin,
+    /// How each resource's Primary has changed, which decides what happens to its guest after an activation.
     successions: Successions,
     /// What the controller knows of this node's disks.
     health: Health,

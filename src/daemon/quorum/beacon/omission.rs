@@ -1,8 +1,9 @@
-//! Takes one resource out of a datagram, for a drill that cuts off that resource alone.
+//! Takes one resource out of a quorum datagram, for a drill (a failover test) that cuts off that resource alone.
 //!
-//! To its controllers on all nodes that is a loss of messages, which they must bear anyway: with many resources, the
-//! entries of one beacon travel in several datagrams. The beacon itself stays, so the node is still seen, and the leases
-//! of all other resources are renewed.
+//! A datagram has several parts: votes, and beacons (heartbeats) with an entry for each resource, whose
+//! acknowledgements grant or refuse leases. To the quorum logic on all nodes the omission is a loss of messages, which
+//! it must bear anyway: with many resources, the entries of one beacon travel in several datagrams. The beacon itself
+//! stays, so the node is still seen, and the leases of all other resources are renewed.
 
 use replicator::types::ResourceId;
 

@@ -1,4 +1,7 @@
-//! Describes this machine for `doctor`: read when asked, never remembered. Nothing is decided by it.
+//! Describes this machine for `twinadm doctor`: kernel, network interfaces, disks and their write caches, thin pools,
+//! memory, and the guests that would start here after a failover. The facts are read for each request, from sysfs,
+//! procfs, libvirt and the board (the daemon's shared state). The daemon decides nothing by them; twinadm judges and
+//! compares the hosts.
 
 pub(crate) mod encryption;
 mod store;
@@ -59,11 +62,11 @@ pub(crate) fn describe_host(daemon: &Daemon, reporter: &Reporter) -> Outcome {
         schema: HOST_SCHEMA.to_owned(),
         daemon: version(daemon),
         unix_millis: clock::unix_millis(),
-        kernel: line_of("/proc/sys/kernel/osrelease"),
-        clock_source: line_of(format!(
+        kernel: read_trimmed("/proc/sys/kernel/osrelease"),
+        clock_source: read_trimmed(format!(
             "{SYS}/devices/system/clocksource/clocksource0/current_clocksource"
         )),
-        io_uring_disabled: line_of("/proc/sys/kernel/io_uring_disabled")
+        io_uring_disabled: read_trimmed("/proc/sys/kernel/io_uring_disabled")
             .and_then(|it| it.parse().ok()),
         state_dir: daemon.state_dir().display().to_string(),
         state_free_bytes: statvfs(daemon.state_dir())
@@ -76,7 +79,7 @@ pub(crate) fn describe_host(daemon: &Daemon, reporter: &Reporter) -> Outcome {
                     address: it.to_string(),
                     mtu: interface
                         .as_ref()
-                        .and_then(|it| line_of(format!("{SYS}/class/net/{it}/mtu")))
+                        .and_then(|it| read_trimmed(format!("{SYS}/class/net/{it}/mtu")))
                         .and_then(|it| it.parse().ok()),
                     interface,
                 }
@@ -98,7 +101,7 @@ pub(crate) fn describe_host(daemon: &Daemon, reporter: &Reporter) -> Outcome {
                 seconds: took.as_secs_f64(),
                 seconds_max: vote_time_max(&timing(daemon.config().quorum.timing)).as_secs_f64(),
             }),
-        boot_id: line_of("/proc/sys/kernel/random/boot_id"),
+        boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
         cards: cards(Path::new(SYS)),
         refused: daemon.read(|board| {
             let refused = board.refused.iter();
@@ -188,8 +191,9 @@ fn guests_to_start(daemon: &Daemon, definitions: &BTreeMap<String, String>) -> V
     })
 }
 
-/// How long a vote on all resources may take. When a host dies, the other one is alone in the views after two of them,
-/// and its guests live until then by what is left of their leases.
+/// How long one round of voting on all resources may take. When a host dies, the survivor needs two rounds to commit
+/// that it continues alone. That must be done before its leases (the time-limited right to serve) have run out and its
+/// guests are killed.
 pub(crate) fn vote_time_max(timing: &Timing) -> Duration {
     let killed = timing.lease + GuestTiming::of(timing).kill_after;
     killed.saturating_sub(timing.suspicion) / 2
@@ -203,7 +207,7 @@ fn memory_in(meminfo: &str) -> Option<u64> {
     kib.checked_mul(1024)
 }
 
-fn line_of(path: impl AsRef<Path>) -> Option<String> {
+fn read_trimmed(path: impl AsRef<Path>) -> Option<String> {
     let text = fs::read_to_string(path).ok()?;
     Some(text.trim().to_owned())
 }
@@ -213,7 +217,7 @@ fn cards(sys: &Path) -> Vec<String> {
     let all = fs::read_dir(sys.join("class/net"));
     let all = all.into_iter().flatten().flatten();
     let cards: BTreeSet<_> = all
-        .filter_map(|it| line_of(it.path().join("address")))
+        .filter_map(|it| read_trimmed(it.path().join("address")))
         .filter(|it| !it.is_empty())
         .collect();
     cards.into_iter().collect()
@@ -222,7 +226,7 @@ fn cards(sys: &Path) -> Vec<String> {
 /// Whether the disk says that it has a write cache, and the kernel does not flush it.
 fn is_unflushed(sys: &Path, disk: &str) -> bool {
     let place = sys.join("block").join(disk);
-    let kernel = line_of(place.join("queue/write_cache"));
+    let kernel = read_trimmed(place.join("queue/write_cache"));
     kernel.as_deref() == Some("write through") && driver_has_cache(&place)
 }
 
@@ -234,11 +238,11 @@ fn is_in_crowded_pool(place: &Path) -> bool {
         entries.map(|it| it.path())
     };
     let is_named = |place: &PathBuf, end: &str| {
-        let uuid = line_of(place.join("dm/uuid"));
+        let uuid = read_trimmed(place.join("dm/uuid"));
         uuid.is_some_and(|it| it.ends_with(end))
     };
     let sectors = |place: &PathBuf| {
-        let size = line_of(place.join("size"));
+        let size = read_trimmed(place.join("size"));
         size.and_then(|it| it.parse().ok()).unwrap_or(0_u64)
     };
     let mut pools = listed(place.join("slaves")).filter(|it| is_named(it, "-tpool"));

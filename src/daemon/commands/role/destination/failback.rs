@@ -1,13 +1,18 @@
-//! Reads from the preferred node's status whether it wants its resource back.
+//! Decides whether the preferred node wants its resource back (failback). The Primary calls this with the placement
+//! that the peer shows in its own status, before it moves the resource there.
 //!
-//! Invariant: exactly one answer means yes, and everything that is not understood means no.
+//! The placement word says why the resource is not on that node: `by-hand` (an operator moved it), `guest` (the guest
+//! cannot start there), `flap-limit` (it has left that node too often), or `not-here` (nothing on that node objects).
+//!
+//! Invariant: only `not-here`, with the same policy on both nodes, means yes. Everything that is not understood means
+//! no.
 
 use twinblk_api::PlacementStatus;
 
 use twinblk_quorum::controller::placement::Away;
 
-/// Why the peer does not want the resource; `None` if it does. `is_preferred`: by its own file. `failback` is what the
-/// file here says.
+/// Why the peer does not want the resource; `None` if it does. `is_preferred`: the peer's own configuration names it as
+/// the preferred node. `failback`: the failback policy in this node's configuration.
 pub(super) fn away(
     is_preferred: bool,
     place: Option<&PlacementStatus>,

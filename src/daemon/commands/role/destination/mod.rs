@@ -1,4 +1,9 @@
-//! Collects the facts for [`may_receive`]: the peer's status, its hook `pre-promote`, and its readiness.
+//! Checks whether the peer can receive a resource, for every kind of planned move (command, drain, failback).
+//!
+//! The pure function [`may_receive`] decides, from a table of requirements. This file collects its facts from three
+//! sources: the peer's status (`PeerView`), the peer's hook `pre-promote`, and the peer's readiness, an assessment of
+//! whether it has all that the workload (guest or service) needs. `Load` says what moves: only the volume, a workload
+//! that is restarted, or a guest that is migrated live.
 //!
 //! Invariant: a running workload is stopped only on answers that the peer has given for this move. Somebody may have
 //! undefined the domain there since its last periodic check.
@@ -33,7 +38,8 @@ pub(crate) struct Destination<'a> {
     mover: &'a Mover,
     resource: &'a ResourceConfig,
     reason: Reason,
-    /// If it was in standby when the command began, the operator knew that.
+    /// Whether the peer was seen out of standby during this command. A standby that begins later refuses the move,
+    /// whereas the operator knew of an earlier one.
     was_in_service: bool,
     /// `None` until it was asked.
     hook: Option<Result<(), RpcError>>,
@@ -82,7 +88,8 @@ impl<'a> Destination<'a> {
             && matches!(self.reason, Reason::Move | Reason::Drain)
             && !matches!(self.hook, Some(Err(_)))
         {
-            // The table needs nothing of the status, and a drain may have hundreds of volumes.
+            // No requirement for such a move depends on the peer's status. The request is saved, since a drain may move hundreds
+            // of volumes.
             return Ok(());
         }
         let [mut next_probe, mut first_probe] =

@@ -1,4 +1,8 @@
-//! Turns an [`Objection`] into the error of a move.
+//! Words the error of a move that the peer cannot receive, with the operator's next steps.
+//!
+//! An [`Objection`] names a requirement on the peer that is unmet, or about which the peer has not answered. The
+//! details come from the peer's status (`PeerView`), and from the answers that `Destination` has collected: that of the
+//! peer's hook `pre-promote`, and its assessment of whether it could run the guest.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, GuestObstacle, GuestStatus};
@@ -140,7 +144,7 @@ fn cannot_start(
         theirs.obstacle,
         Some(GuestObstacle::NewerDataElsewhere | GuestObstacle::NewerDataPlaceLost)
     ) {
-        // That was so a moment ago, and is over.
+        // The peer's status is stale: the guest no longer writes to a file outside the volume.
         return report(why).next(format!(
             "{domain} writes to the volume again: {there} knows that within a few seconds, so run the command again"
         ));

@@ -2,6 +2,10 @@
 //!
 //! `guest protect` does that before it switches a disk. This covers the rest: a guest that an earlier version protected,
 //! one that `guest migrate-in` has switched, and the new QEMU of such a guest after each live migration.
+//!
+//! QEMU's `reconnect-delay` makes an NBD disk hold its requests while the daemon restarts, instead of failing them. The
+//! guest risk monitor calls `extend` for each guest that lacks it. An attempt is made only while the resource is served
+//! without delay, since it blocks QEMU's main loop.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! Remembers the resources that this node had when it was upgraded to 0.5.0 or later.
 //!
-//! Earlier versions had no way to say that an unprotected guest is intended, so it gets a note instead of a warning.
+//! `status` warns of an unprotected guest: one that uses a volume, but would not fail over. Earlier versions had no way
+//! to say that this is intended. So the resources from before the upgrade are exempt, and their unprotected guests get
+//! a note instead of a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

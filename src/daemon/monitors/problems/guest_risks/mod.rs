@@ -1,6 +1,10 @@
 //! Reports the guests of this host that a failure would hurt: one that `virt-install` has put on a volume does not fail
 //! over, and one with libvirt's default error policy may get I/O errors if the daemon crashes. Where twinblk can remove
 //! the second risk, it does that instead.
+//!
+//! This background monitor finds the QEMU processes among each resource's clients. A guest is protected (managed) if
+//! the resource's `[guest]` table names it. The second risk is removed by giving the running QEMU's disks a reconnect
+//! delay. Guests are left alone while `guest protect` or `guest release` is switching their disks.
 
 mod delays;
 mod exempt;
@@ -147,7 +151,7 @@ impl GuestRiskMonitor {
                 continue;
             }
             if self.is_unprotected(node, &guest, resource) {
-                problems.push(self.ranked(
+                problems.push(self.downgrade_if_exempt(
                     &guest,
                     text::unprotected(host, &guest, &resource.name, false),
                     resource,
@@ -172,7 +176,7 @@ impl GuestRiskMonitor {
                 text::fragile(host, &guest, &resource.name, &disks, is_forwarded).map(|problem| {
                     match guest.management {
                         Management::Managed => problem,
-                        _ => self.ranked(&guest, problem, resource),
+                        _ => self.downgrade_if_exempt(&guest, problem, resource),
                     }
                 }),
             );
@@ -184,7 +188,7 @@ impl GuestRiskMonitor {
                 .into_iter()
                 .filter_map(|pid| RunningGuest::of(pid, &resource, &libvirt));
             for guest in guests.filter(|guest| self.is_unprotected(node, guest, &resource)) {
-                problems.push(self.ranked(
+                problems.push(self.downgrade_if_exempt(
                     &guest,
                     text::unprotected(host, &guest, &resource.name, true),
                     &resource,
@@ -194,7 +198,7 @@ impl GuestRiskMonitor {
         problems
     }
 
-    fn ranked(
+    fn downgrade_if_exempt(
         &self,
         guest: &RunningGuest,
         mut problem: Problem,

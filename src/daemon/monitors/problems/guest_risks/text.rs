@@ -1,4 +1,6 @@
-//! Words the risks of a guest. The peer repeats them, so each step names its host.
+//! Words the two problems of a running guest that `status` reports: it would not fail over (unprotected), or it would
+//! get I/O errors when its NBD connection breaks (fragile). The peer repeats these problems, so each step names the
+//! host on which to take it.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem, Severity};

@@ -17,15 +17,13 @@ use crate::preflight::rehearsal::{Setback, rehearse_restart};
 use crate::state::daemon::Daemon;
 use twinblk_host::config::{self, Config, Diagnostic, Earlier, RefusedFile, Usable};
 use twinblk_host::identity::files::KEYS_DIR;
+use twinblk_host::voter_store::STORE_FILE;
 
 /// How often the files are read although none seems to have changed.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(300);
 
 /// How often a start is rehearsed while it would only take what the running daemon has.
 const REHEARSAL_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Name of the voter store in the state directory.
-const STORE_FILE: &str = "voter-store";
 
 /// What the last check has found.
 pub(super) struct NextStart {

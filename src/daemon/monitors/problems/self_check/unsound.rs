@@ -18,12 +18,14 @@ pub(super) fn take_out(node: &Node, name: &str) {
         return;
     };
     let local = Local::new(daemon, &resource);
-    let counts = local.engine(|engine| {
+    let is_up_to_date_secondary = local.engine(|engine| {
         (engine.role, engine.peer_role) == (Role::Secondary, Role::Primary)
             && (engine.disk, engine.peer_disk) == (DiskState::UpToDate, DiskState::UpToDate)
     });
     let timeout = Some(Timeout::Brief.get());
-    if !counts || invalidate(local, &node.shards, daemon.peer_name(), None, timeout).is_err() {
+    if !is_up_to_date_secondary
+        || invalidate(local, &node.shards, daemon.peer_name(), None, timeout).is_err()
+    {
         return;
     }
     node.shards.attachments.set_detached(name, true);
