@@ -1,6 +1,8 @@
 //! The handle on both data hosts for commands that work on local guests or disks, such as `guest protect`.
 //!
 //! Such a command calls the libvirt of this host directly, and reaches everything on the peer through the daemons.
+//!
+//! A worker, which carries out one host's part of a command, needs only [`worker_config`].
 
 use replicator::types::NodeId;
 use twinblk_api::{ErrorReport, GuestPart, GuestStateStep, ResourceStatus};
@@ -8,6 +10,7 @@ use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::rpc;
 
+use super::config::edit::first_error;
 use crate::client::{self, local};
 use crate::context::{Context, Failure};
 use crate::tasks::resource::status_of;
@@ -22,6 +25,14 @@ pub(super) struct Hosts<'a> {
     /// The node name of the other data host.
     pub(super) peer: String,
     pub(super) libvirt: Libvirt,
+}
+
+/// The configuration without its invalid resource files, and this host's id in it. Prints nothing, since a worker's
+/// errors travel in its reply.
+pub(super) fn worker_config(context: &Context) -> Result<(Config, NodeId), ErrorReport> {
+    let usable = context.load_usable().map_err(|found| first_error(&found))?;
+    let node = local::data_node(&usable.checked.config, &context.local_node())?;
+    Ok((usable.checked.config, node))
 }
 
 impl<'a> Hosts<'a> {

@@ -13,13 +13,14 @@ use std::path::{Path, PathBuf};
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, TaskRecord};
 use twinblk_host::disk_guard::{DiskUser, unknown_users, users_of};
-use twinblk_host::disk_users::{is_device, is_same};
+use twinblk_host::disk_users::is_device;
 use twinblk_host::rpc::{self};
 use twinblk_host::{files, lvm, mounts};
 use twinblk_policy::readiness::guest::Remedy;
 
 use super::hosts::Hosts;
 use super::replica::create_md::failed;
+use super::resource::uses_path;
 use super::task::{self, Task};
 use crate::client;
 
@@ -174,15 +175,8 @@ fn rename(
 
 /// A guest or a resource that would not find the disk under another name. An open file needs no name.
 fn other_user(hosts: &Hosts<'_>, domain: &str, path: &Path) -> Result<Option<String>, ErrorReport> {
-    let resource = hosts.config.resources.iter().find(|resource| {
-        let replicas = resource
-            .volumes
-            .iter()
-            .map(|volume| volume.replica(hosts.node));
-        replicas
-            .flat_map(|replica| replica.all())
-            .any(|own| is_same(own, path))
-    });
+    let mut resources = hosts.config.resources.iter();
+    let resource = resources.find(|resource| uses_path(resource, hosts.node, path));
     let what = format!("{} is not renamed", path.display());
     let uses = users_of(&hosts.libvirt, &[path.to_owned()])
         .map_err(|error| unknown_users(&what, &error))?;

@@ -1,7 +1,12 @@
-//! What most operations need of the one resource that they work on: its status, and a wait for its state.
+//! Small questions about one resource that many commands share: its status on a node, a wait for a state, and the paths
+//! that the configuration gives to its replica.
 
-use replicator::types::{ConnectionState, Role};
+use std::path::{Path, PathBuf};
+
+use replicator::types::{ConnectionState, NodeId, Role};
 use twinblk_api::{ErrorReport, ResourceStatus, Status};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::disk_users::is_same;
 
 use crate::cli::Selected;
 use crate::cli::selector::Selector;
@@ -9,7 +14,7 @@ use crate::client::orders::snapshot;
 use crate::client::wait::{Goal, wait};
 use crate::context::{Context, Failure};
 
-/// Its status on the node of `context`.
+/// The status of the resource `name` on the node that `context` selects.
 pub(super) fn status_of(context: &Context, name: &str) -> Result<ResourceStatus, ErrorReport> {
     Ok(snapshot(context, Some(name))?.resources.remove(0))
 }
@@ -26,12 +31,27 @@ pub(super) fn find<'s>(status: &'s Status, name: &str) -> Option<&'s ResourceSta
     status.resources.iter().find(|own| own.name == name)
 }
 
-/// Whether the view counts on both replicas, and they are connected.
+/// Whether both replicas are connected, and listed as in sync by the view, which the voters have agreed on.
 pub(super) fn is_in_sync(status: &ResourceStatus) -> bool {
     let mut peers = status.peers.iter();
     status.in_sync.len() == 2 && peers.all(|peer| peer.connection == ConnectionState::Connected)
 }
 
+/// The paths of all disks and of the external metadata that `resource` has on `node`.
+pub(super) fn replica_paths(
+    resource: &ResourceConfig,
+    node: NodeId,
+) -> impl Iterator<Item = &PathBuf> {
+    let volumes = resource.volumes.iter();
+    volumes.flat_map(move |volume| volume.replica(node).all())
+}
+
+/// Whether `path` is one of the [`replica_paths`], under any name.
+pub(super) fn uses_path(resource: &ResourceConfig, node: NodeId, path: &Path) -> bool {
+    replica_paths(resource, node).any(|own| is_same(own, path))
+}
+
+/// The resources of which `node` is Primary.
 pub(super) fn served_on(node: &Status) -> impl Iterator<Item = &ResourceStatus> {
     node.resources.iter().filter(|own| is_primary(own))
 }

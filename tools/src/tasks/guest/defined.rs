@@ -116,7 +116,7 @@ mod tests {
     use twinblk_host::wait::simulated;
 
     use super::{check_no_snapshot, check_not_saved, defined_with_export};
-    use crate::tasks::replica::whose::{self, Heir, Overwrite};
+    use crate::tasks::replica::whose::{self, NewOwner, Overwrite};
 
     #[test]
     fn no_disk_is_adopted_bound_or_overwritten_while_libvirt_hangs() {
@@ -138,7 +138,7 @@ mod tests {
         }
         let node = config.node(NodeId::A);
         let libvirt = Libvirt::of(node);
-        let heir = Heir {
+        let heir = NewOwner {
             config: &config,
             node: NodeId::A,
             resource: None,

@@ -30,7 +30,7 @@ use crate::tasks::guest::is_blank;
 use crate::tasks::replica::create_md::{
     check_no_writer, failed as path_failed, first_byte, is_device, is_same,
 };
-use crate::tasks::replica::whose::{Heir, Overwrite, check};
+use crate::tasks::replica::whose::{NewOwner, Overwrite, check};
 
 /// The name of the first resource with a guest for which `is_wanted(resource, domain)` holds.
 ///
@@ -339,7 +339,7 @@ pub(super) fn look_at_place(
     let GuestDisk { domain, target } = &order.to.disk;
     let typable = shell_path(path);
     let again = DomainWords::of(found, &path.to_string_lossy()).migrate_out;
-    let heir = Heir {
+    let heir = NewOwner {
         config,
         node: found.node,
         resource: None,

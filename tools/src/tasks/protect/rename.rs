@@ -14,13 +14,12 @@ use twinblk_policy::guests::definition::{Inventory, state_files};
 
 use super::plan::{Facts, is_on};
 use super::refusal::ProtectRefusal;
-use crate::client::local;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply::{apply_resource, check_resource};
-use crate::tasks::config::edit::{ConfigFile, Table, first_error};
+use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::config::guest_rules;
 use crate::tasks::guest::defined::defined_with_export;
-use crate::tasks::hosts::Hosts;
+use crate::tasks::hosts::{Hosts, worker_config};
 use crate::tasks::provision::part_report;
 use crate::tasks::resource::is_primary;
 use crate::tasks::task::Task;
@@ -130,12 +129,8 @@ pub(crate) fn check_new_name(
     uuid: &str,
     name: &str,
 ) -> Result<PartReport, ErrorReport> {
-    let config = context
-        .load_usable()
-        .map_err(|found| first_error(&found))?
-        .checked
-        .config;
-    let libvirt = Libvirt::of(config.node(local::data_node(&config, &context.local_node())?));
+    let (config, node) = worker_config(context)?;
+    let libvirt = Libvirt::of(config.node(node));
     let table = config.resource(resource).and_then(|own| own.guest.as_ref());
     for defined in reported(&libvirt, &[Xml::Next])? {
         let found = Inventory::of(&defined.xml).unwrap_or_default();

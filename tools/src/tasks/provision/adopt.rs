@@ -13,7 +13,7 @@ use twinblk_host::config::Config;
 use twinblk_host::lvm;
 
 use super::part::has_history;
-use super::parts::Parts;
+use super::parts::NodeOrders;
 use super::plan::{self, COPY, Progress, Step};
 use super::{answering, ask_part, check_apart, is_soon, known};
 use crate::cli;
@@ -79,7 +79,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
         copy_of: Some(source.clone()),
         ..data.clone()
     };
-    let parts = Parts {
+    let parts = NodeOrders {
         context: context.clone(),
         orders: [(source.clone(), data), (peer.to_owned(), copy)],
         serving: source.clone(),

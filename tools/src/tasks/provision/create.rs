@@ -15,7 +15,7 @@ use twinblk_host::config::{Config, is_no_domain_name, size_text};
 use twinblk_host::lvm;
 
 use super::part::{has_history, meta_len};
-use super::parts::Parts;
+use super::parts::NodeOrders;
 use super::plan::{self, Step};
 use super::pool::{self, Place};
 use super::{answering, first_disk, is_soon, known};
@@ -69,7 +69,7 @@ pub(super) struct Creation {
     pub(super) places: [Place; 2],
     /// The volume group of this host, if the other host's was not named.
     assumed: Option<Pool>,
-    pub(super) parts: Parts,
+    pub(super) parts: NodeOrders,
     /// Both nodes have it up on the disks of this order.
     pub(super) is_made: bool,
 }
@@ -105,7 +105,7 @@ impl Creation {
             (place.node.clone(), order)
         };
         Ok(Self {
-            parts: Parts {
+            parts: NodeOrders {
                 context: context.clone(),
                 orders: places.each_ref().map(part),
                 serving: serving.to_owned(),

@@ -22,24 +22,23 @@ use twinblk_host::lvm::Volume;
 
 use super::snapshot_support;
 use super::space::{Space, check_room};
-use super::target::{Target, TargetState};
-use crate::client::local;
+use super::target::{DiskTarget, TargetState};
 use crate::context::Context;
 use crate::tasks::advice::shell_path;
-use crate::tasks::config::edit::first_error;
+use crate::tasks::hosts::worker_config;
 use crate::tasks::provision::part_report;
 use crate::tasks::replica::beside::{metadata_len, place};
-use crate::tasks::replica::create_md::{failed, is_same};
+use crate::tasks::replica::create_md::failed;
+use crate::tasks::resource::uses_path;
 
 pub(crate) fn run_disks_part(
     context: &Context,
     order: &DiskOrder,
 ) -> Result<PartReport, ErrorReport> {
-    let usable = context.load_usable().map_err(|found| first_error(&found))?;
-    let config = &usable.checked.config;
+    let (config, node) = worker_config(context)?;
     let part = LocalDiskOrder {
-        config,
-        node: local::data_node(config, &context.local_node())?,
+        config: &config,
+        node,
         resource: config.resource(&order.resource),
         order,
     };
@@ -50,7 +49,8 @@ pub(crate) fn run_disks_part(
             let steps = changes.iter().filter_map(DiskChange::command).collect();
             if step == PartStep::Make {
                 // Whether sparse files may exceed the free space was decided after the look.
-                let is_sparse = |it: &DiskChange| it.created().is_some_and(Target::is_sparse_file);
+                let is_sparse =
+                    |it: &DiskChange| it.created().is_some_and(DiskTarget::is_sparse_file);
                 check_room(
                     changes
                         .iter()
@@ -73,7 +73,7 @@ fn warn_without_snapshots(context: &Context, changes: &[DiskChange]) {
     let needs = changes
         .iter()
         .filter_map(DiskChange::created)
-        .map(Target::need);
+        .map(DiskTarget::need);
     if let Some((space, bytes)) = needs.reduce(|all, it| (all.0, all.1.saturating_add(it.1)))
         && let Some(message) = snapshot_support::warning(&context.local_node(), &space, bytes)
     {
@@ -98,7 +98,7 @@ impl LocalDiskOrder<'_> {
         let thin_pool = self.thin_pool()?;
         for disk in &self.order.create {
             let path = Path::new(&disk.path);
-            let target = Target::disk(path, disk.size).in_thin_pool(thin_pool.as_deref())?;
+            let target = DiskTarget::disk(path, disk.size).in_thin_pool(thin_pool.as_deref())?;
             let is_begun = self.is_configured(path)? || marker(path).exists();
             if target.look(is_begun)? == TargetState::Free {
                 changes.push(DiskChange::Create(target));
@@ -130,11 +130,8 @@ impl LocalDiskOrder<'_> {
 
     /// Whether the files give `path` to this resource. Refuses if they give it to another one.
     fn is_configured(&self, path: &Path) -> Result<bool, ErrorReport> {
-        let owner = self.config.resources.iter().find(|resource| {
-            let replicas = resource.volumes.iter().map(|it| it.replica(self.node));
-            let mut paths = replicas.flat_map(|it| it.all());
-            paths.any(|it| is_same(it, path))
-        });
+        let mut resources = self.config.resources.iter();
+        let owner = resources.find(|resource| uses_path(resource, self.node, path));
         match owner {
             Some(other) if other.name != self.order.resource => {
                 let what = format!("{} belongs to {}", path.display(), other.name);
@@ -170,7 +167,7 @@ impl LocalDiskOrder<'_> {
     fn finish(&self) -> Result<(), ErrorReport> {
         self.order.create.iter().try_for_each(|disk| {
             let path = Path::new(&disk.path);
-            Target::disk(path, disk.size).finish()?;
+            DiskTarget::disk(path, disk.size).finish()?;
             files::remove(&marker(path)).map_err(|error| failed(path, &error))
         })
     }
@@ -178,7 +175,7 @@ impl LocalDiskOrder<'_> {
 
 /// One thing to do.
 enum DiskChange {
-    Create(Target),
+    Create(DiskTarget),
     Extend {
         path: PathBuf,
         space: Space,
@@ -216,7 +213,7 @@ impl DiskChange {
         }))
     }
 
-    fn created(&self) -> Option<&Target> {
+    fn created(&self) -> Option<&DiskTarget> {
         match self {
             Self::Create(target) => Some(target),
             Self::Extend { .. } | Self::Reserve(..) => None,

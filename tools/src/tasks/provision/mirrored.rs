@@ -353,7 +353,7 @@ fn primary(
         let report = Code::NoPrimary.error(what, "no node serves it");
         return Err(report.next(then("primary")));
     };
-    if !is_mirrored(&status) {
+    if !is_first_volume_mirrored(&status) {
         let why = "both replicas must be connected and up to date";
         return Err(Code::NotUpToDate.error(what, why).next(then("wait-sync")));
     }
@@ -361,7 +361,7 @@ fn primary(
 }
 
 /// The first volume stands for all: a further one may wait to join.
-fn is_mirrored(status: &ResourceStatus) -> bool {
+fn is_first_volume_mirrored(status: &ResourceStatus) -> bool {
     let own = status.volumes.first().and_then(|it| it.disk);
     let peer = status
         .peers

@@ -16,14 +16,14 @@ use twinblk_host::lvm::{self, Volume};
 
 use super::part::failure_report;
 use super::space::{Space, check_room};
-use super::target::{Target, TargetState};
+use super::target::{DiskTarget, TargetState};
 use crate::client::local;
 use crate::context::Context;
 use crate::tasks::advice::shell_path;
-use crate::tasks::config::edit::first_error;
+use crate::tasks::hosts::worker_config;
 use crate::tasks::provision::part_report;
 use crate::tasks::replica::beside::metadata_len;
-use crate::tasks::replica::create_md::{self, Forget, Holds};
+use crate::tasks::replica::create_md::{self, Forget, KnownContent};
 use crate::tasks::replica::metadata::worth;
 
 /// The order for a replica of the volumes in `status`.
@@ -39,13 +39,13 @@ pub(crate) fn order_like(status: &ResourceStatus) -> ReplicaOrder {
 }
 
 /// The places of one replica's volumes and metadata.
-pub(crate) struct ReplicaDisks {
-    all: Vec<Target>,
+pub(crate) struct NewReplicaDisks {
+    all: Vec<DiskTarget>,
     /// Sparse files and thin volumes may be larger than the free space.
     overcommits: bool,
 }
 
-impl ReplicaDisks {
+impl NewReplicaDisks {
     pub(crate) fn of(
         resource: &ResourceConfig,
         node: NodeId,
@@ -68,13 +68,13 @@ impl ReplicaDisks {
         for (volume, size) in resource.volumes.iter().zip(sizes) {
             let path = &volume.replica(node).disk;
             let target =
-                Target::disk(path, size).in_thin_pool(thin_pool_for(path, order).as_deref())?;
+                DiskTarget::disk(path, size).in_thin_pool(thin_pool_for(path, order).as_deref())?;
             all.push(match *path == meta.path {
                 true => target.with_internal_meta(meta_len),
                 false => target,
             });
         }
-        all.extend((!meta.is_internal()).then(|| Target::meta(&meta.path, meta_len)));
+        all.extend((!meta.is_internal()).then(|| DiskTarget::meta(&meta.path, meta_len)));
         let overcommits = order.overcommits;
         Ok(Self { all, overcommits })
     }
@@ -106,7 +106,7 @@ impl ReplicaDisks {
         may_hold_data: impl Fn(&Path) -> bool,
         advice: impl Fn(&Path) -> String,
     ) -> Result<MissingDisks<'_>, ErrorReport> {
-        let mut missing: Vec<&Target> = Vec::new();
+        let mut missing: Vec<&DiskTarget> = Vec::new();
         for target in &self.all {
             if target.path.exists() && !target.is_empty_file() && may_hold_data(&target.path) {
                 continue;
@@ -120,14 +120,14 @@ impl ReplicaDisks {
             missing.extend((state == TargetState::Free).then_some(target));
         }
         let is_sparse =
-            |it: &Target| it.is_sparse_file() || matches!(it.need().0, Space::ThinPool { .. });
+            |it: &DiskTarget| it.is_sparse_file() || matches!(it.need().0, Space::ThinPool { .. });
         let (sparse, allocated): (Vec<_>, Vec<_>) = missing
             .iter()
             .copied()
             .partition(|target| is_sparse(target));
-        check_room(allocated.into_iter().map(Target::need))?;
+        check_room(allocated.into_iter().map(DiskTarget::need))?;
         // Without a size, a thin pool is still checked for its settings.
-        let sparse = sparse.into_iter().map(Target::need);
+        let sparse = sparse.into_iter().map(DiskTarget::need);
         check_room(sparse.map(|(space, bytes)| (space, if self.overcommits { 0 } else { bytes })))
             .map_err(|report| match report.id == Code::NoRoom {
                 true => report.next("if the data will fit, overcommit: add --yes"),
@@ -138,12 +138,12 @@ impl ReplicaDisks {
 
     /// Removes the marks of new logical volumes.
     pub(crate) fn finish(&self) -> Result<(), ErrorReport> {
-        self.all.iter().try_for_each(Target::finish)
+        self.all.iter().try_for_each(DiskTarget::finish)
     }
 }
 
 /// Disks for which there is room.
-pub(crate) struct MissingDisks<'a>(Vec<&'a Target>);
+pub(crate) struct MissingDisks<'a>(Vec<&'a DiskTarget>);
 
 impl MissingDisks<'_> {
     pub(crate) fn commands(&self) -> Vec<String> {
@@ -214,11 +214,10 @@ pub(crate) fn run_replica_part(
     context: &Context,
     order: &ReplicaOrder,
 ) -> Result<PartReport, ErrorReport> {
-    let usable = context.load_usable().map_err(|found| first_error(&found))?;
-    let (config, name) = (&usable.checked.config, &order.resource);
+    let (config, node) = worker_config(context)?;
+    let (config, name) = (&config, &order.resource);
     let resource = local::resource(config, name)?;
-    let node = local::data_node(config, &context.local_node())?;
-    let disks = ReplicaDisks::of(resource, node, order)?;
+    let disks = NewReplicaDisks::of(resource, node, order)?;
     // Existing metadata identify their disks, and the attach refuses any other disk that has data.
     let has_metadata = worth(config, resource, node).is_some();
     let missing = disks.missing(
@@ -235,7 +234,7 @@ pub(crate) fn run_replica_part(
         if !has_metadata {
             let typed = (order.command.as_str(), order.yes_overwrite.as_slice());
             create_md::judge(context, config, (resource, node), Forget::Blank, &[], typed)?;
-            create_md::make(context, name, Forget::Blank, Holds::Unknown)
+            create_md::make(context, name, Forget::Blank, KnownContent::Unknown)
                 .map_err(failure_report)?;
         }
         disks.finish()?;

@@ -27,7 +27,7 @@ use twinblk_host::libvirt::Libvirt;
 
 use super::file::ResourceFile;
 use super::space::check_room;
-use super::target::{Target, TargetState};
+use super::target::{DiskTarget, TargetState};
 use super::{first_disk, known, metas};
 use crate::client::local;
 use crate::client::orders::give_one;
@@ -36,8 +36,9 @@ use crate::tasks::advice::shell_path;
 use crate::tasks::config::adjust::apply_files;
 use crate::tasks::guest::{check_no_snapshot, check_not_saved, image_format};
 use crate::tasks::replica::create_md::{
-    self, Forget, Holds, check_no_user, check_no_writer, data_len, is_same, open_locked,
+    self, Forget, KnownContent, check_no_user, check_no_writer, data_len, is_same, open_locked,
 };
+use crate::tasks::resource::replica_paths;
 
 /// Prints the result of `carry_out` as an answer of the control socket.
 pub(crate) fn answer(
@@ -51,7 +52,7 @@ pub(crate) fn answer(
         output: Output::Plain,
         ..context.clone()
     };
-    let answer = carry_out(&context).map_or_else(Reply::Error, Reply::LocalResourceOrder);
+    let answer = carry_out(&context).map_or_else(Reply::Error, Reply::Part);
     context.put_json(&answer, true)?;
     Ok(exit::OK)
 }
@@ -78,8 +79,8 @@ pub(crate) fn said_of(node: &str, report: ErrorReport) -> ErrorReport {
 struct LocalResourceOrder<'a> {
     context: &'a Context,
     order: &'a PartOrder,
-    disk: Target,
-    meta: Target,
+    disk: DiskTarget,
+    meta: DiskTarget,
     file: ResourceFile,
     /// This daemon's status of the resource, if it knows it.
     known: Option<ResourceStatus>,
@@ -115,8 +116,8 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
     let part = LocalResourceOrder {
         context,
         order,
-        disk: Target::disk(path, size).in_thin_pool(order.thin_pool.as_deref())?,
-        meta: Target::meta(&metas(order, size)[own], meta_len),
+        disk: DiskTarget::disk(path, size).in_thin_pool(order.thin_pool.as_deref())?,
+        meta: DiskTarget::meta(&metas(order, size)[own], meta_len),
         file: ResourceFile::of(&context.config_dir, order, size),
         known,
     };
@@ -160,7 +161,7 @@ struct Missing<'a> {
     file: bool,
     disk: bool,
     /// The disk, the place of the metadata, or both.
-    targets: Vec<&'a Target>,
+    targets: Vec<&'a DiskTarget>,
 }
 
 impl LocalResourceOrder<'_> {
@@ -244,8 +245,7 @@ impl LocalResourceOrder<'_> {
         let node = config.node_id(here).unwrap_or(NodeId::A);
         let others = config.resources.iter();
         for other in others.filter(|it| it.name != self.order.resource) {
-            let replicas = other.volumes.iter().map(|it| it.replica(node));
-            let mut paths = replicas.flat_map(|it| it.all());
+            let mut paths = replica_paths(other, node);
             let own = [&self.disk.path, &self.meta.path];
             if let Some(path) = paths.find(|theirs| own.iter().any(|own| is_same(own, theirs))) {
                 let what = format!("{} belongs to {}", path.display(), other.name);
@@ -291,11 +291,13 @@ impl LocalResourceOrder<'_> {
         // Only blank metadata are overwritten below: those that an interrupted command left. Others describe
         // an earlier use of the disk.
         let holds = match self.order.origin {
-            DiskOrigin::Data => Holds::Data,
+            DiskOrigin::Data => KnownContent::Data,
             // Only if this very command made the disk: one from an interrupted command may have been served
             // since. And not for a copy: that is overwritten completely, whatever it holds.
-            DiskOrigin::New if missing.disk && self.order.copy_of.is_none() => Holds::LeftOvers,
-            DiskOrigin::New | DiskOrigin::Named => Holds::Unknown,
+            DiskOrigin::New if missing.disk && self.order.copy_of.is_none() => {
+                KnownContent::LeftOvers
+            }
+            DiskOrigin::New | DiskOrigin::Named => KnownContent::Unknown,
         };
         create_md::make(self.context, name, Forget::Blank, holds)
             .map_err(|failure| self.with_stale_metadata_advice(failure_report(failure)))?;

@@ -11,7 +11,7 @@ use crate::client::orders::give_one;
 use crate::context::{Context, Failure};
 use crate::tasks::task::{self, Task};
 
-pub(super) struct Parts {
+pub(super) struct NodeOrders {
     pub(super) context: Context,
     /// Each data node with its order.
     pub(super) orders: [(String, PartOrder); 2],
@@ -19,7 +19,7 @@ pub(super) struct Parts {
     pub(super) serving: String,
 }
 
-impl Parts {
+impl NodeOrders {
     pub(super) fn name(&self) -> &str {
         &self.orders[0].1.resource
     }

@@ -1,5 +1,5 @@
 //! Examines and creates one disk or metadata area: a logical volume, or a file. Every command that makes new disks does
-//! it through [`Target`].
+//! it through [`DiskTarget`].
 //!
 //! If nothing is at the path, it is created. Something that exists is used only if the user has named it or an
 //! interrupted command has made it, and a disk must also be blank. A new logical volume carries an LVM tag, the "new"
@@ -27,7 +27,7 @@ const END_LEN: u64 = 1 << 20;
 
 /// What should be at a path.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(super) struct DiskTarget {
     pub(super) path: PathBuf,
     pub(super) size: u64,
     /// The logical volume, if the path names one.
@@ -58,7 +58,7 @@ enum DiskContent {
     TooLittle(u64),
 }
 
-impl Target {
+impl DiskTarget {
     pub(super) fn disk(path: &Path, size: u64) -> Self {
         Self {
             path: path.to_path_buf(),
@@ -314,7 +314,7 @@ mod tests {
                 // A link to itself cannot be read, not even by root.
                 None => std::os::unix::fs::symlink(&path, &path).unwrap(),
             }
-            Target::disk(&path, 4096)
+            DiskTarget::disk(&path, 4096)
                 .look(is_named == Some(true))
                 .is_ok()
         });

@@ -20,7 +20,7 @@ use twinblk_api::{
 };
 use twinblk_host::wait::Wait;
 
-use super::hosts::Hosts;
+use super::hosts::ClusterUnderTest;
 use super::probe::Probe;
 use super::scratch::{self, BYTES, NAME, Presence};
 use crate::cli::Pool;
@@ -34,7 +34,7 @@ use crate::tasks::task::{self, Intent, Task};
 const POOLS: &str = "pools";
 
 /// The scratch resource in these pools of this host and of the other one.
-pub(super) fn scratch_resource(hosts: &Hosts, pools: &[String; 2]) -> NewResource {
+pub(super) fn scratch_resource(hosts: &ClusterUnderTest, pools: &[String; 2]) -> NewResource {
     let pool = |(node, place): (&str, &String)| Pool {
         node: Some(node.to_owned()),
         place: place.clone(),
@@ -53,7 +53,11 @@ pub(super) fn owe(task: &Task) -> Result<(), ErrorReport> {
 }
 
 /// To be called after [`owe`].
-pub(super) fn create(hosts: &Hosts, task: &Task, pools: &[String; 2]) -> Result<(), Failure> {
+pub(super) fn create(
+    hosts: &ClusterUnderTest,
+    task: &Task,
+    pools: &[String; 2],
+) -> Result<(), Failure> {
     // The peer learns from the record that it must call no hooks.
     task::request(
         &hosts.on(&hosts.node),
@@ -70,7 +74,11 @@ pub(super) fn create(hosts: &Hosts, task: &Task, pools: &[String; 2]) -> Result<
 }
 
 /// Removes everything, and tries again for `timeout`: a host may be cut off, or the guest on its way.
-pub(super) fn remove(hosts: &Hosts, task: &Task, timeout: Duration) -> Result<(), Failure> {
+pub(super) fn remove(
+    hosts: &ClusterUnderTest,
+    task: &Task,
+    timeout: Duration,
+) -> Result<(), Failure> {
     let wait = Wait::new(timeout).slow().reporting(liveness::heartbeat);
     wait.retry(|_| true, || try_to_remove(hosts, task))?;
     task.clear_data(POOLS)?;
@@ -79,13 +87,13 @@ pub(super) fn remove(hosts: &Hosts, task: &Task, timeout: Duration) -> Result<()
 
 /// The daemon's attempt after a run that has not cleaned up.
 pub(crate) fn recover(context: &Context, interrupted: &TaskRecord) -> Result<u8, Failure> {
-    let hosts = Hosts::of(context)?;
+    let hosts = ClusterUnderTest::of(context)?;
     task::run(context, Intent::recovery(interrupted), |task| {
         remove(&hosts, task, Duration::ZERO).map(|()| exit::OK)
     })
 }
 
-fn try_to_remove(hosts: &Hosts, task: &Task) -> Result<(), Failure> {
+fn try_to_remove(hosts: &ClusterUnderTest, task: &Task) -> Result<(), Failure> {
     let pools: BTreeMap<String, String> = task.data(POOLS)?.unwrap_or_default();
     let mut claimed = Vec::new();
     // This host first: its guest stops even while the other one is away.
@@ -107,7 +115,7 @@ fn try_to_remove(hosts: &Hosts, task: &Task) -> Result<(), Failure> {
 }
 
 /// `pool` is where the record says that `node` has made a claim.
-fn is_claimed(hosts: &Hosts, node: &str, pool: Option<&str>) -> Result<bool, Failure> {
+fn is_claimed(hosts: &ClusterUnderTest, node: &str, pool: Option<&str>) -> Result<bool, Failure> {
     let survey = || hosts.ask(node, Probe::Scratch(scratch::Probe::Survey));
     let mut presence: Presence = survey()?;
     if let (Presence::Nothing | Presence::Foreign, Some(pool)) = (presence, pool) {
@@ -123,16 +131,20 @@ fn is_claimed(hosts: &Hosts, node: &str, pool: Option<&str>) -> Result<bool, Fai
     }
 }
 
-fn status(hosts: &Hosts, node: &str) -> Result<Option<ResourceStatus>, ErrorReport> {
+fn status(hosts: &ClusterUnderTest, node: &str) -> Result<Option<ResourceStatus>, ErrorReport> {
     known(&hosts.on(node), NAME, node)
 }
 
-fn give(hosts: &Hosts, node: &str, verb: impl FnOnce(String) -> Verb) -> Result<(), Failure> {
+fn give(
+    hosts: &ClusterUnderTest,
+    node: &str,
+    verb: impl FnOnce(String) -> Verb,
+) -> Result<(), Failure> {
     give_one(&hosts.on(node), NAME, verb(NAME.to_owned())).map(drop)
 }
 
 /// Kills the guest, if `node` serves it.
-fn demote(hosts: &Hosts, node: &str) -> Result<(), Failure> {
+fn demote(hosts: &ClusterUnderTest, node: &str) -> Result<(), Failure> {
     if status(hosts, node)?.is_some_and(|it| it.role == Some(Role::Primary)) {
         let force = true;
         give(hosts, node, |resource| Verb::Secondary { resource, force })?;
@@ -141,7 +153,7 @@ fn demote(hosts: &Hosts, node: &str) -> Result<(), Failure> {
 }
 
 /// Ends the resource for the voters, and takes it down. Unlike `twinadm remove`, this refuses nothing to save data.
-fn end(hosts: &Hosts, claimed: &[&str]) -> Result<(), Failure> {
+fn end(hosts: &ClusterUnderTest, claimed: &[&str]) -> Result<(), Failure> {
     let mut found = Vec::new();
     for node in claimed {
         found.extend(status(hosts, node)?.map(|status| (*node, status)));

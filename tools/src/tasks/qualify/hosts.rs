@@ -26,7 +26,7 @@ use crate::tasks::provision::answering;
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
-pub(super) struct Hosts {
+pub(super) struct ClusterUnderTest {
     quiet: Context,
     pub(super) cluster: String,
     /// The host of this process.
@@ -35,7 +35,7 @@ pub(super) struct Hosts {
     pub(super) arbitrator: Option<String>,
 }
 
-impl Hosts {
+impl ClusterUnderTest {
     pub(super) fn of(context: &Context) -> Result<Self, Failure> {
         let quiet = quiet(context);
         let node = answering(&quiet)?;

@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use twinblk_api::Code;
 
-use super::hosts::Hosts;
+use super::hosts::ClusterUnderTest;
 use super::outcome::Qualification;
 use super::probe::Probe;
 use super::run::describe;
@@ -36,7 +36,10 @@ pub(super) fn stored_here(context: &Context) -> Result<Option<Qualification>, Fa
     }
 }
 
-pub(super) fn newest(context: &Context, hosts: &Hosts) -> Result<Qualification, Failure> {
+pub(super) fn newest(
+    context: &Context,
+    hosts: &ClusterUnderTest,
+) -> Result<Qualification, Failure> {
     let own = stored_here(context)?;
     let (theirs, why) = match hosts.ask::<Option<Qualification>>(&hosts.peer, Probe::LastResult) {
         Ok(theirs) => (

@@ -35,7 +35,7 @@ mod text;
 use twinblk_api::{Code, ErrorReport, TaskKind, exit};
 
 pub(crate) use self::cleanup::recover;
-use self::hosts::Hosts;
+use self::hosts::ClusterUnderTest;
 use self::html::ReportFile;
 use self::outcome::{Qualification, Verdict};
 use self::plan::Plan;
@@ -49,7 +49,7 @@ use crate::context::{Context, Failure, Output, interrupt};
 use crate::tasks::task::{self, Intent};
 
 pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8, Failure> {
-    let hosts = Hosts::of(context)?;
+    let hosts = ClusterUnderTest::of(context)?;
     if !arguments.last {
         hosts.check_meant(context)?;
     }
@@ -83,7 +83,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
     })
 }
 
-fn tell_earlier_findings(context: &Context, hosts: &Hosts) {
+fn tell_earlier_findings(context: &Context, hosts: &ClusterUnderTest) {
     let open = last::newest(context, hosts).map_or(Vec::new(), |all| earlier::names(&all));
     if !open.is_empty() {
         context.tell(&format!(

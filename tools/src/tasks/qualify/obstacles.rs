@@ -6,7 +6,7 @@
 
 use twinblk_api::{ClusterStatus, Status};
 
-use super::hosts::Hosts;
+use super::hosts::ClusterUnderTest;
 use super::outcome::{Check, StageName};
 use super::scratch::NAME;
 
@@ -14,10 +14,10 @@ use super::scratch::NAME;
 pub(super) const STAGE: &str = "stage";
 
 /// A skipped check for each obstacle, so that one round of advice removes them all. `statuses` are those of
-/// [`Hosts::both`].
+/// [`ClusterUnderTest::both`].
 pub(super) fn of(
     stage: StageName,
-    hosts: &Hosts,
+    hosts: &ClusterUnderTest,
     statuses: &[Status],
     may_disturb: bool,
 ) -> Vec<Check> {

@@ -6,7 +6,7 @@ use twinblk_api::Code;
 use twinblk_api::text::{quoted, size};
 
 use super::cleanup::scratch_resource;
-use super::hosts::{Hosts, has_id, is_outage};
+use super::hosts::{ClusterUnderTest, has_id, is_outage};
 use super::outcome::{Check, StageName};
 use super::probe::Probe;
 use super::scratch::{self, BYTES, NAME, Presence};
@@ -49,7 +49,7 @@ pub(super) enum Site {
 impl Plan {
     pub(super) fn new(
         context: &Context,
-        hosts: &Hosts,
+        hosts: &ClusterUnderTest,
         arguments: &cli::Qualify,
     ) -> Result<Self, Failure> {
         if let Some(host) = &arguments.power_cut {
@@ -74,7 +74,7 @@ impl Plan {
         Ok(plan)
     }
 
-    fn survey(&mut self, hosts: &Hosts, pools: &[Pool]) -> Result<(), Failure> {
+    fn survey(&mut self, hosts: &ClusterUnderTest, pools: &[Pool]) -> Result<(), Failure> {
         if self.needs_scratch() {
             let statuses = hosts.statuses()?;
             for &stage in &self.stages {
@@ -106,7 +106,7 @@ impl Plan {
             .any(|&stage| stage != StageName::Readiness && self.runs(stage))
     }
 
-    fn announcement(&self, hosts: &Hosts) -> Result<Vec<String>, Failure> {
+    fn announcement(&self, hosts: &ClusterUnderTest) -> Result<Vec<String>, Failure> {
         let [node, peer] = hosts.both();
         let mut steps = Vec::new();
         if let Site::Found { pools, has_remains } = &self.site {
@@ -171,7 +171,7 @@ fn stages(arguments: &cli::Qualify) -> Vec<StageName> {
     wanted.map(|(_, stage)| stage).collect()
 }
 
-fn find_site(hosts: &Hosts, named: &[Pool]) -> Result<Site, Failure> {
+fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> {
     let here = hosts.on(&hosts.node);
     let config = here.load_config()?.config;
     for node in named.iter().filter_map(|it| it.node.as_deref()) {
@@ -194,7 +194,7 @@ fn find_site(hosts: &Hosts, named: &[Pool]) -> Result<Site, Failure> {
     Ok(Site::Found { pools, has_remains })
 }
 
-fn pool_on(hosts: &Hosts, node: &str, named: &[Pool]) -> Result<String, Failure> {
+fn pool_on(hosts: &ClusterUnderTest, node: &str, named: &[Pool]) -> Result<String, Failure> {
     let own = named.iter().find(|it| it.node.as_deref() == Some(node));
     if let Some(pool) = own.or_else(|| named.iter().find(|it| it.node.is_none())) {
         return Ok(pool.place.clone());

@@ -2,7 +2,7 @@
 //!
 //! It collects the stage's checks and suggestions, keeps its time budget, shows progress, and notices Ctrl-C. It runs
 //! other twinadm commands as child processes, and probes, which are pieces of the test that run on a given host. It
-//! dereferences to [`Hosts`] for the names of the nodes and for requests to their daemons. The scratch resource is the
+//! dereferences to [`ClusterUnderTest`] for the names of the nodes and for requests to their daemons. The scratch resource is the
 //! temporary resource under test.
 
 use std::ops::Deref;
@@ -16,7 +16,7 @@ use twinblk_api::{Code, ResourceStatus, exit};
 use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 use super::child;
-use super::hosts::Hosts;
+use super::hosts::ClusterUnderTest;
 use super::outcome::{Check, Stage, StageName, Suggestion};
 use super::plan::{COMMAND, Plan};
 use super::probe::Probe;
@@ -28,7 +28,7 @@ use crate::tasks::task::Task;
 
 pub(super) struct Run<'a> {
     pub(super) context: &'a Context,
-    hosts: &'a Hosts,
+    hosts: &'a ClusterUnderTest,
     pub(super) task: &'a Task,
     pub(super) plan: &'a Plan,
     schedule: Schedule,
@@ -47,9 +47,9 @@ struct State {
 }
 
 impl Deref for Run<'_> {
-    type Target = Hosts;
+    type Target = ClusterUnderTest;
 
-    fn deref(&self) -> &Hosts {
+    fn deref(&self) -> &ClusterUnderTest {
         self.hosts
     }
 }
@@ -57,7 +57,7 @@ impl Deref for Run<'_> {
 impl<'a> Run<'a> {
     pub(super) fn new(
         context: &'a Context,
-        hosts: &'a Hosts,
+        hosts: &'a ClusterUnderTest,
         task: &'a Task,
         plan: &'a Plan,
     ) -> Self {

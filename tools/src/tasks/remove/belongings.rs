@@ -22,12 +22,12 @@ use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{disk_identity, files, lvm, overlay};
 use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk, sources, state_files};
 
-use crate::client::local;
 use crate::context::Context;
-use crate::tasks::config::edit::first_error;
 use crate::tasks::guest::defined::{is_export_of, local_export};
+use crate::tasks::hosts::worker_config;
 use crate::tasks::provision::part_report;
-use crate::tasks::replica::create_md::{check_no_user, failed, is_device, is_same};
+use crate::tasks::replica::create_md::{check_no_user, failed, is_device};
+use crate::tasks::resource::uses_path;
 
 /// Something of the guest on one host. The steps of this part's report are these, as JSON.
 #[derive(Serialize, Deserialize)]
@@ -94,12 +94,8 @@ pub(crate) fn delete_part(
     domain: &str,
     dry_run: bool,
 ) -> Result<PartReport, ErrorReport> {
-    let config = &context
-        .load_usable()
-        .map_err(|found| first_error(&found))?
-        .checked
-        .config;
-    let node = local::data_node(config, &context.local_node())?;
+    let (config, node) = worker_config(context)?;
+    let config = &config;
     let mut items = Vec::new();
     let Some(resource) = config.resource(name) else {
         return Ok(part_report(0, Vec::new()));
@@ -275,11 +271,7 @@ impl Host<'_> {
             }
         }
         let has_it = |other: &&ResourceConfig| {
-            let mut paths = other
-                .volumes
-                .iter()
-                .flat_map(|volume| volume.replica(self.node).all());
-            other.name != self.resource.name && paths.any(|other| is_same(other, path))
+            other.name != self.resource.name && uses_path(other, self.node, path)
         };
         let device = std::fs::metadata(path)
             .map_err(|error| failed(path, &error))?

@@ -18,7 +18,7 @@ use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::definition::Inventory;
 
 use super::belongings::{Item, writes_to};
-use super::{Survey, There, end, newest, not_taken_over, statuses};
+use super::{NodeAnswer, Survey, end, newest, not_taken_over, statuses};
 use crate::cli::{GuestDelete, SnapshotName};
 use crate::client::orders::{give_one, missing, put_plan};
 use crate::context::{Context, Failure};
@@ -109,7 +109,7 @@ pub(crate) fn delete_guest(context: &Context, arguments: &GuestDelete) -> Result
         let mut found = Vec::new();
         for node in [&hosts.peer, &hosts.here] {
             let status = known(context, name, node)?;
-            found.extend(status.map(|status| (node.as_str(), There::Known(Box::new(status)))));
+            found.extend(status.map(|status| (node.as_str(), NodeAnswer::Known(Box::new(status)))));
         }
         if found.is_empty() && hosts.config.resource(name).is_some() {
             return Err(not_taken_over(name, &hosts.here).into());

@@ -43,6 +43,7 @@ use crate::tasks::guest::defined::defined_with_export;
 use crate::tasks::provision::{answer, answering, ask_part, known, part_report};
 use crate::tasks::replica::create_md::is_device;
 use crate::tasks::replica::metadata::erase_replica;
+use crate::tasks::resource::replica_paths;
 use crate::tasks::task::{self, Intent, Task};
 
 /// In the record: the voters have recorded the end. After the last step nothing else shows that the resource existed.
@@ -50,7 +51,7 @@ const HAS_ENDED: &str = "ended";
 
 /// What a node reports about the resource.
 #[derive(Clone, Debug)]
-enum There {
+enum NodeAnswer {
     /// The node does not answer.
     Away,
     /// The node does not know the resource.
@@ -59,17 +60,19 @@ enum There {
 }
 
 /// What each data node reports.
-type Survey<'a> = [(&'a str, There)];
+type Survey<'a> = [(&'a str, NodeAnswer)];
 
 fn statuses<'a>(found: &'a Survey<'a>) -> impl Iterator<Item = (&'a str, &'a ResourceStatus)> {
     found.iter().filter_map(|(node, there)| match there {
-        There::Known(status) => Some((*node, &**status)),
-        There::Away | There::Nothing => None,
+        NodeAnswer::Known(status) => Some((*node, &**status)),
+        NodeAnswer::Away | NodeAnswer::Nothing => None,
     })
 }
 
 fn absent<'a>(found: &'a Survey<'a>) -> impl Iterator<Item = &'a str> {
-    let away = found.iter().filter(|node| matches!(node.1, There::Away));
+    let away = found
+        .iter()
+        .filter(|node| matches!(node.1, NodeAnswer::Away));
     away.map(|(node, _)| *node)
 }
 
@@ -112,7 +115,9 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
         true => check_left_over(name, &found)?,
         false => check(name, &found, arguments.yes_lose.as_deref())?,
     }
-    let there = found.iter().filter(|(_, it)| !matches!(it, There::Away));
+    let there = found
+        .iter()
+        .filter(|(_, it)| !matches!(it, NodeAnswer::Away));
     let nodes: Vec<&str> = there.map(|(node, _)| *node).collect();
     for node in &nodes {
         crate::tasks::snapshot::check_none(context, node, name)?;
@@ -189,11 +194,11 @@ fn check_no_node(context: &Context, here: &str) -> Result<(), ErrorReport> {
         .next("if that is what you want, leave --node out"))
 }
 
-fn look(context: &Context, name: &str, node: &str) -> Result<There, ErrorReport> {
+fn look(context: &Context, name: &str, node: &str) -> Result<NodeAnswer, ErrorReport> {
     match known(context, name, node) {
-        Ok(Some(status)) => Ok(There::Known(Box::new(status))),
-        Ok(None) => Ok(There::Nothing),
-        Err(report) if report.id == Code::NodeUnreachable => Ok(There::Away),
+        Ok(Some(status)) => Ok(NodeAnswer::Known(Box::new(status))),
+        Ok(None) => Ok(NodeAnswer::Nothing),
+        Err(report) if report.id == Code::NodeUnreachable => Ok(NodeAnswer::Away),
         Err(report) => Err(report),
     }
 }
@@ -414,10 +419,7 @@ fn end_on(context: &Context, node: &str, name: &str) -> Result<(), Failure> {
 
 /// The commands that would delete the disks, for people: `remove` never runs `lvremove` or `rm` itself.
 fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
-    let replicas = resource.volumes.iter().map(|it| it.replica(node));
-    let paths: BTreeSet<&Path> = replicas
-        .flat_map(|it| it.all().map(AsRef::as_ref))
-        .collect();
+    let paths: BTreeSet<&Path> = replica_paths(resource, node).map(AsRef::as_ref).collect();
     let mut commands = ["lvremove", "wipefs -a", "rm"].map(|verb| vec![verb.to_owned()]);
     let [volumes, devices, files] = &mut commands;
     for path in paths {
@@ -541,16 +543,16 @@ mod tests {
     use crate::render::samples;
     use test_common::TestDir;
 
-    fn status(in_sync: &[&str], role: Role, clients: u32) -> There {
+    fn status(in_sync: &[&str], role: Role, clients: u32) -> NodeAnswer {
         let mut status = samples::healthy().resources.remove(1);
         status.view = Some(7);
         status.role = Some(role);
         status.in_sync = in_sync.iter().map(ToString::to_string).collect();
         status.volumes[0].nbd_clients = clients;
-        There::Known(Box::new(status))
+        NodeAnswer::Known(Box::new(status))
     }
 
-    fn refused(there: [There; 2], yes: Option<&str>) -> Option<(Code, Vec<String>)> {
+    fn refused(there: [NodeAnswer; 2], yes: Option<&str>) -> Option<(Code, Vec<String>)> {
         let [a, b] = there;
         let found = [("kvm-a", a), ("kvm-b", b)];
         let report = check("vm-web", &found, yes).err()?;
@@ -562,25 +564,25 @@ mod tests {
         let both = ["kvm-a", "kvm-b"];
         let idle = || status(&both, Role::Secondary, 0);
         assert_eq!(refused([idle(), idle()], None), None);
-        assert_eq!(refused([idle(), There::Away], None), None);
+        assert_eq!(refused([idle(), NodeAnswer::Away], None), None);
         let (id, next) = refused([idle(), status(&both, Role::Primary, 0)], None).unwrap();
         assert_eq!(id, Code::StillServed);
         assert_eq!(next[0], "twinadm secondary vm-web --node kvm-b");
-        let (_, next) = refused([status(&both, Role::Primary, 1), There::Away], None).unwrap();
+        let (_, next) = refused([status(&both, Role::Primary, 1), NodeAnswer::Away], None).unwrap();
         assert!(next[0].ends_with("twinadm stop vm-web"), "{next:?}");
         assert!(refused([idle(), status(&both, Role::Secondary, 1)], None).is_some());
         // A guest that has not used its disk since the daemon restarted.
-        let There::Known(mut quiet) = idle() else {
+        let NodeAnswer::Known(mut quiet) = idle() else {
             panic!("its status is known");
         };
         quiet.idle_clients = vec!["process 7".to_owned()];
-        let (_, next) = refused([idle(), There::Known(quiet)], None).unwrap();
+        let (_, next) = refused([idle(), NodeAnswer::Known(quiet)], None).unwrap();
         assert!(next[1].contains(".vm-web.guests"), "{next:?}");
     }
 
     #[test]
     fn the_only_good_copy_is_forgotten_only_once_its_view_is_typed() {
-        let only = || [status(&["kvm-a"], Role::Secondary, 0), There::Away];
+        let only = || [status(&["kvm-a"], Role::Secondary, 0), NodeAnswer::Away];
         let (id, next) = refused(only(), None).unwrap();
         assert_eq!(id, Code::LastGoodCopy);
         assert!(next[1].ends_with("--yes-lose=vm-web@7"), "{next:?}");
@@ -612,7 +614,7 @@ mod tests {
         assert!(one[1].ends_with("--source kvm-a:/dev/kvm-a"), "{one:?}");
         // Story: kvm-b has the only copy and is off, and the first `primary` was given on kvm-a by mistake.
         let known = status(&["kvm-a"], Role::Secondary, 0);
-        let found = [("kvm-a", known), ("kvm-b", There::Away)];
+        let found = [("kvm-a", known), ("kvm-b", NodeAnswer::Away)];
         let unread = way_back("vm-web", &disks, &found, false).concat();
         assert!(
             !unread.contains("is old") && unread.contains("adopt vm-web"),
@@ -676,12 +678,12 @@ mod tests {
                 None => (&[], None),
             };
             let mut here = status(in_sync, Role::Secondary, 0);
-            if let There::Known(status) = &mut here {
+            if let NodeAnswer::Known(status) = &mut here {
                 status.view = view;
             }
             let typed = is_typed
                 .map(|is_right| format!("vm-web@{}", view.unwrap_or(0) + u64::from(!is_right)));
-            refused([here, There::Away], typed.as_deref()).is_none()
+            refused([here, NodeAnswer::Away], typed.as_deref()).is_none()
         });
     }
 }

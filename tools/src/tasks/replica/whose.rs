@@ -25,7 +25,7 @@ use crate::tasks::replica::create_md::failed;
 
 /// For whom a disk would be overwritten. A disk that already belongs to this resource or guest is accepted.
 #[derive(Clone, Copy)]
-pub(crate) struct Heir<'a> {
+pub(crate) struct NewOwner<'a> {
     pub(crate) config: &'a Config,
     pub(crate) node: NodeId,
     /// The resource that gets the disk; `None` for a guest that leaves its resource.
@@ -47,7 +47,11 @@ pub(crate) struct Overwrite<'a> {
 ///
 /// # Errors
 /// If the disk is refused, or cannot be read.
-pub(crate) fn check(heir: Heir<'_>, disk: &Path, order: Overwrite<'_>) -> Result<(), ErrorReport> {
+pub(crate) fn check(
+    heir: NewOwner<'_>,
+    disk: &Path,
+    order: Overwrite<'_>,
+) -> Result<(), ErrorReport> {
     let mut facts = heir.facts_of(disk)?;
     if facts.content == Content::Unknown && is_new_volume(disk) {
         facts.content = Content::Nothing;
@@ -70,7 +74,7 @@ fn is_new_volume(disk: &Path) -> bool {
 /// # Errors
 /// If it has another owner, or cannot be read.
 pub(crate) fn check_owner(
-    heir: Heir<'_>,
+    heir: NewOwner<'_>,
     disk: &Path,
     order: Overwrite<'_>,
 ) -> Result<(), ErrorReport> {
@@ -86,7 +90,7 @@ pub(crate) fn check_owner(
 ///
 /// # Errors
 /// If another resource has the disk.
-pub(crate) fn check_resources(heir: Heir<'_>, disk: &Path) -> Result<(), ErrorReport> {
+pub(crate) fn check_resources(heir: NewOwner<'_>, disk: &Path) -> Result<(), ErrorReport> {
     let Some(owner) = heir.other_resource(disk).map(Owner::Resource) else {
         return Ok(());
     };
@@ -95,7 +99,7 @@ pub(crate) fn check_resources(heir: Heir<'_>, disk: &Path) -> Result<(), ErrorRe
     Err(of_others(what, &owner))
 }
 
-impl Heir<'_> {
+impl NewOwner<'_> {
     fn other_resource(self, disk: &Path) -> Option<String> {
         let name = self.resource.map_or("", |it| &it.name);
         let others = neighbours(&self.config.resources, self.node, name);

@@ -15,14 +15,17 @@ use super::compare::bytes;
 use super::guest::{self, ClonedGuest, Original};
 use super::replace::{self, Replacement, Target};
 use super::source::unreadable;
-use super::{Listing, Nodes, Reservation, Source, command, guest_state, list_on, scrub, show};
+use super::{
+    Listing, ReplicaPair, Reservation, Source, command, guest_state, list_on, scrub, show,
+};
 use crate::cli::selector::Selector;
 use crate::cli::{self, Pool, SnapshotName};
-use crate::client::wait::{Goal, wait};
+use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply::apply_resource;
 use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::provision::{NewResource, check_thin_resource, ensure_thin_resource, pool_of};
+use crate::tasks::resource::await_goal;
 use crate::tasks::task::{self, Intent, Task};
 
 /// Key in the operation's record: the id of the snapshot for which the resource is being created.
@@ -67,7 +70,7 @@ struct Cloning<'a> {
     resource: &'a str,
     new: &'a str,
     info: &'a SnapshotInfo,
-    nodes: &'a Nodes,
+    nodes: &'a ReplicaPair,
     /// Without its flags.
     command: String,
 }
@@ -78,7 +81,7 @@ pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result
         context,
         Intent::new(TaskKind::Clone, resource).subject(name),
         |_| {
-            let nodes = &Nodes::of(context, resource)?;
+            let nodes = &ReplicaPair::of(context, resource)?;
             let listing = list_on(context, resource, nodes)?;
             let info = listing.usable(resource, name)?;
             if !arguments.decrypt.yes_decrypt {
@@ -291,9 +294,9 @@ impl Cloning<'_> {
     }
 
     fn stage(&self) -> Result<Stage, ErrorReport> {
-        let Nodes {
+        let ReplicaPair {
             status, primary, ..
-        } = match Nodes::of(self.context, self.new) {
+        } = match ReplicaPair::of(self.context, self.new) {
             Err(report) if report.id == Code::NoSuchResource => {
                 return Ok(Stage::LacksVolumes);
             }
@@ -358,7 +361,7 @@ impl Cloning<'_> {
             file.set(*table, key, value.clone())?;
         }
         file.check()?;
-        if let Some(primary) = Nodes::of(context, self.new)?.primary {
+        if let Some(primary) = ReplicaPair::of(context, self.new)?.primary {
             command(
                 context,
                 Some(&primary),
@@ -449,8 +452,7 @@ impl Cloning<'_> {
     }
 
     fn wait(&self, goal: Goal) -> Result<(), Failure> {
-        let selector = Selector::of(self.new);
-        wait(self.context, &cli::Selected { selector }, goal).map(drop)
+        await_goal(self.context, Selector::of(self.new), goal)
     }
 
     fn exists(&self) -> ErrorReport {

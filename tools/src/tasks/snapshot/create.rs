@@ -8,7 +8,7 @@
 use twinblk_api::{Code, ErrorReport, NewSnapshot, SnapshotHosts, SnapshotStep};
 
 use super::scrub::{self, ScrubOutcome};
-use super::{Listing, Nodes, ask, is_away, list, remove, remove_on};
+use super::{Listing, ReplicaPair, ask, is_away, list, remove, remove_on};
 use crate::context::Context;
 use crate::tasks::task::moves::between_moves;
 use twinblk_host::rpc;
@@ -19,7 +19,7 @@ pub(crate) fn create(
     resource: &str,
     new: NewSnapshot,
 ) -> Result<Listing, ErrorReport> {
-    let nodes = Nodes::of(context, resource)?;
+    let nodes = ReplicaPair::of(context, resource)?;
     if !nodes.has_checksums() {
         return take(context, resource, new);
     }
@@ -41,7 +41,7 @@ pub(crate) fn create(
         if is_repaired {
             scrub::repair_replicas(context, resource, &nodes)?;
         }
-        let corrupt_blocks = Nodes::of(context, resource)?.corrupt_blocks();
+        let corrupt_blocks = ReplicaPair::of(context, resource)?.corrupt_blocks();
         let mut listing = take(context, resource, both.clone())?;
         if is_extra && listing.local(&new.name).is_none() {
             // The narrower request says why this host has no copy.
@@ -107,14 +107,14 @@ fn check(
     if verdict == ScrubOutcome::Unknown {
         // With two replicas, the check may repair a block, which is then still corrupt in the snapshot. This host
         // counts only its own repairs.
-        if !is_local && Nodes::of(context, resource)?.is_mirrored() {
+        if !is_local && ReplicaPair::of(context, resource)?.is_mirrored() {
             let what = format!("no snapshot of {resource} is taken");
             let why = format!("only {} could take one", first.0);
             let next = "check that this host's thin pool or filesystem is not nearly full";
             return Err(Code::NoRoom.error(what, why).next(next));
         }
         verdict = scrub::check_single_copy(context, resource, &first)?;
-        if is_local && Nodes::of(context, resource)?.corrupt_blocks() != corrupt_blocks {
+        if is_local && ReplicaPair::of(context, resource)?.corrupt_blocks() != corrupt_blocks {
             return Ok(false);
         }
     }
@@ -136,7 +136,7 @@ fn check(
 fn take(context: &Context, resource: &str, new: NewSnapshot) -> Result<Listing, ErrorReport> {
     let (name, step) = (new.name.clone(), SnapshotStep::Create(new));
     let ask_primary = || {
-        let primary = Nodes::of(context, resource)?.primary;
+        let primary = ReplicaPair::of(context, resource)?.primary;
         ask(
             context,
             primary.as_deref(),

@@ -33,7 +33,7 @@ use twinblk_api::{
 pub(crate) use self::clone::check_none_unfinished;
 pub(crate) use self::create::create;
 pub(crate) use self::listing::Listing;
-use self::nodes::Nodes;
+use self::nodes::ReplicaPair;
 pub(crate) use self::omissions::Coverage;
 pub(crate) use self::reservation::Reservation;
 pub(crate) use self::rollback::recover;
@@ -44,12 +44,12 @@ use crate::context::Context;
 use twinblk_host::rpc::{self, Rpc};
 
 pub(crate) fn list(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
-    list_on(context, resource, &Nodes::of(context, resource)?)
+    list_on(context, resource, &ReplicaPair::of(context, resource)?)
 }
 
 /// Like [`list`], but does not ask the other host.
 pub(crate) fn list_local(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
-    let mut nodes = Nodes::of(context, resource)?;
+    let mut nodes = ReplicaPair::of(context, resource)?;
     nodes.names.truncate(1);
     list_on(context, resource, &nodes)
 }
@@ -57,14 +57,14 @@ pub(crate) fn list_local(context: &Context, resource: &str) -> Result<Listing, E
 /// Like [`list`], but lists only this host's copies for a left-over, which is a resource that was removed while this
 /// host was away. What the other host has under that name belongs to another resource.
 fn list_own(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
-    let mut nodes = Nodes::of(context, resource)?;
+    let mut nodes = ReplicaPair::of(context, resource)?;
     if nodes.status.removed {
         nodes.names.truncate(1);
     }
     list_on(context, resource, &nodes)
 }
 
-fn list_on(context: &Context, resource: &str, nodes: &Nodes) -> Result<Listing, ErrorReport> {
+fn list_on(context: &Context, resource: &str, nodes: &ReplicaPair) -> Result<Listing, ErrorReport> {
     let nodes = nodes.names.clone();
     let mut listing = Listing {
         here: nodes[0].clone(),
@@ -99,7 +99,11 @@ pub(crate) fn remove(
     name: &str,
 ) -> Result<Vec<String>, ErrorReport> {
     let mut away = Vec::new();
-    for (nr, node) in Nodes::of(context, resource)?.names.into_iter().enumerate() {
+    for (nr, node) in ReplicaPair::of(context, resource)?
+        .names
+        .into_iter()
+        .enumerate()
+    {
         match remove_on(context, resource, name, &node) {
             Err(report) if nr > 0 && is_away(&report) => away.push(node),
             removed => removed?,

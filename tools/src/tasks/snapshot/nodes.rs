@@ -10,7 +10,7 @@ use crate::client::orders;
 use crate::client::orders::only_resource;
 use crate::context::Context;
 
-pub(crate) struct Nodes {
+pub(crate) struct ReplicaPair {
     /// The one whose daemon answers here comes first.
     pub(super) names: Vec<String>,
     pub(super) primary: Option<String>,
@@ -19,7 +19,7 @@ pub(crate) struct Nodes {
     configures_checksums: bool,
 }
 
-impl Nodes {
+impl ReplicaPair {
     pub(super) fn of(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
         let here = context.here();
         let status = orders::snapshot(&here, Some(resource))?;

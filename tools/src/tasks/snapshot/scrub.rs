@@ -15,7 +15,7 @@ use twinblk_host::wait::{Timeout, Wait};
 
 use super::compare::{Chunks, NodeVolume, Remote, each_chunk};
 use super::source::{open_copy, unreadable};
-use super::{Listing, Nodes, ask, command};
+use super::{Listing, ReplicaPair, ask, command};
 use crate::client::{self, orders};
 use crate::context::Context;
 use crate::context::progress::CopyProgress;
@@ -111,7 +111,7 @@ pub(super) fn compare_copies(
 pub(super) fn check_sole_replica(
     context: &Context,
     resource: &str,
-    nodes: &Nodes,
+    nodes: &ReplicaPair,
     node: &str,
 ) -> Result<(), ErrorReport> {
     // Without a Primary, no snapshot is taken.
@@ -153,7 +153,7 @@ pub(super) fn check_single_copy(
     resource: &str,
     (node, info): &(String, SnapshotInfo),
 ) -> Result<ScrubOutcome, ErrorReport> {
-    let nodes = Nodes::of(context, resource)?;
+    let nodes = ReplicaPair::of(context, resource)?;
     let Some(primary) = &nodes.primary else {
         return Ok(ScrubOutcome::Unknown);
     };
@@ -344,7 +344,7 @@ fn local_digest(context: &Context, own: &SnapshotVolume) -> Result<String, Error
 pub(super) fn repair_replicas(
     context: &Context,
     resource: &str,
-    nodes: &Nodes,
+    nodes: &ReplicaPair,
 ) -> Result<(), ErrorReport> {
     context.tell(&format!(
         "{resource}: verifying both replicas against their checksums"

@@ -5,7 +5,7 @@ use twinblk_api::{Code, ErrorReport, NewSnapshot, SnapshotHosts, TaskKind, exit,
 
 use super::clone::{check_none_unfinished, clone};
 use super::rollback::rollback;
-use super::{Coverage, Listing, Nodes, list, list_own, remove_on};
+use super::{Coverage, Listing, ReplicaPair, list, list_own, remove_on};
 use crate::cli::{self, SnapshotName, SnapshotVerb};
 use crate::client::orders;
 use crate::context::{Context, Failure};
@@ -50,7 +50,7 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
             if let Some(node) = listing.away.first() {
                 check_not_left_on(context, node, &arguments.snapshot)?;
             }
-            let nodes = Nodes::of(context, resource)?;
+            let nodes = ReplicaPair::of(context, resource)?;
             let (hosts, place) = match nodes.sole_replica() {
                 Some(node) => (SnapshotHosts::UpToDate, format!("{node} only")),
                 None => (SnapshotHosts::Both, "both hosts".to_owned()),
@@ -151,7 +151,7 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
     let cli::SnapshotRemove { resource, name, on } = arguments;
     let mut listing = list_own(context, resource)?;
     if let Some(only) = on {
-        if !Nodes::of(context, resource)?.names.contains(only) {
+        if !ReplicaPair::of(context, resource)?.names.contains(only) {
             let (what, why) = (
                 format!("{only} has no snapshots"),
                 "it is no data node of this cluster",

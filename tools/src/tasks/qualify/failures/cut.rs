@@ -16,7 +16,7 @@ use crate::client::orders::missing;
 use crate::context::Failure;
 use crate::context::clock::now;
 use crate::tasks::qualify::guest;
-use crate::tasks::qualify::hosts::Hosts;
+use crate::tasks::qualify::hosts::ClusterUnderTest;
 use crate::tasks::qualify::outcome::Check;
 use crate::tasks::qualify::run::Run;
 use crate::tasks::qualify::scratch::NAME;
@@ -55,7 +55,7 @@ struct Stakes {
 
 impl Stakes {
     /// For a cut of `node`, without `would_harm`.
-    fn of(hosts: &Hosts, node: &str, may_disturb: bool) -> Result<Self, Failure> {
+    fn of(hosts: &ClusterUnderTest, node: &str, may_disturb: bool) -> Result<Self, Failure> {
         let mut stakes = Self {
             may_disturb,
             ..Self::default()
@@ -75,7 +75,7 @@ impl Stakes {
 
 /// What the stage will do. Whether a cut would harm another resource is known only just before it.
 pub(in crate::tasks::qualify) fn announcement(
-    hosts: &Hosts,
+    hosts: &ClusterUnderTest,
     may_disturb: bool,
 ) -> Result<String, Failure> {
     let Some(arbitrator) = &hosts.arbitrator else {

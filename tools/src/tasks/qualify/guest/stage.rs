@@ -21,7 +21,7 @@ use super::{Probe, ask, beside, can_migrate, install, next_record, order, park, 
 use crate::client::orders::snapshot;
 use crate::context::{Context, Failure};
 use crate::tasks::config::adjust::apply_files;
-use crate::tasks::qualify::hosts::Hosts;
+use crate::tasks::qualify::hosts::ClusterUnderTest;
 use crate::tasks::qualify::key_figures::PAUSE;
 use crate::tasks::qualify::outcome::{Check, Figure, Unit};
 use crate::tasks::qualify::run::{Run, describe};
@@ -42,7 +42,7 @@ const STEP_TIME_MIN: Duration = Duration::from_secs(5);
 
 /// What [`run`] will do.
 pub(in crate::tasks::qualify) fn announcement(
-    hosts: &Hosts,
+    hosts: &ClusterUnderTest,
     may_disturb: bool,
 ) -> Result<String, Failure> {
     let here = hosts.on(&hosts.node);

@@ -66,6 +66,10 @@ impl<'a> Load<'a> {
     /// The records that the host must have.
     pub(super) fn confirmed(&self) -> Records {
         let submitted = self.writer.submitted.load(SeqCst);
+        debug_assert!(
+            self.confirmed <= submitted,
+            "a record is confirmed only after it was submitted"
+        );
         Records::surviving(self.writer.seed, self.confirmed, submitted)
     }
 

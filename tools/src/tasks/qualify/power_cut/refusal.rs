@@ -7,7 +7,7 @@
 use replicator::types::{DiskState, Role};
 use twinblk_api::{Code, ErrorReport, ResourceStatus, Status};
 
-use super::super::hosts::Hosts;
+use super::super::hosts::ClusterUnderTest;
 use crate::context::Failure;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ enum PowerCutBlocker {
 }
 
 /// Changes nothing, and needs no scratch resource.
-pub(in super::super) fn check(hosts: &Hosts, host: &str) -> Result<(), Failure> {
+pub(in super::super) fn check(hosts: &ClusterUnderTest, host: &str) -> Result<(), Failure> {
     let here = hosts.status(&hosts.node)?;
     let there = hosts.status(host)?;
     match obstacle(&here, &there) {

@@ -35,10 +35,10 @@ use crate::tasks::advice::shell_path;
 use crate::tasks::clear_text::{cipher_of_replaced, cipher_of_replica};
 use crate::tasks::exposure::{Location, check_stays_encrypted};
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::new_replica::{ReplicaDisks, check_sizes, order_like};
+use crate::tasks::provision::new_replica::{NewReplicaDisks, check_sizes, order_like};
 use crate::tasks::replica::create_md;
 use crate::tasks::replica::create_md::Forget;
-use crate::tasks::replica::metadata::{Worth, worth};
+use crate::tasks::replica::metadata::{DataSummary, worth};
 use crate::tasks::resource::{is_primary, status_of};
 use crate::tasks::task::{self, Intent, Task};
 
@@ -109,7 +109,7 @@ impl<'a> Replacement<'a> {
         task: &Task,
         new: &cli::NodeDisk,
         wanted: &ResourceConfig,
-        created: Option<&ReplicaDisks>,
+        created: Option<&NewReplicaDisks>,
     ) -> Result<u8, Failure> {
         let (context, config, name) = (self.hosts.context, &self.hosts.config, &self.listed.name);
         let replica = (wanted, self.hosts.node);
@@ -141,7 +141,7 @@ impl<'a> Replacement<'a> {
                 Step::Down => Verb::Down { resource, force },
                 Step::CreateMetadata => {
                     switch.run()?;
-                    return Ok(created.map_or(Ok(()), ReplicaDisks::finish)?);
+                    return Ok(created.map_or(Ok(()), NewReplicaDisks::finish)?);
                 }
                 Step::Attach => Verb::Attach { resource, volume },
                 Step::Up => Verb::Up { resource },
@@ -258,7 +258,7 @@ fn check_files(
 }
 
 /// Whether `disk` is in use and up to date. Then the other node's failing disk may be meant. Pure.
-fn works(known: &ResourceStatus, disk: &cli::NodeDisk) -> bool {
+fn is_in_use_and_current(known: &ResourceStatus, disk: &cli::NodeDisk) -> bool {
     let mut volumes = known.volumes.iter();
     volumes.any(|it| {
         let path = it.disk_path.as_ref().map(PathBuf::from);
@@ -300,7 +300,7 @@ fn check_is_meant(
 ) -> Result<(), ErrorReport> {
     let (name, text) = (&known.name, disk.text());
     let question = format!("{text} works; give up its copy of {name}");
-    if !works(known, disk) || hosts.context.agrees(&question) {
+    if !is_in_use_and_current(known, disk) || hosts.context.agrees(&question) {
         return Ok(());
     }
     let peer = &hosts.peer;
@@ -323,7 +323,7 @@ fn check_is_meant(
 /// The replica that is given up.
 struct Old {
     /// What its metadata say about its data, if they can be read.
-    replica: Option<Worth>,
+    replica: Option<DataSummary>,
     /// How many bytes may be lost of what only this replica has.
     yes_discard: Option<u64>,
     /// The command, to be typed again.
@@ -488,10 +488,10 @@ mod tests {
             path: path.into(),
         };
         known.volumes[0].disk_path = Some("/dev/vg0/vm-web".to_owned());
-        assert!(works(&known, &disk("/dev/vg0/vm-web")));
-        assert!(!works(&known, &disk("/dev/vg0/new")));
+        assert!(is_in_use_and_current(&known, &disk("/dev/vg0/vm-web")));
+        assert!(!is_in_use_and_current(&known, &disk("/dev/vg0/new")));
         known.volumes[0].disk = Some(DiskState::Failed);
-        assert!(!works(&known, &disk("/dev/vg0/vm-web")));
+        assert!(!is_in_use_and_current(&known, &disk("/dev/vg0/vm-web")));
     }
 
     #[test]
@@ -530,7 +530,7 @@ mod tests {
     #[test]
     fn what_only_this_replica_has_is_given_up_only_by_its_size() {
         let mut old = Old {
-            replica: Some(Worth {
+            replica: Some(DataSummary {
                 data_generation: Some("1".to_owned()),
                 marked_bytes: 8 << 20,
             }),

@@ -15,7 +15,7 @@ use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply::check_resource;
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::new_replica::{ReplicaDisks, order_like};
+use crate::tasks::provision::new_replica::{NewReplicaDisks, order_like};
 use crate::tasks::provision::relocation::{NodePool, file_with_paths, first_free};
 use crate::tasks::replica::create_md::Forget;
 use crate::tasks::resource::{is_primary, status_of};
@@ -58,7 +58,7 @@ fn replace(
         let new = pool.relocated(resource, number, attempt);
         let paths = pool.paths(&new, number);
         let disks =
-            ReplicaDisks::of(&new, node, &order)?.only(|path| paths.iter().any(|it| it == path));
+            NewReplicaDisks::of(&new, node, &order)?.only(|path| paths.iter().any(|it| it == path));
         Ok::<_, ErrorReport>((new, paths, disks))
     };
     // Once the disks exist, their names look taken.

@@ -20,7 +20,7 @@ use crate::tasks::config::adjust::apply_files;
 use crate::tasks::config::apply::apply_resource;
 use crate::tasks::hosts::Hosts;
 use crate::tasks::provision::relocation::{apply_paths, file_with_paths};
-use crate::tasks::replica::create_md::{self, Forget, Holds};
+use crate::tasks::replica::create_md::{self, Forget, KnownContent};
 use crate::tasks::resource::{is_primary, status_of};
 
 pub(super) struct Switch<'a> {
@@ -42,7 +42,7 @@ impl Switch<'_> {
             self.context(),
             &self.wanted.name,
             may_forget,
-            Holds::Unknown,
+            KnownContent::Unknown,
         ) {
             Err(Failure::Report(report)) => Err(self.left_unused(*report).into()),
             made => made.map(drop),

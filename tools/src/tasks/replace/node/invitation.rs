@@ -15,7 +15,7 @@ use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
 use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
 
-use super::nodes::Nodes;
+use super::nodes::NodeRoles;
 use crate::client::keys::{keys_report, new_keys};
 use crate::context::clock::unix_millis;
 use crate::context::{Failure, Output};
@@ -36,8 +36,8 @@ pub(super) enum Invitation {
 }
 
 impl Invitation {
-    pub(super) fn survey(nodes: &Nodes<'_>) -> Result<Self, ErrorReport> {
-        let Nodes { here, new, .. } = nodes;
+    pub(super) fn survey(nodes: &NodeRoles<'_>) -> Result<Self, ErrorReport> {
+        let NodeRoles { here, new, .. } = nodes;
         if nodes.config.net.tls == Tls::Off || here == new {
             return Ok(Self::Needless);
         }
@@ -83,8 +83,8 @@ impl Invitation {
         Ok(Self::FromNewAuthority(state_dir))
     }
 
-    pub(super) fn describe(&self, nodes: &Nodes<'_>) -> String {
-        let Nodes { here, new, .. } = nodes;
+    pub(super) fn describe(&self, nodes: &NodeRoles<'_>) -> String {
+        let NodeRoles { here, new, .. } = nodes;
         match self {
             Self::Needless => format!(
                 "{new}: wait until its daemon runs, with the twinblk.toml of {}",
@@ -105,7 +105,7 @@ impl Invitation {
     }
 
     /// Returns once the new node answers.
-    pub(super) fn carry_out(&self, nodes: &Nodes<'_>, task: &Task) -> Result<(), Failure> {
+    pub(super) fn carry_out(&self, nodes: &NodeRoles<'_>, task: &Task) -> Result<(), Failure> {
         if let Self::FromNewAuthority(state_dir) = self {
             check_is_lost(nodes)?;
             let old = newest_keys(state_dir)?;
@@ -118,7 +118,7 @@ impl Invitation {
             renew_third(nodes, task, state_dir)?;
             put_token(nodes, &token_for(nodes, state_dir, nodes.new)?)?;
         }
-        let Nodes { new, remaining, .. } = nodes;
+        let NodeRoles { new, remaining, .. } = nodes;
         let wait = Wait::new(nodes.context.timeout.unwrap_or(TOKEN_LIFE)).slow();
         let joined = wait.poll(|| nodes.survey().map(|(_, new)| new).transpose());
         if joined.known().transpose()?.is_some() {
@@ -133,7 +133,7 @@ impl Invitation {
 }
 
 /// A rotation cannot be cancelled, and only the operator can tell a lost machine from one that reboots.
-fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+fn check_is_lost(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
     let new = nodes.new;
     let question = format!(
         "{new} has the CA key, and does not answer; lock it out for good, and replace all keys"
@@ -170,7 +170,7 @@ fn newest_keys(state_dir: &Path) -> Result<NodeKeys, ErrorReport> {
 
 /// Sends the third node a token for the new keys, but only if this task has started the key rotation. A rotation by the
 /// operator may follow a theft of keys, so its tokens never travel under the old keys.
-fn renew_third(nodes: &Nodes<'_>, task: &Task, state_dir: &Path) -> Result<(), ErrorReport> {
+fn renew_third(nodes: &NodeRoles<'_>, task: &Task, state_dir: &Path) -> Result<(), ErrorReport> {
     let is_own = task.data(AUTHORITY)? == Some(fingerprint(&newest_keys(state_dir)?.authority));
     let Some(third) = nodes.third.filter(|_| is_own) else {
         return Ok(());
@@ -185,7 +185,7 @@ fn renew_third(nodes: &Nodes<'_>, task: &Task, state_dir: &Path) -> Result<(), E
     })
 }
 
-fn token_for(nodes: &Nodes<'_>, state_dir: &Path, node: &str) -> Result<String, ErrorReport> {
+fn token_for(nodes: &NodeRoles<'_>, state_dir: &Path, node: &str) -> Result<String, ErrorReport> {
     let own = nodes.config.nodes.iter().find(|it| it.name == nodes.here);
     let addresses = own.map(|it| it.addresses.as_slice()).unwrap_or_default();
     let token = tokens::add(
@@ -198,7 +198,7 @@ fn token_for(nodes: &Nodes<'_>, state_dir: &Path, node: &str) -> Result<String, 
     token.map(|it| it.encode()).map_err(|it| keys_report(&it))
 }
 
-fn put_token(nodes: &Nodes<'_>, token: &str) -> Result<(), Failure> {
+fn put_token(nodes: &NodeRoles<'_>, token: &str) -> Result<(), Failure> {
     let (context, new, seconds) = (nodes.context, nodes.new, TOKEN_LIFE.as_secs());
     context.tell(&format!(
         "keep the old {new} off; on the new one, install the packages, and run within {} minutes:",

@@ -16,7 +16,7 @@ use serde_json::json;
 use twinblk_api::{Code, ErrorReport, Problem, TaskKind, Verb, exit};
 
 use self::invitation::Invitation;
-use self::nodes::Nodes;
+use self::nodes::NodeRoles;
 use self::plan::{Facts, Stage, Step, plan};
 use crate::cli;
 use crate::client::local;
@@ -30,7 +30,7 @@ use twinblk_host::rpc;
 
 pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> Result<u8, Failure> {
     let (here, config) = (answering(context)?, context.load_config()?.config);
-    let nodes = Nodes::new(context, &config, &here, &arguments.which)?;
+    let nodes = NodeRoles::new(context, &config, &here, &arguments.which)?;
     let pool = arguments
         .pool
         .as_ref()
@@ -49,7 +49,7 @@ pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> R
 }
 
 struct Replacement<'a> {
-    nodes: Nodes<'a>,
+    nodes: NodeRoles<'a>,
     task: &'a Task,
     pool: Option<NodePool>,
     arguments: &'a cli::NodeReplace,
@@ -128,7 +128,7 @@ impl Replacement<'_> {
     }
 
     fn describe(&self, facts: &Facts, step: &Step) -> Result<String, Failure> {
-        let Nodes { new, remaining, .. } = self.nodes;
+        let NodeRoles { new, remaining, .. } = self.nodes;
         Ok(match step {
             Step::Join => Invitation::survey(&self.nodes)?.describe(&self.nodes),
             Step::SendFiles => format!("{new}: take the configuration files of {remaining}"),
@@ -197,7 +197,7 @@ impl Replacement<'_> {
     }
 
     fn without_source(&self, name: &str) -> ErrorReport {
-        let Nodes { new, remaining, .. } = self.nodes;
+        let NodeRoles { new, remaining, .. } = self.nodes;
         let why = format!(
             "{remaining} does not serve it from an up-to-date disk, so {new} may have its newest data"
         );
@@ -207,7 +207,7 @@ impl Replacement<'_> {
     }
 
     fn conclude(&self, failed: &[String]) -> Result<u8, Failure> {
-        let Nodes { context, new, .. } = self.nodes;
+        let NodeRoles { context, new, .. } = self.nodes;
         let mut gaps = readiness::gaps(&self.nodes, failed)?;
         if !failed.is_empty() {
             let what = format!("it is not set up for {}", failed.join(", "));

@@ -12,7 +12,7 @@ use crate::client::orders::snapshot;
 use crate::client::{self, local};
 use crate::context::Context;
 
-pub(super) struct Nodes<'a> {
+pub(super) struct NodeRoles<'a> {
     pub(super) context: &'a Context,
     /// On the new host it may lack the resources.
     pub(super) config: &'a Config,
@@ -26,7 +26,7 @@ pub(super) struct Nodes<'a> {
     pub(super) third: Option<&'a str>,
 }
 
-impl<'a> Nodes<'a> {
+impl<'a> NodeRoles<'a> {
     pub(super) fn new(
         context: &'a Context,
         config: &'a Config,

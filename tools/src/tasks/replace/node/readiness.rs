@@ -5,7 +5,7 @@
 
 use twinblk_api::{Code, ErrorReport, GuestStateStep, Problem, Status};
 
-use super::nodes::Nodes;
+use super::nodes::NodeRoles;
 use super::plan::{Facts, Replica, Stage};
 use crate::context::Failure;
 use crate::tasks::resource::{find, is_primary};
@@ -16,7 +16,7 @@ use twinblk_host::wait::{FOREVER, Timeout, Wait};
 const ROUNDS_MAX: usize = 16;
 
 /// Gives the new host the networks, read-only files, definition, UEFI variables and TPM state of a libvirt guest.
-pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure> {
+pub(super) fn prepare_guest(nodes: &NodeRoles<'_>, name: &str) -> Result<(), Failure> {
     let config = nodes.context.load_config()?.config;
     let guest = config.resource(name).and_then(|it| it.guest.as_ref());
     let Some(guest) = guest.filter(|it| it.qemu.is_none()) else {
@@ -52,7 +52,7 @@ pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure
 }
 
 /// Everything that is left to an operator, except for the `failed` resources.
-pub(super) fn gaps(nodes: &Nodes<'_>, failed: &[String]) -> Result<Vec<Problem>, ErrorReport> {
+pub(super) fn gaps(nodes: &NodeRoles<'_>, failed: &[String]) -> Result<Vec<Problem>, ErrorReport> {
     let limit = nodes.context.timeout.unwrap_or(FOREVER);
     let mut wait = Wait::new(limit.min(Timeout::Query + Timeout::Disk)).slow();
     loop {

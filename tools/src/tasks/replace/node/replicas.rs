@@ -12,7 +12,7 @@ use twinblk_host::lvm::Volume;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
 
-use super::nodes::Nodes;
+use super::nodes::NodeRoles;
 use super::plan::is_mirrored;
 use crate::cli;
 use crate::client::local;
@@ -28,7 +28,7 @@ use crate::tasks::provision::steps_of;
 use crate::tasks::resource::find;
 
 /// Refuses edits that would take effect on the remaining host merely because its files are sent.
-pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+pub(super) fn check_files(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
     let remaining = nodes.remaining;
     let changes = nodes.ask(remaining, rpc::adjust(None, true))?;
     let Some(change) = changes.into_iter().find(is_immediate) else {
@@ -43,7 +43,7 @@ pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
 
 /// Has the new host create disks and metadata like those of `source`. Returns its steps.
 pub(super) fn provide(
-    nodes: &Nodes<'_>,
+    nodes: &NodeRoles<'_>,
     source: &ResourceStatus,
     pool: Option<&NodePool>,
     arguments: &cli::NodeReplace,
@@ -71,7 +71,11 @@ pub(super) fn provide(
 }
 
 /// A host that was installed anew may lack its LUKS, or the mount of that.
-fn check_encryption(nodes: &Nodes<'_>, name: &str, pool: Option<&NodePool>) -> Result<(), Failure> {
+fn check_encryption(
+    nodes: &NodeRoles<'_>,
+    name: &str,
+    pool: Option<&NodePool>,
+) -> Result<(), Failure> {
     let context = nodes.context;
     let Some(cipher) = cipher_of_replica(context, nodes.remaining, name) else {
         return Ok(());
@@ -86,7 +90,7 @@ fn check_encryption(nodes: &Nodes<'_>, name: &str, pool: Option<&NodePool>) -> R
 
 /// Avoids names that are taken on the new host, as by a disk that `replace-disk` has retired.
 fn create_in_pool(
-    nodes: &Nodes<'_>,
+    nodes: &NodeRoles<'_>,
     pool: &NodePool,
     order: &ReplicaOrder,
 ) -> Result<Vec<String>, Failure> {
@@ -117,7 +121,7 @@ fn create_in_pool(
     created
 }
 
-fn create(nodes: &Nodes<'_>, order: ReplicaOrder) -> Result<Vec<String>, Failure> {
+fn create(nodes: &NodeRoles<'_>, order: ReplicaOrder) -> Result<Vec<String>, Failure> {
     let new = nodes.new;
     let advice = format!("or use another place: twinadm node replace {new} --pool PLACE");
     let created = nodes.ask(new, rpc::create_replica(order));
@@ -166,7 +170,7 @@ fn progress_of(source: &ResourceStatus) -> (u64, u64) {
 }
 
 /// Waits until each replica is in sync, or needs an operator.
-pub(super) fn wait_for_resync(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+pub(super) fn wait_for_resync(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
     let mut wait = Wait::new(nodes.context.timeout.unwrap_or(FOREVER)).slow();
     // A replica may be outdated for this long while no resync runs.
     let mut stall = Deadline::after(Timeout::Change);

@@ -8,7 +8,7 @@ use twinblk_api::ErrorReport;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::replica_ids_in;
 
-use super::To;
+use super::ReplicaToCreate;
 use super::decide::{Content, MetaFacts};
 use crate::cli;
 use crate::client::standing::KnownStanding;
@@ -28,7 +28,7 @@ pub(super) struct Forgotten<'c> {
 
 impl<'c> Forgotten<'c> {
     /// The replica whose metadata were `found` in the area of `to`.
-    pub(super) fn of(to: &To<'c>, found: &MetaFacts) -> Self {
+    pub(super) fn of(to: &ReplicaToCreate<'c>, found: &MetaFacts) -> Self {
         let (config, wanted, node) = (to.config, to.resource, to.wanted.node);
         let Content::Ours {
             resource,
@@ -58,7 +58,7 @@ impl<'c> Forgotten<'c> {
     pub(super) fn check(
         &self,
         context: &Context,
-        to: &To<'_>,
+        to: &ReplicaToCreate<'_>,
         arguments: &cli::CreateMd,
     ) -> Result<(), ErrorReport> {
         let (config, wanted, node) = (to.config, &to.resource.name, to.wanted.node);

@@ -43,11 +43,11 @@ pub(crate) use write::{write_over, write_zeroes};
 use decide::{Recipe, Wanted, WantedVolume, check_founded, decide, sizes};
 use missing::Missing;
 use overwritten::{Fate, check_disks};
-use plan::{Found, Plan};
+use plan::{LockedStorage, Plan};
 
 /// What the caller knows about the contents of the disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Holds {
+pub(crate) enum KnownContent {
     /// Nothing: only what the disks prove themselves counts.
     Unknown,
     /// They were created for this replica a moment ago: anything on them is left over from earlier volumes.
@@ -60,9 +60,9 @@ pub(crate) enum Holds {
 
 /// What may be lost, and what is known of the disks.
 #[derive(Clone, Copy, Debug)]
-struct Terms<'a> {
+struct CreateTerms<'a> {
     may_forget: Forget,
-    holds: Holds,
+    holds: KnownContent,
     /// The typed command, whose author may not know what is lost; `None`: the caller has checked that.
     typed: Option<&'a cli::CreateMd>,
 }
@@ -78,10 +78,10 @@ pub(crate) fn create_md(context: &Context, arguments: &cli::CreateMd) -> Result<
         false => Forget::Nothing,
     };
     let holds = match arguments.assume_clean {
-        true => Holds::Same,
-        false => Holds::Unknown,
+        true => KnownContent::Same,
+        false => KnownContent::Unknown,
     };
-    let terms = Terms {
+    let terms = CreateTerms {
         may_forget,
         holds,
         typed: Some(arguments),
@@ -97,9 +97,9 @@ pub(crate) fn make(
     context: &Context,
     name: &str,
     may_forget: Forget,
-    holds: Holds,
+    holds: KnownContent,
 ) -> Result<u8, Failure> {
-    let terms = Terms {
+    let terms = CreateTerms {
         may_forget,
         holds,
         typed: None,
@@ -107,11 +107,15 @@ pub(crate) fn make(
     make_all(context, &[Selector::of(name)], terms)
 }
 
-fn make_all(context: &Context, volumes: &[Selector], terms: Terms<'_>) -> Result<u8, Failure> {
+fn make_all(
+    context: &Context,
+    volumes: &[Selector],
+    terms: CreateTerms<'_>,
+) -> Result<u8, Failure> {
     let config = context.load_config_for(volumes)?.config;
     let node = local::data_node(&config, &local::node_name(context, "create-md")?)?;
     let replicas = local::replicas(&config, volumes)?;
-    let all = Vec::from_iter(replicas.iter().map(|replica| To {
+    let all = Vec::from_iter(replicas.iter().map(|replica| ReplicaToCreate {
         config: &config,
         resource: replica.resource,
         wanted: super::metadata::wanted(&config, replica, node),
@@ -162,7 +166,7 @@ pub(crate) fn judge(
     check_founded(&wanted, sizes, founded_size(context, &resource.name))?;
     let found = probe::Meta::look(&wanted.place, sizes.meta)?;
     decide(&wanted, sizes, &facts, &found, may_forget)?;
-    let to = To {
+    let to = ReplicaToCreate {
         config,
         resource,
         wanted,
@@ -171,7 +175,7 @@ pub(crate) fn judge(
 }
 
 /// One replica that gets metadata.
-struct To<'c> {
+struct ReplicaToCreate<'c> {
     config: &'c Config,
     resource: &'c ResourceConfig,
     wanted: Wanted,
@@ -181,12 +185,16 @@ fn is_missing(path: &Path) -> bool {
     path.try_exists().is_ok_and(|exists| !exists)
 }
 
-fn create_one(context: &Context, to: &To<'_>, terms: Terms<'_>) -> Result<u8, Failure> {
+fn create_one(
+    context: &Context,
+    to: &ReplicaToCreate<'_>,
+    terms: CreateTerms<'_>,
+) -> Result<u8, Failure> {
     let wanted = &to.wanted;
     let mut missing = Missing::default();
     missing.add(wanted, |path| !is_missing(path));
     missing.check(&wanted.node_name)?;
-    let found = Found::look(context, to, terms)?;
+    let found = LockedStorage::look(context, to, terms)?;
     if wanted.further && terms.may_forget != Forget::Nothing && found.area.has_ours() {
         return Err(covers_all(&wanted.label).into());
     }
@@ -206,8 +214,8 @@ fn create_one(context: &Context, to: &To<'_>, terms: Terms<'_>) -> Result<u8, Fa
     for WantedVolume { disk, .. } in wanted.volumes.iter().filter(|_| plan.recipe.is_expendable) {
         twinblk_host::files::make_private(disk).map_err(|error| failed(disk, &error))?;
     }
-    let Found { disks, meta, .. } = found;
-    if terms.holds == Holds::LeftOvers && !plan.recipe.zero_proven {
+    let LockedStorage { disks, meta, .. } = found;
+    if terms.holds == KnownContent::LeftOvers && !plan.recipe.zero_proven {
         // Nothing was refused, so from here on the disks belong to this replica.
         plan.recipe.zero_proven = disks.iter().all(probe::Disk::make_zero);
     }

@@ -17,9 +17,9 @@ use twinblk_host::disk_owner::{Content, content_of, is_blank, superblock_in};
 
 use super::decide::Wanted;
 use super::probe::{Disk, failed};
-use super::{To, is_same};
+use super::{ReplicaToCreate, is_same};
 use crate::tasks::advice::shell_path;
-use crate::tasks::replica::whose::{Heir, Overwrite, check, check_owner, check_resources};
+use crate::tasks::replica::whose::{NewOwner, Overwrite, check, check_owner, check_resources};
 
 /// What will become of the data on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,13 +44,13 @@ enum Ownership {
 ///
 /// `held`: for a command that may name a new disk, the disks that this node's daemon has open for the replica.
 pub(super) fn check_disks(
-    to: &To<'_>,
+    to: &ReplicaToCreate<'_>,
     fate: Fate,
     (again, yes_overwrite): (&str, &[PathBuf]),
     held: Option<&[PathBuf]>,
 ) -> Result<(), ErrorReport> {
     let (config, wanted) = (to.config, &to.wanted);
-    let heir = Heir {
+    let heir = NewOwner {
         config,
         node: wanted.node,
         resource: Some(to.resource),

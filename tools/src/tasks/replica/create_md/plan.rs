@@ -11,23 +11,23 @@ use super::decide::{MetaFacts, Recipe, Sizes, check_founded, decide, sizes};
 use super::forgotten::Forgotten;
 use super::overwritten::{Fate, check_disks, check_new_if_internal, holds_data};
 use super::probe::{Disk, Meta};
-use super::{Holds, Terms, To, same};
+use super::{CreateTerms, KnownContent, ReplicaToCreate, same};
 use crate::client::standing::{Standing, founded_size, is_founded, stored_size};
 use crate::context::Context;
 
 /// The disks of a replica and its metadata area. They stay locked while this exists.
-pub(super) struct Found {
+pub(super) struct LockedStorage {
     pub(super) disks: Vec<Disk>,
     sizes: Sizes,
     pub(super) meta: Meta,
     pub(super) area: MetaFacts,
 }
 
-impl Found {
+impl LockedStorage {
     pub(super) fn look(
         context: &Context,
-        to: &To<'_>,
-        terms: Terms<'_>,
+        to: &ReplicaToCreate<'_>,
+        terms: CreateTerms<'_>,
     ) -> Result<Self, ErrorReport> {
         let wanted = &to.wanted;
         let disks = wanted.volumes.iter();
@@ -67,12 +67,12 @@ pub(super) struct Plan<'c> {
 impl<'c> Plan<'c> {
     pub(super) fn new(
         context: &Context,
-        to: &To<'c>,
-        terms: Terms<'_>,
-        found: &Found,
+        to: &ReplicaToCreate<'c>,
+        terms: CreateTerms<'_>,
+        found: &LockedStorage,
     ) -> Result<Self, ErrorReport> {
         let (config, resource, wanted) = (to.config, to.resource, &to.wanted);
-        let Found { disks, area, .. } = found;
+        let LockedStorage { disks, area, .. } = found;
         let facts = &Vec::from_iter(disks.iter().map(Disk::facts));
         // Before `decide`, whose advice for an area that is not empty is to erase it.
         if let Some(typed) = terms.typed.filter(|_| !area.has_ours()) {
@@ -88,7 +88,7 @@ impl<'c> Plan<'c> {
         }
         let fate = match terms.holds {
             // Nothing is copied to a disk that is said to hold the same already.
-            Holds::Same => Fate::Kept,
+            KnownContent::Same => Fate::Kept,
             _ => fate_of(context, to, terms),
         };
         if let Some(typed) = terms.typed {
@@ -102,12 +102,13 @@ impl<'c> Plan<'c> {
             Some(typed) => {
                 fate == Fate::Overwritten || (typed.force && !typed.yes_overwrite.is_empty())
             }
-            None => terms.holds != Holds::Data,
+            None => terms.holds != KnownContent::Data,
         };
         // If the caller says what the disks hold, zeroes are data like any other. With `Same` the other disk may hold
         // data that this one has lost.
-        recipe.zero_proven &= matches!(terms.holds, Holds::Unknown | Holds::LeftOvers);
-        if terms.holds == Holds::Same {
+        recipe.zero_proven &=
+            matches!(terms.holds, KnownContent::Unknown | KnownContent::LeftOvers);
+        if terms.holds == KnownContent::Same {
             recipe.same = Some(same::content(wanted, disks)?);
         }
         Ok(Self {
@@ -120,7 +121,7 @@ impl<'c> Plan<'c> {
 
 /// What will become of the data on the disks. The only up-to-date copy is kept: it is not attached with new metadata
 /// (E0429), so nothing is copied over it.
-fn fate_of(context: &Context, to: &To<'_>, terms: Terms<'_>) -> Fate {
+fn fate_of(context: &Context, to: &ReplicaToCreate<'_>, terms: CreateTerms<'_>) -> Fate {
     let Some(typed) = terms.typed else {
         return Fate::Kept;
     };

@@ -53,7 +53,7 @@ pub(crate) fn erase_replica(
 
 /// What a replica's own metadata say about its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Worth {
+pub(crate) struct DataSummary {
     /// Lineage of the data; `None` if it never held any, or gave them up.
     pub(crate) data_generation: Option<String>,
     /// Bytes that are marked: the other replica may lack up to this much.
@@ -61,12 +61,16 @@ pub(crate) struct Worth {
 }
 
 /// What the metadata of this node's replica say about its data; `None` if they cannot be read.
-pub(crate) fn worth(config: &Config, resource: &ResourceConfig, node: NodeId) -> Option<Worth> {
+pub(crate) fn worth(
+    config: &Config,
+    resource: &ResourceConfig,
+    node: NodeId,
+) -> Option<DataSummary> {
     let wanted = Wanted::of(config, resource, node);
     let seen = Area::open(&wanted.place).ok()?.look().ok()?;
     let contents = seen.inspection.contents?;
     let superblock = &contents.superblock;
-    wanted.fits(superblock).then(|| Worth {
+    wanted.fits(superblock).then(|| DataSummary {
         data_generation: superblock.data_generation.map(|id| report::id_text(id.0)),
         marked_bytes: contents.bitmap.marked.bytes().0,
     })

@@ -28,7 +28,7 @@ use super::area;
 use super::report::{self, Wanted};
 use super::wipe::check_copies;
 use crate::context::clock;
-use crate::tasks::replica::whose::{Heir, check_resources};
+use crate::tasks::replica::whose::{NewOwner, check_resources};
 use twinblk_api::text::size;
 
 /// The repairs that are needed, in words; empty if everything is whole.
@@ -73,7 +73,7 @@ pub(crate) fn check_confirmed(
         return Err(Code::NeedsYes.error(what, why));
     }
     if let Some(other) = other_disk(wanted, seen) {
-        let heir = Heir {
+        let heir = NewOwner {
             config,
             node: wanted.node,
             resource: config.resource(&wanted.resource_name),

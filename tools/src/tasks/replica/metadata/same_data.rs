@@ -119,9 +119,9 @@ pub(crate) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
 
 /// Writes metadata that make this the replica which `lost` describes. A crash leaves no replica at all, or this one.
 pub(crate) fn take_back(file: &MetaArea, new: &Superblock, lost: &Standing) -> io::Result<()> {
-    let mut rebuilt_superblock = rebuilt_superblock(new, lost);
-    count_on(&mut rebuilt_superblock);
-    let plan = format(&rebuilt_superblock).map_err(io::Error::other)?;
+    let mut superblock = rebuilt_superblock(new, lost);
+    count_on(&mut superblock);
+    let plan = format(&superblock).map_err(io::Error::other)?;
     write_over(file, &plan)
 }
 

@@ -13,14 +13,14 @@ use super::Facts;
 use crate::context::Context;
 use crate::tasks::disk_guard::check_replicas;
 use crate::tasks::snapshot::compare::NodeVolume;
-use crate::tasks::snapshot::{Listing, Nodes, Reservation, Source, generations, list_on};
+use crate::tasks::snapshot::{Listing, ReplicaPair, Reservation, Source, generations, list_on};
 use crate::tasks::task::Task;
 
 pub(crate) struct Target<'a> {
     pub(crate) context: &'a Context,
     pub(crate) task: &'a Task,
     pub(crate) name: &'a str,
-    pub(crate) nodes: Nodes,
+    pub(crate) nodes: ReplicaPair,
     /// `None` if that has failed, which must not prevent a restore.
     pub(crate) listing: Option<Listing>,
     reservation: OnceCell<Reservation>,
@@ -32,7 +32,7 @@ impl<'a> Target<'a> {
         task: &'a Task,
         name: &'a str,
     ) -> Result<Self, ErrorReport> {
-        let nodes = Nodes::of(context, name)?;
+        let nodes = ReplicaPair::of(context, name)?;
         let listing = list_on(context, name, &nodes).ok();
         Ok(Self {
             context,
