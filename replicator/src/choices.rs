@@ -1,8 +1,10 @@
-//! Unusual ways that the rules allow. Where the code says `buggify!`, engine and controller take one now and then in a
-//! simulated run, so that states come up in which a pair is rarely found.
+//! Fault injection for the simulator, in the style of FoundationDB's `BUGGIFY`.
 //!
-//! Only the simulator enables the feature `choices`, and decides in which runs this happens, and when. Without the
-//! feature, a choice is the constant `false`.
+//! `buggify!("name")` guards a code path that is correct but unusual, such as ending a write epoch early. In a
+//! simulated run it is sometimes true, so that the replication engine and the quorum controller reach states that are
+//! rare in practice. The choices follow from two random keys, so a run can be repeated.
+//!
+//! Only the simulator enables the feature `choices`. Without the feature, `buggify!` is the constant `false`.
 
 #[cfg(feature = "choices")]
 mod choosing {

@@ -1,4 +1,8 @@
-//! The client's handshake: flags, EXTENDED_HEADERS or STRUCTURED_REPLY and SET_META_CONTEXT if wanted, GO.
+//! The client's side of the fixed newstyle NBD handshake, without I/O. `Client` feeds it the server's bytes.
+//!
+//! After the greeting it asks for the wanted reply style (EXTENDED_HEADERS or STRUCTURED_REPLY), selects
+//! `base:allocation` with SET_META_CONTEXT if wanted, and attaches with GO. If the server refuses one of the optional
+//! features, the client continues without it; only a refused GO is an error.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -27,6 +31,7 @@ pub(super) struct Handshake {
     pub(super) allocation: Option<u32>,
 }
 
+/// The message that the client waits for: the greeting, or the reply to the named option.
 #[derive(Debug, Clone, Copy)]
 enum Stage {
     Greeting,

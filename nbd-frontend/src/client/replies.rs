@@ -1,4 +1,7 @@
-//! Replies on an attached connection, put together from their chunks.
+//! Parses the server's replies for the NBD client, and matches them to outstanding requests by cookie.
+//!
+//! A structured reply arrives in chunks, which may be interleaved with those of other replies. They are collected until
+//! the last one, and checked against the request: the chunks of a read must cover its range exactly once.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -27,14 +30,14 @@ pub(super) enum Expected {
 #[derive(Debug)]
 pub(super) struct Replies {
     style: ReplyStyle,
-    outstanding: BTreeMap<u64, Partial>,
+    outstanding: BTreeMap<u64, PartialReply>,
     finished: VecDeque<ClientReply>,
     statuses: VecDeque<StatusReply>,
 }
 
 /// A reply of which some parts may still be missing.
 #[derive(Debug)]
-struct Partial {
+struct PartialReply {
     expected: Expected,
     /// First byte of the request.
     offset: u64,
@@ -46,7 +49,7 @@ struct Partial {
     error: Option<NbdError>,
 }
 
-const fn broken<T>(what: &'static str) -> Result<T, ClientError> {
+const fn protocol_error<T>(what: &'static str) -> Result<T, ClientError> {
     Err(ClientError::Protocol(what))
 }
 
@@ -61,7 +64,7 @@ impl Replies {
     }
 
     pub(super) fn expect(&mut self, cookie: u64, offset: u64, expected: Expected) {
-        let partial = Partial {
+        let partial = PartialReply {
             expected,
             offset,
             data: Vec::new(),
@@ -86,7 +89,7 @@ impl Replies {
             return Ok(0);
         };
         let Some(head_len) = ReplyHeader::len_of(magic) else {
-            return broken("bad reply magic");
+            return protocol_error("bad reply magic");
         };
         match ReplyHeader::parse(bytes) {
             None => Ok(0),
@@ -102,19 +105,19 @@ impl Replies {
         bytes: &[u8],
     ) -> Result<usize, ClientError> {
         if self.style == ReplyStyle::Extended {
-            return broken("simple reply with extended headers");
+            return protocol_error("simple reply with extended headers");
         }
         let Some(partial) = self.outstanding.get(&header.cookie) else {
-            return broken("reply to no request");
+            return protocol_error("reply to no request");
         };
         let error = NbdError::from_code(header.error);
         let data_len = match partial.expected {
             Expected::Data { .. } if self.style == ReplyStyle::Structured => {
-                return broken("simple reply to a read");
+                return protocol_error("simple reply to a read");
             }
             Expected::Data { len, .. } if error.is_none() => to_usize(len),
             Expected::Extents { .. } if error.is_none() => {
-                return broken("block status without extents");
+                return protocol_error("block status without extents");
             }
             _ => 0,
         };
@@ -136,24 +139,24 @@ impl Replies {
             Some(_) => ReplyStyle::Extended,
         };
         if self.style != spoken {
-            return broken("chunk of a kind that was not agreed");
+            return protocol_error("chunk of a kind that was not agreed");
         }
         let Some(partial) = self.outstanding.get_mut(&header.cookie) else {
-            return broken("chunk for no request");
+            return protocol_error("chunk for no request");
         };
         if header.offset.is_some_and(|offset| offset != partial.offset) {
-            return broken("reply to another offset");
+            return protocol_error("reply to another offset");
         }
         let payload_len = usize::try_from(header.payload_len).unwrap_or(usize::MAX);
         if payload_len > partial.payload_len_max(header.kind) {
-            return broken("chunk longer than the request");
+            return protocol_error("chunk longer than the request");
         }
         let Some(payload) = bytes.get(head_len..head_len + payload_len) else {
             return Ok(0);
         };
         let is_done = header.flags & chunk::FLAG_DONE != 0;
         if header.kind == chunk::NONE && !is_done {
-            return broken("chunk without content that is not the last one");
+            return protocol_error("chunk without content that is not the last one");
         }
         partial.take_chunk(header.kind, payload)?;
         if is_done {
@@ -165,7 +168,7 @@ impl Replies {
 
     fn finish(&mut self, cookie: u64, result: Result<Vec<u8>, NbdError>) {
         match self.outstanding.remove(&cookie) {
-            Some(Partial {
+            Some(PartialReply {
                 expected: Expected::Extents { .. },
                 extents,
                 ..
@@ -175,7 +178,7 @@ impl Replies {
     }
 }
 
-impl Partial {
+impl PartialReply {
     fn payload_len_max(&self, kind: u16) -> usize {
         match (kind, self.expected) {
             (chunk::OFFSET_DATA, Expected::Data { len, .. }) => to_usize(len) + 8,
@@ -190,7 +193,7 @@ impl Partial {
             chunk::NONE if payload.is_empty() => Ok(()),
             chunk::OFFSET_DATA => {
                 let Some(offset) = reader.u64() else {
-                    return broken("short data chunk");
+                    return protocol_error("short data chunk");
                 };
                 let data = reader.rest();
                 let start = self.cover(offset, data.len())?;
@@ -199,17 +202,17 @@ impl Partial {
             }
             chunk::OFFSET_HOLE => match (reader.u64(), reader.u32(), reader.is_empty()) {
                 (Some(offset), Some(len), true) => self.cover(offset, to_usize(len)).map(|_| ()),
-                _ => broken("malformed hole chunk"),
+                _ => protocol_error("malformed hole chunk"),
             },
             chunk::BLOCK_STATUS | chunk::BLOCK_STATUS_EXT => self.take_extents(kind, reader),
             kind if kind & chunk::ERROR_BIT != 0 => {
                 let Some(error) = reader.u32().and_then(NbdError::from_code) else {
-                    return broken("error chunk without error");
+                    return protocol_error("error chunk without error");
                 };
                 self.error = Some(error);
                 Ok(())
             }
-            _ => broken("unexpected chunk"),
+            _ => protocol_error("unexpected chunk"),
         }
     }
 
@@ -220,11 +223,11 @@ impl Partial {
             {
                 len
             }
-            _ => return broken("unexpected chunk"),
+            _ => return protocol_error("unexpected chunk"),
         };
         let is_wide = kind == chunk::BLOCK_STATUS_EXT;
         if is_wide && reader.u32().map(to_usize) != Some(reader.rest().len() / 16) {
-            return broken("wrong number of extents");
+            return protocol_error("wrong number of extents");
         }
         while !reader.is_empty() {
             let extent = match is_wide {
@@ -232,7 +235,7 @@ impl Partial {
                 false => (reader.u32().map(u64::from), reader.u32()),
             };
             let ((Some(len @ 1..), Some(status)), 1..) = (extent, left) else {
-                return broken("extent that is short, empty or outside the request");
+                return protocol_error("extent that is short, empty or outside the request");
             };
             // The last one may reach beyond the request.
             let len = len.min(left);
@@ -249,7 +252,7 @@ impl Partial {
             len: wanted,
         } = self.expected
         else {
-            return broken("data for a request without");
+            return protocol_error("data for a request without");
         };
         let wanted = to_usize(wanted);
         let start = offset
@@ -257,7 +260,7 @@ impl Partial {
             .and_then(|start| usize::try_from(start).ok());
         let Some(start) = start.filter(|start| len > 0 && len <= wanted.saturating_sub(*start))
         else {
-            return broken("chunk outside the request");
+            return protocol_error("chunk outside the request");
         };
         let end = start + len;
         let overlaps = self
@@ -266,7 +269,7 @@ impl Partial {
             .next_back()
             .is_some_and(|(_, e)| *e > start);
         if overlaps {
-            return broken("chunks overlap");
+            return protocol_error("chunks overlap");
         }
         self.covered.insert(start, end);
         self.data.resize(wanted, 0);
@@ -280,10 +283,10 @@ impl Partial {
         let covered: usize = self.covered.iter().map(|(start, end)| end - start).sum();
         match self.expected {
             Expected::Data { len, .. } if covered != to_usize(len) => {
-                broken("read answered in part")
+                protocol_error("read answered in part")
             }
             Expected::Extents { .. } if self.extents.is_empty() => {
-                broken("block status without extents")
+                protocol_error("block status without extents")
             }
             _ => Ok(Ok(std::mem::take(&mut self.data))),
         }

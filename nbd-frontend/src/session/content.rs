@@ -1,5 +1,8 @@
-//! Splits the bytes of a read into chunks: zeroes are described instead of sent, and no chunk is longer than
-//! [`CHUNK_LEN_MAX`]. If the read is not aligned, the chunks after its first one still are.
+//! Splits the data of a completed NBD read into the chunks of a structured reply.
+//!
+//! Runs of zeroes become hole chunks, which carry only a length, and no data chunk is longer than [`CHUNK_LEN_MAX`].
+//! Zeroes are searched for in *steps* of 4 KiB that are aligned in the export, so all chunks after the first are
+//! aligned even if the read is not.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -40,8 +43,8 @@ pub(super) fn parts(offset: u64, data: &[u8], whole: bool) -> impl Iterator<Item
     })
 }
 
-/// Length of the first part of `data`, and whether it is a hole. If `lead` is not 0, the first step has only
-/// this many bytes.
+/// Length of the first part of `data`, and whether it is a hole. If `lead` is not 0, the first step has only this many
+/// bytes. `is_all`: `data` is the whole read, which is a hole if it is all zeroes, however short it is.
 fn next_part(data: &[u8], lead: usize, is_all: bool) -> (usize, bool) {
     let zeroes = zeroes_at_front(data, lead);
     if zeroes >= STEP || is_all && zeroes == data.len() {

@@ -36,8 +36,9 @@ pub(crate) const STATUS_REPLY_LEN_MAX: usize = 3 * (16 * STATUS_EXTENT_COUNT_MAX
 /// next requests are parsed.
 pub const UNSENT_BYTES_MAX: usize = 8 << 20;
 
-/// Nor while they are this many more than the room that is reserved for them: replies without data take memory, too.
-/// Those to a full queue of writes fit four times.
+/// No further request is taken either while the unsent replies exceed the memory reserved for them in the buffer pool
+/// by this many bytes. Replies without data reserve nothing, but still take memory. This is room for four times the
+/// replies to a full queue of writes.
 pub(crate) const UNRESERVED_BYTES_MAX: usize = 16 << 10;
 
 /// Shortest write payload in bytes worth receiving straight into its buffer; shorter ones arrive

@@ -1,5 +1,8 @@
-//! Checks metadata queries that are too long to be kept. Whether their lengths add up can still be found out,
-//! and decides with which error they are refused.
+//! Validates an NBD metadata-context option that is too long to be buffered, while the handshake skips over its bytes.
+//!
+//! Such an option is always refused, but the error depends on its content: ERR_TOO_BIG if it is well-formed,
+//! ERR_INVALID otherwise. Its data are a length-prefixed export name, a count of queries, and that many length-prefixed
+//! queries. All numbers have 32 bits and are big-endian.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -11,7 +14,7 @@ pub(super) struct Lengths {
     next: Next,
     /// The current number, as far as its bytes have arrived.
     number: u32,
-    digit_count: u8,
+    number_byte_count: u8,
     /// Bytes left of the current string.
     string_len: usize,
 }
@@ -33,7 +36,7 @@ impl Lengths {
         Self {
             next: Next::NameLen,
             number: 0,
-            digit_count: 0,
+            number_byte_count: 0,
             string_len: 0,
         }
     }
@@ -49,11 +52,11 @@ impl Lengths {
             };
             rest = behind;
             self.number = self.number << 8 | u32::from(*digit);
-            self.digit_count += 1;
+            self.number_byte_count += 1;
             if self.next == Next::End {
                 self.next = Next::Broken;
-            } else if self.digit_count == 4 {
-                self.digit_count = 0;
+            } else if self.number_byte_count == 4 {
+                self.number_byte_count = 0;
                 self.end_number();
             }
         }

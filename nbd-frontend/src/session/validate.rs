@@ -1,4 +1,8 @@
-//! Validates a request once, so that nothing has to be checked later.
+//! Validates the header of an NBD request against what the handshake negotiated (the `Attachment`): flags, write
+//! access, range and length.
+//!
+//! The transmission phase calls [`plan`] once for each request, and gets either a [`Plan`] that needs no further
+//! checks, or the error to reply with. proto.md is the NBD specification.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 

@@ -1,4 +1,13 @@
-//! The inputs of an engine: everything that can happen to it.
+//! The inputs of the replication engine, a state machine without I/O: guests' requests, completions of disk operations,
+//! messages from the peer, decisions of the controller, operators' commands, and the passing of time.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
+//! *controller* negotiates views with the other nodes. An *Add* is the view change that lists a replica as in sync. A
+//! *Remove* is the view change that drops the peer from the in-sync replicas. A *Leave* is the view change that drops
+//! the Primary's own replica, so that it serves from the peer's disk. A node *seals* a view before it takes over: it
+//! refuses that view and all earlier ones for good. The *voter store* is this node's quorum state, a file on the host's
+//! root disk. A *session* is one replication connection to the peer; it begins with a *hello* from each side. Numbered
+//! rules and promises are in docs/dev/rules.md.
 
 use super::disk::replica_identity::KnownReplicas;
 use super::resync::control::ResyncOrder;
@@ -202,8 +211,8 @@ pub enum AdminRequest {
         /// The view in which no guest had the volume.
         view: ViewNumber,
     },
-    /// The volumes that the resource is configured with from now on. The devices of further ones are there: these
-    /// volumes wait behind the end of the view for [`AdminRequest::Grow`].
+    /// The volumes that the resource is configured with from now on. The devices of new volumes are open, but these
+    /// volumes are not served until [`AdminRequest::Grow`] has made them part of a view.
     Volumes(VolumeRow),
     /// The devices that the attached replica has now, in the order of the volumes: further ones were added.
     Devices(Vec<DeviceIdentity>),

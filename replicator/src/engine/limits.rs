@@ -1,4 +1,12 @@
-//! The engine's bounds and times that other crates may know. Every queue has a limit (promise 10).
+//! The replication engine's limits and timeouts. Every queue has a limit, so that memory use and guests' waits are
+//! bounded (promise 10 in docs/dev/rules.md). A block has 4 KiB.
+//!
+//! The *gate* is the check, at admission and before each reply, that this node may serve. A *part* is a block-aligned
+//! slice of a guest's write that is locked and replicated on its own. A *flush round* flushes the local disk and, by a
+//! barrier, the peer's. An *epoch* is the writes between two barriers; they are *retired* once both disks have flushed
+//! them. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A
+//! *mark* is a dirty bit in the bitmap.
+//! The *map* is the integrity map, which has a checksum of each block.
 
 use core::time::Duration;
 
@@ -29,7 +37,8 @@ impl Engine {
     /// How many disk timeouts a flush may take, or an operation that others overtake on the same disk.
     pub const SLOW_DISK_TIMEOUTS: u32 = 4;
 
-    /// A trim that makes progress, and what waits behind it, may take this many times as long as a flush.
+    /// A trim that makes progress, and the operations that wait behind it, may take this many times as long as a flush
+    /// before the disk counts as hung.
     pub(crate) const TRIM_TIMEOUTS: u32 = 10;
 
     /// If this disk answers nothing for the disk timeout divided by this, it is in doubt, and the peer is not removed
@@ -99,16 +108,16 @@ impl Engine {
     /// under way use.
     pub const MAP_PAGES_MAX: usize = 8192;
 
-    /// A page is closed when it has not changed for this long, or for twice as long. The next write to one of its
-    /// blocks then waits for the metadata.
+    /// The checksums of a page of the integrity map are written back when it has not changed for between one and two
+    /// such periods. The next write to one of its blocks then waits for a metadata write.
     pub(crate) const MAP_REST: Duration = Duration::from_secs(5);
 
     /// Blocks of zeroes under way: 32 MiB. A disk may have to write them out, and a FLUSH and a takeover wait for that
     /// (R13). This is half of `AHEAD_BYTES_MAX`: a peer whose disk is slow with them holds up no other writes.
     pub(crate) const ZERO_BLOCKS_MAX: u64 = 1 << 13;
 
-    /// Blocks zeroed in one piece; one piece is under way at a time. Long enough for sequential disks, short enough
-    /// that guests do not wait long behind it.
+    /// Blocks that are zeroed in one request when a volume grows; one request is under way at a time. Long enough for
+    /// rotating disks, short enough that guests do not wait long behind it.
     pub(crate) const GROW_PIECE_BLOCKS: u64 = 4096;
 
     /// While guests write, a resync requests nothing more with this many blocks under way: 1.5 MiB, one full request each
@@ -122,8 +131,8 @@ impl Engine {
     /// but much shorter than what a person would call slow.
     pub(crate) const THROTTLE_WINDOW: Duration = Duration::from_millis(250);
 
-    /// Blocks in one pass: 512 KiB, read in one piece, and digested in less time than a guest
-    /// notices.
+    /// Blocks that an online verify compares in one request: 512 KiB, read in one piece, and digested in less time than
+    /// a guest notices.
     pub(crate) const VERIFY_BLOCKS_MAX: u64 = 128;
 
     /// Number of ranges with differences that a report lists; further differences are only counted.

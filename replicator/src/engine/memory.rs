@@ -1,7 +1,12 @@
-//! What an engine holds in memory (promise 10).
+//! A report of what a replication engine holds in memory, to check that all its queues stay within their limits
+//! (promise 10 in docs/dev/rules.md). Fields that end in `_bytes` count payload; the others count entries.
 //!
-//! Everything is counted where it lies, and not taken from the sums that the gate goes by: so the result can show that
-//! one of those is wrong. That takes time, so nothing here is for the path of a write.
+//! The report is made by walking the tables, and not taken from the running totals by which requests are admitted, so
+//! it can reveal a wrong total. That is slow, so it is not for the write path.
+//!
+//! A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *view* is the
+//! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *part* is a
+//! block-aligned slice of a guest's write that is locked and replicated on its own.
 
 use crate::types::SessionId;
 
@@ -32,11 +37,11 @@ pub struct Memory {
     pub unretired: usize,
     /// Writes and reads for the peer.
     pub peer_work: usize,
-    /// Messages that wait for a record.
+    /// Messages from the peer that wait until a superblock write is durable.
     pub deferred: usize,
     /// Requests for blocks that a resync copies to this disk.
     pub resync_requests: usize,
-    /// Such requests of the peer.
+    /// The peer's requests for blocks that a resync copies from this disk.
     pub resync_reads: usize,
     /// Pages of the integrity map.
     pub map_pages: usize,

@@ -20,6 +20,14 @@
 //!
 //! Rejected alternatives: one state machine for each role (a node changes its role with operations in flight, R14, so
 //! both would need the same table of them); tasks with channels (their interleavings cannot be enumerated).
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
+//! *controller* negotiates views with the other nodes. An *activation* is a node's right to serve guests, from a view
+//! that it has committed until it steps down or restarts. A *session* is one replication connection to the peer; it
+//! begins with a *hello* from each side. The *gate* is the check, at admission and before each reply, that this node
+//! may serve. An *Add* is the view change that lists a replica as in sync. A *Leave* is the view change that drops the
+//! Primary's own replica, so that it serves from the peer's disk. A *flush round* flushes the local disk and, by a
+//! barrier, the peer's. A *mark* is a dirty bit in the bitmap.
 
 mod disk;
 pub mod input;

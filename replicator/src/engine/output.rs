@@ -1,4 +1,17 @@
-//! What an engine wants done.
+//! The outputs of the replication engine, a state machine without I/O: the [`Action`]s that its caller, the *executor*,
+//! carries out, the [`Event`]s that it reports, and its status ([`Snapshot`]).
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
+//! *controller* negotiates views with the other nodes. An *Add* is the view change that lists a replica as in sync. A
+//! *Remove* is the view change that drops the peer from the in-sync replicas. A *Leave* is the view change that drops
+//! the Primary's own replica, so that it serves from the peer's disk. An *activation* is a node's right to serve
+//! guests, from a view that it has committed until it steps down or restarts. A *session* is one replication connection
+//! to the peer; it begins with a *hello* from each side. The *voter store* is this node's quorum state, a file on the
+//! host's root disk. The *gate* is the check, at admission and before each reply, that this node may serve. A *mark* is
+//! a dirty bit in the bitmap.
+//! A replica is *whole* if it is complete and consistent.
+//! The peer is *equal* if it holds the same data, apart from writes in flight. Numbered rules and promises are in
+//! docs/dev/rules.md.
 
 use super::disk::device_identity::OtherDevice;
 use super::replication::handshake::Rule;

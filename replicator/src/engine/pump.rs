@@ -8,6 +8,10 @@
 //!
 //! This is only a shortcut: with and without it the engine emits the same actions and ends in the same state. All tests
 //! of the engine verify that on a copy of it (`tests/calm.rs`).
+//!
+//! The *stream* is the inputs of ordinary I/O: guests' reads and writes, successful disk completions, replicated writes
+//! and their acknowledgements. Steps named `pump_*` continue work that waits, `tick_*` act on deadlines, and `report_*`
+//! emit events for the quorum controller. In the table, `it` is the engine.
 
 use core::time::Duration;
 
@@ -142,7 +146,7 @@ steps! {
     pump_greeting {
         busy: it.peer.is_idle(),
     }
-    // After all that waits for a moment without a metadata operation.
+    // The next two steps start metadata writes, so they follow all steps that wait for idle metadata.
     tick_samples {
         waits: it.disk.are_samples_due(it.now, it.authority.is_taking_over()),
         due: it.disk.samples_deadline(it.authority.is_taking_over()),

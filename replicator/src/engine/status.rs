@@ -1,4 +1,13 @@
-//! The engine's state as users and the controller see it.
+//! Read-only queries on the replication engine: its status for `twinadm` and metrics ([`Snapshot`], a copy of the state
+//! with DRBD's names for disk and replication states), the facts from which the quorum controller decides on promotions
+//! ([`ReplicaFacts`]), and the dirty bitmap for NBD block status.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *mark*
+//! is a dirty bit in the bitmap. A *session* is one replication connection to the peer; it begins with a *hello* from
+//! each side. A *claim* is what a node's hello says about its replica. A *lineage* is a data generation: an id that
+//! changes when the data get a history of their own, as with a forced promotion.
+//! A replica is *doubted* if its disk may not be the one that its metadata describe. A resync *awaits its turn* while
+//! those of other resources go first.
 
 use super::disk::AttachState;
 use super::replication::session::{Phase, Session};

@@ -4,6 +4,8 @@
 //! [`AlignedBuf`], filled, and frozen into a [`Payload`]; when the last handle to it is dropped,
 //! on whichever thread, its memory returns to the pool. Invariant: memory returns exactly once,
 //! and never while a handle to it exists (the handle owns it).
+//!
+//! Idle buffers are kept on *shelves*: free lists for a range of lengths, each with a limit on its total size.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -127,7 +129,7 @@ impl BufferPool {
             let lender = None;
             Arc::new(Memory { pages, lender })
         });
-        only(&mut memory).lender = Some(Arc::clone(&self.shared));
+        unshared(&mut memory).lender = Some(Arc::clone(&self.shared));
         let memory = Some(memory);
         AlignedBuf { memory, len }
     }
@@ -177,7 +179,7 @@ impl Shared {
 }
 
 /// Memory that has no other handle: it is idle, being filled, or being returned.
-fn only(memory: &mut Arc<Memory>) -> &mut Memory {
+fn unshared(memory: &mut Arc<Memory>) -> &mut Memory {
     Arc::get_mut(memory).expect("only payloads share memory")
 }
 
@@ -187,7 +189,7 @@ impl Loan for Memory {
     }
 
     fn end(mut self: Arc<Self>) {
-        if let Some(lender) = only(&mut self).lender.take() {
+        if let Some(lender) = unshared(&mut self).lender.take() {
             lender.take_back(self.len(), Some(self));
         }
     }
@@ -250,7 +252,7 @@ impl AsRef<[u8]> for AlignedBuf {
 
 impl AsMut<[u8]> for AlignedBuf {
     fn as_mut(&mut self) -> &mut [u8] {
-        let memory = self.memory.as_mut().map(only);
+        let memory = self.memory.as_mut().map(unshared);
         memory.map_or(&mut [], |it| &mut it.pages.as_mut_bytes()[..self.len])
     }
 }

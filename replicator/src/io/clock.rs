@@ -1,4 +1,8 @@
-//! Where time and randomness come from. Nothing else reads them.
+//! The system's clocks, the detection of a suspended host, the boot id, and random ids. The engine and the quorum
+//! protocol read none of these themselves, but get them as inputs, so that they can be simulated.
+//!
+//! Failover depends on *leases* and *grants*: time-limited promises not to take over, as measured by the Primary and by
+//! its peer. They need a clock with a steady rate, and are void if the host was suspended.
 
 use std::fs;
 use std::io::{self};

@@ -1,9 +1,16 @@
-//! Carries out the engine's disk commands on the data devices: one for each volume of the row
-//! ([`VolumeRow`]). A command that touches several devices ends with its last piece, and fails if one of the
-//! pieces does. Most commands touch one device, and are not slower for that.
+//! Carries out the replication engine's disk commands on a replica's data devices, through an I/O [`Backend`].
 //!
-//! Only a flush that fails ends with the piece that failed. A disk reports just once that it lost its cache. If
-//! this waited for another disk that hangs, and the process died meanwhile, nobody would ever know (promise 6).
+//! The engine addresses all volumes of a resource as one range of blocks, the *row* ([`VolumeRow`]). Each volume has
+//! its own device, identified by its *place* in the row; the range of a removed volume is a *hole* that reads as
+//! zeroes. A command is split into one *piece* for each segment of a volume that it touches. It ends with its last
+//! piece, and fails if any piece does. Most commands have a single piece, and take a fast path.
+//!
+//! Only a failed flush ends at once, with the piece that failed. A disk reports a lost cache just once. If the report
+//! waited for another disk that hangs, and the process died meanwhile, the loss would go unnoticed.
+//!
+//! Zeroes are made by the cheapest way that a device accepts: unmapping, `FALLOC_FL_ZERO_RANGE`, or plain writes. For
+//! block status, the queue remembers which ranges of a block device are zero. A *survey* adds the unallocated ranges of
+//! an LVM thin volume, as its thin pool reports them.
 
 use core::ops::Range;
 
@@ -114,12 +121,12 @@ struct Command {
 struct Piece {
     /// Place of the device in the row.
     place: usize,
-    of: Of,
+    of: PieceOwner,
 }
 
 /// The command that a piece belongs to.
 #[derive(Clone, Copy)]
-enum Of {
+enum PieceOwner {
     /// The piece is the whole command.
     Whole(OpId),
     /// The command with this index in `split`. If it is a read, the bytes of the piece go to position `at` of the
@@ -404,7 +411,7 @@ impl DiskQueue {
     ) {
         let whole = |place| Piece {
             place,
-            of: Of::Whole(op),
+            of: PieceOwner::Whole(op),
         };
         let range = match &command {
             DiskCommand::Read(range)
@@ -415,7 +422,7 @@ impl DiskQueue {
             }
             DiskCommand::Flush => {
                 let index = self.begin_split(op, true, self.placed().count(), None);
-                let of = Of::Split { index, at: 0 };
+                let of = PieceOwner::Split { index, at: 0 };
                 for place in 0..self.devices.len() {
                     if self.device(place).is_some() {
                         self.begin_piece(backend, Piece { place, of }, DiskCommand::Flush, durable);
@@ -463,7 +470,7 @@ impl DiskQueue {
                 },
                 other => in_device(other.clone(), range),
             };
-            let of = Of::Split { index, at };
+            let of = PieceOwner::Split { index, at };
             self.begin_piece(backend, Piece { place, of }, command, durable);
             at = end;
         }
@@ -471,7 +478,7 @@ impl DiskQueue {
 
     /// Begins the piece of the command `index` that is in a hole: a read gets zeroes for these `bytes`.
     fn begin_hole(&mut self, backend: &mut dyn Backend, index: usize, bytes: Range<usize>) {
-        let of = Of::Split {
+        let of = PieceOwner::Split {
             index,
             at: bytes.start,
         };
@@ -624,13 +631,13 @@ impl DiskQueue {
     ) -> Option<(OpId, DiskResult)> {
         let Piece { place, of } = piece;
         let (index, at) = match of {
-            Of::Whole(op) => {
+            PieceOwner::Whole(op) => {
                 if result.is_err() {
                     self.failed = Some(place);
                 }
                 return Some((op, result.map(reply)));
             }
-            Of::Split { index, at } => (index, at),
+            PieceOwner::Split { index, at } => (index, at),
         };
         let split = self.split.get_mut(index)?.as_mut()?;
         match (result, &mut split.read) {

@@ -1,7 +1,8 @@
-//! File operations by ordinary system calls: at once, or by threads ([`super::file_pool`]).
+//! File operations by ordinary blocking system calls, for both I/O backends. They run either *inline*, on the event
+//! loop's thread, if the file is in memory, or on a pool of threads ([`super::file_pool`]).
 //!
-//! Used where a ring cannot help: io_uring is forbidden, or the file cannot tell whether it would
-//! block, so that each operation would wake a kernel thread of the ring.
+//! This is used where io_uring does not help: it is forbidden, it lacks the operation, or the file has no asynchronous
+//! direct I/O, so that each operation would occupy one of io_uring's kernel threads anyway.
 
 use std::ops::Range;
 

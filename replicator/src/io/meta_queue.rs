@@ -1,5 +1,9 @@
-//! Carries out the engine's metadata requests on the metadata area: one after the other, and each write is
-//! durable before it is reported.
+//! Carries out the replication engine's reads and writes of a replica's metadata (superblock, activity log, bitmap),
+//! through an I/O [`Backend`].
+//!
+//! The engine relies on their order for crash safety. So requests run one at a time, a write is durable before it is
+//! reported, and a failed write fails all requests that wait behind it. Adjacent pages are joined into *runs*. A single
+//! run is one durable write; several are written in parallel and then flushed.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,7 @@
-//! Halts a thread of another process, such as a guest's processor, so that no signal lets it continue.
+//! Halts a thread of another process with `ptrace(2)`, such as a vCPU thread of QEMU.
+//!
+//! This freezes a guest that must not run because another host may take it over. Unlike SIGSTOP, it cannot be undone by
+//! a stray SIGCONT, and the kernel kills the guest if the tracer dies.
 
 use nix::errno::Errno;
 use nix::libc;

@@ -1,4 +1,8 @@
-//! Makes threads and processes answer in time on a busy machine.
+//! Real-time scheduling and memory locking, for the threads and processes on whose timing failover depends. They must
+//! meet their deadlines even if the host is overloaded or swapping.
+//!
+//! These are the *beacon* thread, which sends the cluster's heartbeats; the *guardians*, which stop guests when this
+//! host loses its right to run them; and the *warden*, which feeds the watchdog.
 
 use std::time::Duration;
 

@@ -4,6 +4,11 @@
 //! each other so closely that sleeping costs more than it saves, it polls first (docs/dev/design.md#polling). The ring
 //! is set up for a single issuer with deferred task work if the kernel can (6.1), and otherwise with what the kernel
 //! has. Kernels that lack one of the few operations used here get the portable backend.
+//!
+//! A *turn* is one iteration of the event loop. To save wake-ups, a turn may wait briefly for several completions
+//! ([`Goal`]): *prompt* sends, which are short enough to complete during submission, and further disk completions that
+//! are worth *gathering*. Each of these guesses is suspended for a while if it proves wrong ([`Trust`]). *Inline*
+//! operations are those on files in memory, which the loop's thread performs itself.
 #![allow(
     unsafe_code,
     reason = "listed in the project's rules: memory is lent to the kernel here"

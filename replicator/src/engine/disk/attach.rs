@@ -1,7 +1,21 @@
-//! The local replica: attaching it, recording its state, taking it out after a failure, letting go of it.
+//! The life cycle of the local replica: attach, failure and detach.
 //!
-//! Each state is recorded before anything relies on it: "in sync as of this view" before guests are served, "resync
-//! target" before the first block from the source is written, "failed" in two places (R23).
+//! ```text
+//! Diskless ─▶ Attaching ─▶ Attached ─▶ Detaching (flush, record as closed) ─▶ LettingGo ─▶ Diskless
+//!                              └─────▶ Failed ───────────────────────────────────▲
+//! ```
+//!
+//! Most of this file decides how a disk error is recorded. A replica is normally recorded as *failed*, and then needs a
+//! full resync. If it may be the only copy of acknowledged writes, or the peer knows all that it can lack, it is
+//! recorded with a *lost cache* instead: it counts as after a power cut, with everything flushed still intact. Both
+//! records go to the superblock and to the voter store, since the superblock may be on the failing disk (R23).
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The *voter
+//! store* is this node's quorum state, a file on the host's root disk. A *session* is one replication connection to the
+//! peer; it begins with a *hello* from each side. An *activation* is a node's right to serve guests, from a view that
+//! it has committed until it steps down or restarts. A *mark* is a dirty bit in the bitmap. A *Leave* is the view
+//! change that drops the Primary's own replica, so that it serves from the peer's disk. An *Add* is the view change
+//! that lists a replica as in sync. Numbered rules and promises are in docs/dev/rules.md.
 
 use super::failure::{Cache, Failure};
 use super::ops::{DiskOp, EndedMeta, MetaThen};
@@ -32,7 +46,7 @@ pub(crate) enum AttachStage {
     Loading(Loader),
     /// They were read, and pages are being written that must be durable before the replica is taken over.
     Marking(Box<Recovered>),
-    /// Likewise, and they get other options.
+    /// The metadata were read, and are being rewritten for the configured options.
     Converting(Box<Recovered>, Conversion),
 }
 
@@ -46,8 +60,8 @@ impl Attaching {
 }
 
 impl Engine {
-    /// Says what the disks of the next attach have shown. Without this, an attach compares only their identities, and
-    /// no samples are kept.
+    /// Passes the result of comparing the disks' content with the sector samples in their metadata, for the next
+    /// attach. Without it, an attach compares only the disks' identities, and no samples are kept.
     pub fn set_evidence(&mut self, evidence: Evidence) {
         self.disk.evidence = Some(evidence);
     }
@@ -55,7 +69,8 @@ impl Engine {
     pub(crate) fn attach(&mut self, request: AttachRequest, out: &mut Outbox) {
         let evidence = self.disk.evidence.take();
         if request.filled {
-            // Even if this attempt is refused: the next one may not know of it.
+            // Others may have written to the disk, so the list of writes that it missed is incomplete. It is dropped even
+            // if this attach is refused, since the next request may not have `filled` set.
             self.missed.forget();
         }
         if matches!(
@@ -151,7 +166,8 @@ impl Engine {
         self.fail_replica(error, None, out);
     }
 
-    /// The same for a plain write of this Primary. A disk that is only full has lost nothing else.
+    /// Like [`Self::fail_local_disk`], for a write without FUA on this Primary. A disk that is only full has not lost
+    /// its cache, which a flush then tries to save.
     pub(crate) fn fail_own_write(&mut self, error: DiskError, out: &mut Outbox) {
         self.fail_replica(
             error,
@@ -166,7 +182,9 @@ impl Engine {
         self.stop_local_disk(DiskError::Gone, out);
     }
 
-    /// Notes whether a disk that goes out of use keeps every acknowledged write, if it `had_all` of them (D1).
+    /// Notes whether a disk that goes out of use still has every acknowledged write, so that it can serve again without
+    /// a restart of the guests (D1). `had_all`: it had them all until now. `cache`: what is known of its volatile cache
+    /// from the cause of the failure.
     fn judge_cache(&mut self, had_all: bool, cache: Option<Cache>, out: &mut Outbox) {
         let disk = &mut self.disk;
         let is_empty = match self.authority.is_active() {
@@ -184,7 +202,8 @@ impl Engine {
         }
     }
 
-    /// `cache`: what the kind of the error says of it.
+    /// Records a disk error as a failure or a lost cache, and takes the replica out of use. `cache`: what the kind of
+    /// error says about the disk's volatile cache; `None`: it may be lost.
     fn fail_replica(&mut self, error: DiskError, cache: Option<Cache>, out: &mut Outbox) {
         let only_for_peer = !self.authority.is_active() && self.is_only_for_peer();
         // A truncated disk has lost flushed data, too.
@@ -270,8 +289,8 @@ impl Engine {
         self.stop_local_disk(error, out);
     }
 
-    /// The same for a write that includes a flush. A disk that is full may then have lost its cache, but nothing that
-    /// was durable: the replica is left as after a power cut (R16, R17).
+    /// Like [`Self::fail_peers_write`], for a write that includes a flush. A full disk may then have lost its cache,
+    /// but nothing that was durable: the replica is left as after a power cut (R16, R17).
     pub(crate) fn fail_peers_flush(&mut self, error: DiskError, out: &mut Outbox) {
         if self.is_full_secondary(error) {
             self.missed.forget();

@@ -22,6 +22,13 @@
 //! that after the metadata have it, so a crash can leave them newer than remembered, never older. Such a replica is
 //! doubted like one with another disk. If the root disk is new or was put back, too, nothing is remembered: then the
 //! replica may serve if the view counts on it, but all its blocks are compared when it meets its peer.
+//!
+//! A replica is *doubted* while its disks may hold other data than its metadata say. Disks or metadata are *put back*
+//! when they are restored from a snapshot or backup. The *only copy* is the one replica that the view lists as in sync.
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The *voter
+//! store* is this node's quorum state, a file on the host's root disk. A *mark* is a dirty bit in the bitmap. A
+//! bitmap's *base* is what its marks are relative to: zeroes, or a certain replica. The *row* is all volumes of the
+//! resource as one address space, and a *place* is a volume's position in it.
 
 use super::LocalDisk;
 use super::ops::MetaThen;

@@ -1,8 +1,13 @@
-//! What a failure has cost the disk that guests are served from, until that replica is attached again (D1).
+//! Remembers whether a failed local disk still has every acknowledged write, until its replica is attached again.
 //!
-//! For example, the disks of both hosts refuse a commit, and work again two seconds later. All earlier writes were
-//! flushed, so the guest need not be restarted. The metadata and the voter store assume the worst, since they must
-//! outlive a crash; only this process knows better.
+//! For example, the disks of both hosts refuse a write, and work again two seconds later. All earlier writes were
+//! flushed, so nothing is lost. The superblock and the voter store (this node's quorum state on the root disk) must
+//! outlive a crash, and so record that the disk's cache may be lost. By that record alone the replica could serve again
+//! only in a *lossy view*, a cluster state that admits missing writes and so requires a restart of the guest. The state
+//! here lives in memory only, and lets the next attach avoid that (D1 in docs/dev/rules.md).
+//!
+//! A failed replica is *reinstated* when it turns out to be the only copy, and is recorded as in sync again. The
+//! failing disk may miss that superblock write, so the reinstatement is remembered here, too.
 
 use crate::engine::Engine;
 use crate::meta::{ReplicaState, Superblock};
@@ -18,9 +23,10 @@ pub(super) enum Cache {
     Flushing,
 }
 
-/// The default knows nothing in favour of any replica.
+/// What this process knows about the last failure of the local disk. By default, nothing is known to be intact.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Failure {
+    /// The replica that had every acknowledged write when it failed, and the state of its disk's cache.
     intact: Option<(ReplicaId, Cache)>,
     /// The replica that counts as in sync again since this view, and the sequence of the superblock that says so.
     reinstated: Option<(ReplicaId, ViewNumber, u64)>,
@@ -42,6 +48,7 @@ impl Failure {
         self.intact.take_if(|(_, cache)| *cache == Cache::Flushing);
     }
 
+    /// The flush that tests the cache of the failed disk has ended. Only if it succeeded is the replica intact.
     pub(super) fn end_flush(&mut self, is_ok: bool) {
         self.intact = self
             .intact
@@ -67,7 +74,7 @@ impl Failure {
         });
     }
 
-    /// The state that this record had.
+    /// The state that the reinstatement would have recorded, if the disk missed that superblock write.
     pub(super) fn missed_state(self) -> Option<ReplicaState> {
         self.reinstated
             .map(|(_, since, _)| ReplicaState::InSync { since })

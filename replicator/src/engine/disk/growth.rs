@@ -1,4 +1,11 @@
-//! The metadata of a volume that grows: first the pages of the larger bitmap, then the superblock with the new size.
+//! Writes the metadata of a replica that is enlarged online: first the new pages of the bitmap, then the superblock
+//! with the new size. In this order, a crash never leaves a superblock whose bitmap is incomplete.
+//!
+//! The engine calls [`LocalDisk::write_growth`] again after each metadata request, until the superblock is written. A
+//! resource grows because its last volume does, or because a further volume *joins*; then the superblock also records
+//! the new layout and disks.
+//! The *row* is all volumes of the resource as one address space, and a *place* is a volume's position in it. A *view*
+//! is the numbered, majority-agreed record of which node is Primary and which replicas are in sync.
 
 use super::LocalDisk;
 use super::device_identity::remembered;
@@ -63,8 +70,8 @@ impl LocalDisk {
         let Some(layout) = Layout::for_volume(size, current.options) else {
             return Some(GrowthStep::Ended(Err(DiskError::NoSpace)));
         };
-        let most = u32::try_from(Engine::META_PAGES_MAX).expect("a few hundred");
-        let end = layout.bitmap_pages().min(next.0.saturating_add(most));
+        let pages_max = u32::try_from(Engine::META_PAGES_MAX).expect("a few hundred");
+        let end = layout.bitmap_pages().min(next.0.saturating_add(pages_max));
         let next = if reaches { end } else { next.0 };
         let pages: Vec<_> = (next..end)
             .map(|page| {

@@ -4,6 +4,11 @@
 //! It lies below everything else in the engine: each read and write of the data passes through it ([`map`]). A block
 //! that is not what was written is a read error like a bad sector's. So the peer serves it, if its own copy passes its
 //! own map, and the block is written again (`verify/repair.rs`).
+//!
+//! The map is stored in the metadata area, in pages. This file schedules their I/O. Before a block is written, its page
+//! is *opened*: zeroed on disk, so that a crash leaves no stale checksum. A page *rests* when it has not changed for a
+//! few seconds. It is then *closed*: the data disk is flushed, and the page's checksums are written back. `takes_over`
+//! parameters say that this node is about to take over as Primary, and waits for all disk operations to end.
 
 mod map;
 
@@ -42,7 +47,7 @@ pub(crate) struct Integrity {
     /// The pages that last changed before this time are being closed: first a flush, then a few of them at a time.
     closing: Option<Instant>,
     /// The block that was reported last: its repair reads it again.
-    told: Option<BlockIndex>,
+    last_reported: Option<BlockIndex>,
 }
 
 impl Integrity {
@@ -99,7 +104,7 @@ impl LocalDisk {
                 reading: 0,
                 due: None,
                 closing: None,
-                told: None,
+                last_reported: None,
             }))
         });
     }
@@ -208,7 +213,7 @@ impl LocalDisk {
         };
         if let DiskCommand::Write { range, .. } | DiskCommand::Zeroes { range, .. } = &command {
             integrity
-                .told
+                .last_reported
                 .take_if(|block| (range.start()..range.end()).contains(block));
         }
         let ready = integrity.map.admit(op, command);
@@ -243,7 +248,9 @@ impl LocalDisk {
             return result;
         };
         // Of a disk that has failed this is no news: it may have lost its cache.
-        if self.state == AttachState::Attached && integrity.told.replace(block) != Some(block) {
+        if self.state == AttachState::Attached
+            && integrity.last_reported.replace(block) != Some(block)
+        {
             self.counters.checksum_errors += 1;
             out.push(Action::Event(Event::BlockCorrupt(block)));
         }

@@ -1,7 +1,18 @@
-//! Completions of disk and metadata operations, and what follows if they do not come.
+//! Submits the engine's disk operations, routes their completions, and reacts to a disk that hangs.
 //!
-//! The state is in `ops.rs`, `shared_flush.rs`, `stall.rs` and `integrity.rs`. A completion may continue any request,
-//! resync or verify, so it is handed on here.
+//! A read or write may first wait for two kinds of metadata: the *samples* (recorded sectors by which an attach
+//! recognises the disk), and the *integrity map* (a checksum of each block). Each operation carries its purpose, a
+//! [`DiskOp`] or [`MetaThen`], which selects the request, resync or verify that continues when it completes.
+//!
+//! Only one flush runs at a time, and is *shared* by all who wait for it. A disk reports a lost cache only once, so a
+//! flush is *proven* only when the metadata and FUA writes that ran beside it have succeeded, too.
+//!
+//! An operation is *late* once it exceeds the disk timeout. A Primary then gives up its disk only if the peer's disk
+//! has shown a *sign of life*, by completing something since. A Secondary reports the timeout and ends the session.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A
+//! *session* is one replication connection to the peer; it begins with a *hello* from each side. A *flush round*
+//! flushes the local disk and, by a barrier, the peer's. Numbered rules and promises are in docs/dev/rules.md.
 
 use super::AttachState;
 use super::attach::Attaching;
@@ -145,7 +156,8 @@ impl Engine {
         }
     }
 
-    /// Returns the error, if it may mean that the disk lost what it had.
+    /// Routes the completion of a metadata operation. Returns its error, if that may mean that the disk has lost its
+    /// cache: a flush that ran beside the operation then fails, too.
     pub(crate) fn handle_meta_done(
         &mut self,
         op: OpId,
@@ -436,11 +448,11 @@ impl Engine {
                 .is_some_and(|claim| !claim.blank && !claim.inconsistent && !claim.lost_volatile);
         // The same cause may have stopped the peer's disk, and whichever node gives up its own disk first would
         // then lose. So the peer's disk must first have shown that it works.
-        let works =
+        let peer_disk_works =
             !self.write_log.owes_acks() && !self.rounds.owes_barrier() && self.peer_disk_answers();
         // Acknowledged writes that only this disk has cannot be served from anywhere else (R18).
         let good = self.peer.is_equal() || (whole && !self.write_log.ahead_lost());
-        self.authority.peer_in_sync() && self.peer_is_recorded() && good && works
+        self.authority.peer_in_sync() && self.peer_is_recorded() && good && peer_disk_works
     }
 
     /// Whether the peer's disk has completed something since this disk fell silent. A peer that is greeting has

@@ -2,6 +2,14 @@
 //!
 //! `judge` decides and changes nothing; after it the replica is taken over and recorded. Invariant: nothing is written
 //! to metadata that are refused, except that they were put back to an older state.
+//!
+//! Disks or metadata are *put back* when they are restored from a snapshot or backup. A replica is *doubted* if its
+//! metadata were put back or a disk is not the one that they name: it is attached, but every block must be compared
+//! with the peer's. The voter store *vouches* for a bitmap if it remembers the replica, and so could have detected a
+//! restore.
+//! The *voter store* is this node's quorum state, a file on the host's root disk. A *view* is the numbered,
+//! majority-agreed record of which node is Primary and which replicas are in sync. A *mark* is a dirty bit in the
+//! bitmap. The *row* is all volumes of the resource as one address space, and a *place* is a volume's position in it.
 
 use super::attach::{AttachStage, Attaching};
 use super::device_identity::{
@@ -22,8 +30,9 @@ use crate::meta::superblock::Sampling;
 use crate::meta::{Conversion, MetaError, Recovered, ReplicaState, Superblock, SuperblockWriter};
 use crate::types::{BlockCount, DeviceIdentity, Instant, VolumeRow};
 
-/// What the metadata and disks of an attach turned out to be.
+/// What an attach has found out about the metadata and the disks.
 struct Judgement {
+    /// How the replica relates to the one that was attached here before.
     arrival: Arrival,
     /// The volumes that the metadata were last written for; `None`: not known.
     row: Option<VolumeRow>,

@@ -1,8 +1,19 @@
-//! The local replica: its devices, its metadata, and the operations on both. [`LocalDisk`] has them all.
+//! The local replica: its data devices, its metadata, and the operations under way on both. [`LocalDisk`] holds that
+//! state for the replication engine. It does no I/O, but asks the *executor*, the engine's caller, for it.
 //!
-//! `attach` and `load` take a `replica` into use and out of it. `tracking` and `writeback` keep its bitmap and activity
-//! log. Each operation is in `ops` until `io` hands its result on, passes the `sampler` and the `integrity` map, and is
-//! watched for a `stall`. Data become durable by the `shared_flush`, or by durable writes (`write_through`, `fua`).
+//! | module | about |
+//! |---|---|
+//! | `attach`, `load`, `failure` | taking a replica into use and out of it |
+//! | `replica`, `growth` | the state and size in its superblock |
+//! | `replica_identity`, `device_identity`, `sampler` | recognising swapped or restored disks, by id or by sampled sectors |
+//! | `tracking`, `writeback` | the dirty bitmap and the activity log |
+//! | `ops`, `io`, `stall` | operations in flight, their completions, and timeouts |
+//! | `integrity` | a checksum of each block |
+//! | `shared_flush`, `write_through`, `fua` | making data durable, by one flush at a time or by FUA writes |
+//!
+//! The *voter store* is this node's quorum state, a file on the host's root disk. A *session* is one replication
+//! connection to the peer; it begins with a *hello* from each side. An *activation* is a node's right to serve guests,
+//! from a view that it has committed until it steps down or restarts. A *mark* is a dirty bit in the bitmap.
 
 pub(super) mod attach;
 pub(super) mod device_identity;
@@ -53,9 +64,11 @@ pub(crate) struct LocalDisk {
     lost_cache: Option<(ReplicaId, CacheLoss)>,
     /// Whether a replica counts as failed, as the voter store was last told. It may not have recorded that yet.
     marked_failed: Option<(ReplicaId, bool)>,
+    /// Whether the disk that failed last still has every acknowledged write.
     failure: Failure,
     /// Marked blocks may be equal: the next resync compares digests first.
     coarse: bool,
+    /// The final flush of a detach was submitted, and the detach has not ended yet.
     detach_flushing: bool,
     /// A failure during the detach was recorded, or is being recorded.
     detach_failed: bool,
@@ -66,7 +79,7 @@ pub(crate) struct LocalDisk {
     shared_flush: SharedFlush,
     stall: Stall,
     ops: PendingOps,
-    /// Only those for writes of metadata and for checksum errors.
+    /// The counters of metadata writes and checksum errors. The engine keeps all others.
     counters: Counters,
 }
 
@@ -115,12 +128,13 @@ impl LocalDisk {
         &self.ops
     }
 
-    /// A session or an activation begins: the operations under way are old ones from now on (R14).
+    /// A session or an activation begins. The operations under way count as old from now on, and the new session or
+    /// activation waits for them, so that they cannot overwrite newer data (R14).
     pub(crate) fn begin_era(&mut self) {
         self.ops.begin_era();
     }
 
-    /// Completes the engine's `others` with what is counted here.
+    /// Returns the engine's counters, `others`, with those that are kept here filled in.
     pub(crate) fn complete_counters(&self, others: Counters) -> Counters {
         Counters {
             superblock_writes: self.counters.superblock_writes,

@@ -1,4 +1,17 @@
-//! The operations that the engine asks the executor for, and the purpose of each.
+//! The table of disk and metadata operations that the replication engine has requested, and that have not completed
+//! yet.
+//!
+//! The engine does no I/O: its caller, the *executor*, performs each operation and returns its key. The table maps the
+//! key to a purpose ([`DiskOp`], [`MetaThen`]), which decides what continues. It also counts the operations of earlier
+//! *eras*, that is, of earlier sessions or activations. A new one waits for them, since a late write could overwrite
+//! newer data (R14 in docs/dev/rules.md). So an operation that timed out and was *given up* stays here until it really
+//! ends.
+//!
+//! A *session* is one replication connection to the peer; it begins with a *hello* from each side. An *activation* is a
+//! node's right to serve guests, from a view that it has committed until it steps down or restarts. A *view* is the
+//! numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add* is the view
+//! change that lists a replica as in sync. A *Leave* is the view change that drops the Primary's own replica, so that
+//! it serves from the peer's disk. A *flush round* flushes the local disk and, by a barrier, the peer's.
 
 use super::LocalDisk;
 use super::integrity::Run;
@@ -12,9 +25,9 @@ use crate::types::{
 /// The purpose of a disk operation. Its completion is routed by this, never by its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskOp {
-    /// The local leg of a guest write.
+    /// The local part of a guest write, without FUA.
     Write(Key),
-    /// The same, but durable when it completes.
+    /// The local part of a guest write, with FUA: it is durable when it completes.
     DurableWrite(Key),
     /// The flush that makes a guest's FUA write durable.
     WriteFlush(Key),
@@ -204,11 +217,13 @@ impl PendingOps {
         self.meta_failures
     }
 
+    /// Registers a write to the voter store, this node's quorum state on the root disk.
     pub(super) fn begin_mark(&mut self) -> Key {
         self.table.insert(Op::Mark)
     }
 
-    /// Forgets a mark that ended. A late answer to a previous engine may carry the key of another operation.
+    /// Forgets a write to the voter store that has ended. A late answer to a previous engine may carry the key of
+    /// another operation, so the kind is checked.
     pub(super) fn end_mark(&mut self, key: Key) {
         if matches!(self.table.get(key), Some(Op::Mark)) {
             self.table.remove(key);
@@ -501,8 +516,8 @@ pub(crate) enum MetaThen {
 }
 
 impl MetaThen {
-    /// Whether it need not follow once the disk is given up. Operations on data that wait for the map or the samples
-    /// still count (R14), and end only with it.
+    /// Whether this follow-up may be dropped when the disk is given up. Those of the integrity map and the samples may
+    /// not: operations on data wait for them, and would otherwise count as under way for ever (R14).
     fn may_be_given_up(self) -> bool {
         !matches!(
             self,

@@ -4,6 +4,11 @@
 //! The view names replicas by id, so a new one inherits nothing: the peer treats it as a stranger, the view leaves it
 //! out, and everything is copied to it (`replication/handshake.rs`). Invariant: attaching a replica never hides that
 //! another one alone holds acknowledged writes.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The *voter
+//! store* is this node's quorum state, a file on the host's root disk.
+//! The *only copy* is the one replica that a view lists as in sync. A *blank* replica has fresh metadata, and has never
+//! held data.
 
 use crate::engine::resize::volumes::{has_all, row_of_replica};
 use crate::engine::{AttachError, AttachRequest, EngineConfig};

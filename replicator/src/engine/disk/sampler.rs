@@ -1,9 +1,17 @@
-//! Keeps the recorded samples of the data disks true while these are written (`meta/evidence.rs` reads them).
+//! Keeps the recorded samples of the data disks valid while the disks are written.
 //!
-//! Invariant: whenever the power fails, every recorded sample is true of its disk. So an unchanged disk is always
-//! recognised. A sample is recorded only after a flush, and a write that contradicts one waits for a record without it.
+//! A *sample* describes the content of one sector. The replica's metadata hold a few for each volume, so that an attach
+//! can tell whether a disk is still the same, or was replaced or restored (`meta/evidence.rs` does that check). This
+//! matters most for an *anonymous* disk, one without a unique identity. A *record* is one write of all samples to the
+//! metadata, with a *slot* for each volume. A volume *claims* the samples that it knows to be durable.
 //!
-//! If a disk has no identity, its first data count as durable only once a record tells it from a blank disk.
+//! Invariant: whenever the power fails, every recorded sample is true of its disk, so an unchanged disk is always
+//! recognised. A sample is recorded only after a flush, and a write that contradicts a recorded sample waits until a
+//! record without that sample is durable.
+//!
+//! The first data on an anonymous disk count as durable only once a record distinguishes the disk from a blank one.
+//!
+//! The *row* is all volumes of the resource as one address space, and a *place* is a volume's position in it.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -20,9 +28,9 @@ use crate::types::{DeviceIdentity, Instant, Places, ReplicaId, VolumeRow};
 
 /// Mean time between records of newer samples, each of which may make a few later writes wait.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// The same if a disk has no identity, so that only its samples tell it from an older copy.
+/// Mean time between records if a disk has no identity, so that only its samples distinguish it from an older copy.
 const INTERVAL_ANONYMOUS: Duration = Duration::from_secs(1);
-/// Records that may come before their time after a quiet period.
+/// Number of records that may be written ahead of that rate after a quiet period.
 const BURST: u32 = 3;
 
 /// The samples of the replica that was attached last.
@@ -38,7 +46,7 @@ pub(super) struct Sampler {
     /// Durable writes that have ended, and wait for a record that shows data; bounded likewise.
     held: Vec<Key>,
     /// The volumes can claim more than the newest record does.
-    has_news: bool,
+    has_unrecorded_samples: bool,
     interval: Duration,
     /// The time until which the records so far have used up their rate.
     paced_until: Instant,
@@ -78,7 +86,7 @@ impl Sampler {
             writing: 0,
             waiting: Vec::new(),
             held: Vec::new(),
-            has_news: false,
+            has_unrecorded_samples: false,
             interval: INTERVAL,
             paced_until: Instant::ZERO,
         })
@@ -125,7 +133,7 @@ impl Sampler {
     /// A write has ended well.
     pub(super) fn end_write(&mut self, op: Key, is_durable: bool) {
         for volume in &mut self.volumes {
-            self.has_news |= volume.end_write(op, is_durable);
+            self.has_unrecorded_samples |= volume.end_write(op, is_durable);
         }
     }
 
@@ -135,7 +143,7 @@ impl Sampler {
 
     pub(super) fn end_flush(&mut self) {
         for volume in &mut self.volumes {
-            self.has_news |= volume.end_flush();
+            self.has_unrecorded_samples |= volume.end_flush();
         }
     }
 
@@ -204,10 +212,10 @@ impl LocalDisk {
         };
         for place in 0..count {
             if VolumeSamples::at(&mut sampler.volumes, place).accept() {
-                (sampler.has_news, sampler.paced_until) = (true, Instant::ZERO);
+                (sampler.has_unrecorded_samples, sampler.paced_until) = (true, Instant::ZERO);
             }
         }
-        sampler.has_news
+        sampler.has_unrecorded_samples
     }
 
     /// Returns the command if it may go on now. Otherwise [`Sampler::end_record`] returns it.
@@ -225,7 +233,7 @@ impl LocalDisk {
         for (place, write) in writes(row, &command) {
             let volume = VolumeSamples::at(&mut sampler.volumes, place);
             // A volume that joins is zeroed before any record names its disk.
-            sampler.has_news |= volume.accept();
+            sampler.has_unrecorded_samples |= volume.accept();
             volume.begin_write(op, &write);
         }
         if !sampler.must_wait(row, &command) {
@@ -257,7 +265,7 @@ impl LocalDisk {
         let Some(sampler) = &mut self.sampler else {
             return;
         };
-        sampler.has_news = false;
+        sampler.has_unrecorded_samples = false;
         let slots = sampler.slots();
         if sampler.records.back() != Some(&slots) {
             self.write_samples(now, slots, out);
@@ -311,7 +319,10 @@ impl LocalDisk {
 
     /// When newer samples are to be recorded. Not during a takeover, which waits for every operation.
     pub(crate) fn samples_deadline(&self, takes_over: bool) -> Option<Instant> {
-        let sampler = self.sampler.as_ref().filter(|sampler| sampler.has_news)?;
+        let sampler = self
+            .sampler
+            .as_ref()
+            .filter(|sampler| sampler.has_unrecorded_samples)?;
         let burst = Instant::ZERO.plus(sampler.interval * BURST);
         (self.state == AttachState::Attached && !takes_over)
             .then(|| Instant::ZERO.plus(sampler.paced_until.since(burst)))

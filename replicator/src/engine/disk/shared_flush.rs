@@ -23,10 +23,10 @@ use crate::types::{Instant, OpId};
 /// The flush under way, and the operations that wait for it or for the next one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedFlush {
-    /// The key by which the disk knows the flush under way: the first of `riders`. `None`: no flush runs.
+    /// The key by which the disk knows the flush under way: the first of `served_ops`. `None`: no flush runs.
     under_way: Option<Key>,
     /// Operations requested before the flush under way began: it serves them.
-    riders: Vec<Key>,
+    served_ops: Vec<Key>,
     /// Operations requested since then: the next flush serves them.
     waiting: Vec<Key>,
     /// The flush ended well, but a metadata write that ran beside it has not ended yet.
@@ -101,7 +101,7 @@ impl SharedFlush {
         if self.cache == Cache::Flushing {
             self.cache = if failed { Cache::Dirty } else { Cache::Clean };
         }
-        let mut ended = core::mem::take(&mut self.riders);
+        let mut ended = core::mem::take(&mut self.served_ops);
         // After a failure, operations that wait fail as well: the next flush would not report it again. Operations that
         // were given up need no flush.
         self.waiting.retain(|&op| {
@@ -116,12 +116,12 @@ impl SharedFlush {
 
     /// Lets the next flush begin. Takes the emptied list back, so that a flush allocates nothing.
     pub(super) fn finish(&mut self, emptied: Vec<Key>) {
-        self.riders = emptied;
+        self.served_ops = emptied;
         self.under_way = None;
     }
 
     pub(super) fn check_invariants(&self) {
-        assert_eq!(self.under_way, self.riders.first().copied());
+        assert_eq!(self.under_way, self.served_ops.first().copied());
         let waits = self.awaits_proof() || !self.waiting.is_empty();
         assert!(
             self.under_way.is_some() || !waits,
@@ -141,8 +141,8 @@ impl LocalDisk {
         if shared.under_way.is_some() {
             return;
         }
-        core::mem::swap(&mut shared.riders, &mut shared.waiting);
-        let Some(&op) = shared.riders.first() else {
+        core::mem::swap(&mut shared.served_ops, &mut shared.waiting);
+        let Some(&op) = shared.served_ops.first() else {
             return;
         };
         shared.under_way = Some(op);
@@ -155,7 +155,7 @@ impl LocalDisk {
         let command = DiskCommand::Flush;
         // A volume may have been added since the flush was requested.
         let now_on = Devices::of(&config.row, &command);
-        for rider in &self.shared_flush.riders {
+        for rider in &self.shared_flush.served_ops {
             self.ops.set_devices(*rider, now_on);
         }
         self.stall.watch_disk_op(now, op, &command, now_on);

@@ -1,4 +1,4 @@
-//! A disk that does not answer.
+//! Detects a local disk that hangs, by timing the operations under way on each device.
 //!
 //! An operation may fail; it may also never end. One that has not ended after the disk timeout is *late*. What
 //! follows depends on who else has the data:
@@ -20,6 +20,12 @@
 //! first that is late or doubtful decides for the replica.
 //!
 //! Reads of an online verify are not watched here: no guest waits for them (`verify/read_timeout.rs`).
+//!
+//! Before an operation is late, the disk becomes *doubtful*: it has been silent for a fraction of the timeout. The peer
+//! is then no longer removed from the in-sync replicas, since it may have to serve. The peer is *whole* if its replica
+//! is complete and consistent. *Signs of life* are reads by which a Primary checks that the peer's disks work, before
+//! it gives up its own.
+//! Numbered rules and promises are in docs/dev/rules.md.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -36,7 +42,7 @@ const BUSY_TIMEOUTS: u32 = 12;
 
 /// Operations of one kind on one device: when those under way began, and when the last one ended.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct OpTimes {
     /// Start times, oldest first. Some of these operations may have ended already, but never the first.
     begun: VecDeque<(Instant, Key)>,
     last_end: Instant,
@@ -47,7 +53,7 @@ pub(crate) struct Watch {
     overtaken: bool,
 }
 
-impl Watch {
+impl OpTimes {
     /// `begun` is swept of ended operations when it is longer than twice the number under way plus this.
     const SWEEP_ABOVE: usize = 64;
 
@@ -139,11 +145,11 @@ impl Devices {
 /// Operations on one data device, by kind.
 #[derive(Clone, Debug, Default)]
 struct DeviceWatch {
-    data: Watch,
+    data: OpTimes,
     /// A guest's trim begins many of these at once. A filesystem works them off one by one, for seconds each and in
     /// any order. So neither the duration of one nor an overtaking says anything: they are late only together.
-    zeroes: Watch,
-    flushes: Watch,
+    zeroes: OpTimes,
+    flushes: OpTimes,
     /// When it was last seen to work for anybody.
     busy_at: Instant,
 }
@@ -182,7 +188,7 @@ impl SignsOfLife {
 pub(crate) struct Stall {
     /// One for each volume.
     devices: Vec<DeviceWatch>,
-    meta: Watch,
+    meta: OpTimes,
     meta_busy_at: Instant,
     /// Since when an operation has been late.
     late_since: Option<Instant>,
@@ -197,7 +203,7 @@ impl Stall {
     pub(super) fn new(devices: usize) -> Self {
         Self {
             devices: vec![DeviceWatch::default(); devices],
-            meta: Watch::default(),
+            meta: OpTimes::default(),
             meta_busy_at: Instant::ZERO,
             late_since: None,
             silent: false,

@@ -1,7 +1,13 @@
-//! What may differ from the peer: the bitmap and the activity log.
+//! Tracks which blocks may differ from the peer's, with a dirty bitmap and an activity log as in DRBD. These are the
+//! engine's accessors for both; without an attached replica they do nothing.
 //!
-//! The one invariant (promise 4): a block that differs is marked in the bitmap, or its extent is in
-//! the durable activity log, or its write is in the `WriteLog` on a live session.
+//! Invariant (promise 4 in docs/dev/rules.md): a block that differs is marked in the bitmap, or its extent is in the
+//! durable activity log, or its write is in the `WriteLog` of a live connection.
+//!
+//! A *mark* is a dirty bit in the bitmap. A cleared mark is *settled* once both disks have flushed the block; only then
+//! may it be cleared on disk. A *flush round* flushes the local disk and, by a barrier, the peer's. An *epoch* is the
+//! writes between two barriers; they are *retired* once both disks have flushed them.
+//! An extent may leave the activity log only when its writes are retired, and its marks are on disk.
 
 use core::time::Duration;
 
@@ -73,6 +79,8 @@ impl LocalDisk {
         self.replica.as_ref()?.bitmap.next_run(from, max)
     }
 
+    /// Adds a chunk of the peer's bitmap to the local one. Returns `false` if the chunk is invalid, or there is no
+    /// replica.
     pub(crate) fn unite_bitmap(&mut self, first_block: u64, bits: &[u8]) -> bool {
         let first = BlockIndex(first_block);
         self.replica
@@ -80,6 +88,7 @@ impl LocalDisk {
             .is_some_and(|r| r.bitmap.union_chunk(first, bits).is_ok())
     }
 
+    /// A flush begins: the marks cleared so far will be settled by [`Self::end_settle`].
     pub(crate) fn begin_settle(&mut self) {
         if let Some(replica) = &mut self.replica {
             replica.bitmap.begin_settle();
@@ -95,6 +104,7 @@ impl LocalDisk {
         }
     }
 
+    /// Sets the marks again that were cleared but not settled, since their blocks may not be durable.
     pub(crate) fn unsettle(&mut self) {
         if let Some(replica) = &mut self.replica {
             replica.bitmap.unsettle_all();
@@ -145,6 +155,7 @@ impl LocalDisk {
         false
     }
 
+    /// A write of `epoch` has ended. Its extents stay in the activity log until that epoch is retired.
     pub(crate) fn release_extents(&mut self, now: Instant, range: BlockRange, epoch: WriteEpoch) {
         if let Some(replica) = &mut self.replica {
             replica.activity_log.set_time(now);

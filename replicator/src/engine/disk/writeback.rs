@@ -8,6 +8,11 @@
 //! both replicas hold the block. A cleared mark that stays on the disk only causes a needless copy after a crash. The
 //! exceptions wait: an attach and a detach ([`surplus`]), and the base after a full resync has begun
 //! (`resync/bitmap_base.rs`).
+//!
+//! A *slice* is the pages of one metadata request. A *record* is a write of the superblock. A page is *grown* if it has
+//! marks that the disk lacks.
+//! A *mark* is a dirty bit in the bitmap. A bitmap's *base* is what its marks are relative to: zeroes, or a certain
+//! replica.
 
 use std::collections::BTreeSet;
 

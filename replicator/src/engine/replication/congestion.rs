@@ -9,6 +9,13 @@
 //! Under any protocol, a peer that catches up is left behind if guests wait for it and its disk does nothing: the
 //! view does without it, so they need not wait. A peer that is only slow sets the pace; otherwise it would never
 //! catch up.
+//!
+//! The *terms* ([`AheadTerms`]) are the configured limits of the lag, in bytes and in age, and the policy beyond them.
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
+//! *controller* negotiates views with the other nodes. A *mark* is a dirty bit in the bitmap. A *session* is one
+//! replication connection to the peer; it begins with a *hello* from each side. The *gate* is the check, at admission
+//! and before each reply, that this node may serve. A Primary is *strict* while the peer may be listed as in sync: it
+//! then needs the peer's acknowledgements, and a *lease*, the peer's promise not to take over before a given time.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -33,11 +40,11 @@ pub(crate) struct Congestion {
     /// Writes that are answered once the peer is less far behind.
     waiting: VecDeque<Key>,
     /// When the age of the oldest late write is checked next: it cannot be too old before.
-    look_at: Instant,
+    age_check_at: Instant,
     /// Whether the oldest late write was too old at the last check.
     is_old: bool,
-    /// While `is_old`: bytes that the peer has completed, and bytes acknowledged to guests, which may be half as
-    /// many.
+    /// Two byte counts since `is_old` became true: what the peer has completed, and what was acknowledged to guests.
+    /// The second may be at most half of the first, so that the lag shrinks.
     since_old: [u64; 2],
     /// The session in which the controller was asked to remove the peer for its lag.
     leaving: Option<SessionId>,
@@ -106,7 +113,7 @@ impl Congestion {
     pub(crate) fn hurry(&mut self, config: &EngineConfig, hurried: bool) {
         self.hurried = hurried;
         self.is_old &= self.bounds_age(config);
-        self.look_at = Instant::ZERO;
+        self.age_check_at = Instant::ZERO;
     }
 
     /// Whether one more write may be answered before the peer has it.
@@ -201,7 +208,7 @@ impl Congestion {
 
     /// The terms have changed: the age of the oldest late write is checked at once.
     fn recheck_age(&mut self) {
-        self.look_at = Instant::ZERO;
+        self.age_check_at = Instant::ZERO;
     }
 
     /// Whether writes wait for the lag.
@@ -252,7 +259,7 @@ impl Engine {
 
     /// Whether the lag must be checked after an input of the stream (see `pump.rs`).
     pub(crate) fn lag_is_due(&self) -> bool {
-        let old = self.congestion.is_old || self.now >= self.congestion.look_at;
+        let old = self.congestion.is_old || self.now >= self.congestion.age_check_at;
         let lags = self.congestion.bounds_age(&self.config)
             && self.write_log.ahead_bytes() > 0
             && (old || self.falls_behind());
@@ -279,7 +286,7 @@ impl Engine {
     }
 
     pub(crate) fn pump_congestion(&mut self, out: &mut Outbox) {
-        self.look_at_lag();
+        self.check_lag_age();
         self.pump_lagging(out);
         if self.write_log.ahead_bytes() > 0 && self.falls_behind() {
             self.congestion.leaving = self.peer.session_id();
@@ -300,13 +307,13 @@ impl Engine {
     }
 
     /// Checks the age of the oldest late write, but only when it may have become too old.
-    fn look_at_lag(&mut self) {
+    fn check_lag_age(&mut self) {
         if !self.congestion.bounds_age(&self.config) {
             return;
         }
         if self.write_log.ahead_bytes() == 0 {
             self.congestion.is_old = false;
-        } else if self.now >= self.congestion.look_at {
+        } else if self.now >= self.congestion.age_check_at {
             let age = self.congestion.ahead_terms(&self.config).age;
             let due = self
                 .guests
@@ -318,7 +325,7 @@ impl Engine {
                 self.congestion.since_old = [0; 2];
             }
             // If it is too old already, check soon again whether the peer has caught up.
-            self.congestion.look_at = due.max(self.now.plus(age / 32));
+            self.congestion.age_check_at = due.max(self.now.plus(age / 32));
         }
     }
 
@@ -403,7 +410,7 @@ impl Engine {
         let pause = earliest(pause, burst);
         earliest(
             earliest(pause, self.unneeded_until()),
-            lags.then_some(self.congestion.look_at),
+            lags.then_some(self.congestion.age_check_at),
         )
     }
 }

@@ -1,8 +1,22 @@
-//! The session with the peer: greeting, decision, liveness, end.
+//! Runs the *session*, the replication connection to the peer: its handshake, the dispatch of its messages, its
+//! timeouts, and its end.
 //!
-//! A session belongs to one role of each side: a node that changes its role closes it (R3, R21), so a decision
-//! never becomes stale. Only greetings are exchanged while an operation of an earlier session or activation may
-//! still reach the disk (R14).
+//! Each side *greets* with a hello that describes its role and replica (its *claim*). From both hellos,
+//! `handshake::decide` derives whether the nodes mirror, resync or stay idle. A node that changes its role closes the
+//! session, so that decision never becomes stale (R3, R21). The hello waits while a disk operation of an earlier
+//! session or activation is under way, since that could overwrite newer data (R14).
+//!
+//! The peer *owes* the answers to writes, barriers and reads that it was sent (its *debts*). A session ends if the peer
+//! is silent, owes an answer for too long, or the link carries only a trickle. All writes that the peer may lack are
+//! then marked in the bitmap.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
+//! *controller* negotiates views with the other nodes. An *activation* is a node's right to serve guests, from a view
+//! that it has committed until it steps down or restarts. A Primary is *strict* while the peer may be listed as in
+//! sync: it then needs the peer's acknowledgements, and a *lease*, the peer's promise not to take over before a given
+//! time. An *Add* is the view change that lists a replica as in sync. A *Remove* is the view change that drops the peer
+//! from the in-sync replicas. A *Leave* is the view change that drops the Primary's own replica, so that it serves from
+//! the peer's disk. Numbered rules and promises are in docs/dev/rules.md.
 
 use core::time::Duration;
 

@@ -3,6 +3,15 @@
 //! The view says which replica is newest; nothing is inferred from identifiers. (DRBD infers it from sets of UUIDs,
 //! and needs 24 rules for that.) Each side applies the function to both hellos. Since all that it depends on is in
 //! the hellos, both sides reach mirrored decisions.
+//!
+//! A *hello* is the first message on a replication connection, and its *claim* describes the sender's replica.
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *mark*
+//! is a dirty bit in the bitmap. A bitmap's *base* is what its marks are relative to: zeroes, or a certain replica. A
+//! *lineage* is a data generation: an id that changes when the data get a history of their own, as with a forced
+//! promotion. A node *seals* a view before it takes over: it refuses that view and all earlier ones for good.
+//! The Primary's view *counts on* a node that it lists in `in_sync`. A replica is *blank* if it has never held data,
+//! and *whole* if it is complete and consistent.
+//! Numbered rules and promises are in docs/dev/rules.md.
 
 use crate::engine::Engine;
 use crate::meta::Superblock;
@@ -45,25 +54,45 @@ pub struct Sync {
 /// The rule that led to a decision, for logs, `events2` and tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
+    /// The peer is not the other replica of this resource.
     Foreign,
+    /// The Secondary's replica is smaller than the Primary's volumes.
     SizeMismatch,
+    /// Both nodes act as Primary.
     BothActive,
+    /// The Secondary has sealed the Primary's view, or knows a newer one.
     Sealed,
+    /// The replicas have different lineages: a split brain.
     Diverged,
+    /// Neither node is Primary.
     NoPrimary,
+    /// The Primary has no replica that is in sync. It uses the peer's, if that is in sync and whole.
     PrimaryDiskless,
+    /// The Secondary has no replica attached.
     SecondaryDiskless,
+    /// Both are in sync, and no block is marked.
     BothInSync,
+    /// Both are in sync, but blocks are marked, as after a crash. Guests wait until those are equal.
     BothInSyncMarked,
+    /// As `BothInSyncMarked` under protocol A: the peer must leave `in_sync` before the resync.
     PeerBehind,
+    /// The peer is in `in_sync` and whole, but the bitmaps do not apply to it. It must leave `in_sync` first.
     LeavesFirst,
+    /// The Primary postpones the resync of a peer that could not keep up.
     LeftBehind,
+    /// The Secondary postpones the resync until those of other resources are done.
     AwaitsTurn,
+    /// Each bitmap is relative to the other replica: only marked blocks are copied.
     BitmapBaseMatches,
+    /// The target is blank and all zeroes, as the source once was: only marked blocks are copied.
     BlankZeroes,
+    /// An operator declared the disks equal (`--assume-clean`): only marked blocks are copied.
     AssumedEqual,
+    /// The data on a new target are protected, or were declared equal to something other than the source.
     NotAsSaid,
+    /// The bitmaps are not relative to this pair of replicas: a full resync.
     BitmapBaseUnknown,
+    /// The target has been used, but has no lineage: a full resync.
     NoLineage,
 }
 

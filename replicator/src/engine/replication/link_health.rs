@@ -9,6 +9,10 @@
 //!   taken off the time that the next session has to make the peer equal.
 //! * After sessions have failed one after the other, the Primary delays its next greeting. The controller then removes
 //!   the peer as it does a dead one, and guests pay for another attempt only now and then.
+//!
+//! A *session* is one replication connection, which each side opens with a *greeting*. *Beacons* are the heartbeat
+//! datagrams of the quorum *controller*, which can remove the peer from the in-sync replicas so that guests go on
+//! without it. After a reconnect, guests wait while a short resync *makes the peer equal*.
 
 use core::time::Duration;
 

@@ -1,8 +1,21 @@
-//! The connection to the peer, and the stream of writes on it.
+//! The replication engine's connection to the peer, and the stream of writes on it. [`PeerLink`], defined here, holds
+//! the current session and what outlives it.
 //!
-//! `connection` begins and ends a `session` as the `handshake` decides; [`PeerLink`] has its state. On the Primary
-//! `write_log` and `rounds` keep account of the stream, and `congestion` limits the lag. `secondary` carries it out on
-//! the other node.
+//! | module | about |
+//! |---|---|
+//! | `connection`, `session`, `handshake` | beginning and ending a session, its state, and the choice between mirror and resync |
+//! | `write_log`, `unretired`, `rounds` | Primary: the writes that the peer has yet to complete or flush |
+//! | `write_order`, `congestion` | Primary: ordering and lag under protocols A and B |
+//! | `secondary` | carrying out the Primary's writes and barriers |
+//! | `link_health`, `protocol_switch` | detecting a useless link; changing the protocol online |
+//!
+//! A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *view* is the
+//! numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add* is the view
+//! change that lists a replica as in sync. A *Remove* is the view change that drops the peer from the in-sync replicas.
+//! A *record* is a write of the superblock.
+//! A Primary is *strict* while the peer may be listed as in sync: it then needs the peer's acknowledgements, and a
+//! *lease*, the peer's promise not to take over before a given time. Numbered rules and promises are in
+//! docs/dev/rules.md.
 
 pub(super) mod congestion;
 pub(super) mod connection;
@@ -38,6 +51,7 @@ pub(crate) struct PeerLink {
     /// When the last session that had completed its handshake ended.
     disconnected_at: Option<Instant>,
     link_health: LinkHealth,
+    /// Sessions are accepted. `false` is DRBD's StandAlone.
     connect_wanted: bool,
     refused: Option<SessionRefusal>,
     /// A record on which the session depends is being made durable; the peer's messages wait.
@@ -202,6 +216,7 @@ impl PeerLink {
         matches!(phase, Some(Phase::SyncSource(source)) if !source.is_exchanging())
     }
 
+    /// Whether the peer has reported that it runs an online verify.
     pub(crate) fn verifies(&self) -> bool {
         self.session
             .as_ref()
@@ -357,7 +372,8 @@ impl PeerLink {
         }
     }
 
-    /// Where the next slice begins: `Some(None)` after `BitmapEnd`, `None` outside of a resync.
+    /// The block at which the next chunk of this side's bitmap for the peer begins: `Some(None)` after `BitmapEnd`,
+    /// `None` outside of a resync.
     pub(crate) fn unsent(&mut self) -> Option<&mut Option<BlockIndex>> {
         match &mut self.session.as_mut()?.phase {
             Phase::SyncSource(source) => Some(&mut source.unsent),
@@ -460,7 +476,7 @@ impl PeerLink {
         });
     }
 
-    /// Takes out of both hellos that the resync shall wait.
+    /// Clears `defers_resync` in both stored hellos, so that deciding the handshake again starts the resync.
     pub(crate) fn stop_deferring_resync(&mut self) {
         self.change_session(|session| {
             let hellos = [&mut session.hello_sent, &mut session.hello_received];

@@ -1,6 +1,15 @@
-//! The Primary's write epochs, and the flush rounds that close them: one runs, and the next one collects what waits.
+//! The Primary's bookkeeping of write epochs and flush rounds, which implement group commit across both replicas.
 //!
-//! `request/flush.rs` says what a round is for, starts it and acts on its end.
+//! An *epoch* is the writes between two barriers. A *round* closes the open epoch: once its writes have completed, the
+//! local disk is flushed, and a barrier makes the peer flush, too. These are the round's two *legs*. One round runs at
+//! a time, and whatever needs a flush meanwhile is queued for the next one:
+//!
+//! - guests' FLUSH requests;
+//! - an *Add*, which lists a replica as in sync in the *view*, the cluster's majority-agreed state;
+//! - a *quiesce* before a handover, a *suspension* (`suspend-io`), or a *switch* to a stricter protocol;
+//! - the activity log, whose slots become free only when their writes are flushed.
+//!
+//! This file only keeps the state. `request/flush.rs` starts rounds, and acts on their end.
 
 use crate::engine::Engine;
 use crate::engine::request::pending_write::{Leg, WriteTotals};
@@ -133,6 +142,7 @@ impl FlushRounds {
             || ((next.quiesce || next.suspend) && can_close)
     }
 
+    /// Requests a round for the engine's own needs, even if no guest waits.
     pub(crate) fn want(&mut self) {
         self.next.wanted = true;
     }
@@ -317,8 +327,9 @@ impl FlushRounds {
         }
     }
 
-    /// The guests that can be answered now, and the error that they get if their data did not become durable.
-    /// `mine_counts`: the view names this replica.
+    /// The guests' FLUSH requests that can be answered now, and the error that they get if their data did not become
+    /// durable. `strict`: the peer may be listed as in sync, so its flush is needed, too. `mine_counts`: the view lists
+    /// this replica as in sync.
     pub(crate) fn take_answers(
         &mut self,
         strict: bool,

@@ -7,6 +7,14 @@
 //! Under protocols A and B a write is acknowledged to the guest before it is on this disk. So the guest's next
 //! write must not reach this disk first (F4), and everything received is carried out even if the session ends. At
 //! any moment this replica is what the Primary's disk was a little earlier.
+//!
+//! The Primary enforces that order with *turns*: only writes of the same turn may be on the disk together. A write is
+//! *promised* if the guest may have its acknowledgement before this disk has the data.
+//! A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *view* is the
+//! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A cleared mark is
+//! *settled* once both disks have flushed the block; only then may it be cleared on disk. Numbered rules and promises
+//! are in docs/dev/rules.md.
+//! F4 is the race in which two writes reach the replicas in different orders.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -126,7 +134,7 @@ enum Stage {
 
 /// Which part of a replicated write failed.
 #[derive(Clone, Copy, Debug)]
-enum Failed {
+enum WriteFailure {
     /// The write itself: everything completed earlier is intact.
     Write(DiskError),
     /// The flush after the write: everything not flushed before may be lost (promise 6).
@@ -407,7 +415,7 @@ impl Engine {
             self.submit_io(DiskOp::PeerWriteFlush(key), DiskCommand::Flush, out);
             return;
         }
-        self.end_peer_write(key, result.map_err(Failed::Write), out);
+        self.end_peer_write(key, result.map_err(WriteFailure::Write), out);
     }
 
     /// A durable write has ended, or the flush that makes a replicated FUA write durable.
@@ -417,10 +425,10 @@ impl Engine {
         result: Result<(), DiskError>,
         out: &mut Outbox,
     ) {
-        self.end_peer_write(key, result.map_err(Failed::Flush), out);
+        self.end_peer_write(key, result.map_err(WriteFailure::Flush), out);
     }
 
-    fn end_peer_write(&mut self, key: Key, result: Result<(), Failed>, out: &mut Outbox) {
+    fn end_peer_write(&mut self, key: Key, result: Result<(), WriteFailure>, out: &mut Outbox) {
         let Some(work) = self.secondary.work.remove(key) else {
             return;
         };
@@ -446,10 +454,10 @@ impl Engine {
         &mut self,
         work: &PeerWork,
         current: bool,
-        failed: Failed,
+        failed: WriteFailure,
         out: &mut Outbox,
     ) {
-        let (Failed::Write(error) | Failed::Flush(error)) = failed;
+        let (WriteFailure::Write(error) | WriteFailure::Flush(error)) = failed;
         if current {
             let write = work.id;
             self.peer.send(
@@ -461,7 +469,7 @@ impl Engine {
             );
         }
         let is_only = work.only_here || self.authority.is_only_in_sync();
-        if is_only && matches!(failed, Failed::Write(_)) {
+        if is_only && matches!(failed, WriteFailure::Write(_)) {
             // The guest gets the error, and everything else goes on.
             crate::rare!("the last copy refuses a write of a diskless Primary");
             self.counters.io_errors += 1;
@@ -476,7 +484,7 @@ impl Engine {
         let promised = others.filter(|(_, other)| is_promised(&other.kind)).count();
         if is_promised(&work.kind) || promised > 0 {
             self.fail_local_disk(error, out);
-        } else if matches!(failed, Failed::Flush(_)) {
+        } else if matches!(failed, WriteFailure::Flush(_)) {
             self.fail_peers_flush(error, out);
         } else {
             self.fail_peers_write(error, out);

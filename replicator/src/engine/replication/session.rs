@@ -1,6 +1,10 @@
-//! The state of a session with the peer: what was agreed, how far it is, and what the peer owes.
+//! The state of a *session*, one replication connection to the peer: what the handshake agreed on, its [`Phase`], and
+//! the times by which a stalled peer is detected. `connection.rs` begins and ends sessions.
 //!
-//! `connection.rs` begins and ends sessions, and hands their messages on.
+//! A *hello* is each side's first message. The peer *owes* the answers to what it was sent (its *debts*).
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add*
+//! is the view change that lists a replica as in sync. A *Remove* is the view change that drops the peer from the
+//! in-sync replicas. A bitmap's *base* is what its marks are relative to: zeroes, or a certain replica.
 
 use core::time::Duration;
 
@@ -25,8 +29,10 @@ pub(crate) struct Session {
     pub(super) reported: (ReplicationProtocol, Places),
     /// The weakest protocol that the Secondary answers for in this session; see `protocol_switch.rs`.
     pub(super) agreed: ReplicationProtocol,
+    /// Progress of an online change of the replication protocol.
     pub(super) switch: Switch,
     pub(crate) hello_received: Option<Box<Hello>>,
+    /// The rule by which the handshake was decided; `None` until both hellos are known.
     pub(crate) rule: Option<Rule>,
     /// The bitmap of a full resync is being written, and its base is recorded after that. See `resync/bitmap_base.rs`.
     pub(super) base_is_due: bool,
@@ -42,6 +48,7 @@ pub(crate) struct Session {
     pub(super) debts_since: Instant,
     /// When the peer's disk is last known to have completed something; [`Instant::ZERO`]: not in this session.
     pub(crate) disk_seen: Instant,
+    /// When the ping that is still unanswered was sent.
     pub(super) pinged: Option<Instant>,
     pub(super) last_pong: Instant,
     pub(crate) rtt: Option<Duration>,

@@ -3,6 +3,10 @@
 //! After a lost session these are copied again, which takes about as long as it took to write them. So beyond a base
 //! amount, a *batch*, their limit is one of time: a fast stream is flushed at least once a second.
 //! Zeroes are limited by amount alone, since a disk may make gigabytes of them in a moment.
+//!
+//! A *flush round* flushes the local disk and, by a barrier, the peer's. An *epoch* is the writes between two barriers;
+//! they are *retired* once both disks have flushed them. The *gate* is the check, at admission and before each reply,
+//! that this node may serve.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -19,7 +23,7 @@ struct Limit {
     batches_max: u16,
 }
 
-/// A round begins.
+/// The limit at which a flush round begins.
 const LONG: Limit = Limit {
     batches: 1,
     time: Duration::from_secs(1),

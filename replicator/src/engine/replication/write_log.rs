@@ -1,7 +1,13 @@
-//! The Primary's account of the writes that it has sent: what the peer owes, and how far guests are ahead of it.
+//! The Primary's account of the writes that it has sent: what the peer has yet to acknowledge or flush, and how far
+//! guests are ahead of it. New requests wait at admission (the *gate*) while one of these totals is at its limit.
 //!
-//! The gate goes by these sums. A write stays here until a flush round has retired it, or its blocks are marked
-//! (promise 4).
+//! A write is *unretired* until both disks have flushed it. If the connection (the *session*) ends before that, its
+//! blocks are marked in the dirty bitmap, so no difference is ever untracked (promise 4 in docs/dev/rules.md).
+//!
+//! A guest can be answered before the peer has completed its write in two ways: *ahead*, under protocols A and B, or
+//! *trailing*, while the peer is being resynced and is not needed for an answer.
+//! A *turn* is a group of writes that the peer may run in parallel under protocols A and B. An *epoch* is the writes
+//! between two barriers; they are *retired* once both disks have flushed them.
 
 use super::unretired::Unretired;
 use super::write_order::{Turn, Turns};
@@ -29,11 +35,11 @@ pub(crate) struct WriteLog {
 }
 
 impl WriteLog {
-    /// A write is submitted; `is_sent`: to the peer, too. Returns its turn, and whether it is the first write of that.
+    /// A write is submitted, and also sent to the peer if `is_sent`. Returns its turn, and whether it opens that turn.
     pub(crate) fn begin_write(&mut self, now: Instant, is_sent: bool) -> (Turn, bool) {
         self.last_write = now;
         if self.owed_acks == 0 {
-            // Also if it will never complete them, because their session has ended.
+            // The peer owes nothing, so all turns count as completed, including those of a session that has ended.
             self.turns.note_completed(self.turns.newest());
         }
         let is_first = is_sent && self.turns.begins_next();
@@ -138,6 +144,7 @@ impl WriteLog {
             || self.trailing_bytes >= Engine::TRAILING_BYTES_MAX
     }
 
+    /// Whether the peer is as many turns behind as guests may be ahead.
     pub(crate) fn owes_many_turns(&self) -> bool {
         self.turns.are_many() && self.owes_acks()
     }

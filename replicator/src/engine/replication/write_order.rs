@@ -20,8 +20,9 @@ pub(crate) struct Turns {
     is_closed: bool,
     /// The peer has completed all turns before this one.
     of_peer: Turn,
-    /// The turns since then, but never more than [`Self::AHEAD_MAX`]. There may have been more under protocol A:
-    /// guests then go on with each turn that it completes, and do not wait for all the others.
+    /// Number of turns that the peer has not completed, capped at [`Self::AHEAD_MAX`]. Under protocol A there may have
+    /// been more. With the cap, guests go on as soon as the peer completes one turn, and do not wait for the whole
+    /// excess.
     owed: u64,
 }
 

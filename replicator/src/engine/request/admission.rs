@@ -1,4 +1,15 @@
-//! Guest requests: admission, holding, and answering once.
+//! Admits guests' requests on the Primary, starts them, and answers each exactly once.
+//!
+//! A request first meets the *gate*, the check that this node may serve and has room. It is *held* in order while the
+//! gate is closed. Once admitted, it may still wait for `suspend-io`, behind a long write of zeroes, or in the
+//! *backlog* of large writes. It is then split into *parts*, block-aligned slices that are locked and replicated on
+//! their own, and is answered when its last part ends. The gate is checked again before each answer, since the node may
+//! have lost its right to serve meanwhile (R2 in docs/dev/rules.md).
+//!
+//! The *lease* is the peer's promise not to take over before a given time.
+//! An *activation* is a node's right to serve guests, from a view that it has committed until it steps down or
+//! restarts. A *flush round* flushes the local disk and, by a barrier, the peer's. The `pump_*` methods run after the
+//! engine's inputs, and do whatever has become possible.
 
 use super::alignment::ZeroParts;
 use super::gate::Closed;
@@ -16,7 +27,7 @@ pub(crate) struct Request {
     asks: Asks,
     /// When it was admitted.
     began: Instant,
-    /// The same, but for zeroes over several parts: when they last got on.
+    /// When it was admitted or, for zeroes in several parts, when the latest part began.
     waits_since: Instant,
     /// Parts that have not ended.
     parts: usize,

@@ -1,9 +1,14 @@
-//! Large writes that were admitted and wait for the window, and which of them goes on next.
+//! The queue of large guest writes that were admitted, but wait until the replication link has room, and the choice of
+//! which goes next.
 //!
-//! A database's log record of 128 KiB is as large as the writes of the file copy beside it, and must not wait for all of
-//! them. So every second part goes to the oldest write, and the others to the shortest sequential run.
+//! The *window* limits the bytes of large writes under way, so that small writes, which bypass this queue, do not wait
+//! behind a bulk stream. Writes leave the queue in *parts*, slices of a size that the caller chooses.
 //!
-//! Invariant: no two writes here have a byte in common, so they may begin in any order.
+//! A database's log record of 128 KiB is as large as the writes of a file copy beside it, and must not wait for all of
+//! them. So the parts are taken alternately from the oldest write, and from the write with the shortest *run*, that is,
+//! the fewest queued bytes that it continues sequentially.
+//!
+//! Invariant: no two writes here overlap, so they may begin in any order.
 
 use core::ops::Range;
 use std::collections::VecDeque;
@@ -19,7 +24,7 @@ const SHORT_RUN_MAX: u64 = 1 << 20;
 /// What is left of large writes, in order of arrival.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Backlog {
-    writes: VecDeque<Held>,
+    writes: VecDeque<QueuedWrite>,
     /// The last part went to the oldest write.
     was_oldest: bool,
     /// By how many bytes the small writes that have passed exceed the parts that have begun.
@@ -27,7 +32,7 @@ pub(crate) struct Backlog {
 }
 
 #[derive(Clone, Debug)]
-struct Held {
+struct QueuedWrite {
     request: Key,
     /// Where `payload` goes.
     offset: u64,
@@ -39,7 +44,7 @@ struct Held {
     run: u64,
 }
 
-impl Held {
+impl QueuedWrite {
     fn bytes(&self) -> Range<u64> {
         self.offset..self.offset + self.payload.len() as u64
     }
@@ -85,7 +90,7 @@ impl Backlog {
         fua: bool,
     ) {
         let before = self.writes.iter().rfind(|it| it.bytes().end == offset);
-        let held = Held {
+        let held = QueuedWrite {
             request,
             offset,
             run: before.map_or(0, |it| it.run) + payload.len() as u64,

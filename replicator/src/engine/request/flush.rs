@@ -14,6 +14,14 @@
 //! One exception: while this is the only replica in sync, a guest's FLUSH needs this disk alone, and does not wait
 //! for a peer that is being resynced. The promise is *durable on every replica in sync*. If an Add began meanwhile
 //! (`strict`), the FLUSH joins a round after all, with a barrier (R19, interleavings F5b).
+//!
+//! A replica *counts* if the view lists it as in sync. A stream's *stride* is the amount that may stay unflushed.
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A Primary
+//! is *strict* while the peer may be listed as in sync: it then needs the peer's acknowledgements, and a *lease*, the
+//! peer's promise not to take over before a given time. An *Add* is the view change that lists a replica as in sync. A
+//! *Leave* is the view change that drops the Primary's own replica, so that it serves from the peer's disk. A *mark* is
+//! a dirty bit in the bitmap. A *session* is one replication connection to the peer; it begins with a *hello* from each
+//! side. Numbered rules and promises are in docs/dev/rules.md.
 
 use super::admission::Asks;
 use super::alignment::Content;

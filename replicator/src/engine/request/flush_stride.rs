@@ -1,8 +1,12 @@
-//! How much of a stream may stay unflushed: its *stride*, which the disks flush in a moment.
+//! Learns how much of a stream of writes may stay unflushed before the Primary flushes both replicas on its own: the
+//! *stride*.
 //!
-//! Many disks take no write while they flush. After a second of a stream at 250 MiB/s, that stops it for most of the next
-//! second. So the stride follows the time that flushes take. A disk that is slow with any flush, however little there
-//! is to write, would only lose throughput by that. It shows in slow commits, or in strides that never get quick.
+//! Many disks accept no writes while they flush. After a second of a stream at 250 MiB/s, a flush stalls the stream for
+//! most of the next second. So the stride is adapted until a flush takes about [`FLUSH_TIME`].
+//!
+//! A disk with a high fixed cost for each flush would only lose throughput by frequent flushes. That cost is measured
+//! on *commits*, flushes of very little data, and raises the time allowed. If flushes stay too slow even at the
+//! shortest stride, striding pauses for a while.
 
 use core::time::Duration;
 
@@ -28,9 +32,11 @@ const PAUSE_FLUSHES: u32 = 16 * MISSES_MAX;
 /// What the rounds so far say about the slower of the two disks.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FlushStride {
+    /// The stride in blocks, before it is clamped.
     learned: u64,
     /// How long a flush of next to nothing takes.
     overhead: Duration,
+    /// Consecutive flushes that were too slow even for the shortest stride.
     misses: u32,
     paused_until: Instant,
     /// When the disks began to flush for the newest round. The link has delivered its writes by then.
@@ -38,6 +44,7 @@ pub(super) struct FlushStride {
 }
 
 impl FlushStride {
+    /// The stride that applies now, in blocks.
     pub(super) fn blocks(&self, now: Instant) -> u64 {
         match now < self.paused_until {
             true => BLOCKS_MAX,

@@ -1,5 +1,16 @@
-//! The gate: may this node serve guests now? It is checked when a request is admitted and again before the answer
-//! (R2), from the activation, the lease and the state of the session. No clock is read here.
+//! The gate: decides whether this node may serve guests now.
+//!
+//! It is checked when a request is admitted and again before the answer, so that a node that has lost its right to
+//! serve never answers, and only one node acts as Primary (R2 in docs/dev/rules.md). No clock is read here: the time is
+//! that of the engine's current input.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An
+//! *activation* is a node's right to serve guests, from a view that it has committed until it steps down or restarts. A
+//! Primary is *strict* while the peer may be listed as in sync: it then needs the peer's acknowledgements, and a
+//! *lease*, the peer's promise not to take over before a given time. The peer is *equal* if it holds the same data,
+//! apart from writes in flight. A *Leave* is the view change that drops the Primary's own replica, so that it serves
+//! from the peer's disk. To *quiesce* is to hold new requests and make all acknowledged writes durable before a
+//! handover. A *turn* is a group of writes that the peer may run in parallel under protocols A and B.
 
 use crate::engine::{Engine, HeldReason};
 use crate::types::ReplicationProtocol;

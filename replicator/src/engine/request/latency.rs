@@ -1,4 +1,7 @@
-//! Counts how long guests wait, and for what. No decision depends on these counts.
+//! Records guests' latencies in the histograms of [`Waits`], for status and metrics. No decision depends on them.
+//!
+//! A write is replicated in slices (*parts*), and each has two *legs* that run in parallel: the local disk, and the
+//! peer. The peer reports the time of its disk, so the rest of its leg is counted as network time.
 
 use core::time::Duration;
 

@@ -1,8 +1,13 @@
-//! Guests' requests on the Primary, from admission to the answer. [`GuestIo`] has them all.
+//! Guests' requests on the Primary, from admission to the answer. [`GuestIo`], defined here, holds them all.
 //!
-//! A request passes `gate` and `admission`, is cut into whole blocks (`alignment`), locks them (`overlap`), and goes
-//! its way in `write`, `read` or `flush`. Until then it may wait in one of the `queues`, behind long zeroes (`zeroing`),
-//! for an operator (`suspend`), or, if it is a large write, for room on the link (`pacing`).
+//! A request passes the check that this node may serve (`gate`, `admission`), is cut into block-aligned *parts*
+//! (`alignment`), locks its blocks (`overlap`), and is carried out by `write`, `read` or `flush`. On the way it may
+//! wait in one of the `queues`, behind a long write of zeroes (`zeroing`), for `resume-io` (`suspend`), or, if it is a
+//! large write, in the *backlog* until the link has room (`pacing`).
+//!
+//! An *activation* is a node's right to serve guests, from a view that it has committed until it steps down or
+//! restarts.
+//! No request outlives it (R9 in docs/dev/rules.md).
 
 pub(super) mod admission;
 pub(super) mod alignment;
@@ -48,6 +53,7 @@ pub(crate) struct GuestIo {
     /// Parts of requests, and repairs. One may outlive its answer.
     writes: Slab<Write>,
     reads: Slab<Read>,
+    /// Reads that were sent to the peer.
     remote_reads: Slab<RemoteRead>,
     unmapping: Unmapping,
     no_quorum: NoQuorum,
@@ -148,7 +154,8 @@ impl GuestIo {
         );
     }
 
-    /// Returns the sums that other parts keep of the writes.
+    /// Checks the invariants, and returns totals of the writes, against which other parts of the engine check their
+    /// own.
     pub(crate) fn check_invariants(&self) -> WriteTotals {
         self.suspend.check_invariants();
         self.check_pacing();

@@ -3,6 +3,10 @@
 //!
 //! A write that has already begun may still land, as after an error of any disk. Its blocks stay tracked, and
 //! later writes of the same blocks land after it. What has not begun never begins.
+//!
+//! The *lease* is the peer's promise not to take over before a given time. A Primary needs it while it is *strict*,
+//! that is, while the peer may be listed as in sync. A *Remove* is the majority decision that drops the peer from that
+//! list.
 
 use core::time::Duration;
 

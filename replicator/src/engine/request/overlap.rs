@@ -39,11 +39,12 @@ impl<Owner> Entry<Owner> {
     }
 }
 
-/// The blocks that entries use, by their last digits. They show for nearly every range at once that nothing is in its
-/// way. Otherwise each of a thousand writes in flight would be compared with all the others.
+/// A counting filter of the locked blocks, indexed by block number modulo [`Self::GROUPS`]. For nearly every range it
+/// shows at once that there is no conflict. Otherwise each of a thousand writes in flight would be compared with all
+/// the others.
 #[derive(Clone)]
 struct UsedBlocks {
-    /// For each group of blocks with the same last digits: how many entries use one of them.
+    /// For each remainder of the block number: how many entries use such a block.
     counts: Vec<u32>,
     /// Number of entries that are too long for `counts`.
     long: usize,

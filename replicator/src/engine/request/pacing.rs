@@ -9,6 +9,11 @@
 //! * A request that overlaps a write in it makes that write begin first. The locks then keep their order.
 //! * When the gate closes or writes are suspended, all of it begins. Nothing could pass it then, and whatever waits for
 //!   admitted writes finds them under way. Only a gate that waits for the peer to catch up leaves the backlog as it is.
+//!
+//! A *commit* is a FLUSH or a write with FUA. The *window* limits the bytes of large writes under way; it is *narrow*
+//! while guests commit beside a stream, and *wide* otherwise.
+//! The *gate* is the check, at admission and before each reply, that this node may serve. A *part* is a block-aligned
+//! slice of a guest's write that is locked and replicated on its own.
 
 use core::ops::Range;
 use core::time::Duration;

@@ -1,7 +1,13 @@
-//! The queues of the engine: requests of guests, and parts of them, that wait for something.
+//! The queues in which guests' requests wait on the Primary, gathered in one struct.
 //!
-//! Owns no rule: each queue is filled and emptied by the file whose requests wait in it. Invariant: while one of them
-//! is not empty, `pump.rs` skips no check.
+//! Each queue is filled and drained by the module whose requests wait in it. They are together so that the engine can
+//! test cheaply whether anything waits: only if all are empty may it skip its follow-up steps after an input
+//! (`pump.rs`).
+//!
+//! The *gate* is the check, at admission and before each reply, that this node may serve. A *part* is a block-aligned
+//! slice of a guest's write that is locked and replicated on its own. A *session* is one replication connection to the
+//! peer; it begins with a *hello* from each side.
+//! The *window* limits the bytes of large writes on the link.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,14 @@
-//! Guest reads: from the local disk, or from the peer when the local disk cannot serve them.
+//! Guest reads on the Primary: from the local disk, or from the peer if the local disk fails the read or is out of use.
+//!
+//! A guest must never see data that a failover could take back (R15 in docs/dev/rules.md). So a read holds a shared
+//! lock on its blocks, which keeps it behind writes in flight, and its result is dropped and read again later if the
+//! replicas may differ when it completes. A read is *parked* while it waits for the peer to be able to answer. The same
+//! path fetches *edges*, the partly covered blocks of an unaligned write.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A Primary
+//! is *strict* while the peer may be listed as in sync: it then needs the peer's acknowledgements, and a *lease*, the
+//! peer's promise not to take over before a given time. The peer is *equal* if it holds the same data, apart from
+//! writes in flight. A *session* is one replication connection to the peer; it begins with a *hello* from each side.
 
 use super::admission::Asks;
 use super::overlap::{Access, LockOwner, Ticket};
@@ -19,6 +29,7 @@ pub(crate) struct Read {
     asked: ByteRange,
     pub(super) range: BlockRange,
     ticket: Ticket,
+    /// It holds its lock, and was submitted to a disk or the peer.
     started: bool,
 }
 

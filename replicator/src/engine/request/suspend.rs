@@ -9,6 +9,12 @@
 //! A suspension belongs to an activation. It ends with `resume-io`, or when the role ends for any reason; clients
 //! then send the held requests again to the node that serves next, like all unanswered ones. Nothing else ends
 //! it, and there is no time limit: a snapshot that takes longer than expected would be torn without notice.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An
+//! *activation* is a node's right to serve guests, from a view that it has committed until it steps down or restarts. A
+//! *flush round* flushes the local disk and, by a barrier, the peer's. The *gate* is the check, at admission and before
+//! each reply, that this node may serve.
+//! The *lease* is the peer's promise not to take over before a given time.
 
 use std::collections::VecDeque;
 

@@ -6,6 +6,9 @@
 //! The peer reports how long its disk took for each write. The rest of the round trip, less that of an empty link, is
 //! the time for which the write was on the link. If the link idles although writes wait for the window, the window
 //! grows; otherwise it shrinks. Where a disk is the limit, the link always idles, and the window soon holds nothing back.
+//!
+//! A *commit* is a guest's FLUSH or FUA write, and a *part* is a slice of a large write. Idle time of the link beyond
+//! an allowed share accumulates as *debt*, which busy time pays off.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -44,7 +47,7 @@ pub(super) enum Width {
 }
 
 /// The constants of a [`Width`].
-struct Terms {
+struct WidthParams {
     bytes_min: u64,
     /// Bounds for the time of the stream that the window holds even if the link never idles.
     time_min: Duration,
@@ -54,15 +57,15 @@ struct Terms {
 }
 
 impl Width {
-    fn terms(self) -> Terms {
+    fn terms(self) -> WidthParams {
         match self {
-            Self::Narrow => Terms {
+            Self::Narrow => WidthParams {
                 bytes_min: PARTS * PART_LEN_MIN,
                 time_min: Duration::from_micros(1500),
                 time_max: Duration::from_millis(8),
                 idle_parts: 16,
             },
-            Self::Wide => Terms {
+            Self::Wide => WidthParams {
                 bytes_min: PARTS * PART_LEN_MAX,
                 time_min: Duration::from_millis(24),
                 time_max: Duration::from_millis(32),
@@ -76,7 +79,7 @@ impl Width {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Window {
     /// In the order in which they began. Each stays until it and all before it have ended.
-    parts: VecDeque<Begun>,
+    parts: VecDeque<WindowPart>,
     /// Their sum.
     bytes: u64,
     /// When the link was done with the last part that has left the window.
@@ -87,7 +90,7 @@ pub(super) struct Window {
 
 /// A part in the window.
 #[derive(Clone, Copy, Debug)]
-struct Begun {
+struct WindowPart {
     write: Key,
     bytes: u64,
     width: Width,
@@ -121,7 +124,7 @@ impl Window {
         held_since: Option<Instant>,
     ) {
         self.bytes += bytes;
-        self.parts.push_back(Begun {
+        self.parts.push_back(WindowPart {
             write,
             bytes,
             width,
@@ -184,11 +187,11 @@ struct Size {
 }
 
 impl Size {
-    fn bytes(&self, terms: &Terms) -> u64 {
+    fn bytes(&self, terms: &WidthParams) -> u64 {
         self.learned.clamp(terms.bytes_min, BYTES_MAX)
     }
 
-    fn note(&mut self, usage: Usage, terms: &Terms) {
+    fn note(&mut self, usage: Usage, terms: &WidthParams) {
         self.period.bytes += usage.bytes;
         self.period.busy += usage.busy;
         self.period.idle += usage.idle;
@@ -197,7 +200,7 @@ impl Size {
         }
     }
 
-    fn end_period(&mut self, terms: &Terms) {
+    fn end_period(&mut self, terms: &WidthParams) {
         let Usage { bytes, busy, idle } = core::mem::take(&mut self.period);
         let (before, time) = (self.bytes(terms), busy + idle);
         let allowed = time / terms.idle_parts;

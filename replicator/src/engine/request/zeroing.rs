@@ -1,4 +1,5 @@
-//! Zeroes over any length: a single request, or trim, may cover a whole volume.
+//! Schedules guests' WRITE_ZEROES and TRIM requests, of which a single one may cover a whole volume. Each is carried out
+//! in *parts* of at most 4 MiB, which are locked and replicated like ordinary writes.
 //!
 //! Only a few parts are under way at any time. The rest of a request is just a position in a queue, without a lock, so
 //! everything else goes on, and several such requests take turns. A read or write of bytes that are still to be zeroed
@@ -8,6 +9,9 @@
 //! even after the client that asked for them is gone (docs/dev/design.md#departing-clients).
 //!
 //! Rejected: a lock on the rest. A resync would wait for it, and the zeroes may be waiting for the resync.
+//!
+//! A *suspension* is an operator's `suspend-io`, during which zeroes pause.
+//! The *gate* is the check, at admission and before each reply, that this node may serve.
 
 use core::ops::Range;
 use std::collections::VecDeque;
@@ -158,7 +162,8 @@ impl Zeroing {
         free.map(|(at, it)| (it.asked.turn(), at)).min()
     }
 
-    /// The request that was taken from place `at` begins or is forgotten: of the bytes `before`, only `rest` is left.
+    /// The request that was taken from index `at` has advanced or is dropped: of its bytes `before`, only `rest` are
+    /// still to begin. Later requests that no longer overlap it stop waiting for it.
     fn let_pass(&mut self, at: usize, before: &Range<u64>, rest: &Range<u64>) {
         for later in self.queue.iter_mut().skip(at) {
             let bytes = later.asked.bytes();

@@ -22,6 +22,14 @@
 //!
 //! On disk the pages of the larger bitmap are written first, then the superblock with the new size. Both superblock
 //! copies and the activity log stay where they are.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
+//! *controller* negotiates views with the other nodes. The *row* is all volumes of the resource as one address space,
+//! and a *place* is a volume's position in it. A *session* is one replication connection to the peer; it begins with a
+//! *hello* from each side. A *mark* is a dirty bit in the bitmap.
+//! A *segment* is a range of the row that belongs to one volume; a volume that is not the last one grows by a further
+//! segment at the row's end. A *tombstone* is a small entry at the row's end that records the removal of a volume. An
+//! *order* is the Primary's command to grow, and a *run* is one node's share of the work.
 
 use super::volumes::{joining, may_join};
 use crate::engine::disk::growth::{Growth, GrowthStep};
@@ -235,7 +243,9 @@ struct GrowRequest {
     range: BlockRange,
     /// The view in which the order began: another view may name another replica.
     view: ViewNumber,
+    /// This node has the new blocks durably.
     here: bool,
+    /// The peer has the new blocks durably.
     there: bool,
     /// `Event::ResizePrepared` was sent: the view decides now.
     told: bool,

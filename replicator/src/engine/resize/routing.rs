@@ -1,4 +1,9 @@
-//! Translates a guest's request to a volume into requests to the row.
+//! Translates a guest's request to one volume into requests to the replication engine.
+//!
+//! The engine treats all volumes of a resource as one address space, the *row*; a volume is identified by its *place*
+//! in it. A volume consists of one *segment* of the row, or of several if it has grown while it was not the last one. A
+//! request that crosses segments is split. A request beyond its volume, or to a removed volume, gets the offset
+//! `u64::MAX`, which the engine refuses as out of range.
 
 use crate::engine::GuestKind;
 use crate::types::{BLOCK_LEN, BlockCount, ByteLen, ByteOffset, VolumeRow};

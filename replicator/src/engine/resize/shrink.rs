@@ -6,6 +6,12 @@
 //! ```
 //! Invariant: when the shorter view is proposed, nothing of the volume is under way on either node, and nothing can
 //! begin until it is known how that ended. So its disks may be released as soon as a node knows the view.
+//!
+//! The volumes lie end to end in one address space, and the view's size says how many of them are served.
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
+//! *controller* negotiates views with the other nodes. A *flush round* flushes the local disk and, by a barrier, the
+//! peer's.
+//! A write is *retired* once both disks have flushed it.
 
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox, VerifyEnd};
 use crate::types::{BlockCount, View, ViewNumber};
@@ -48,7 +54,7 @@ struct ShrinkRequest {
     /// The view in which nobody had the volume.
     view: ViewNumber,
     /// `Event::ResizePrepared` was sent: only a view, or the end of this activation, ends the order now.
-    told: bool,
+    is_reported: bool,
 }
 
 impl Engine {
@@ -65,8 +71,12 @@ impl Engine {
         }
         // It would go on into the volume, and its repairs are writes.
         self.end_verify(VerifyEnd::Stopped, out);
-        let told = false;
-        self.shrink.order = Some(ShrinkRequest { to, view, told });
+        let is_reported = false;
+        self.shrink.order = Some(ShrinkRequest {
+            to,
+            view,
+            is_reported,
+        });
         out.push(Action::Event(Event::VolumeClosed));
     }
 
@@ -82,7 +92,7 @@ impl Engine {
     }
 
     pub(crate) fn pump_shorten(&mut self, out: &mut Outbox) {
-        let Some(order) = self.shrink.order.filter(|it| !it.told) else {
+        let Some(order) = self.shrink.order.filter(|it| !it.is_reported) else {
             return;
         };
         if self.mirrored_view() != Some(order.view) {
@@ -101,7 +111,7 @@ impl Engine {
         }
         crate::rare!("a volume leaves while the others are served");
         self.shrink.order = Some(ShrinkRequest {
-            told: true,
+            is_reported: true,
             ..order
         });
         let (view, size_blocks) = (order.view.next(), order.to.0);

@@ -6,6 +6,11 @@
 //!
 //! Invariant: the configuration and the replica agree about every volume of the view, or the replica is neither
 //! attached nor serves. Two sides that mean different volumes have no session.
+//!
+//! The *row* is the volumes laid end to end in one address space. A *tombstone* is a small entry at its end that
+//! records the removal of a volume.
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A
+//! *session* is one replication connection to the peer; it begins with a *hello* from each side.
 
 use crate::engine::EngineConfig;
 use crate::engine::disk::LocalDisk;

@@ -1,9 +1,11 @@
-//! The *base* of this replica's marks: the peer's replica that they are relative to.
+//! Records the *base* of this replica's dirty bitmap in the superblock: the peer's replica to which its marks (dirty
+//! bits) are relative. A later handshake copies only marked blocks if each replica names the other as its base, and
+//! everything otherwise.
 //!
-//! A full resync marks every block. For a volume of 10 TiB that is 330 MiB of bitmap pages on either side, too much
-//! for one step of a shard that also serves other resources. So the base is cleared first, which takes one page:
-//! marks without a base mean the same as a mark on each block (`replication/handshake.rs`). The bitmap pages follow
-//! (`disk/writeback.rs`), and then the base is recorded. A crash before that costs what was copied since.
+//! A full resync marks every block. For a volume of 10 TiB that is 330 MiB of bitmap pages on either side, too much to
+//! write at once on an event loop that also serves other resources. So the base is cleared first, which takes one page
+//! and means the same as a mark on every block. The bitmap pages follow in the background, and then the base is
+//! recorded. After a crash before that, the resync starts over.
 //!
 //! Invariant: the superblock names a base only when every block that differs from it is marked on one of the two disks,
 //! or is in an activity log.

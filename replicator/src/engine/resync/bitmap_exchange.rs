@@ -1,4 +1,4 @@
-//! Sends this side's marks at the beginning of a resync.
+//! Sends this side's marks, the bits of its dirty bitmap, to the peer at the beginning of a resync.
 //!
 //! A million scattered marks are 70 MiB of messages, and all marks of 64 TiB are 2 GiB. So they go in slices, each
 //! followed by a ping, and the next slice leaves when that is answered. This bounds a step of the event loop on both
@@ -79,6 +79,7 @@ fn send_chunk(peer: &PeerLink, chunk: BitmapChunk, out: &mut Outbox) {
     peer.send(Message::BitmapChunk { first_block, bits }, out);
 }
 
+/// Rounds down to a 64-bit word of the bitmap, where a chunk may begin.
 pub(super) fn word_start(block: BlockIndex) -> BlockIndex {
     BlockIndex(block.0 - block.0 % 64)
 }

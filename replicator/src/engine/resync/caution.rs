@@ -1,21 +1,25 @@
-//! How much a resync requests at once of the blocks that its source could not read.
+//! Decides when a resync requests single blocks, because its source has failed to read some.
+//!
+//! Blocks that could not be read are requested again one at a time, so that a bad sector does not fail its neighbours.
+//! Each request waits for the previous one, since the kernel merges adjacent reads and fails them together. But a
+//! transient fault may have failed every request for a while, perhaps for the whole volume. So after a long streak of
+//! successes, requests return to their full length.
 
 use crate::engine::Engine;
 
-/// Blocks that could not be read are requested one by one, so that a bad one spoils no other. Each waits for the last:
-/// the kernel merges adjacent reads, and fails them together. But a passing fault fails every request of its time,
-/// which may be the whole volume: once it is plainly over, requests are long again.
+/// Whether a resync is in single-block mode.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Caution {
-    /// While it holds: how many more requests must succeed.
+    /// In single-block mode: how many more requests must succeed in a row to end it.
     successes_left: Option<u64>,
 }
 
 impl Caution {
-    /// More good blocks than lie between the bad sectors of two long requests that failed in a row.
+    /// Successes in a row that end single-block mode: more good blocks than can lie between the bad sectors of two
+    /// adjacent full-length requests.
     const STREAK: u64 = 2 * Engine::RESYNC_REQUEST_BLOCKS;
 
-    /// Whether such blocks are requested one by one.
+    /// Whether blocks are requested one at a time.
     pub(super) fn holds(self) -> bool {
         self.successes_left.is_some()
     }

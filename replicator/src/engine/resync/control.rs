@@ -1,4 +1,4 @@
-//! Orders of operators about resyncs: to pause them, or to limit their speed.
+//! Decides when and how fast a resync runs: by operators' orders, the queue of resyncs on a host, and guests' latency.
 //!
 //! Either side may pause a resync; it goes on when neither does. An order about the speed counts on both sides.
 //! Unless it says "unlimited", guests come first (`throttle.rs`). None of this concerns a resync that guests wait for
@@ -11,6 +11,12 @@
 //! waiting replica would become a mixture of old and new blocks, of no use if the Primary died. It greets as usual if
 //! the view counts on it. A replica that is already such a mixture waits like a paused one. What takes only a moment
 //! waits for nobody: otherwise a short cut of the link would leave many resources with one copy for long.
+//!
+//! The *pace* is the rate limit in force. *Advice* is the limit that the Primary derives from its guests' write
+//! latency, and sends to the target. A replica is *whole* if it is consistent, though perhaps outdated.
+//! A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *view* is the
+//! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *mark* is a dirty bit in
+//! the bitmap.
 
 use core::num::NonZeroU64;
 use core::time::Duration;

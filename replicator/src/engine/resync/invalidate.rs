@@ -8,6 +8,13 @@
 //!
 //! The order is only in memory. A crash before the record leaves a replica as good as its view says, a crash after it
 //! a resync target.
+//!
+//! This is DRBD's `invalidate`.
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add*
+//! is the view change that lists a replica as in sync. A *Remove* is the view change that drops the peer from the
+//! in-sync replicas. A *lineage* is a data generation: an id that changes when the data get a history of their own, as
+//! with a forced promotion. A *mark* is a dirty bit in the bitmap. A bitmap's *base* is what its marks are relative to:
+//! zeroes, or a certain replica.
 
 use crate::engine::disk::LocalDisk;
 use crate::engine::replication::PeerLink;

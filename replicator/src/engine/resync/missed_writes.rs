@@ -7,6 +7,11 @@
 //!
 //! Invariant: the marks cover every block in which the two disks may differ. What could make them differ in another way
 //! ends the marks: a truncation of this disk, anything else that was done to it, or doubts about the peer's.
+//!
+//! A *mark* is a dirty bit in the bitmap. An *activation* is a node's right to serve guests, from a view that it has
+//! committed until it steps down or restarts.
+//! A write is *unretired* until both disks have flushed it. The superblock's *sequence* counts its writes, and so shows
+//! whether anybody else has used the replica.
 
 use core::ops::RangeInclusive;
 

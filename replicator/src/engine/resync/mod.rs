@@ -1,7 +1,10 @@
-//! Copying the blocks in which the replicas differ.
+//! Resync: copying the blocks in which the replicas differ. [`Resync`], defined here, holds the requests under way on
+//! either side.
 //!
-//! After the `bitmap_exchange` the `target` requests blocks from the `source`, as fast as `orders` and `throttle` allow
-//! (`control`). A Primary whose own disk was replaced copies to itself (`primary_target`).
+//! The nodes first unite their dirty bitmaps (`bitmap_exchange`, `bitmap_base`). Then the `target` requests the dirty
+//! blocks from the `source`, as fast as operators' `orders` and guests' latency (`throttle`) allow (`control`). A
+//! Primary whose own disk was replaced copies from the peer to itself (`primary_target`, `missed_writes`). `invalidate`
+//! forces a full resync, and `target_snapshot` preserves the target's old state first.
 
 pub(super) mod bitmap_base;
 pub(super) mod bitmap_exchange;
@@ -36,7 +39,7 @@ pub(crate) struct Resync {
     /// Of the running resync, or of the last one.
     progress: Option<Progress>,
     orders: ResyncOrders,
-    /// See [`Engine::mirror_removed_volumes`].
+    /// Resyncs and verifies also cover removed volumes. Only the simulator sets this.
     covers_removed: bool,
 }
 

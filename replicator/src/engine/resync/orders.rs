@@ -1,4 +1,8 @@
-//! What operators have ordered about resyncs, and when the pace allows the next request. `control.rs` acts on it.
+//! The operators' orders about a resource's resyncs (pause, wait for other resources, rate limit), and the timer that
+//! spaces requests to keep a given rate, the *pace*.
+//!
+//! A rate can be ordered on either node, and applies to both. The nodes exchange their orders, which are numbered: the
+//! higher number wins, and of equal numbers the slower rate.
 
 use core::time::Duration;
 

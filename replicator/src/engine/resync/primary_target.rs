@@ -16,6 +16,14 @@
 //! after a crash at any moment everything is copied again, from whichever history the peer has then, and no guest's
 //! write needs a mark or the activity log here. Nothing is answered on behalf of this disk, either: a second failure
 //! costs nothing.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add*
+//! is the view change that lists a replica as in sync. A *mark* is a dirty bit in the bitmap. A bitmap's *base* is what
+//! its marks are relative to: zeroes, or a certain replica. A *lineage* is a data generation: an id that changes when
+//! the data get a history of their own, as with a forced promotion. A *session* is one replication connection to the
+//! peer; it begins with a *hello* from each side. A *flush round* flushes the local disk and, by a barrier, the peer's.
+//! The *register* is the voters' consensus on the next view.
+//! Numbered rules and promises are in docs/dev/rules.md.
 
 use super::caution::Caution;
 use super::source::request_blocks;
@@ -52,7 +60,7 @@ pub(crate) struct OwnResync {
     /// When the marked blocks are requested again.
     retry_at: Option<Instant>,
     /// The session in which the controller was told that nothing is missing.
-    told: Option<SessionId>,
+    reported_in: Option<SessionId>,
     /// The peer's replica, which will be the base of the marks here.
     base: Option<ReplicaId>,
 }
@@ -117,7 +125,7 @@ impl OwnResync {
         self.copies.len()
     }
 
-    /// The same, of the blocks in `range`.
+    /// Number of blocks in `range` that have yet to be copied, without the marked ones.
     pub(crate) fn left_in(&self, range: BlockRange) -> u64 {
         let from = range.start().max(self.cursor);
         match &self.missed {
@@ -304,8 +312,8 @@ impl Engine {
             self.own_resync.retry_at.get_or_insert(retry_at);
         }
         let session = self.peer.session_id();
-        if self.own_is_whole() && self.own_resync.told != session {
-            self.own_resync.told = session;
+        if self.own_is_whole() && self.own_resync.reported_in != session {
+            self.own_resync.reported_in = session;
             self.end_progress();
             self.verify.settle();
             out.push(Action::Event(Event::ResyncDone));

@@ -1,7 +1,12 @@
-//! Keeps resyncs and verifies away from the volumes that a tombstone has removed.
+//! Keeps resyncs and verifies away from volumes that were removed.
 //!
-//! Each node releases such a disk in its own time, and reads zeroes there from then on. If `volume del` is interrupted
-//! between the two nodes, a resync would copy those zeroes over the disk that the other one still has open.
+//! All volumes of a resource lie in one address space, the *row*. A removed volume keeps its range there. Its removal
+//! is recorded by a *tombstone* at the row's end, and takes effect once the *view*, the cluster's majority-agreed
+//! state, has a size that includes the tombstone.
+//!
+//! Each node then closes the volume's disk in its own time, and reads zeroes in that range from then on. If `volume
+//! del` is interrupted between the two nodes, a resync would copy those zeroes over the disk that the other node still
+//! has open.
 
 use crate::engine::Engine;
 use crate::types::{BlockIndex, BlockRange};
@@ -30,7 +35,7 @@ impl Engine {
         self.is_removed(range.start()) && self.cut_at_removal(range) == range
     }
 
-    /// The longest beginning of `range` of which every block is removed, or none.
+    /// The longest prefix of `range` whose blocks are either all removed or all in use.
     pub(super) fn cut_at_removal(&self, range: BlockRange) -> BlockRange {
         let is_removed = self.is_removed(range.start());
         let mut starts = self

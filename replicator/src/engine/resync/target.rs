@@ -1,4 +1,19 @@
-//! Resync, the target's side: record, pull, write, acknowledge.
+//! The target's side of a resync, on the Secondary.
+//!
+//! After the nodes have exchanged their dirty bitmaps, the target durably records that it is inconsistent, so that it
+//! is never promoted after a crash (promise 8). It then *pulls*: it requests runs of marked blocks within a window and
+//! a rate limit (the *pace*), if necessary with digests of its own content. It writes the answers, clears the marks,
+//! and acknowledges each request.
+//!
+//! This file also writes the other superblock records of a target: that it is *whole* (complete) again, that it is in
+//! sync from a given view on, and that its data were discarded by `invalidate`.
+//!
+//! A resync *equalises* if both replicas are listed as in sync, as after a crash; guests then wait for it.
+//! A *mark* is a dirty bit in the bitmap. A bitmap's *base* is what its marks are relative to: zeroes, or a certain
+//! replica. A *lineage* is a data generation: an id that changes when the data get a history of their own, as with a
+//! forced promotion. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are
+//! in sync. A *session* is one replication connection to the peer; it begins with a *hello* from each side. Numbered
+//! rules and promises are in docs/dev/rules.md.
 
 use super::Resync;
 use super::bitmap_base::{begin_full_bitmap, name_base};

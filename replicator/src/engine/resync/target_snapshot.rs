@@ -12,6 +12,10 @@
 //! Guests do not wait meanwhile: the peer is a Primary whose view does without this replica, and marks what they
 //! write. Invariant: with `wanted`, no block of a resync is written to a whole replica before the executor allows it.
 //! The executor has to answer in the end, whether or not there is a snapshot.
+//!
+//! A replica is *whole* if it is consistent, though perhaps outdated. The *executor* is the engine's caller. A
+//! *greeting*, or hello, opens a *session*, one replication connection.
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync.
 
 use crate::engine::{Action, Event, Outbox};
 use crate::types::{Instant, ViewNumber};

@@ -10,6 +10,10 @@
 //!
 //! The side that requests blocks keeps the pace: the Primary in a verify, and the target in a resync, to which
 //! the Primary sends it. A pace is advice: no data is less safe without it.
+//!
+//! The *pace* is the rate limit, and a *window* is one period of measurement. In a *rest* copying nearly stops, to
+//! measure guests without it; in a *free* window it has no limit, to measure its own top speed. `Felt` is the guests'
+//! writes in one window. The *gate* is where requests wait for admission.
 
 use core::num::NonZeroU64;
 use core::time::Duration;
@@ -92,8 +96,8 @@ pub(crate) struct Throttle {
     /// The pace was just reduced. The next window may still show the effect of the old one, so it does not reduce
     /// it again.
     settling: bool,
-    /// Grows with each window in which guests were too slow although hardly anything was copied; see `IN_VAIN`.
-    in_vain: u32,
+    /// Grows with each window in which guests were too slow although hardly anything was copied; see `FUTILE_CUT_WEIGHT`.
+    futile_cuts: u32,
     /// What the last window copied, in bytes a second.
     rate: u64,
     /// Since when requests wait at the gate because too much is in flight.
@@ -128,12 +132,12 @@ impl Throttle {
     /// Busy guests cannot push copying below 1/4 of the rate that it reaches without a limit. Otherwise a disk
     /// that is slow under mixed load would leave the volume with one copy for days.
     const LEFT_BY_BUSY: u64 = 4;
-    /// Added to `in_vain` for each window in which guests were too slow although copying was near `FLOOR`. A good
+    /// Added to `futile_cuts` for each window in which guests were too slow although copying was near `FLOOR`. A good
     /// window subtracts 1.
-    const IN_VAIN: u32 = 16;
-    /// From this value of `in_vain` on, something other than the resync must be slowing the guests. Reached after
+    const FUTILE_CUT_WEIGHT: u32 = 16;
+    /// From this value of `futile_cuts` on, something other than the resync must be slowing the guests. Reached after
     /// six bad seconds, or after a minute with a bad window every two seconds.
-    const IN_VAIN_MAX: u32 = 12 * Self::IN_VAIN;
+    const FUTILE_CUTS_MAX: u32 = 12 * Self::FUTILE_CUT_WEIGHT;
     /// After more windows than this without a write, there is no guest that could suffer.
     const QUIET: u32 = 2;
     /// The pace grows by 1/`DOUBLE` of itself while no guest writes, by 1/`WALK` far from the target, and by
@@ -148,7 +152,7 @@ impl Throttle {
             window: None,
             advice: Advice::NONE,
             settling: false,
-            in_vain: 0,
+            futile_cuts: 0,
             rate: 0,
             busy_since: None,
             quiet: 0,
@@ -222,7 +226,7 @@ impl Throttle {
                 self.free_rate = rate;
             }
             let (loss, next) = self.rests.note_copied(window.felt, now);
-            self.look_back(&window, rate, target, waiting, loss);
+            self.adapt_pace(&window, rate, target, waiting, loss);
             self.latencies.fade();
             next
         };
@@ -236,7 +240,9 @@ impl Throttle {
         self.latencies = Latencies::EMPTY;
     }
 
-    fn look_back(
+    /// Raises or lowers the pace after a window with copying, by the guests' latency and their `loss` of throughput.
+    /// `rate`: what was copied, in bytes a second. `waiting`: the age of the oldest unanswered write.
+    fn adapt_pace(
         &mut self,
         window: &Window,
         rate: u64,
@@ -260,10 +266,10 @@ impl Throttle {
             }
             return;
         }
-        self.in_vain = self.in_vain.saturating_sub(1);
+        self.futile_cuts = self.futile_cuts.saturating_sub(1);
         if let (Some(baseline), Some(p99)) = (self.baseline_latency, p99) {
             // It also fades, so that a value learnt while something else was wrong is tested again.
-            let less = (baseline - baseline / 256).min(beyond(p99));
+            let less = (baseline - baseline / 256).min(with_margin(p99));
             self.baseline_latency = Some(less).filter(|less| *less > target);
         }
         self.quiet = match window.writes {
@@ -300,10 +306,10 @@ impl Throttle {
         if pace <= 2 * Self::FLOOR
             && let Some(p99) = p99
         {
-            self.in_vain += Self::IN_VAIN;
-            if self.in_vain >= Self::IN_VAIN_MAX {
-                self.in_vain = 0;
-                self.baseline_latency = Some(beyond(p99));
+            self.futile_cuts += Self::FUTILE_CUT_WEIGHT;
+            if self.futile_cuts >= Self::FUTILE_CUTS_MAX {
+                self.futile_cuts = 0;
+                self.baseline_latency = Some(with_margin(p99));
             }
         }
         self.settle_at(pace / 10 * 7);
@@ -385,8 +391,8 @@ impl Throttle {
     }
 }
 
-/// Half as much again: two latency buckets more.
-fn beyond(latency: Duration) -> Duration {
+/// Adds half to a latency, which is two histogram buckets.
+fn with_margin(latency: Duration) -> Duration {
     latency.saturating_add(latency / 2)
 }
 

@@ -1,4 +1,25 @@
-//! Role and view: activation, step-down, committed views, drain before a takeover.
+//! Applies the quorum controller's decisions to the replication engine: becoming Primary, stepping down, new views, and
+//! the preparations for a takeover or a handover. It also reports the replica's state and the loss of the peer back to
+//! the controller.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An
+//! *activation* is a node's right to serve guests, from a view that it has committed until it steps down or restarts.
+//! Guests are served only once the activation is in the superblock, and no earlier disk operation can still land (R14).
+//! A Primary follows only views that it has *committed* itself; a Secondary also *learns* them from others.
+//!
+//! Before a takeover the Secondary *drains*: it ends the session, and waits for its disk (R13).
+//! A node *seals* a view before it takes over: it refuses that view and all earlier ones for good. To *quiesce* is to
+//! hold new requests and make all acknowledged writes durable before a handover.
+//!
+//! An *Add* is the view change that lists a replica as in sync. A *Remove* is the view change that drops the peer from
+//! the in-sync replicas. A *Leave* is the view change that drops the Primary's own replica, so that it serves from the
+//! peer's disk. A view is *lossy* if acknowledged writes may be missing in it, so that guests must be restarted. A
+//! Primary is *strict* while the peer may be listed as in sync: it then needs the peer's acknowledgements, and a
+//! *lease*, the peer's promise not to take over before a given time. A *lineage* is a data generation: an id that
+//! changes when the data get a history of their own, as with a forced promotion. A *stranger* is a peer that the view
+//! lists as in sync, but whose replica cannot be relied on until it is removed and added again. A *session* is one
+//! replication connection to the peer; it begins with a *hello* from each side. A *mark* is a dirty bit in the bitmap.
+//! Numbered rules and promises are in docs/dev/rules.md.
 
 use super::split_brain::record_rules_out;
 use crate::engine::disk::AttachState;

@@ -1,4 +1,5 @@
-//! Add: the view counts on the peer again, in the five steps of R19.
+//! Prepares an *Add*: the change of the view that lists a resynced replica as in sync again. From then on that replica may
+//! be promoted, so it must have every acknowledged write before the change is proposed (R19):
 //!
 //! ```text
 //!   begin_add        every new write needs the peer from now on (`strict`); this replica must record that it may soon
@@ -12,6 +13,15 @@
 //! After a Leave it is the Primary's own replica that returns (`resync/primary_target.rs`). The steps are the same,
 //! except that guests' requests wait meanwhile, and that this replica, too, records "in sync from this view on" before
 //! the peer is asked.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
+//! *controller* negotiates views with the other nodes.
+//! Once the controller's *accept*, its request for votes, has left, the Add may be decided without this node knowing,
+//! so the peer must be treated as in sync (R4).
+//! A *flush round* flushes the local disk and, by a barrier, the peer's. A *mark* is a dirty bit in the bitmap. A
+//! *Leave* is the view change that drops the Primary's own replica, so that it serves from the peer's disk. A *session*
+//! is one replication connection to the peer; it begins with a *hello* from each side. Numbered rules and promises are
+//! in docs/dev/rules.md.
 
 use super::authority::AddStage;
 use crate::engine::disk::ops::MetaThen;

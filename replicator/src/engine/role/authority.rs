@@ -1,7 +1,19 @@
-//! What this node may do: its activation, the newest view, the lease and the seal.
+//! The replication engine's record of what this node may do: whether it is Primary, which replicas it must write to,
+//! and until when it may answer guests. This file holds the state and its transitions; their effects on disk,
+//! connection and guests are in `activation.rs`.
 //!
-//! Only a proof from the controller makes a node Primary or changes which replicas it counts on (R8). Every such
-//! transition is a method here; what follows from it for disk, session and guests is in `activation.rs`.
+//! - A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync
+//!   (`in_sync`); those replicas *count*. The quorum *controller* negotiates views. A view's *era* changes when a node
+//!   decides alone, by force.
+//! - An *activation* is the right to serve. Only a view that this node has committed gives it, never one that it
+//!   remembers or hears of (R8).
+//! - The *lease* is the peer's promise not to take over before a given time.
+//! - The *seal* is the highest view that this node refuses for good, because it began a takeover. It then *drains*: it
+//!   waits for all disk operations.
+//! - An *Add* lists a replica as in sync, and a *Leave* drops the Primary's own. Once the *accept*, the request for
+//!   votes, has left, an Add may be decided unseen, so the peer is needed as if it were in sync (R4).
+//!
+//! Numbered rules and promises are in docs/dev/rules.md.
 
 use crate::engine::{Action, Event, Outbox};
 use crate::types::{AddId, InSync, Instant, NodeId, ReplicaId, View, ViewNumber};
@@ -165,6 +177,7 @@ impl Authority {
         })
     }
 
+    /// Whether the newest view lists `node` as in sync; `None` if no view is known.
     pub(crate) fn view_names(&self, node: NodeId) -> Option<bool> {
         self.view.as_ref().map(|view| view.in_sync.contains(node))
     }

@@ -1,7 +1,15 @@
-//! After a failure of the Primary's own disk, or if an operator takes it away: what is recorded about the replica, and
-//! how it leaves the view (R18).
+//! Prepares a *Leave*: after the Primary's own disk has failed, or an operator has detached it, its replica is dropped
+//! from the view, and guests are served from the peer's disk (R18 in docs/dev/rules.md).
 //!
-//! Invariant: a replica is recorded as failed only while the peer answers for every acknowledged write.
+//! The Primary waits until the peer has every acknowledged write, records its own replica as failed, and asks the peer
+//! to record that it now holds the only copy. Then the controller may propose the view.
+//!
+//! Invariant: a replica is recorded as failed only while the peer has every acknowledged write.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
+//! *controller* negotiates views with the other nodes. The peer is *equal* if it holds the same data, apart from writes
+//! in flight. A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *flush
+//! round* flushes the local disk and, by a barrier, the peer's.
 
 use crate::engine::disk::ops::MetaThen;
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox};

@@ -1,4 +1,10 @@
-//! Orderly quiescence: a Primary's guests are held until everything is durable on every replica in sync (R20).
+//! The state machine that quiesces a Primary before it hands over or stops, so that no acknowledged write is left on
+//! one disk only (R20 in docs/dev/rules.md).
+//!
+//! New guest requests are held. When those under way have ended, a *closing round* flushes every in-sync replica, the
+//! activity log is emptied, and `Event::Quiesced` is sent. The engine performs these steps; this file tracks the
+//! [`Stage`]. Several *orders* to quiesce may overlap, from the quorum controller and from the daemon, and a later one
+//! has a higher id.
 
 use crate::engine::{Action, Event, Outbox};
 use crate::types::QuiesceId;

@@ -1,4 +1,9 @@
-//! What the controller has been told: it decides from that, and hears of each change once.
+//! Remembers what the replication engine has last reported to the quorum controller, so that each change is reported
+//! exactly once.
+//!
+//! The controller decides on promotions and on dropping a replica from the in-sync set. It needs the *facts* about the
+//! local replica ([`ReplicaFacts`]), and to know when the peer is *lost*, that is, when guests wait for a peer that is
+//! unreachable or not up to date. A *mark* is a bit in the dirty bitmap.
 
 use crate::engine::disk::LocalDisk;
 use crate::engine::{Action, Event, Outbox, ReplicaFacts};
@@ -24,12 +29,12 @@ impl Reports {
         self.facts = facts;
     }
 
-    /// Whether the controller knows if `disk` has marks.
+    /// Whether the last report still agrees with `disk` on whether any block is marked.
     pub(crate) fn knows_of_marks(&self, disk: &LocalDisk) -> bool {
         self.facts.map(|facts| facts.unclean) == disk.replica().map(|it| !it.bitmap.is_empty())
     }
 
-    /// Whether the controller waits for the end of a doubt about the disk.
+    /// Whether the last report said that the local disk may be hanging. The controller then waits for another report.
     pub(crate) fn has_told_doubt(&self) -> bool {
         self.facts.is_some_and(|facts| facts.doubtful)
     }

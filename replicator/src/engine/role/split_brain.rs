@@ -12,6 +12,13 @@
 //! Invariant: views that were decided as they should be never look like two histories, whatever a crash interrupts. Not
 //! noticed: an Add had begun and failed while this node served alone, and this process has started since; or it has
 //! started with one copy of the superblock damaged, or with a new voter store.
+//!
+//! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add*
+//! is the view change that lists a replica as in sync. A *lineage* is a data generation: an id that changes when the
+//! data get a history of their own, as with a forced promotion.
+//! The *arbitrator* is the third voter, which has no replica. A view's *era* changes when a node decides alone, by
+//! force.
+//! The *voter store* is this node's quorum state, a file on the host's root disk.
 
 use super::authority::Authority;
 use crate::engine::EngineConfig;

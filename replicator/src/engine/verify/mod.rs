@@ -1,6 +1,12 @@
-//! Online verify, and the repair of single blocks.
+//! Online verify, which compares both replicas while guests use them, and the repair of single blocks. [`Verify`],
+//! defined here, holds the state on either node.
 //!
-//! The `primary` compares its digests with those that the `secondary` sends, and writes a block again to `repair` it.
+//! The `primary` compares a `digest` of each block with the one that the `secondary` sends, and can `repair` a block by
+//! writing it again. `read_timeout` gives up on sectors that hang, and `assume_clean` checks disks that were only
+//! declared equal.
+//!
+//! A verify sets no *marks* (bits of the dirty bitmap), so the differences that it finds are remembered here until they
+//! are repaired, or a full resync has copied everything. A verify ends with its *session*, the connection to the peer.
 
 pub(super) mod assume_clean;
 pub(super) mod digest;
@@ -26,7 +32,8 @@ pub(crate) struct Verify {
     compares: Slab<Compare>,
     /// Digest requests of this session that the peer has not answered, including those of stopped verifies.
     owed: usize,
-    /// Every block was marked since the last verify. Once none is, what it found to differ was copied.
+    /// A full resync has begun since the last verify. When it completes, the differences that the verify found are
+    /// gone.
     outdated: bool,
     /// An earlier verify found differences that nobody repaired, and no later one has compared every block.
     unrepaired: bool,

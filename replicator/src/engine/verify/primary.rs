@@ -17,6 +17,10 @@
 //! Nothing is marked. A mark says that the peer lacks a write, and would hold up guests' reads of a block
 //! although nobody knows which copy is the good one. A repaired block goes through the activity log like any
 //! write, so a crash in the middle is handled like a crash during a write.
+//!
+//! The *pace* is the rate limit, which verifies share with resyncs.
+//! A *mark* is a dirty bit in the bitmap. A *session* is one replication connection to the peer; it begins with a
+//! *hello* from each side. The *gate* is the check, at admission and before each reply, that this node may serve.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -62,7 +66,9 @@ pub(crate) struct Run {
     cursor: BlockIndex,
     /// Blocks that differed in a pass and have to be looked at.
     suspects: VecDeque<Suspect>,
+    /// Number of looks under way.
     looks: usize,
+    /// Number of repair writes under way.
     repairing: usize,
     /// When the pace allows the next pass.
     due: Instant,
@@ -201,12 +207,12 @@ impl Engine {
             run.paced = true;
             return false;
         }
-        let most = if busy {
+        let blocks_max = if busy {
             Self::VERIFY_BLOCKS_BUSY
         } else {
             Self::VERIFY_BLOCKS_MAX
         };
-        let range = alignment::pieces(rest, most).next().unwrap_or(rest);
+        let range = alignment::pieces(rest, blocks_max).next().unwrap_or(rest);
         run.cursor = range.end();
         self.note_verify_pace(range.count());
         self.begin_pass(range, out);

@@ -44,6 +44,6 @@ impl Verify {
 }
 
 fn compare_timeout(config: &EngineConfig) -> Duration {
-    let most = COMPARING_TIME_MAX;
-    config.disk_timeout.map_or(most, |it| it.min(most))
+    let time_max = COMPARING_TIME_MAX;
+    config.disk_timeout.map_or(time_max, |it| it.min(time_max))
 }

@@ -1,6 +1,10 @@
 //! The list of layers that are known to honour FUA, and the walk from a file down to its disks.
 //!
 //! A layer is listed only if it keeps no data or mappings of its own in memory, and passes the flag on unchanged.
+//!
+//! A layer that silently drops FUA would lose acknowledged writes in a power cut. So the filesystem, the kernel
+//! version, and each device-mapper, md and disk device in sysfs are checked, and anything unknown yields a
+//! [`FlushReason`]: the disk then gets a write and a flush instead.
 
 use std::fs::{self, File};
 use std::os::fd::BorrowedFd;

@@ -1,4 +1,4 @@
-//! Decides whether the loop polls before it sleeps, by how its last waits went. Pure.
+//! Decides whether the event loop busy-polls io_uring before it sleeps, from the outcome of its recent waits.
 //!
 //! A guest that waits for each write wakes each daemon two or three times for it, which together takes as long as a fast
 //! disk. Polling saves that, but is a loss where the wait is long, or where another thread wants the core.

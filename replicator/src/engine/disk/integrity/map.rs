@@ -1,4 +1,7 @@
-//! The part of the integrity map that is in memory, and the disk operations that use it. Pure.
+//! The page cache of the integrity map, which stores a checksum of each data block in the metadata area.
+//!
+//! Every read and write of data passes through here. It waits until the map's pages for its blocks are ready; then a
+//! write updates the checksums, and a read is verified against them. The caller performs all I/O. A page has these states:
 //!
 //! ```text
 //!            read            first write: zeroed on the disk       at rest, and the data are flushed
@@ -33,7 +36,7 @@ pub(crate) struct IntegrityMap {
     /// How many of them have [`Page::changed`].
     changed: usize,
     /// Where the search for a page to drop goes on.
-    hand: MapPageNr,
+    clock_hand: MapPageNr,
     /// Operations that wait for their pages, oldest first.
     waiting: Vec<(Key, DiskCommand)>,
     /// Operations that wait or are on the disk.
@@ -91,7 +94,7 @@ impl IntegrityMap {
             pages_max,
             pages: BTreeMap::new(),
             changed: 0,
-            hand: MapPageNr::default(),
+            clock_hand: MapPageNr::default(),
             waiting: Vec::new(),
             jobs: BTreeMap::new(),
             unread: VecDeque::new(),
@@ -229,6 +232,7 @@ impl IntegrityMap {
 
     // --- Pages come and go -------------------------------------------------------------------
 
+    /// Keeps a page in memory for one more read or write, and queues it to be read or zeroed on disk if necessary.
     fn pin(&mut self, nr: MapPageNr, writes: bool) {
         if !self.pages.contains_key(&nr) {
             while self.pages.len() >= self.pages_max && self.drop_one() {}
@@ -254,9 +258,11 @@ impl IntegrityMap {
         let may_go = |page: &Page| page.is_idle() && (page.changed.is_none() || is_full_of_changes);
         let round = self
             .pages
-            .range(self.hand..)
-            .chain(self.pages.range(..self.hand));
-        let mut looked_at = round.take(SEARCH_MAX).inspect(|(nr, _)| self.hand = **nr);
+            .range(self.clock_hand..)
+            .chain(self.pages.range(..self.clock_hand));
+        let mut looked_at = round
+            .take(SEARCH_MAX)
+            .inspect(|(nr, _)| self.clock_hand = **nr);
         let Some((&nr, page)) = looked_at.find(|(_, page)| may_go(page)) else {
             return false;
         };
@@ -391,6 +397,7 @@ impl Page {
         self.reads + self.writes == 0 && self.sums.is_some() && self.on_disk != OnDisk::Opening
     }
 
+    /// Whether the page has unwritten checksums, last changed before `time`, and no write uses it.
     fn rests_since(&self, time: Instant) -> bool {
         let is_written = self.writes > 0 || self.on_disk == OnDisk::Opening;
         !is_written && self.changed.is_some_and(|changed| changed < time)

@@ -1,8 +1,10 @@
-//! Measures what busy guests lose by a resync.
+//! Measures how much write throughput busy guests lose to a resync, for the resync's throttle.
 //!
-//! On fast disks a write takes a hundredth of what anybody would call slow. A guest that writes one block after
-//! the other would lose nearly all of its writes to a resync before a single one became slow. So copying *rests*
-//! for one window now and then, which shows what guests write without it, and they keep most of that.
+//! A latency target is not enough on fast disks, where a write takes a hundredth of it: a guest that writes one block
+//! after the other could lose nearly all of its throughput before a single write counts as slow. The throttle works in
+//! *windows* of 250 ms. Now and then copying *rests* for one window, which gives a baseline of the guests' writes
+//! without it. Windows with copying are compared with that baseline, and the throttle lowers the resync's rate (its
+//! *pace*) if guests lose more than a quarter.
 
 use core::time::Duration;
 
@@ -42,7 +44,7 @@ impl Load {
     }
 }
 
-/// One window as guests experience it.
+/// The guests' writes in one window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Felt {
     begun: Instant,
@@ -111,6 +113,7 @@ pub(crate) struct Rests {
     usual: Option<Load>,
     /// Windows since the last rest.
     since: u32,
+    /// Rests so far, modulo [`Self::UNTIL_FREE`].
     taken: u32,
 }
 
@@ -122,6 +125,7 @@ impl Rests {
     /// After this many rests one window has no limit. That happens every half minute, in fewer than 1 of 100
     /// windows, so the 99th percentile of guests' writes does not show it.
     const UNTIL_FREE: u32 = 8;
+    /// A loss of more than one in this many writes counts as [`Loss::Near`].
     const NEAR: u32 = 8;
 
     pub(super) const fn new() -> Self {
