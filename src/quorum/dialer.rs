@@ -36,7 +36,8 @@ const BLAME_WINDOW: Duration = Duration::from_millis(1500);
 const BACKOFF_MIN: Duration = Duration::from_millis(2500);
 /// Longest backoff. A session that lasts this long resets the backoff of its path.
 const BACKOFF_MAX: Duration = Duration::from_secs(640);
-/// After this time the use of a fallback path is reported, even if this node does not know the cause.
+/// After this time the use of a fallback path is reported, even if this node does not know why the preferred path is
+/// unused.
 const DETOUR_REPORTED_AFTER: Duration = Duration::from_secs(30);
 /// Most paths that are tracked; a node has two.
 const PATHS_MAX: usize = 8;
@@ -68,9 +69,11 @@ pub struct Dialer {
     suspect: Option<Suspect>,
     /// The next pause before a reconnect. It doubles each time.
     pause: Duration,
+    /// Earliest time of the next attempt while there is no connection.
     not_before: Instant,
 }
 
+/// What is known of one network path.
 #[derive(Clone, Copy, Debug)]
 struct Path {
     /// No beacons arrive by this path, but they do by another one.
@@ -80,6 +83,7 @@ struct Path {
     tried: bool,
     /// A probe has just got through.
     probed: bool,
+    /// Why the path was last found not to work; `None` if it has not been blamed, or has recovered.
     fault: Option<PathFault>,
     /// When it was last used, found faulty, or heard again.
     since: Instant,
@@ -87,6 +91,7 @@ struct Path {
     backoff: Duration,
 }
 
+/// A path whose session has just failed. It is blamed only if another path connects within [`BLAME_WINDOW`].
 #[derive(Clone, Copy, Debug)]
 struct Suspect {
     path: usize,
@@ -153,7 +158,7 @@ impl Dialer {
         }
     }
 
-    /// Why the data do not use path `nr`, if it is preferred to the present one.
+    /// Why replication does not use path `index`, if that is preferred to the present path.
     pub fn fault(&self, index: usize, now: Instant) -> Option<PathFault> {
         let (_, since) = self.connected.filter(|(current, _)| index < *current)?;
         let path = self.paths.get(index).filter(|path| !path.silent)?;
@@ -165,7 +170,7 @@ impl Dialer {
         }
     }
 
-    /// An attempt by path `nr` has failed. Without a connection the next path is tried at once, and after all have
+    /// An attempt by path `index` has failed. Without a connection the next path is tried at once, and after all have
     /// failed there is a pause.
     pub fn note_failure(&mut self, index: usize, fault: PathFault, now: Instant) {
         let Some(path) = self.paths.get_mut(index) else {
@@ -185,7 +190,7 @@ impl Dialer {
         }
     }
 
-    /// The peer has answered by path `nr` that it takes no connection now. Another path would get the same answer.
+    /// The peer has answered by path `index` that it takes no connection now. Another path would get the same answer.
     pub fn note_refusal(&mut self, index: usize, now: Instant) {
         if let Some(path) = self.paths.get_mut(index) {
             path.since = now;
@@ -194,14 +199,14 @@ impl Dialer {
         self.pause_from(now);
     }
 
-    /// A probe has got through by path `nr`.
+    /// A probe has got through by path `index`.
     pub fn note_probed(&mut self, index: usize) {
         if let Some(path) = self.paths.get_mut(index) {
             path.probed = true;
         }
     }
 
-    /// A connection is established by path `nr`; it replaces any other.
+    /// A connection is established by path `index`; it replaces any other.
     pub fn note_up(&mut self, index: usize, now: Instant) {
         let suspect = self
             .suspect
@@ -265,6 +270,7 @@ impl Dialer {
         }
     }
 
+    /// Makes all paths eligible for a new attempt, and forgets the suspected path.
     fn begin_round(&mut self) {
         self.suspect = None;
         for path in &mut self.paths {

@@ -1,7 +1,8 @@
 //! Keeps resources and guests in place while a daemon restarts its program (P1 to P4 in docs/dev/rules.md).
 //!
 //! A restart may take longer than a *lease*, the time for which the peer has promised not to take over. Then the
-//! guardians would kill the guests, and the peer would boot them. So the Primary *announces* its restart:
+//! *guardians*, which fence the guests when the lease expires, would kill them, and the peer would boot them. So the
+//! Primary *announces* its restart:
 //!
 //! 1. Its heartbeats (*beacons*) ask for a *grant*, the peer's promise, of [`RESTART_GRANT`].
 //! 2. The peer records on its disk that it has given such a grant, since it may restart, too. Then it adds a *receipt*
@@ -12,7 +13,8 @@
 //! An announcement is a beacon whose `relied_on_ms` is [`RESTART_GRANT`], so a peer of an older version waits as long.
 //! It sends no receipt. The engine's lease is never prolonged: no request is answered because of a restart.
 //!
-//! This file has what concerns the whole node; `resource/restart.rs` has the rest.
+//! This file has the node-wide state, which is the peer's on-disk record of step 2, and the functions by which the
+//! daemon reports a restart to the controller. The leases and grants of each resource are in `resource/restart.rs`.
 
 use core::time::Duration;
 
@@ -33,7 +35,8 @@ pub(crate) const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time between two announcements. The first answer has no receipt, so the restart waits for the second.
 pub(super) const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The receipt, as an entry among the grants of an answer. No Primary serves in a view without a number.
+/// The receipt is encoded as this extra entry among the grants of a beacon's answer. It cannot be mistaken for a real
+/// grant, because no Primary serves under `ViewNumber::NONE`.
 pub(super) const RECEIPT: (ResourceId, ViewNumber) = (ResourceId(0), ViewNumber::NONE);
 
 /// How long guests may run after an announcement was sent that got a receipt. What is left of the grant covers their
@@ -43,7 +46,8 @@ pub fn restart_lease(timing: &Timing) -> Duration {
     certain.saturating_sub(timing.relied_on() - timing.lease)
 }
 
-/// The state of this node's record that it waits for its peer's restart. One change of it is under way at a time.
+/// The state of the on-disk record that this node has given its peer a restart grant. Only one write or removal of the
+/// record is in flight at a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum RestartRecord {
     #[default]
@@ -66,6 +70,7 @@ impl RestartRecord {
     }
 }
 
+/// Asks the daemon to write the record if `is_awaited`, and otherwise to remove it.
 fn change_record(is_awaited: bool) -> Action {
     Action::Event(ControllerEvent::PeerRestart { is_awaited })
 }

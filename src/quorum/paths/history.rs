@@ -1,9 +1,12 @@
-//! Judges one path by the fates of its probes.
+//! Grades one network path to another node by the results of its recent *probes*: UDP datagrams that the other node
+//! echoes. The meter (`meter.rs`) reports each probe as echoed or lost. Replication leaves a path that has a defect,
+//! and avoids it for [`HOLD_DOWN`].
 //!
-//! Consecutive losses form a *gap*, and a long gap is an *outage*. Gaps are counted rather than packets, so a switch that
-//! reboots once is no defect. A full queue drops packets too, but it also delays those that pass. So a gap beside a
-//! delayed echo is put down to congestion, unless far more is lost than TCP causes by filling a link. Two hosts that
-//! are quiet fill no queue: then a delay excuses nothing, and is itself a defect if it is long and lasts.
+//! Consecutive losses form a *gap*, and a long gap is an *outage*. Gaps are counted rather than packets, so a switch
+//! that reboots once is no defect. A full queue drops packets too, but it also delays those that pass. So a gap next to
+//! a delayed echo is attributed to congestion, unless far more is lost than TCP causes by saturating a link. If both
+//! hosts are *quiet* (have little traffic), they cannot have filled a queue. Then a delay excuses no loss, and is
+//! itself a defect if it is long and persists.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -43,6 +46,7 @@ const BASELINE_LIFE: Duration = Duration::from_secs(6 * 3600);
 /// The recent probes of one path. Times are those at which probes were sent.
 #[derive(Debug, Default)]
 pub(super) struct History {
+    /// The loss, in percent, from which the path is defective.
     loss_percent_min: u32,
     /// The probes of the last [`WINDOW`], apart from outages.
     samples: VecDeque<Sample>,
@@ -52,10 +56,13 @@ pub(super) struct History {
     /// The least round-trip time of small and of large probes, and when it was measured.
     baselines: [Option<(Duration, Instant)>; 2],
     newest_echo: Option<Echo>,
+    /// Since when all echoes have been slow.
     slow_since: Option<Instant>,
+    /// Until when the path is probed faster, because of a loss.
     suspect_until: Instant,
     /// The newest defect, and its last sign.
     defect: Option<(Defect, Instant)>,
+    /// End of the hold-down after a defect.
     avoided_until: Instant,
 }
 
@@ -63,11 +70,11 @@ pub(super) struct History {
 struct Sample {
     sent: Instant,
     is_large: bool,
-    fate: Fate,
+    outcome: ProbeOutcome,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum ProbeOutcome {
     Echoed,
     Lost,
     LostInCongestion,
@@ -107,6 +114,8 @@ impl History {
         (self.gap, self.newest_echo, self.slow_since) = (Gap::None, None, None);
     }
 
+    /// Records a lost probe. It is classified when the next echo ends its gap. Losses before the first echo are
+    /// ignored.
     pub(super) fn note_loss(&mut self, sent: Instant, is_large: bool) {
         let Some(before) = self.newest_echo else {
             return;
@@ -114,7 +123,7 @@ impl History {
         let sample = Sample {
             sent,
             is_large,
-            fate: Fate::Lost,
+            outcome: ProbeOutcome::Lost,
         };
         match &mut self.gap {
             Gap::None => self.gap = Gap::Short(vec![sample]),
@@ -137,7 +146,8 @@ impl History {
         }
     }
 
-    /// `is_quiet` is called only for a delayed echo.
+    /// Records an echoed probe, which ends the current gap, and checks the path for delay and loss. `is_quiet` tells
+    /// whether both hosts have little traffic; it is called only for a delayed echo.
     pub(super) fn note_echo(
         &mut self,
         sent: Instant,
@@ -160,7 +170,7 @@ impl History {
         } else if !echo.is_congested
             && sent.since(*self.slow_since.get_or_insert(sent.plus(round_trip))) >= SLOW_FOR
         {
-            self.condemn(Defect::Slow { round_trip, usual }, sent);
+            self.record_defect(Defect::Slow { round_trip, usual }, sent);
         }
         let before = self.newest_echo.replace(echo);
         let expired = self
@@ -168,25 +178,26 @@ impl History {
             .partition_point(|sample| sent.since(sample.sent) >= WINDOW);
         self.samples.drain(..expired);
         if let Gap::Short(lost) = core::mem::take(&mut self.gap) {
-            let fate = match echo.is_congested || before.is_some_and(|echo| echo.is_congested) {
-                true => Fate::LostInCongestion,
-                false => Fate::Lost,
+            let outcome = match echo.is_congested || before.is_some_and(|echo| echo.is_congested) {
+                true => ProbeOutcome::LostInCongestion,
+                false => ProbeOutcome::Lost,
             };
             self.samples
-                .extend(lost.into_iter().map(|sample| Sample { fate, ..sample }));
+                .extend(lost.into_iter().map(|sample| Sample { outcome, ..sample }));
             self.suspect_until = sent.plus(SUSPECT_FOR);
-            let is_lossy = self.exceeds(self.loss_percent_min, GAPS_MIN, |fate| fate == Fate::Lost)
-                || self.exceeds(CONGESTION_PERCENT_MAX, 4 * GAPS_MIN, |fate| {
-                    fate != Fate::Echoed
-                });
+            let is_lossy = self.exceeds(self.loss_percent_min, GAPS_MIN, |outcome| {
+                outcome == ProbeOutcome::Lost
+            }) || self.exceeds(CONGESTION_PERCENT_MAX, 4 * GAPS_MIN, |outcome| {
+                outcome != ProbeOutcome::Echoed
+            });
             if is_lossy {
-                self.condemn(self.loss(), sent);
+                self.record_defect(self.loss(), sent);
             }
         }
         self.samples.push_back(Sample {
             sent,
             is_large,
-            fate: Fate::Echoed,
+            outcome: ProbeOutcome::Echoed,
         });
     }
 
@@ -226,20 +237,25 @@ impl History {
         self.outages.push_back(now);
         self.suspect_until = now.plus(SUSPECT_FOR);
         if self.outages.len() >= OUTAGES_MIN {
-            self.condemn(Defect::Flapping(self.outages.len()), now);
+            self.record_defect(Defect::Flapping(self.outages.len()), now);
         }
     }
 
-    fn condemn(&mut self, defect: Defect, now: Instant) {
+    fn record_defect(&mut self, defect: Defect, now: Instant) {
         self.defect = Some((defect, now));
         self.avoided_until = now.plus(HOLD_DOWN);
     }
 
     /// Whether the losses that `counts` selects reach `percent` of the probes, in at least `gaps_min` gaps.
-    fn exceeds(&self, percent: u32, gaps_min: usize, counts: impl Fn(Fate) -> bool) -> bool {
+    fn exceeds(
+        &self,
+        percent: u32,
+        gaps_min: usize,
+        counts: impl Fn(ProbeOutcome) -> bool,
+    ) -> bool {
         let (mut gaps, mut lost, mut is_in_gap) = (Vec::new(), 0, false);
         for sample in &self.samples {
-            let is_lost = counts(sample.fate);
+            let is_lost = counts(sample.outcome);
             gaps.extend((is_lost && !is_in_gap).then_some(sample.sent));
             (lost, is_in_gap) = (lost + u32::from(is_lost), is_lost);
         }
@@ -248,12 +264,13 @@ impl History {
             && lost * 100 >= percent * count(self.samples.iter()).sent
     }
 
-    /// Counts from the first loss on, since earlier probes would make a new defect look harmless.
+    /// Describes the loss as a defect. Counts from the first lost probe on, since earlier probes would make a new
+    /// defect look harmless.
     fn loss(&self) -> Defect {
         let samples = || {
             self.samples
                 .iter()
-                .skip_while(|sample| sample.fate == Fate::Echoed)
+                .skip_while(|sample| sample.outcome == ProbeOutcome::Echoed)
         };
         let (all, large) = (
             count(samples()),
@@ -270,6 +287,6 @@ impl History {
 fn count<'a>(samples: impl Iterator<Item = &'a Sample>) -> Count {
     samples.fold(Count::default(), |count, sample| Count {
         sent: count.sent + 1,
-        lost: count.lost + u32::from(sample.fate != Fate::Echoed),
+        lost: count.lost + u32::from(sample.outcome != ProbeOutcome::Echoed),
     })
 }

@@ -1,8 +1,10 @@
-//! Schedules the probes of one other node, and decides which of them were lost.
+//! Measures packet loss on all network paths to one other node: schedules *probes*, UDP datagrams that the node echoes,
+//! and decides which of them were lost. The daemon sends the probes and feeds the echoes back. Each path's `History`
+//! turns the results into a *grade* (good, recovering or bad), by which replication chooses its path.
 //!
-//! Probes leave in *rounds*: a small and a large one on each path. No timeout makes a probe lost, because a dead or busy
-//! node would then condemn its paths. It is lost only once the node has echoed another probe of that round or of a later
-//! one.
+//! Probes leave in *rounds*: a small and a large one on each path, since an MTU mismatch drops only large packets. No
+//! timeout makes a probe lost, because all paths to a dead or busy node would then look defective. A probe is lost only
+//! once the node has echoed another probe of the same round or of a later one.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -12,17 +14,19 @@ use replicator::types::{Instant, NodeId};
 use super::history::History;
 use super::{Grade, Probe, Quality, WINDOW};
 
-/// Least times between rounds. Each is a little less than a multiple of the beacons' interval, whose wake-ups they use.
+/// Least times between rounds. Each is a little less than a multiple of the heartbeat interval, so that probes can use
+/// the heartbeats' wake-ups.
 const PEER_INTERVAL: Duration = Duration::from_millis(350);
 const ARBITRATOR_INTERVAL: Duration = Duration::from_millis(1350);
-/// The same after a loss, which more probes confirm or refute sooner.
+/// Least time between rounds after a loss: more probes confirm or refute a defect sooner.
 const SUSPECT_INTERVAL: Duration = Duration::from_millis(150);
-/// The loss that makes a path bad, in percent. TCP suffers long before votes do.
+/// The loss that makes a path bad, in percent. Replication over TCP suffers at far less loss than the arbitrator's
+/// votes.
 const PEER_LOSS_PERCENT: u32 = 1;
 const ARBITRATOR_LOSS_PERCENT: u32 = 4;
 /// An echo is lost if it comes this long after the first one of its round. The kernel keeps packets through a short
 /// loss of the carrier, and delivers them late.
-const STRAGGLER: Duration = Duration::from_millis(500);
+const LATE_ECHO_AFTER: Duration = Duration::from_millis(500);
 /// A path gets large probes only for this many rounds after an echo. Those to a dead host wait for ARP, and would fill the
 /// socket's buffer, which votes need.
 const LARGE_WITHIN_ROUNDS: u8 = 3;
@@ -34,14 +38,15 @@ const ROUNDS_MAX: usize = 32;
 pub struct Meter {
     interval: Duration,
     due: Instant,
-    /// [`Probe::epoch`] of the newest echo.
+    /// [`Probe::epoch`] of the newest echo. It changes when the other node was not listening, as during a restart.
     epoch: Option<u64>,
-    /// [`Probe::is_busy`] of the newest echo.
+    /// Whether the other node has reported enough traffic to fill a queue, in its newest echo.
     is_other_busy: bool,
     rounds: VecDeque<Round>,
     paths: Vec<Path>,
 }
 
+/// The probes that were sent at one time.
 #[derive(Debug)]
 struct Round {
     sent: Instant,
@@ -49,6 +54,7 @@ struct Round {
     probes: Vec<Outstanding>,
 }
 
+/// One probe of a round. `round_trip` is `None` unless its echo has arrived in time.
 #[derive(Debug)]
 struct Outstanding {
     path: usize,
@@ -60,7 +66,7 @@ struct Outstanding {
 struct Path {
     history: History,
     rounds_since_echo: u8,
-    /// The other node's [`Probe::len_max`].
+    /// The longest datagram that the other node can echo on this path without fragmentation.
     len_max: u16,
     /// The other node's grade, and when it arrived.
     remote_grade: (Grade, Instant),
@@ -146,7 +152,7 @@ impl Meter {
         else {
             return false;
         };
-        if now.since(*round.first_echo.get_or_insert(now)) < STRAGGLER {
+        if now.since(*round.first_echo.get_or_insert(now)) < LATE_ECHO_AFTER {
             probe.round_trip = Some(now.since(echo.sent));
         }
         let path = &mut self.paths[index];
@@ -191,7 +197,7 @@ impl Meter {
         let is_over = |round: &Round| {
             round
                 .first_echo
-                .is_some_and(|at| now.since(at) >= STRAGGLER)
+                .is_some_and(|at| now.since(at) >= LATE_ECHO_AFTER)
         };
         let count = self
             .rounds

@@ -1,7 +1,9 @@
-//! The datagram that probes a path, and its echo (docs/dev/protocol.md#probes).
+//! The UDP datagram that measures loss and round-trip time on one network path between two nodes, and its echo
+//! (docs/dev/protocol.md#probes). The receiver sends each probe back; padding makes some probes large, to detect an MTU
+//! mismatch.
 //!
-//! It has a magic of its own, so a node of version 0.4.0 drops it silently. Sender, receiver and cluster lie where a
-//! beacon has them, so it is sealed and dispatched like one.
+//! A probe has its own magic number, so a node of version 0.4.0 drops it silently. Sender, receiver and cluster are at
+//! the same offsets as in a heartbeat (*beacon*), so the same code dispatches both and appends their *seal*, an HMAC.
 
 use replicator::types::{Instant, NodeId};
 

@@ -1,4 +1,8 @@
-//! What makes the device a virtio block device: its features, its configuration space and its requests.
+//! The virtio-blk protocol: the device's feature bits, its configuration space, and the parser for a guest's requests.
+//!
+//! A request arrives as a descriptor *chain*: a header and any write data in device-readable buffers, then any read
+//! data and a status byte in device-writable buffers. [`Disk::parse`] checks it against the size of the disk, since the
+//! guest is not trusted. The result is either a [`Request`] for the storage behind the device, or an immediate status.
 
 use vm_memory::GuestMemoryMmap;
 
@@ -118,16 +122,18 @@ pub(crate) enum Parsed<B> {
     Request(Request<B>),
     /// A read or write: its first part, and what is left after that.
     Transfer(Request<B>, Option<Transfer>),
+    /// `GET_ID`: the guest asks for the serial number.
     Id,
     /// It is answered without the disk.
     Answer(Status),
 }
 
-/// The disk as a guest has it.
+/// The properties of the disk that are needed to parse a request.
 #[derive(Clone, Copy)]
 pub(crate) struct Disk {
     /// In bytes.
     pub(crate) len: u64,
+    /// The driver has not negotiated `FLUSH`, so every write must be durable before it is answered.
     pub(crate) is_write_through: bool,
 }
 
@@ -145,8 +151,8 @@ impl Disk {
             u32::from_le_bytes(field(&header, 0)),
             u64::from_le_bytes(field(&header, 8)),
         );
-        let given = chain.readable.len() - HEADER_LEN;
-        let wanted = chain
+        let payload_len = chain.readable.len() - HEADER_LEN;
+        let reply_len = chain
             .writable
             .len()
             .checked_sub(1)
@@ -160,7 +166,7 @@ impl Disk {
             Ok(first.map(|first| Parsed::Transfer(first, transfer.rest())))
         };
         let fua = self.is_write_through;
-        Ok(Some(match (kind, given, wanted) {
+        Ok(Some(match (kind, payload_len, reply_len) {
             (kind::READ | kind::WRITE, 0, 0) => Parsed::Answer(Status::Ok),
             (kind::READ, 0, len) => return transfer(Direction::Read, len),
             (kind::WRITE, len, 0) => return transfer(Direction::Write { fua }, len),
@@ -176,6 +182,7 @@ impl Disk {
         }))
     }
 
+    /// Parses the single range of a discard or write-zeroes request: sector, number of sectors, flags.
     fn parse_range<B>(self, kind: u32, range: &[u8]) -> Parsed<B> {
         let (sectors, flags) = (
             u32::from_le_bytes(field(range, 8)),

@@ -1,7 +1,9 @@
-//! Reads a descriptor chain, and copies bytes from and to its buffers.
+//! Reads a descriptor chain of a split virtqueue, which lists the guest buffers of one request, and copies bytes from
+//! and to these buffers. The guest is not trusted, so every index, address and length is checked. Writes are recorded
+//! in the dirty log, so that a live migration sends the changed pages again.
 //!
-//! The iterator of `virtio-queue` cannot begin at a recovered head, and ends at a malformed descriptor as if the chain
-//! were complete.
+//! The iterator of the `virtio-queue` crate does not suffice. It cannot begin at a given head descriptor, which is
+//! needed to resubmit requests after a reconnect, and it ends at a malformed descriptor as if the chain were complete.
 
 use core::ops::Range;
 

@@ -1,4 +1,8 @@
-//! Frames messages on a Unix socket. The `vhost` crate does that too, but waits for the rest of a message.
+//! Sends and receives vhost-user messages on the Unix socket to a *client*, the vhost-user front end (QEMU). A message
+//! is a header, a payload, and file descriptors passed with `SCM_RIGHTS`.
+//!
+//! The `vhost` crate can do that too, but blocks until the rest of a message arrives. Here a partial message is
+//! buffered, so a stalled client cannot block the event loop.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;

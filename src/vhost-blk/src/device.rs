@@ -1,4 +1,15 @@
-//! One connection: its messages, its queues, and the requests under way.
+//! The vhost-user-blk back end for one connection: handles the control messages of the *client* (QEMU), and passes a
+//! guest's requests from its virtqueues to the owner of the [`Device`], which does the I/O.
+//!
+//! Nothing here blocks. The owner's event loop moves each request through three steps:
+//!
+//! 1. [`Device::take`] reads it from a virtqueue, and gives it a [`Tag`].
+//! 2. [`Device::complete`] stores its result.
+//! 3. [`Device::publish`] puts it into the used ring and interrupts the guest. Only now is it acknowledged.
+//!
+//! A *kick* is the guest's eventfd notification that a queue has new requests; [`Device::poll`] handles kicks and
+//! control messages. A very long read or write is handed out in several *parts* under one tag. If the guest corrupts a
+//! ring, the device is *halted*: it takes no new requests until the client has stopped all its queues.
 
 use std::collections::VecDeque;
 use std::mem::MaybeUninit;
@@ -95,8 +106,9 @@ struct Capacity {
     len: Option<u64>,
     /// What the client has read on this connection, or was asked to read.
     told: Option<u64>,
-    /// What it has read.
+    /// The size that the client has last read from the configuration space.
     read: Option<u64>,
+    /// The socket for messages from the back end to the client, on which a change of the size is announced.
     channel: Option<OwnedFd>,
 }
 
@@ -117,12 +129,16 @@ pub struct Device {
     next_queue: usize,
     /// By tag. Entries are used again, with their allocations.
     pending: Vec<Pending>,
+    /// Tags that are not in use.
     free: Vec<Tag>,
+    /// Tags of requests that are completed, but not yet published.
     completed: Vec<Tag>,
     /// Long reads and writes between two parts. They continue even on a halted device, or its queues could not stop.
     unfinished: VecDeque<(Tag, Transfer)>,
-    /// The queue whose position the client waits for.
+    /// The queue that the client is stopping. Its `GET_VRING_BASE` is answered once that queue has no request in
+    /// flight.
     stopping: Option<u8>,
+    /// The guest has corrupted a ring, so no new requests are taken.
     is_halted: bool,
     /// The client has stopped all its queues, and has not begun to start them again.
     is_shut_down: bool,
@@ -189,6 +205,7 @@ impl Device {
         self.look_at_polled(Queue::enable_kicks)
     }
 
+    /// Applies `look` to each queue whose kicks are suppressed. Returns whether any of them may have requests.
     fn look_at_polled(&mut self, look: fn(&mut Queue, &Shared) -> bool) -> bool {
         let (may_take, mut has_found) = (self.may_take(), false);
         for queue in self.queues.iter_mut().filter(|it| it.is_polled()) {
@@ -355,6 +372,7 @@ impl Device {
         Some(self.shared.memory).filter(|it| !it.is_empty())
     }
 
+    /// Whether the rings may be read: the disk is served, the device is not halted, and no dirty log is awaited.
     fn may_take(&self) -> bool {
         self.capacity.len.is_some() && !self.is_halted && !self.shared.log.is_awaited()
     }
@@ -381,6 +399,7 @@ impl Device {
         })
     }
 
+    /// Takes a new request from the next kicked queue, round-robin.
     fn take_next<P: Pool>(&mut self, pool: &mut P) -> Result<Taken<P::Buffer>, RingError> {
         let Some(len) = self.capacity.len.filter(|_| self.has_requests()) else {
             return Ok(Taken::Nothing);

@@ -1,4 +1,6 @@
-//! What ends a connection, and what only halts its device.
+//! The errors of a vhost-user block device. An [`Error`] is a fault of the *client* (QEMU, the "it" of the messages) or
+//! of the connection, and closes the connection. A [`RingError`] is a virtqueue that the guest has corrupted, and only
+//! halts the device.
 
 use std::io;
 
@@ -32,7 +34,8 @@ pub enum Error {
     /// The client asked for the size of the disk before [`Device::serve`](crate::Device::serve).
     #[error("it is not served")]
     NotServed,
-    /// An access to such memory could wait for a disk or a server.
+    /// The client shares a file that is not in RAM. A page fault in it could block the event loop on a disk or a
+    /// server.
     #[error("its memory is not in a memfd, in tmpfs or in hugetlbfs")]
     NotInMemory,
     /// The client has truncated a file that it shares, or the kernel has no page for it.

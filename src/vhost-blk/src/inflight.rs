@@ -1,7 +1,10 @@
-//! Records which requests are under way, in memory that the client keeps and hands to the next connection.
+//! vhost-user inflight I/O tracking: records which of a guest's requests have been taken but not completed, so that
+//! they can be resubmitted after a restart of the daemon. The record is in a memfd that the *client* (QEMU) keeps and
+//! hands to the next connection.
 //!
-//! Requests complete out of order, so the rings alone do not say which ones are left. The layout is the one that the
-//! vhost-user specification suggests for split rings; a batch is always one request.
+//! Requests complete out of order, so the rings alone do not say which ones are left. A request is identified by its
+//! *head*, the index of its first descriptor. The layout is the one that the vhost-user specification suggests for
+//! split rings; a batch is always one request.
 //!
 //! Invariant: wherever this process ends, the requests taken from a ring are those in the used ring and those that
 //! [`Record::recover`] returns.
@@ -114,7 +117,9 @@ pub(crate) struct Record<'a> {
 }
 
 impl Record<'_> {
-    /// `used_index`: that of the used ring. `None` if the record is new.
+    /// Returns the requests that an earlier connection has left in flight, or `None` if the record is new. `used_index`
+    /// is the index of the used ring. If that is one ahead of the record, the earlier process ended in the middle of a
+    /// completion, which is finished here.
     pub(crate) fn recover(&self, used_index: u16) -> Result<Option<Recovered>, RingError> {
         if self.load::<u16>(VERSION) == 0 {
             self.store(ENTRY_COUNT, self.size);
@@ -141,6 +146,7 @@ impl Record<'_> {
         }))
     }
 
+    /// Marks a request as in flight. `sequence` gives the order of resubmission.
     pub(crate) fn note_taken(&self, head: u16, sequence: u64) {
         self.store(entry(head) + SEQUENCE, sequence);
         self.store(entry(head), 1_u8);

@@ -1,4 +1,8 @@
-//! The guest's memory as its client shares it, and the log of the pages that the device changes.
+//! The guest's RAM, which the vhost-user *client* (QEMU) shares as a set of regions in files, and the dirty log of a
+//! live migration.
+//!
+//! [`Memory`] maps the regions and follows the client's changes to them, such as memory hotplug, while requests are in
+//! flight. [`DirtyLog`] is a bitmap, also shared with QEMU, of the guest pages that the device has written.
 
 use std::cell::Cell;
 use std::io;
@@ -57,8 +61,10 @@ impl Region {
 /// requests go on. So a removed region stays accessible until it is replaced, or until [`Self::take_removed`].
 #[derive(Default)]
 pub(crate) struct Memory {
+    /// Resolves guest addresses, over both `regions` and `removed`.
     table: GuestMemoryMmap,
     regions: Vec<Region>,
+    /// Regions that the client has removed, but that requests may still access.
     removed: Vec<Region>,
     /// Replaced regions. Unmapping one may take seconds, so the event loop leaves that to [`Self::take_removed`].
     retired: Vec<Region>,
@@ -73,6 +79,7 @@ impl Memory {
         self.regions.is_empty() && self.removed.is_empty() && self.retired.is_empty()
     }
 
+    /// Whether all accesses have reached the client's files, which fails if the client has truncated one.
     pub(crate) fn is_intact(&self) -> bool {
         self.regions
             .iter()
@@ -94,6 +101,7 @@ impl Memory {
             .ok_or(Error::Malformed(FrontendReq::SET_MEM_TABLE))
     }
 
+    /// Maps a new region. Of removed regions that overlap it, only the parts outside of it stay accessible.
     pub(crate) fn add(&mut self, place: VhostUserMemoryRegion, fd: OwnedFd) -> Result<(), Error> {
         if self.regions.len() >= REGIONS_MAX {
             return Err(io::Error::from(io::ErrorKind::OutOfMemory).into());
@@ -134,10 +142,10 @@ impl Memory {
         Some(removed)
     }
 
-    /// `None` if regions overlap; the table is then empty.
+    /// Rebuilds `table`. Returns `None` if regions overlap; the table is then empty.
     fn rebuild(&mut self) -> Option<()> {
         self.table = GuestMemoryMmap::default();
-        // Only a client that never pauses gets here.
+        // Bounds the list. It grows this long only if the client never pauses long enough for `take_removed`.
         self.retired
             .drain(..self.retired.len().saturating_sub(REGIONS_MAX));
         let mut all: Vec<_> = self.regions.iter().chain(&self.removed).collect();
@@ -170,6 +178,7 @@ impl Memory {
 pub(crate) struct DirtyLog {
     bits: Option<Mapping>,
     is_on: bool,
+    /// A page was written that the log has no bit for, so the migration would lose the change.
     has_missed: Cell<bool>,
 }
 
@@ -184,6 +193,7 @@ impl DirtyLog {
         self.bits = None;
     }
 
+    /// Turns logging on or off, following the client's `LOG_ALL` feature.
     pub(crate) fn switch(&mut self, is_on: bool) {
         if std::mem::replace(&mut self.is_on, is_on) && !is_on {
             self.unmap();

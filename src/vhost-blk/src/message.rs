@@ -1,4 +1,6 @@
-//! Decodes and checks the messages of a client, as far as that needs no state.
+//! Decodes the vhost-user control messages of a *client* (QEMU) into typed values. The client is not trusted: the
+//! length of each payload, the ranges of its values and the number of its file descriptors are checked here. Checks
+//! that depend on the state of the device are left to the caller.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -19,6 +21,7 @@ pub(crate) const QUEUE_SIZE_MAX: u16 = 1024;
 /// Most bytes of configuration space that a client may ask for.
 const CONFIG_LEN_MAX: u32 = 256;
 
+/// A valid message. Most variants are named after their vhost-user request.
 pub(crate) enum Message {
     /// Changes nothing here.
     Ignored,
@@ -40,13 +43,17 @@ pub(crate) enum Message {
     Queue(u8, QueueMessage),
 }
 
+/// A message about one virtqueue.
 pub(crate) enum QueueMessage {
     SetSize(u16),
     SetBase(u16),
     SetAddresses(VhostUserVringAddr),
+    /// `SET_VRING_KICK`, with the eventfd by which the guest announces requests.
     Start(OwnedFd),
+    /// `SET_VRING_CALL`, with the eventfd that interrupts the guest.
     SetCall(Option<OwnedFd>),
     Enable(bool),
+    /// `GET_VRING_BASE`, which stops the queue and asks for its position.
     Stop,
 }
 
@@ -167,7 +174,7 @@ fn event(word: Option<u64>, fds: Vec<OwnedFd>) -> Option<(u8, Option<OwnedFd>)> 
     }
 }
 
-/// A write to anything else could wait, or raise SIGPIPE.
+/// Whether `fd` is an eventfd. A write to another kind of descriptor could block, or raise SIGPIPE.
 fn is_eventfd(fd: &OwnedFd) -> bool {
     let target = std::fs::read_link(format!("/proc/self/fd/{}", fd.as_raw_fd()));
     target.is_ok_and(|it| it.as_os_str() == "anon_inode:[eventfd]")

@@ -1,4 +1,12 @@
-//! One split virtqueue: how its client has set it up, and its rings while it runs.
+//! One split virtqueue of a vhost-user block device: the settings that the *client* (QEMU) has sent for it, and access
+//! to its rings while it runs.
+//!
+//! The device reads the next request with [`Queue::peek`], takes it with [`Queue::consume`] once it has memory for it,
+//! and returns it with [`Queue::complete`]. A request is identified by its *head*, the index of its first descriptor. A
+//! *kick* is the guest's eventfd notification of new requests; `call` is the eventfd that interrupts the guest.
+//!
+//! Taken requests are noted in the *inflight record*, shared memory that outlives the connection. After a reconnect,
+//! the requests found there are resubmitted before any new ones.
 
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
@@ -27,7 +35,7 @@ pub(crate) struct Shared {
     pub(crate) log: DirtyLog,
     /// Changes only while no queue runs.
     pub(crate) inflight: Option<Inflight>,
-    /// See [`Device::polled`](crate::Device::polled).
+    /// The owner busy-polls the rings, so kicks stay suppressed even when a ring is empty.
     pub(crate) is_polled: bool,
 }
 
@@ -70,7 +78,7 @@ struct Rings {
     /// The guest was told that it need not kick.
     is_suppressed: bool,
     /// The used ring has changed since the guest was last notified.
-    has_news: bool,
+    has_unnotified_completions: bool,
 }
 
 impl Queue {
@@ -223,16 +231,20 @@ impl Queue {
         }
         rings.is_taken[usize::from(head)] = false;
         rings.in_flight -= 1;
-        rings.has_news = true;
+        rings.has_unnotified_completions = true;
         Ok(())
     }
 
     /// Interrupts the guest for the requests completed since the last call, unless it has asked not to be.
     pub(crate) fn notify(&mut self, shared: &Shared) -> Result<(), RingError> {
-        let Some(rings) = self.rings.as_mut().filter(|it| it.has_news) else {
+        let Some(rings) = self
+            .rings
+            .as_mut()
+            .filter(|it| it.has_unnotified_completions)
+        else {
             return Ok(());
         };
-        rings.has_news = false;
+        rings.has_unnotified_completions = false;
         let memory = shared.memory.table();
         let mut is_wanted = rings.queue.needs_notification(memory)?;
         if !rings.queue.event_idx_enabled() {
@@ -272,6 +284,7 @@ impl Queue {
             .transpose()
     }
 
+    /// Validates the rings in the guest's memory, and recovers the requests that an earlier connection left in flight.
     fn open(&self, shared: &Shared) -> Result<Rings, RingError> {
         let memory = shared.memory.table();
         let translate = |address| shared.memory.translate(address).ok_or(RingError::Address);
@@ -306,7 +319,7 @@ impl Queue {
             is_taken: vec![false; self.size.into()],
             in_flight: 0,
             is_suppressed: false,
-            has_news: false,
+            has_unnotified_completions: false,
         })
     }
 }
@@ -332,7 +345,7 @@ impl Rings {
     }
 }
 
-/// Logs the whole used ring, which has three pages at most.
+/// Marks the whole used ring, which has three pages at most, in the dirty log of a live migration.
 fn log_used_ring(shared: &Shared, addresses: &VhostUserVringAddr, size: u16) {
     if addresses.flags & VhostUserVringAddrFlags::VHOST_VRING_F_LOG.bits() != 0 {
         shared

@@ -39,8 +39,9 @@ impl Controller {
         }
     }
 
-    /// Postpones the next beacon if the arbitrator has answered the last one in time. `from` has answered the beacon
-    /// with the send time `sent`.
+    /// Handles the answer of `from` to the beacon with the send time `sent`. Each beacon to the arbitrator schedules
+    /// its own retry. If the answer arrives before that retry is due, the next beacon is postponed to the regular
+    /// interval.
     pub(crate) fn slow_down(&mut self, from: NodeId, sent: Instant) {
         let next = self.peers[from.index()].beacon_at;
         if from.is_data() || self.now >= next {
