@@ -1,4 +1,11 @@
-//! Reads a volume as one backup has it: its image and the backing files, checked against its digest list.
+//! Reads one volume of a backup sequentially, and verifies it on the way. Restores and verifications use this.
+//!
+//! A backup stores a volume as a qcow2 image whose backing files are the images of earlier backups; [`Stack`] merges
+//! their mappings. The backup also has a *digest list*, with the hash of each 64 KiB *cluster* that is not zero. A
+//! [`Chain`] walks both in step: each listed cluster must be mapped, and its data must match the digest.
+//!
+//! A verification may leave out the images of a backup that it has already found good, the *floor*. A cluster that no
+//! image above the floor maps must then have the same digest in both backups' lists.
 
 use super::digests::{self, Digest};
 use super::directory::{Directory, Part, VolumeRecord};
@@ -71,6 +78,7 @@ impl Chain {
         self.check_unmapped(u64::MAX).map(|()| None)
     }
 
+    /// Checks the clusters before `end` that no image maps: their digests must be those of the floor.
     fn check_unmapped(&mut self, end: u64) -> Result<()> {
         loop {
             let pair = [

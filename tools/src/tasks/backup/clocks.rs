@@ -1,7 +1,9 @@
-//! Compares the wall clocks of the hosts. The Primary's dates every backup, also one that the Secondary makes.
+//! Detects clock skew between the two hosts, for scheduled backups. Either host may make a backup, but the Primary's
+//! clock always dates it.
 //!
-//! If the clocks differ by a day, each host finds the other's backup too old or too new, and makes its own. Within days,
-//! retention has then replaced all earlier backups. So while they differ, only one host follows the schedule.
+//! If the clocks differ by a day, each host finds the other's backup too old or too new, and makes its own. Within
+//! days, retention has then replaced all earlier backups. So while the clocks differ, only one host follows the
+//! schedule.
 
 use replicator::types::{ConnectionState, Role};
 use twinblk_api::text::duration;

@@ -1,4 +1,10 @@
-//! The two kinds of [`Content`]: a snapshot on this host, and an NBD export.
+//! The two sources from which a backup reads a volume. Both implement [`Content`], which lists the ranges worth reading
+//! and reads them.
+//!
+//! - [`Disk`]: a snapshot on this host, as a file or block device. For an LVM thin snapshot, a [`Delta`] from
+//!   `thin_delta` tells which ranges are mapped or changed; otherwise only holes are skipped.
+//! - [`Export`]: an NBD export of the daemon or of QEMU, for a volume without snapshots. Holes are found by NBD block
+//!   status.
 
 use std::fs::File;
 use std::io;
@@ -68,7 +74,8 @@ impl Content for Disk {
 /// A volume as a guest reads it: the daemon checks its checksums, and gets a bad block from the peer.
 pub(super) struct Export {
     volume: u16,
-    /// At least one. A range is skipped only if each of them, asked in turn, calls it a hole.
+    /// At least one. A range is skipped only if each connection, asked in turn, reports a hole: QEMU's answer can be
+    /// wrong once, if it races with a discard of the guest.
     connections: Mutex<Vec<Nbd>>,
 }
 

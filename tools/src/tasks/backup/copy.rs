@@ -1,5 +1,9 @@
-//! Copies the clusters of one volume that differ from the previous backup. One thread reads and hashes, while the
-//! caller's compares and writes.
+//! Writes one volume of a backup: a qcow2 image with the 64 KiB *clusters* that differ from the previous backup, and a
+//! *digest list* with the hash of every cluster that is not zero.
+//!
+//! Changes are found by comparing each cluster's digest with the previous backup's list. A cluster that was listed
+//! there and is zero now gets a zero entry, which hides the backing file's data. One thread reads and hashes, while the
+//! calling thread compares and writes.
 
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -39,6 +43,8 @@ pub(super) struct Source<'a> {
     pub(super) backing: Option<(u32, &'a VolumeRecord)>,
 }
 
+/// What the reading thread sends to the writing one: a range of clusters that need not be read, or a batch with its
+/// digests (`None` for zeroes).
 enum Piece {
     Unchanged(Range<u64>),
     Read {
@@ -54,7 +60,7 @@ fn aligned(buffer: &mut [u8]) -> &mut [u8] {
 }
 
 impl Source<'_> {
-    /// Whether a rollback or a restore has left its marker in the volume.
+    /// Whether an interrupted rollback or restore has left its marker in the volume's first block.
     pub(super) fn is_half_written(&self) -> Result<bool> {
         let mut buffer = vec![0; 2 * ALIGNMENT];
         let block = &mut aligned(&mut buffer)[..ALIGNMENT];
@@ -112,7 +118,7 @@ impl Source<'_> {
         })
     }
 
-    /// Ends early, without an error, once the other thread has.
+    /// The reading thread. Returns early, without an error, if the writing thread has ended.
     fn send(
         &self,
         extents: Extents<'_>,
@@ -210,6 +216,7 @@ impl Target {
         self.zero_until(u64::MAX)
     }
 
+    /// Carries the digests of unchanged clusters over from the previous backup.
     fn keep(&mut self, clusters: Range<u64>) -> Result<()> {
         self.zero_until(clusters.start)?;
         while let Some((cluster, digest)) = self.previous.next_before(clusters.end)? {
@@ -218,6 +225,8 @@ impl Target {
         Ok(())
     }
 
+    /// Lists a cluster that was read, and writes it if it has changed. A cluster of zeroes is left to
+    /// [`Self::zero_until`].
     fn put(&mut self, cluster: u64, data: &[u8], digest: Option<Digest>) -> Result<()> {
         let Some(digest) = digest else {
             return Ok(());

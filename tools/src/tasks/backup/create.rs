@@ -1,4 +1,13 @@
-//! `backup RES --to DIR`: whether a backup is due here, and its steps.
+//! `twinadm backup RES --to DIR`: decides whether this host should make a backup now, and runs its three steps: verify
+//! the earlier backups, write the new one, and *drop* (delete) those that the retention [`Policy`] no longer keeps.
+//!
+//! Both hosts share the directory, and both run the schedule. The [`Trigger`] says whether an operator, a timer or the
+//! daemon's schedule has started this run. The [`Duty`] says which host should do the work: preferably an in-sync
+//! Secondary, which spares the guest's host. A scheduled run skips if the backup is the other host's, or if a fresh one
+//! exists; that is checked again under the directory's lock.
+//!
+//! The steps run as a *task*, a long command of which the daemon keeps a record. Results are reported to both daemons,
+//! for status and metrics.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +38,8 @@ type Outcome = Result<u8, Failure>;
 
 #[derive(PartialEq, Eq)]
 enum Step {
-    /// Dropping needs it in any case. Done first, it keeps the new backup from inheriting damage.
+    /// Verifies the earlier backups, which dropping requires anyway. Done first, it keeps the new backup from building
+    /// on a damaged one.
     Verify,
     Write,
     /// The planned backups go, unless damage is found.
@@ -58,8 +68,8 @@ pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Ou
     outcome
 }
 
-/// A move changes whose turn it is, so that is decided after it.
-/// `None` if no backup is due here.
+/// Makes a backup if one is due on this host, and returns the exit code; otherwise `None`. A running move of the
+/// resource is awaited first, since it changes which host has the duty.
 pub(super) fn run_if_due(
     context: &Context,
     arguments: &cli::BackupCreateArgs,
@@ -259,7 +269,8 @@ impl Backup<'_> {
         let (mut verifier, mut written) = (dir.map(Verifier::new), None);
         let may_be_frozen = pull::undo_inherited(self.context, task, &self.status.node)?;
         let mut steps = self.plan(dir)?;
-        // Only the writing repeats the thaw, so that must not wait for hours. Dropping verifies by itself.
+        // If an interrupted backup may have left the guest frozen, only `Write` retries the thaw, so it must not wait
+        // hours for a verification. `Drop` verifies what it needs by itself.
         steps.retain(|(step, _)| !may_be_frozen || *step != Step::Verify);
         task.perform(&steps, |step| {
             let (dir, verifier) = dir.zip(verifier.as_mut()).expect("this is no dry run");

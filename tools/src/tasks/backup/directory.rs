@@ -8,6 +8,11 @@
 //! ```
 //!
 //! Invariant: only the files of a dropped backup are removed, and only those with names that we give.
+//!
+//! A backup has a JSON *manifest*, and for each volume a qcow2 image and a list of its clusters' digests. An image's
+//! backing file is the image of an earlier backup. So a *dropped* backup, one that retention has deleted, keeps its
+//! images until no later backup needs them. Both hosts may use the directory, over NFS or SMB; `backup.lock` excludes
+//! the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};

@@ -1,4 +1,6 @@
-//! Which clusters of a source have to be read.
+//! The ranges of a volume that a backup has to look at, in *clusters* of 64 KiB. A snapshot or NBD export yields its
+//! allocated ranges as [`Extents`], so that holes are not read. With a thin snapshot, an extent may also be known to be
+//! unchanged since the previous backup.
 
 use std::ops::Range;
 

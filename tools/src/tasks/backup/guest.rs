@@ -1,4 +1,6 @@
-//! A guest's definition, UEFI variables and TPM state, as plain files beside the images.
+//! Saves a guest's libvirt definition, UEFI variables and TPM state into a backup, as plain files beside the disk
+//! images, and loads them again. The daemon supplies them as a [`GuestStateReport`]. Their checksums go into the
+//! backup's manifest, as a [`GuestRecord`].
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

@@ -1,8 +1,13 @@
-//! Which host backs a resource up. Pure.
+//! Decides from a resource's status which of the two hosts should back it up. Does no I/O.
+//!
+//! An in-sync Secondary is preferred, since that keeps the load off the host of the guest. Without one, the Primary
+//! does it. A host is [`Unfit`] if its replica may be stale. If the hosts' clocks differ, they cannot agree on when a
+//! backup is due, so the schedule is left to one of them.
 
 use replicator::types::{ConnectionState, DiskState, Role};
 use twinblk_api::ResourceStatus;
 
+/// This host's part in the backups of a resource.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Duty<'a> {
     /// This is the Secondary, or a Primary without an up-to-date one.

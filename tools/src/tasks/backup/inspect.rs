@@ -1,4 +1,8 @@
-//! `backup list` and `backup verify`. They need no daemon and no configuration.
+//! `twinadm backup list` and `backup verify`. They read only the backup directory, so they need no daemon and no
+//! configuration.
+//!
+//! `list` prints the *manifest*, the JSON description, of each backup. `verify` checks all data against their digests,
+//! and leaves a marker file for each damaged backup. Scheduled backups use [`verify_all`], too.
 
 use std::path::Path;
 

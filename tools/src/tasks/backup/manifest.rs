@@ -1,4 +1,9 @@
-//! The manifest of a backup, and what a valid one may contain.
+//! The *manifest* of a backup: the JSON file that says which resource and instant it shows, and has the checksums of
+//! its other files. It is written last, so only a complete backup has one. It may come from shared storage, so
+//! [`Manifest::parse`] checks its values and makes its texts safe to print.
+//!
+//! Each volume has a qcow2 image and a *digest list*, with the hash of every cluster that is not zero. A backup is
+//! *partial* if the guest has writable disks that are not in it.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +42,7 @@ pub(super) struct Manifest {
     pub(super) number: u32,
     pub(super) cluster: String,
     pub(super) resource: String,
-    /// Versions before 0.4.0 neither record nor check it.
+    /// Ids that tell this resource from others of the same name. Versions before 0.4.0 neither record nor check it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) identity: Option<ResourceIdentity>,
     /// The node whose replica was read.
@@ -144,6 +149,7 @@ impl Manifest {
         unix_seconds(&self.time).unwrap_or_default()
     }
 
+    /// Whether all volumes are all zeroes, so that their digest lists are empty.
     pub(super) fn is_blank(&self) -> bool {
         self.volumes.iter().all(|it| it.digests == checksum(&[]))
     }
@@ -158,7 +164,8 @@ impl Manifest {
 }
 
 impl VolumeRecord {
-    /// Whether that is the same volume, later. One that has shrunk is another one with the same number.
+    /// Whether the given volume is a later state of this one, so that its backup can be incremental. A volume that has
+    /// shrunk is another one with the same number.
     pub(super) fn is_continued_by(&self, volume: u16, generation: u64, size: u64) -> bool {
         self.volume == volume
             && self.generation.is_none_or(|it| it == generation)

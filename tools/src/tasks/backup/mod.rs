@@ -1,11 +1,15 @@
-//! Incremental backups as chains of qcow2 files, and restoring them.
+//! `twinadm backup` and `restore`: incremental backups of a resource into a directory, as chains of qcow2 files.
+//!
+//! Each backup has a JSON manifest, and for each volume a qcow2 image whose backing file is the previous backup's
+//! image. Beside it lies a list of *digests*, one hash for each 64 KiB cluster that is not zero. Comparing with the
+//! previous list decides what has changed, so neither the hosts nor the replication keep any state for backups.
+//!
+//! The data flow through the submodules like this:
 //!
 //! ```text
 //! create → writer → source → content → copy ─┬▶ qcow2 ── stack ─┬─ chain ─┬▶ verifier ─▶ inspect | retention
 //!              the previous backup's digests ┴▶ digests ────────┘         └▶ restore
 //! ```
-//!
-//! What has changed is decided by the digests in the directory, so the hosts and the engine keep no state for it.
 
 mod boot;
 mod browse;
@@ -72,7 +76,7 @@ pub(crate) fn restore(context: &Context, arguments: &cli::RestoreArgs) -> Result
     with_preamble(context, intent, || restore::restore(context, arguments))
 }
 
-/// Does not touch `directory`, which may hang.
+/// Describes the command for the daemon's list of tasks. Does not access `directory`, whose mount may hang.
 fn intent(kind: TaskKind, resource: &str, directory: &Path) -> Intent {
     let absolute = std::path::absolute(directory);
     Intent::new(kind, resource).subject(absolute.as_deref().unwrap_or(directory).display())

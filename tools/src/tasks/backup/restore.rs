@@ -1,4 +1,10 @@
-//! `restore`: verifies a backup, then replaces the content of a resource with it.
+//! `twinadm restore DIR --into RES`: overwrites the volumes of a resource, on both hosts, with a backup, and restores
+//! its guest's definition, UEFI variables and TPM state.
+//!
+//! The writing is done by a [`Replacement`], which snapshot rollbacks use, too; this file makes a [`Backup`] its
+//! [`Source`]. Before anything is overwritten, the saved volumes are paired with those of the [`Target`] resource, the
+//! user confirms the loss, and the needed data are verified against their digests. The restore runs as a *task*, whose
+//! record in the daemon lets an interrupted one be resumed.
 
 use std::ops::Range;
 
@@ -105,7 +111,7 @@ impl Backup {
                 .load_usable()
                 .ok()
                 .map(|it| it.checked.config);
-            // The row also has the numbers of removed inner volumes.
+            // The resource's layout (its row) also has the numbers of removed volumes, which cannot be used again.
             let row = config
                 .as_ref()
                 .and_then(|it| it.resource(name))

@@ -1,4 +1,9 @@
-//! Runs the daemon's scheduled backups, and tells both daemons about schedules and results.
+//! The link between `twinadm backup` and the daemons' backup schedule.
+//!
+//! When a `[backup]` schedule is due, the daemon starts `twinadm` as a worker, which enters at [`run_due`]. Before any
+//! backup, the configured mount point is checked and held open, so that a missing NFS mount does not fill the root
+//! disk. Schedules and results are sent to both daemons as [`BackupEvent`]s, from which they report overdue or failed
+//! backups. `backup unschedule` ends that expectation.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,12 @@
-//! Holds the volumes still while a backup reads them: by a snapshot, by QEMU, or else by keeping all clients out.
+//! Gives a backup a point-in-time image of a resource's volumes, a [`Source`]. [`Snapshots::take`] tries three ways, in
+//! this order:
+//!
+//! 1. A snapshot of this host's disks: LVM thin, LVM thick, or a reflink.
+//! 2. For a running guest on the Primary, libvirt's pull mode, in which QEMU exports the disks as they were.
+//! 3. For an unused resource on the Primary, a reservation that keeps all other NBD clients out.
+//!
+//! The [`Hold`] keeps that image stable, and [`Snapshots::check`] confirms after the copy that it was. A thin snapshot
+//! is kept as the *base* of the next backup, which then reads only the chunks that differ from it.
 
 use std::path::{Path, PathBuf};
 
@@ -287,6 +295,7 @@ impl<'a> Snapshots<'a> {
         })
     }
 
+    /// Reads the live volumes under a reservation. `no_snapshot` says why no snapshot was possible.
     fn unused(&self, no_snapshot: &str, role: Option<Role>) -> Result<Source> {
         let name = self.resource;
         let refusal = |why: &str| {

@@ -1,4 +1,9 @@
-//! An image and its backing files: which of them has each cluster of the volume.
+//! Resolves a chain of qcow2 images, as QEMU would: for each 64 KiB *cluster* of a volume, finds the uppermost image
+//! that maps it.
+//!
+//! The top [`Layer`] is the image of one backup, and its backing files are those of earlier backups in the same
+//! directory. No other backing file is followed. A caller may stop the chain above an earlier backup, the *floor*. The
+//! L2 tables of all layers are walked in step, so memory does not grow with the volume.
 
 use std::collections::BTreeMap;
 

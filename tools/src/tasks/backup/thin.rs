@@ -1,4 +1,6 @@
-//! Asks a thin pool which chunks of a snapshot are mapped, and which it shares with that of the previous backup.
+//! Lets a backup of an LVM thin snapshot skip what it need not read. `thin_delta` compares the snapshot's mappings with
+//! those of the *base*, the snapshot that the previous backup has read. Chunks that both share are unchanged, and
+//! unmapped chunks are zero. This file parses that XML report into [`Extents`] of 64 KiB clusters.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek};

@@ -1,4 +1,9 @@
-//! What has started a backup, and whether one is due. Pure.
+//! Decides whether a backup is due on this host, from what has started the run and from the age of the newest backup.
+//! Does no I/O.
+//!
+//! An operator's backup is always due. A timer or the daemon's schedule fires on both hosts, which share one directory.
+//! So a run is skipped if the newest backup is fresh, and the Primary leaves the work to its Secondary unless that has
+//! failed to do it.
 
 use twinblk_api::text::duration;
 
@@ -54,7 +59,8 @@ impl Trigger {
         left.or(is_fresh.then_some(NotDue::Fresh(age)))
     }
 
-    /// Whether the run that has made a fresh backup may have failed to drop the old ones, or to report it.
+    /// Whether this run, if it finds a fresh backup, should still apply the retention and report success: the run that
+    /// made that backup may have failed before doing so.
     pub(super) fn follows_up(self) -> bool {
         matches!(
             self,

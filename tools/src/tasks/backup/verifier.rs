@@ -1,4 +1,10 @@
-//! Finds out which backups are good, in data and in structure. Asked oldest first, it reads each image once.
+//! Verifies backups: the *structure* of each qcow2 image (header, tables, refcounts), and each data cluster against the
+//! digest that the backup recorded for it.
+//!
+//! An image's backing files are the images of earlier backups; together they form a *chain*. A [`Verifier`] remembers
+//! the backups that it has found good, and does not read their images again. So, asked oldest first, it reads each
+//! image once. [`check_restorable`] and [`extensible`] are the lighter checks before a restore and before an
+//! incremental backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 

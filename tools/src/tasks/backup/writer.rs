@@ -1,4 +1,10 @@
-//! Writes one backup, from the instant to the manifest.
+//! Writes one backup into a locked directory: takes a point-in-time image of the volumes (usually a snapshot), saves
+//! the guest's definition, UEFI variables and TPM state, copies each volume, checks that the image has stayed valid,
+//! and commits the *manifest*, the JSON file that makes the backup count.
+//!
+//! A volume's qcow2 image is incremental if the previous backup's is *extensible*: undamaged, and with a backing chain
+//! that is not too long. Otherwise it is a full one. A volume's *generation* tells it from an earlier volume with the
+//! same number.
 
 use std::path::Path;
 
@@ -87,7 +93,8 @@ impl BackupWriter<'_> {
             Coverage::Unknown(why) => (Vec::new(), Some(why)),
         };
         let mut source = snapshots.take(base, self.status, self.freeze)?;
-        // A snapshot is never dated before the last removal of a volume, however wrong the clock was then.
+        // A snapshot is never dated before the last removal of a volume, so after a wrong clock its time may lie in the
+        // future. The backup's time is therefore capped by the Primary's clock.
         let now = clocks::primary_unix_millis(self.context, &self.status.resources[0]);
         let time = rfc3339_seconds(source.unix_millis.min(now.unwrap_or(u64::MAX)));
         let domain = domain(self.context, &self.status.resources[0]);
@@ -118,7 +125,7 @@ impl BackupWriter<'_> {
         let volumes: Result<Vec<_>> = source.volumes.drain(..).map(open).collect();
         let volumes = volumes.and_then(|it| self.copy(&it, draft.number));
         let consistency = source.consistency;
-        // First, since an overflow is also the cause of a failed read.
+        // Checked before the result of the copy: if a thick snapshot has overflowed, that explains a failed read.
         let snapshot = snapshots.check(source)?;
         let manifest = Manifest {
             schema: SCHEMA.to_owned(),
@@ -180,7 +187,8 @@ impl BackupWriter<'_> {
         })
     }
 
-    /// Without it the backup is the same, but everything is read.
+    /// Asks the thin pool which chunks have to be read. Without an answer the backup is the same, but everything is
+    /// read.
     fn delta(&self, volume: u16, path: &Path, base: Option<&Path>) -> Option<Delta> {
         let delta = Delta::of(
             &ThinVolume::of(path)?,

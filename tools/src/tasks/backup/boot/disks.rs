@@ -1,4 +1,9 @@
-//! Creates the disks of a booted backup, and serves the backup's images to its overlays.
+//! Creates the disks of a guest that `twinadm backup boot` starts from a backup, in its working directory (the
+//! [`Instance`]).
+//!
+//! A backup of a volume is a [`Chain`] of qcow2 images, a full one and its increments, which must stay unchanged. So
+//! the guest gets either a qcow2 *overlay* that takes its writes, backed by a read-only `qemu-nbd` that serves the
+//! chain; or a full raw *copy*. A *prune* is the deletion or merging of old backups.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, lchown};
@@ -18,6 +23,7 @@ use crate::tasks::backup::point::Backup;
 use crate::tasks::backup::qcow2::CLUSTER;
 use crate::tasks::backup::verifier::Advance;
 
+/// Creates an empty qcow2 overlay whose backing file is the NBD socket of [`serve`].
 pub(super) fn create_overlay(instance: &Instance<'_>, volume: &VolumeRecord) -> Result<()> {
     let path = instance.disk(true, volume.volume);
     let file = create_private(&path)?;

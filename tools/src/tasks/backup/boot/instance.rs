@@ -1,4 +1,7 @@
-//! The directory of a booted backup: its disks, sockets and record.
+//! The working directory `NAME.boot` of a guest that `twinadm backup boot` runs from a backup: an *instance*. It has
+//! the libvirt definition, and for each volume either a raw copy, or a qcow2 *overlay* with the socket from which that
+//! reads the backup. Its [`Record`], `boot.json`, lets a later command restart, complete or discard the instance. The
+//! *original* is the guest that was backed up.
 //!
 //! Invariant: the record is the first file to be written and the last to be removed. A directory that has other files
 //! but no record is not ours.
@@ -31,6 +34,7 @@ const BACKING_FIELD: u64 = 8;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) uuid: String,
+    /// The number of the backup; `time` is when it was taken.
     pub(super) number: u32,
     pub(super) time: String,
     /// Checksums of the backup's digest lists. An overlay fits no other content.
@@ -42,6 +46,7 @@ pub(super) struct Record {
     pub(super) network: Option<String>,
     /// UUID of the original, if the two would have the same addresses on one network.
     pub(super) rival: Option<String>,
+    /// What the original has, but this guest lacks.
     pub(super) omitted: Vec<String>,
     pub(super) nvram: Option<PathBuf>,
     pub(super) tpm: Option<PathBuf>,
@@ -134,6 +139,8 @@ impl<'a> Instance<'a> {
         fs::remove_dir_all(&self.path).map_err(unusable(&self.path))
     }
 
+    /// Removes everything but the record, including the UEFI variables and TPM state, which may lie outside the
+    /// directory.
     fn clear(&self, record: &Record) -> Result<()> {
         let mut above_tpm = record.tpm.iter().flat_map(|it| it.ancestors());
         if let Some(directory) =
@@ -152,7 +159,8 @@ impl<'a> Instance<'a> {
             .map(|it| it.path())
     }
 
-    /// A file that is not this instance's, or that has metadata beside it. `guest protect` puts the replicas here.
+    /// A file that does not belong to this instance, such as twinblk's metadata (`.md`) for a disk. `guest protect`
+    /// puts its replicas here, and those must not be discarded.
     pub(super) fn foreign_file(&self, record: &Record) -> Option<PathBuf> {
         let is_own = |path: &PathBuf| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();

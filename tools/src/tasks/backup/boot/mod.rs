@@ -6,6 +6,10 @@
 //!
 //! Invariants: libvirt never learns a path of the backup, so it changes no owner or label there, and QEMU's user needs
 //! no access. Only `--discard` removes what the guest has written.
+//!
+//! A [`Survey`] gathers the state of the *instance* (the directory `NAME.boot`) and of its domain. `plan` derives the
+//! missing steps from that, so the same command starts, restarts or completes the guest. A *pin* is a file in the
+//! backup directory that keeps a *prune* from deleting the backup while an overlay depends on it.
 
 mod disks;
 mod instance;
@@ -44,7 +48,7 @@ pub(crate) fn boot(context: &Context, arguments: &BackupBoot) -> Result<u8, Fail
         let what =
             format!("a prune elsewhere may drop the backup of {name} while that guest is off");
         let warning = Code::BackupNotPinned.error(what, format!("{}: {}", cause.what, cause.why));
-        // A new guest with the network is no drill: it will write data that exist nowhere else.
+        // A new guest with network access is a real recovery, not a test: it will write data that exist nowhere else.
         if survey.draft.is_some() && survey.record.network.is_some() {
             let what = format!("{name} is not booted on this backup");
             let why = format!(

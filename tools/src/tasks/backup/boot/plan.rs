@@ -1,4 +1,8 @@
-//! Decides the steps of `backup boot` from what exists. Pure.
+//! Plans `twinadm backup boot`, which runs a backup's guest as a new libvirt domain. The steps follow from the goal and
+//! from what already exists, so a repeated command continues where an earlier one stopped. Does no I/O.
+//!
+//! The guest's disks are either qcow2 *overlays*, which read unchanged data from the backup, or independent copies
+//! (`--copy`). A *pull* is QEMU's block-stream job, which makes an overlay independent while the guest runs.
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Goal {

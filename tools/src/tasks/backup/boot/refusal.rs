@@ -1,4 +1,6 @@
-//! Why `backup boot` does not go on, and what to do then.
+//! The reasons for which `twinadm backup boot` refuses to start, copy or discard a guest from a backup, each with its
+//! error id and next step. The "it" of the messages is the [`Instance`]: the booted guest with its working directory.
+//! The *original* is the guest that was backed up.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};

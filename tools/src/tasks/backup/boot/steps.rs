@@ -1,4 +1,9 @@
-//! Carries out the steps of `backup boot`.
+//! Carries out the planned steps of `twinadm backup boot`, which runs a backup's guest as a new libvirt domain:
+//! verifies the backup, creates the disks, and defines, starts or removes the domain.
+//!
+//! The [`Survey`] has the backup, the connection to libvirt, and the *instance*: the guest's working directory with its
+//! record. A disk is a raw copy, or a qcow2 *overlay* that reads the backup through a `qemu-nbd` *server*. A *pull*
+//! copies the backup's data into an overlay while the guest runs.
 
 use std::path::Path;
 

@@ -1,4 +1,11 @@
-//! Reads the backup, the instance's directory and libvirt, and refuses what cannot work. Changes nothing.
+//! The first phase of `twinadm backup boot`, which runs a backup's guest as a new libvirt domain. It reads the backup,
+//! libvirt and the *instance* (the guest's working directory, with its [`Record`]), and refuses what cannot work.
+//! Changes nothing.
+//!
+//! There are three cases. For a new instance, a [`Draft`] of its definition is made from that of the *original* guest,
+//! with a new name and UUID, other disks, and by default no network. An existing instance must match the options, and
+//! still find the backup that its qcow2 *overlays* read. `--discard` is refused if the directory now holds replicas,
+//! and needs confirmation if it may hold the only copy of new data.
 
 use std::fs;
 use std::os::unix::net::SocketAddr;
@@ -296,6 +303,7 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
+    /// The changes that keep the new guest's definition from colliding with the original.
     fn isolation(&self) -> Result<Isolation> {
         let uuid = fs::read_to_string(RANDOM_UUID).map_err(unusable(Path::new(RANDOM_UUID)))?;
         let mut isolation = Isolation::default();

@@ -1,4 +1,9 @@
-//! Which disks of a running guest QEMU can export as volumes of a resource. Pure.
+//! For a backup through QEMU (libvirt's pull mode, used when the storage has no snapshots): finds in a running guest's
+//! definition the disk that belongs to each volume of the resource, and builds the XML for `virsh backup-begin`. Does
+//! no I/O.
+//!
+//! QEMU exports a disk as the guest sees it. That equals the volume only for a plain raw disk on the resource's NBD
+//! socket, so anything else is refused. A *target* is a disk's name in the guest, such as `vda`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

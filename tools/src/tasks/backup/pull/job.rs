@@ -1,7 +1,10 @@
-//! libvirt's backup job, and the freeze around its beginning.
+//! Runs libvirt's pull-mode backup job for a guest, and freezes the guest's filesystems through its agent while the job
+//! begins. Neither may outlive the backup: a frozen guest hangs, and a forgotten job fills its scratch files.
 //!
-//! Invariant: while the guest may be frozen or have the job, the operation's record says so. So the daemon undoes both if
-//! this process dies.
+//! The backup runs as a [`Task`], of which the daemon keeps a record with a list of undo actions.
+//!
+//! Invariant: while the guest may be frozen or have the job, that record says so. So the daemon thaws the guest and
+//! ends the job (by [`recover`]) if this process dies.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,18 +27,18 @@ pub(super) struct Job {
     pub(super) domain: Domain,
     /// Begins the names of its files.
     pub(super) name: String,
-    debt: Arc<Mutex<Debt>>,
+    pending: Arc<Mutex<PendingUndo>>,
 }
 
 /// What has to be undone.
-struct Debt {
+struct PendingUndo {
     task: Task,
     domain: String,
     may_be_frozen: bool,
     may_have_job: bool,
 }
 
-impl Debt {
+impl PendingUndo {
     fn record(&self) -> Result<()> {
         let actions = [
             self.may_be_frozen.then_some(UndoAction::Thaw),
@@ -49,8 +52,8 @@ impl Debt {
     }
 }
 
-fn locked(debt: &Mutex<Debt>) -> MutexGuard<'_, Debt> {
-    debt.lock().unwrap_or_else(PoisonError::into_inner)
+fn locked(pending: &Mutex<PendingUndo>) -> MutexGuard<'_, PendingUndo> {
+    pending.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// `directory` is that of the backups, whose lock keeps the name unique.
@@ -74,7 +77,7 @@ impl Job {
         directory: &Path,
     ) -> Result<Self> {
         let mut inherited = task.previous().into_iter().flat_map(|it| &it.undo);
-        let debt = Debt {
+        let pending = PendingUndo {
             task: task.clone(),
             domain: domain.to_owned(),
             may_be_frozen: inherited.any(|it| it.action == UndoAction::Thaw),
@@ -83,7 +86,7 @@ impl Job {
         let job = Self {
             domain: libvirt_of(context, node).domain(domain),
             name: name_for(&directory.to_string_lossy()),
-            debt: Arc::new(Mutex::new(debt)),
+            pending: Arc::new(Mutex::new(pending)),
         };
         job.domain.end_backup(&job.name)?;
         job.thaw(Domain::thaw_unconfirmed);
@@ -95,10 +98,11 @@ impl Job {
         if !self.domain.can_ask_agent(Action::Backup)? {
             return Ok(Consistency::Crash);
         }
-        let mut debt = locked(&self.debt);
-        let was_frozen = std::mem::replace(&mut debt.may_be_frozen, true);
-        debt.record()
-            .inspect_err(|_| debt.may_be_frozen = was_frozen)?;
+        let mut pending = locked(&self.pending);
+        let was_frozen = std::mem::replace(&mut pending.may_be_frozen, true);
+        pending
+            .record()
+            .inspect_err(|_| pending.may_be_frozen = was_frozen)?;
         let Err(error) = self
             .domain
             .freeze(timeout.unwrap_or(Timeout::Storage.get()))
@@ -106,7 +110,7 @@ impl Job {
             return Ok(Consistency::Filesystem);
         };
         // A thaw could spoil the snapshot of whoever has frozen it.
-        debt.may_be_frozen = was_frozen || matches!(error, FreezeError::Failed(_));
+        pending.may_be_frozen = was_frozen || matches!(error, FreezeError::Failed(_));
         let (FreezeError::Refused(error) | FreezeError::Failed(error)) = error;
         let what = format!("the filesystems of {} cannot be frozen", self.domain.name());
         Err(Code::SnapshotFailed.error(what, error.to_string()).next(
@@ -116,31 +120,31 @@ impl Job {
 
     /// Returns whether the agent has confirmed that the freeze lasted. Windows ends it after ten seconds.
     fn thaw(&self, thaw: fn(&Domain) -> Result<(), LibvirtError>) -> bool {
-        let mut debt = locked(&self.debt);
-        debt.may_be_frozen = debt.may_be_frozen && thaw(&self.domain).is_err();
-        !debt.may_be_frozen
+        let mut pending = locked(&self.pending);
+        pending.may_be_frozen = pending.may_be_frozen && thaw(&self.domain).is_err();
+        !pending.may_be_frozen
     }
 
     /// Begins the job that this file describes.
     pub(super) fn begin(&self, xml: &Path) -> Result<()> {
-        let mut debt = locked(&self.debt);
-        debt.may_have_job = true;
-        debt.record()?;
-        Ok(self.domain.begin_backup(xml, debt.task.lock_handle())?)
+        let mut pending = locked(&self.pending);
+        pending.may_have_job = true;
+        pending.record()?;
+        Ok(self.domain.begin_backup(xml, pending.task.lock_handle())?)
     }
 
     /// Returns what is left of `consistency`.
     pub(super) fn end_freeze(&self, consistency: Consistency) -> Result<Consistency> {
         if self.thaw(Domain::thaw) {
-            return locked(&self.debt).record().map(|()| consistency);
+            return locked(&self.pending).record().map(|()| consistency);
         }
         // The daemon takes over only when this process ends.
-        let (domain, debt) = (self.domain.clone(), Arc::clone(&self.debt));
+        let (domain, pending) = (self.domain.clone(), Arc::clone(&self.pending));
         let retry = move || {
             let thawed = Wait::new(FOREVER).slow().poll(|| domain.thaw().ok());
-            let mut debt = locked(&debt);
-            debt.may_be_frozen = !thawed.is_known();
-            debt.record().ok();
+            let mut pending = locked(&pending);
+            pending.may_be_frozen = !thawed.is_known();
+            pending.record().ok();
         };
         thread::Builder::new()
             .spawn(retry)
@@ -154,9 +158,9 @@ impl Drop for Job {
         // First, since nothing watches its scratch files any more, and the agent may hang.
         let is_ended = self.domain.end_backup(&self.name).is_ok();
         self.thaw(Domain::thaw_unconfirmed);
-        let mut debt = locked(&self.debt);
-        debt.may_have_job = !is_ended;
-        debt.record().ok();
+        let mut pending = locked(&self.pending);
+        pending.may_have_job = !is_ended;
+        pending.record().ok();
     }
 }
 
@@ -170,7 +174,7 @@ pub(crate) fn undo_inherited(context: &Context, task: &Task, node: &str) -> Resu
         return Ok(false);
     };
     let job = Job::new(context, task, node, &undo.target, previous.subject.as_ref())?;
-    Ok(locked(&job.debt).may_be_frozen)
+    Ok(locked(&job.pending).may_be_frozen)
 }
 
 /// Ends the job of a backup that was killed.

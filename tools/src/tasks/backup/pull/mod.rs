@@ -3,6 +3,10 @@
 //!
 //! The socket lies in the guest's private directory, where AppArmor and SELinux let QEMU create one. libvirt grants access
 //! to the scratch files itself, and removes them when the job or the guest ends.
+//!
+//! [`Pull::prepare`] checks that this can work, [`Pull::freeze`] freezes the guest's filesystems, and [`Pull::begin`]
+//! starts the job and connects to its NBD exports. The returned [`Hold`] keeps the job alive while the data are copied,
+//! and afterwards checks that the exports have shown that one instant throughout.
 
 mod disks;
 mod job;
@@ -212,7 +216,8 @@ impl<'a> Pull<'a> {
         let (socket, mut volumes, mut idle) = (self.home.reach(&socket), Vec::new(), Vec::new());
         for (volume, _) in self.sizes {
             let connections = if let Some(target) = self.disks.targets.get(&volume) {
-                // QEMU does not order a block status with a discard of the guest, which can thus fake a hole: but only once.
+                // A block status query that races with a discard of the guest can report a false hole, but only once. So
+                // holes are confirmed on a second connection.
                 vec![connect(&socket, target)?, connect(&socket, target)?]
             } else {
                 idle.push((volume, write_count(self.status, volume)));
@@ -261,7 +266,7 @@ fn watch(scratch: Scratch, job: &Job) -> Result<(Sender<()>, JoinHandle<Option<E
     ))
 }
 
-/// Keeps the instant.
+/// Keeps the backup job, and so the point-in-time view of the disks, alive.
 pub(super) struct Hold {
     is_wanted: Sender<()>,
     watcher: JoinHandle<Option<Errno>>,

@@ -1,8 +1,13 @@
-//! Makes one image of a backup's image and the backing files that are being dropped.
+//! Merges a backup's qcow2 image with those of its backing files that belong to *dropped* (deleted) backups, so that
+//! their files can be removed. A [`Stack`] is that chain of images, its *layers*; its *floor* is the first backup below
+//! that stays.
 //!
-//! The new image is written into the free clusters of the file that has most of its data already, the *host*. So only the
-//! other data are copied, once, and until the commit all images read as before. After it, the host reads as the backup
-//! does, and the images above it hide all that has changed in it; so it can take the backup's name at any time.
+//! The new image is written into the free clusters of the file that already has most of its data, called the *host*
+//! here. So only the other data are copied, once, and until the commit all images read as before. After the commit the
+//! host reads as the backup does, and the images above it hide all that has changed in it. So it can be renamed to the
+//! backup's image at any time.
+//!
+//! If there is no room for a merge, [`Merge::hidden`] finds clusters that can be freed by punching holes.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;

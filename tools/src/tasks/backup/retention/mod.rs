@@ -1,4 +1,10 @@
-//! `--keep` and `backup prune`: policy → plan → pruner → merge.
+//! Retention: *drops* (deletes) the backups that `--keep` and its siblings no longer keep, after a new backup or for
+//! `twinadm backup prune`.
+//!
+//! Backups are chains of qcow2 images, so an old one cannot simply be deleted. `policy` says which to keep. `plan`
+//! verifies those and lists the *surplus*. `pruner` drops these, and has `merge` fold their images into the backups
+//! that stay. This file has the command, the progress, and the refusals for a backup that an interrupted restore or a
+//! guest still needs.
 //!
 //! Invariant (B1): no backup is dropped before those that stay are verified, and those read the same at every moment.
 

@@ -1,4 +1,10 @@
-//! Decides which backups go, once those that stay are verified. It changes nothing.
+//! Decides which backups of a directory are *dropped* (deleted), and verifies those that stay. It changes nothing; the
+//! pruner carries out the [`Plan`].
+//!
+//! The retention [`Policy`] chooses by time, but more may stay: a backup that is *pinned* by a guest of `backup boot`;
+//! the newest one that is not *partial* (lacking a disk of the guest); and an older good backup in place of each
+//! damaged one. Each qcow2 image has an earlier backup's image as its backing file, so [`Links`] tracks which images
+//! are still needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;

@@ -1,8 +1,16 @@
-//! Carries out a [`Plan`]. First go the backups that nothing needs, which takes no space. Then, for each one that stays:
+//! Carries out a retention [`Plan`]: deletes the *surplus* backups, whose qcow2 images may still be backing files of
+//! the backups that stay.
+//!
+//! To *drop* a backup is to rename its manifest, after which it cannot be restored; its files are *leftovers* until
+//! nothing needs them. Backups that nothing needs go first, which takes no space. Then, for each backup that stays, the
+//! images below it are *merged* into its own:
 //!
 //! ```text
 //! prepare the merges of all its volumes → drop the backups below it → commit the merges → remove their files
 //! ```
+//!
+//! If the filesystem is too full for a merge, holes are punched where only dropped backups have data, and the merge is
+//! retried or postponed. Nothing is changed while another process may have one of these images open.
 
 use std::collections::BTreeSet;
 
@@ -111,6 +119,7 @@ impl<'a> Pruner<'a> {
         self.plan.links.below(number, &self.plan.staying)
     }
 
+    /// The verified backups that stay, and still read images of backups that go.
     fn unmerged(&self) -> Vec<u32> {
         self.plan
             .good
