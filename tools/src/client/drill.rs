@@ -1,10 +1,11 @@
-//! How long a drill must cut a node off, for `drill isolate` and `qualify`.
+//! The minimum duration of a failover *drill*, in which a node is cut off from the others on purpose to test that its
+//! peer takes over. Used by `twinadm drill isolate` and `twinadm qualify`.
 
 use std::time::Duration;
 
 /// The shortest drill, in whole seconds, in which a takeover that is due after `takeover` can complete.
 pub(crate) fn shortest_drill(takeover: Duration) -> Duration {
-    // The vote and its records on disk come after that time.
+    // The takeover only begins after that delay. Its vote, and the voters' fsyncs, need a margin.
     let needed = takeover.saturating_add(takeover / 4 + Duration::from_secs(1));
     let rounded = u64::from(needed.subsec_nanos() > 0);
     Duration::from_secs(needed.as_secs().saturating_add(rounded))

@@ -1,6 +1,9 @@
-//! Finds in the status what the daemon would refuse, so that a dry run says so instead of listing steps. Pure.
+//! Predicts from a resource's status whether the daemon would refuse a command (a [`Verb`]), so that `--dry-run` prints
+//! that error instead of a list of steps. Does no I/O.
 //!
-//! Preconditions are the daemon's own. What its controller, mapper and disks decide is only estimated, in clear cases.
+//! Preconditions on names, roles and replicas are checked with the same functions that the daemon uses. Refusals that
+//! the daemon decides later, in its failover controller, its block device mapping or its disk code, are only estimated,
+//! and only in clear cases.
 
 use replicator::types::{ConnectionState, DiskState, Role};
 use twinblk_api::text::size;
@@ -48,11 +51,12 @@ fn unmet(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorRepo
     }
 }
 
+/// The refusals that the daemon decides only while it runs the command, as far as the status makes them evident.
 fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
     let name = &resource.name;
     let serves = resource.role == Some(Role::Primary);
     // If its own disk has failed, or was detached since, guests use the peer's data.
-    let is_away = || {
+    let is_diskless = || {
         let mut disks = resource.volumes.iter().filter_map(|volume| volume.disk);
         disks.any(|disk| matches!(disk, DiskState::Failed | DiskState::Diskless))
     };
@@ -63,7 +67,7 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
             let report = Code::PeerIsPrimary.error(what, format!("{peer} is Primary"));
             Some(report.next(format!("twinadm move {name} {node}")))
         }
-        Verb::Detach { .. } if serves && !is_away() && !is_mirrored(resource) => {
+        Verb::Detach { .. } if serves && !is_diskless() && !is_mirrored(resource) => {
             let what = format!("{name} stays attached on {node}");
             let why = "it is Primary here, and no other disk can serve its guests";
             let report = Code::LastGoodCopy.error(what, why);
@@ -123,11 +127,11 @@ pub(crate) fn is_unconnected(resource: &ResourceStatus) -> bool {
 
 /// Whether guests of this Primary could go on with a peer's disks.
 fn is_mirrored(resource: &ResourceStatus) -> bool {
-    let is_whole = |peer: &PeerStatus| {
+    let is_up_to_date = |peer: &PeerStatus| {
         let mut disks = peer.volumes.iter().map(|volume| volume.disk);
         peer.connection == ConnectionState::Connected && disks.all(|it| it == DiskState::UpToDate)
     };
-    resource.peers.iter().any(is_whole)
+    resource.peers.iter().any(is_up_to_date)
 }
 
 /// The refusal of an order that names a node, a peer or a volume which does not exist.
@@ -161,7 +165,7 @@ fn unknown_name(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<Er
 
 /// The refusal of an order that a resource takes only while it is up on `node`.
 fn not_up(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
-    let needs_it = match verb {
+    let needs_up = match verb {
         Verb::Attach { .. }
         | Verb::Detach { .. }
         | Verb::Connect { .. }
@@ -180,7 +184,7 @@ fn not_up(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorRep
         Verb::Move { to, .. } => to == node,
         _ => false,
     };
-    (needs_it && !resource.up).then(|| Unmet::NotUp.report(&resource.name, node, ""))
+    (needs_up && !resource.up).then(|| Unmet::NotUp.report(&resource.name, node, ""))
 }
 
 #[cfg(test)]

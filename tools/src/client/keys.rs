@@ -1,4 +1,5 @@
-//! Creates the keys of this node, and explains failures with them.
+//! Creates the TLS keys of a new cluster's first node, and turns errors about a node's key files into reports for the
+//! user. The *authority* is the cluster's own certificate authority, which signs each node's certificate.
 
 use std::io::{self};
 

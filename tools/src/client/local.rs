@@ -1,5 +1,8 @@
-//! Finds the node and the replicas that a verb is about if it works on this machine's own files, with or without a
-//! daemon.
+//! Resolves the node name and the `RES[/VOL]` selectors for those `twinadm` commands that open this machine's disks and
+//! metadata themselves, with or without a running daemon.
+//!
+//! Such commands cannot be forwarded to another node. Both hosts usually have the same device paths, so a wrong
+//! `--node` would act on the wrong disks; it is refused here.
 
 use std::path::Path;
 use std::time::Duration;
@@ -90,7 +93,7 @@ pub(crate) fn no_such_node(config: &Config, name: &str) -> ErrorReport {
 /// The replica that this node has of a resource: all its volumes, with one metadata area.
 pub(crate) struct Replica<'c> {
     pub(crate) resource: &'c ResourceConfig,
-    /// Its first volume. The settings beside that apply to all volumes.
+    /// Its first volume, whose metadata settings apply to all volumes.
     pub(crate) first: &'c VolumeConfig,
     /// Only volumes other than the first were selected.
     pub(crate) further: bool,

@@ -1,4 +1,8 @@
-//! The client's side of the control socket.
+//! `twinadm`'s connection to the daemon, and the helpers that several commands share (the submodules).
+//!
+//! The daemon listens on the Unix socket `control.sock`. A [`Conversation`] sends one request as a line of JSON, and
+//! reads lines of progress until the reply or an error arrives. This file also turns each failure of the socket into a
+//! report for the user.
 
 pub(crate) mod bench;
 pub(crate) mod drill;
@@ -29,7 +33,7 @@ use twinblk_host::wait::{Timeout, Wait};
 /// How long to retry while the socket is missing or refuses: a daemon that restarts is back by then.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A job may list all snapshots of a resource.
+/// Longest job, in bytes, that [`read_job`] accepts. A job may list all snapshots of a resource.
 const JOB_LEN_MAX: u64 = 16 << 20;
 
 /// One request and its answers.
@@ -74,7 +78,7 @@ impl Conversation {
             Err(error) if is_timeout(&error) => return Err(self.silent()),
             Err(error) => return Err(self.gone(&error.to_string())),
         }
-        // A command of the daemon that waits keeps sending lines.
+        // The daemon keeps sending lines while a long command waits, so each further line proves that nothing hangs.
         if std::mem::replace(&mut self.has_answered, true) {
             liveness::heartbeat();
         }
@@ -85,7 +89,7 @@ impl Conversation {
         serde_json::from_slice(line).map_err(|error| self.nonsense(&error.to_string()))
     }
 
-    /// The next line that is no progress:  what `read` makes of its reply.
+    /// Passes each new progress message to `progress`, and returns the next other reply, converted by `read`.
     fn next_reply<R>(
         &mut self,
         mut progress: impl FnMut(&str),
@@ -137,7 +141,7 @@ impl Conversation {
     }
 }
 
-/// Reads what the daemon sends to its worker.
+/// Reads the JSON job that the daemon passes to a `twinadm` process which it has started as its worker.
 pub(crate) fn read_job<T: serde::de::DeserializeOwned>(input: impl Read) -> Result<T, ErrorReport> {
     serde_json::from_reader(input.take(JOB_LEN_MAX)).map_err(|error| {
         Code::BadRequest.error("this is not a job of the daemon", error.to_string())
@@ -155,12 +159,12 @@ pub(crate) fn check_socket(run_dir: &Path) -> Result<(), ErrorReport> {
 
 fn connect(socket: &Path, timeout: Duration) -> Result<UnixStream, ErrorReport> {
     Wait::new(timeout)
-        .retry(may_come, || UnixStream::connect(socket))
+        .retry(is_daemon_starting, || UnixStream::connect(socket))
         .map_err(|error| unreachable_daemon(socket, &error))
 }
 
 /// Whether a daemon that is starting or restarting causes this error.
-fn may_come(error: &io::Error) -> bool {
+fn is_daemon_starting(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused | io::ErrorKind::WouldBlock

@@ -1,4 +1,9 @@
-//! Verbs that change a resource: send the order, wait, and print the result.
+//! Sends the commands that change a resource (`up`, `primary`, `resize` and so on) to the daemon, waits, and prints the
+//! results. An *order* is one such command, a [`Verb`], for one resource. With `--dry-run` nothing is sent: the steps
+//! are predicted from the status, and the exit code `PENDING` means that something would change.
+//!
+//! This file also has the status queries that most commands share. A [`snapshot`] here is a copy of the daemon's
+//! status, not a snapshot of a volume.
 
 use std::collections::VecDeque;
 
@@ -15,8 +20,9 @@ use crate::render::dry_run::plan;
 use twinblk_host::rpc::{self, Done, Rpc};
 use twinblk_host::wait::Timeout;
 
-/// How many resources are brought up or made Primary at a time. The voters write for all of them together. With
-/// `--node`, each first `primary` takes two of the 16 places that a daemon has for requests between nodes.
+/// How many resources are brought up or made Primary concurrently, so that the voting nodes can batch their disk
+/// writes. The limit is low because, with `--node`, each first `primary` takes two of a daemon's 16 slots for requests
+/// between nodes.
 const AT_ONCE: usize = 4;
 
 /// `resync`: sets the rate limit, or which resources are copied first.
@@ -73,8 +79,8 @@ pub(crate) fn give(
     Ok(code)
 }
 
-/// How many orders of this kind may be under way at a time. Others load disks or stop guests, or people want to end
-/// them halfway.
+/// How many orders of this kind may be in flight at a time. Most run one by one, because they load the disks or stop
+/// guests, or because the user may want to interrupt the list.
 fn at_once(verb: &Verb) -> usize {
     match verb {
         Verb::Up { .. } | Verb::Primary { force: false, .. } => AT_ONCE,
@@ -172,6 +178,7 @@ pub(crate) fn with_user_timeout(context: &Context, command: Verb) -> Rpc<Done> {
         .with_callee_timeout(context.timeout.or(Some(default)))
 }
 
+/// Waits for the answer to an order, and prints its progress and result.
 fn end(
     context: &Context,
     begun: Result<Pending<Done>, ErrorReport>,
@@ -194,6 +201,7 @@ fn with_name(name: &str, message: &str) -> String {
     }
 }
 
+/// The dry run of an order: prints its steps, or returns the refusal that the daemon would give.
 fn show_plan(context: &Context, verb: &Verb, name: &str) -> Result<u8, Failure> {
     let status = snapshot(context, Some(name))?;
     let mut resources = status.resources.iter();

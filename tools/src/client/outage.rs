@@ -1,20 +1,23 @@
-//! Predicts what becomes of a resource while its Primary hears no other node, for `what-if switch` and `qualify`. Pure.
+//! Predicts what becomes of a resource and its guest while its Primary hears no other node, for `what-if switch` and
+//! `qualify`. Does no I/O.
 //!
-//! For example, the only switch reboots. Most guests are frozen and continue, but one with a passed-through network
-//! card is killed, and its administrator wants to know that beforehand.
+//! For example, the only switch reboots. The Primary's *lease*, the peer's promise not to take over, then expires, so
+//! its guests must not keep running. Most are frozen, and continue if the network returns within their `freeze-limit`.
+//! But a guest with a passed-through network card is killed, and its administrator wants to know that beforehand.
 
 use replicator::types::GuestPhase;
 use twinblk_api::{ResourceStatus, Status};
 
+/// The effect of the network outage on one resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outage {
     /// The Primary has the only copy in sync, so it needs no lease.
     Unaffected,
     /// No managed guest runs, and requests are not served.
     Held,
-    Frozen {
-        limit_seconds: u64,
-    },
+    /// The guest is paused, for at most this time.
+    Frozen { limit_seconds: u64 },
+    /// The guest or service cannot be frozen, so it is killed.
     Killed(Reason),
     /// The host does not say whether it can freeze the guest.
     Unknown,

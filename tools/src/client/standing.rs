@@ -1,7 +1,12 @@
-//! What the newest view that is known on this node says about its replica, with or without a daemon.
+//! Finds out whether this node's replica is the last one with the latest writes, before a command wipes or replaces its
+//! metadata. Works with or without a daemon.
 //!
-//! Metadata show what a replica was when it was last used. Only the voters know whether another node has its data,
-//! and so whether it may be forgotten.
+//! The replica's own metadata only show its state when it was last used. The authority is the *view*: the numbered
+//! record, agreed by the two hosts and the arbitrator (the *voters*), of which replicas are in sync. A replica's
+//! *standing* is what the newest view known here says about it. The view comes from the daemon's status, or else from
+//! the *voter store*, this node's on-disk record of its votes.
+//!
+//! The same sources also tell whether the resource is *founded* (has ever had a view), and its agreed size.
 
 use std::path::Path;
 
@@ -28,9 +33,9 @@ pub(crate) struct Standing {
     pub(crate) data_generation: DataGeneration,
     /// Length of all volumes together in blocks, if that is known.
     pub(crate) size_blocks: Option<u64>,
-    /// The view counts on it: it has every acknowledged write.
+    /// The view lists the replica as in sync: it has every acknowledged write.
     pub(crate) counts: bool,
-    /// It is the only replica that does.
+    /// No other replica is in sync.
     pub(crate) alone: bool,
 }
 
@@ -68,6 +73,8 @@ impl Standing {
         })
     }
 
+    /// The standing according to the daemon's status. `row` lays out all volumes of the resource in one address space,
+    /// whose length the view records.
     fn of_status(status: &ResourceStatus, row: &VolumeRow, node: &str) -> Option<Self> {
         let id = |text: &Option<String>| u128::from_str_radix(text.as_ref()?, 16).ok();
         let size_blocks = match row.growing() {
@@ -75,7 +82,7 @@ impl Standing {
                 let size = status.volumes.get(row.disk_index(place)?)?.size_bytes;
                 size.map(|size| row.end_with(BlockCount(size / BLOCK_LEN)).0)
             }
-            // Whether the view has the tombstone, too, is not known.
+            // The last volume was removed. The status does not tell whether the view's size includes its placeholder.
             None => Some(row.last_start().0),
         };
         let counts = status.in_sync.iter().any(|it| it == node);

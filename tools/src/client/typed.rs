@@ -1,4 +1,6 @@
-//! Sends an [`Rpc`] to the daemon of this host, which relays it if it names another node.
+//! The functions with which `twinadm`'s commands send a request to the daemon. An [`Rpc<R>`] is a request together with
+//! its timeout and the type `R` of its reply. It always goes to the control socket on this host; that daemon relays it
+//! if it names another node.
 
 use std::time::Duration;
 
@@ -85,7 +87,7 @@ pub(crate) fn query_within<R>(
         .finish(|message| context.tell(message))
 }
 
-/// Sends a request that holds until the returned connection is dropped.
+/// Sends a request whose effect, such as the reservation of a volume, lasts until the returned connection is dropped.
 pub(crate) fn hold(
     context: &Context,
     node: Option<&str>,

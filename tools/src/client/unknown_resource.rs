@@ -1,5 +1,7 @@
-//! What the configuration files say about a resource that the daemon does not know: that it is new, or what else its
-//! name may be.
+//! Helps with a resource name that the daemon does not know, by looking at the configuration files. The resource's file
+//! may be new, invalid or misnamed; [`explained`] then says so in the error, and otherwise lists the names that exist.
+//! [`resources_with_guests`] lists the resources with their guests' names, since a user may have typed the name of a
+//! guest.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,8 +16,11 @@ use crate::context::Context;
 /// Most names that are listed. Among more, `twinadm status` is easier to read.
 const NAMES_MAX: usize = 8;
 
-/// The resources in the files, even in invalid ones. If that list `matters`, the daemon corrects it, since an edit may
-/// not be in force. The arbitrator has no such files, and asks the host of `--node`.
+/// The name of each resource in the files, even in invalid ones, with the name of its guest.
+///
+/// If `matters` returns true for that list, it is corrected from the daemon's status, since an edit of the files may
+/// not be in force yet. The daemon is also asked if the list is empty and `--node` is given: the arbitrator has no
+/// resource files.
 pub(crate) fn resources_with_guests(
     context: &Context,
     matters: &dyn Fn(&[Named]) -> bool,

@@ -1,4 +1,5 @@
-//! The short verbs, by subject.
+//! The `twinadm` commands (*verbs*) that finish quickly, grouped by subject. Long commands with several steps, such as
+//! backups, are in `crate::tasks`.
 
 pub(crate) mod bench;
 pub(crate) mod cluster;

@@ -1,4 +1,6 @@
-//! `start`, `stop`, `restart` and `cluster`.
+//! `twinadm start`, `stop` and `restart`, which power managed *workloads* (guests and services) on or off, and `cluster
+//! start` and `cluster stop`, which do so for the whole cluster. The daemon does the work, and also plans a dry run.
+//! This file resolves the names, orders the workloads, and sends one request for each.
 
 use std::time::Duration;
 
@@ -41,7 +43,7 @@ pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failur
             force,
             dry_run,
         };
-        // In the moment in which a guest changes hosts, neither can kill it.
+        // While a guest changes hosts, neither host can kill it, so a forced stop is retried.
         let must_repeat = |failure: &Failure| {
             action == PowerAction::Stop
                 && force
@@ -56,7 +58,8 @@ pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failur
     Ok(code)
 }
 
-/// The resources that `names` stand for, in start order, or its reverse for a stop. A wrong name is refused before anything is stopped.
+/// The resources that `names` stand for, in start order, or in reverse for a stop. A name is that of a resource or of
+/// its guest, or `all`. A wrong name is refused before anything is stopped.
 fn resources(
     context: &Context,
     names: &[String],

@@ -1,4 +1,11 @@
-//! `tasks`: lists operations, cancels, resumes or abandons one, and runs commands in the background.
+//! `twinadm tasks`: lists the tasks of both hosts, cancels, resumes or abandons one, and starts commands in the
+//! background.
+//!
+//! A *task* (`operation` in JSON) is a long command, such as a backup or a move, of which the daemon keeps a record. It
+//! is *interrupted* if its process ended before its work was done; `--resume` runs its recorded command line again, and
+//! `--abandon` gives it up. A *background task* is a command that the daemon runs itself, for `--start` or the console,
+//! and whose output it keeps. The lists called `started` here hold those. A *delivery* is a set of applied
+//! configuration files that still waits for a node.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -127,15 +134,7 @@ fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
         return Ok(exit::OK);
     }
     let (node, wanted) = (&task.node, BackgroundRequest::Cancel { id: id.to_owned() });
-    match (background::request(context, Some(node), wanted), task.pid) {
-        (Err(report), Some(pid)) if report.id == Code::NoSuchTask => {
-            let why = format!("{node} runs a version that cancels only background tasks");
-            return Err(refused(why)
-                .next(format!("if it still runs, on {node}: kill -INT {pid}"))
-                .into());
-        }
-        (answer, _) => answer?,
-    };
+    background::request(context, Some(node), wanted)?;
     let (list, started) = list_all(context)?;
     tell_cancelled(context, id, find(&with_started(list, started), id).ok());
     Ok(exit::OK)
@@ -254,7 +253,7 @@ fn command_of(context: &Context, task: &TaskRecord) -> io::Result<Command> {
 
 fn abandon(context: &Context, list: &TaskList, task: &TaskRecord) -> Result<u8, Failure> {
     let (id, dry_run) = (task.id.clone(), context.dry_run);
-    // Only its own node can drop what it has to undo.
+    // Only the task's own node can discard its pending cleanup, so that node is asked if it is reachable.
     let node = if list.peer_error.is_none() {
         &task.node
     } else {

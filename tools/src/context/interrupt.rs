@@ -131,9 +131,7 @@ pub(crate) fn spawn_interruptible(command: &mut Command) -> io::Result<Child> {
 }
 
 fn ctrl_c() -> SigSet {
-    let mut signals = SigSet::empty();
-    signals.add(Signal::SIGINT);
-    signals
+    SigSet::from(Signal::SIGINT)
 }
 
 #[cfg(test)]

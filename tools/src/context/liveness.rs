@@ -1,8 +1,9 @@
-//! Tells the daemon that the tasks of this process are alive while they copy nothing.
+//! Lets the daemon tell a `twinadm` process that hangs from one that is waiting on purpose.
 //!
-//! The daemon reports a task without progress. It cannot tell a process that hangs from one that waits for an answer at
-//! its terminal, so the process says that in the lock files of its tasks: a file's text is what it waits for, and its
-//! time is a heartbeat. Unlike a request, that works while the daemon restarts.
+//! A *task* is a long command of which the daemon keeps a record; its process holds a lock file. The daemon reports a
+//! task as stalled if it makes no progress. So the process writes signs of life into the lock files of its tasks: a
+//! file's mtime is a heartbeat, and its text says what the process waits for, such as an answer at its terminal. Unlike
+//! a request on the control socket, that works while the daemon restarts.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -60,7 +61,7 @@ impl Drop for Waiting {
     }
 }
 
-/// A failure costs a false alarm at worst.
+/// Applies `edit` to each lock file. Errors are ignored: they cost a false alarm at worst.
 fn change(edit: impl Fn(File) -> io::Result<()>) {
     for path in lock_files().iter() {
         File::options().write(true).open(path).and_then(&edit).ok();

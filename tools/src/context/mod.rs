@@ -1,4 +1,8 @@
-//! What every verb needs: directories, options, and the ways to print.
+//! The [`Context`] that every `twinadm` command (*verb*) receives: the global options, access to the configuration, and
+//! all output. Also [`Failure`], the error type of commands.
+//!
+//! Methods called `put…` write data to stdout, and can fail. Methods called `tell…` write messages to stderr; with `-o
+//! json`, `tell_as` and `tell_done` write a record to stdout instead.
 
 pub(crate) mod clock;
 pub(crate) mod interrupt;

@@ -1,5 +1,9 @@
-//! What the statements mean: resources with their hosts, volumes and options, each with what it inherits from the
-//! surrounding sections.
+//! Interprets the parsed [`Statement`]s of DRBD's configuration, for `twinadm import-drbd`. The result, [`Drbd`], has
+//! the resources with their hosts, addresses, volumes and options. A volume inherits its disk and metadata from the
+//! surrounding sections, as in `drbd.conf(5)`.
+//!
+//! Features that twinblk lacks are recorded as [`Beyond`], not refused here. Invalid input gives a [`Mistake`], an
+//! error with its [`Spot`] in the file.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

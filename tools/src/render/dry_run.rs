@@ -1,5 +1,9 @@
-//! `--dry-run`: what an order would change, derived from the status alone. Pure. A plan says what would be
-//! tried; `foreseen` reports what is certain to be refused.
+//! The plan that `--dry-run` prints for a command (a [`Verb`]) on one resource, derived from the resource's status
+//! alone. A step is listed only if it would change something. A plan says what would be tried; predicting refusals is
+//! left to `client::foreseen`. Does no I/O.
+//!
+//! A resource is *held* after an operator has demoted it, so that no node serves it. The *view* is the cluster's record
+//! of its Primary and its in-sync replicas.
 
 use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
 use twinblk_api::{MappingState, MaxRate, ResourceStatus, Verb};

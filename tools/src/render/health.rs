@@ -1,37 +1,6 @@
-//! `status --check` and `--nagios`: the state of everything as an exit code.
+//! `twinadm status --nagios`: the health of the cluster as one line and an exit code, in the format of a Nagios plugin.
 
-use twinblk_api::{Severity, Status, exit};
-
-/// The state of everything, from good to bad.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Health {
-    /// Nothing is wrong.
-    Fine,
-    /// Something redundant is missing.
-    Degraded,
-    /// Guests wait, or there is no data to serve.
-    Unavailable,
-}
-
-/// The worst state of the cluster and all its resources.
-pub fn health(status: &Status) -> Health {
-    match status.severity() {
-        Severity::Note => Health::Fine,
-        Severity::Warning => Health::Degraded,
-        Severity::Critical => Health::Unavailable,
-    }
-}
-
-impl Health {
-    /// Exit code of `--check`.
-    pub fn exit(self) -> u8 {
-        match self {
-            Self::Fine => exit::OK,
-            Self::Degraded => exit::DEGRADED,
-            Self::Unavailable => exit::UNAVAILABLE,
-        }
-    }
-}
+use twinblk_api::{Severity, Status};
 
 /// The line and the exit code of `--nagios`.
 pub fn nagios(status: &Status) -> (String, u8) {
@@ -67,9 +36,9 @@ mod tests {
 
     #[test]
     fn the_three_degrees_have_their_codes() {
-        assert_eq!(health(&healthy()).exit(), 0);
-        assert_eq!(health(&resyncing()).exit(), 12);
-        assert_eq!(health(&quorum_lost()).exit(), 13);
+        assert_eq!(healthy().severity().exit(), 0);
+        assert_eq!(resyncing().severity().exit(), 12);
+        assert_eq!(quorum_lost().severity().exit(), 13);
     }
 
     #[test]
@@ -94,7 +63,7 @@ mod tests {
     fn a_node_without_a_vote_is_a_degradation() {
         let mut status = healthy();
         status.cluster.store_error = Some("no space left".to_owned());
-        assert_eq!(health(&status), Health::Degraded);
+        assert_eq!(status.severity(), Severity::Warning);
         let (line, exit) = nagios(&status.concluded());
         assert!(line.contains("so it has none: no space left|"), "{line}");
         assert_eq!(exit, 1);
@@ -147,7 +116,7 @@ mod tests {
             let mut status = healthy();
             change(&mut status.cluster);
             let status = status.concluded();
-            assert_eq!(health(&status), Health::Degraded, "{words}");
+            assert_eq!(status.severity(), Severity::Warning, "{words}");
             let (line, exit) = nagios(&status);
             let expected = format!("TWINBLK WARNING - {words}|resources=2 problems=1\n");
             assert_eq!((line, exit), (expected, 1));
@@ -189,8 +158,8 @@ mod tests {
     fn an_unknown_error_id_is_worse_than_an_unknown_warning() {
         let mut status = healthy();
         status.resources[0].problem = Some(Code::Unknown(*b"W9999"));
-        assert_eq!(health(&status), Health::Degraded);
+        assert_eq!(status.severity(), Severity::Warning);
         status.resources[0].problem = Some(Code::Unknown(*b"E9999"));
-        assert_eq!(health(&status), Health::Unavailable);
+        assert_eq!(status.severity(), Severity::Critical);
     }
 }

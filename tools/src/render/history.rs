@@ -1,4 +1,6 @@
-//! Decisions for people, one on each line.
+//! Formats the output of `twinadm history`: a node's log of decisions about one resource, such as takeovers and
+//! operators' commands, one on each line. An entry of the kind `view` records a new *view*, the numbered record of the
+//! Primary and the in-sync replicas.
 
 use twinblk_api::{HistoryEntry, HistoryReport, rfc3339_millis};
 

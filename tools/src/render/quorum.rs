@@ -1,4 +1,9 @@
-//! The report about the voters, for people.
+//! Formats the output of `twinadm quorum show`: which *voters* (the two data nodes and the arbitrator) this node hears,
+//! the failover timing, and this node's Paxos state for each resource.
+//!
+//! The voters agree on a *view*, the numbered record of a resource's Primary and in-sync replicas. A *ballot* numbers
+//! one attempt to change it. The *seal* is the highest view that this node refuses for good, because it has begun a
+//! takeover. A *held* resource was demoted by an operator.
 
 use twinblk_api::{BallotReport, QuorumReport, VoterReport};
 

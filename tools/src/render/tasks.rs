@@ -1,4 +1,6 @@
-//! Formats operations, for `tasks` and `status`.
+//! Formats *tasks* for `twinadm tasks` and `status`. A task, also called an operation, is a long command of which the
+//! daemon keeps a record. It is *interrupted* if its process ended before its work was done; its lines then say how to
+//! finish it. The column alignment in [`table`] is used by other commands, too.
 
 use twinblk_api::text::{duration, resync_line};
 use twinblk_api::{ResyncStatus, TaskRecord, rfc3339_seconds};

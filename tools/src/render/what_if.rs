@@ -1,4 +1,5 @@
-//! The report of `what-if`, for people.
+//! Formats the output of `twinadm what-if`, which predicts the effects of a failure. For each resource it prints its
+//! *fate* (whether it moves, stays or waits) with reasons and remedies, and then the outlook for the cluster.
 
 use twinblk_api::{FateReport, WhatIfReport};
 

@@ -1,4 +1,9 @@
-//! Why a node is Primary or not, for people: the answer, the evidence, and what helps.
+//! Formats the output of `twinadm why`, which explains why a node is or is not the Primary of a resource: a summary,
+//! the preconditions of a promotion, the evidence, and next steps.
+//!
+//! The *view* is the numbered record of the Primary and the in-sync replicas, on which the three *voters* (both hosts
+//! and the arbitrator) agree. The *lease* is the time for which a Primary may still serve without hearing its peer. The
+//! *grant* is the same promise as the peer sees it: until it ends, the peer must not take over.
 
 use twinblk_api::{NodeRelation, PreconditionReport, ViewReport, WhyReport};
 

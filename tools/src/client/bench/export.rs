@@ -1,5 +1,9 @@
-//! The load on a volume: requests to its NBD export, at the same places as on a disk. Its contents never
-//! change: each write repeats the bytes that were read from the same place.
+//! The load generator with which `twinadm bench` and `qualify` measure a volume through its NBD export. It keeps a
+//! [`Job`]'s queue depth on one connection, at the same offsets that the job uses on a plain disk, and records the
+//! latency of each request.
+//!
+//! The volume's contents never change: its beginning is read first, and each write repeats the bytes read from that
+//! offset. So the caller must have reserved the volume against other writers.
 
 use std::io;
 use std::path::Path;
@@ -26,9 +30,11 @@ pub(crate) struct Export {
 struct Slot {
     /// Index of its job.
     job: usize,
+    /// Its number among the slots of its job. With `turn`, the count of its requests so far, it determines the offset.
     nr: u64,
     turn: u64,
     cookie: u64,
+    /// When its current request was submitted.
     asked: Instant,
     /// The write has been answered; its flush is under way.
     flushing: bool,
@@ -104,6 +110,7 @@ impl Export {
         Ok(latencies.map(|latencies| Measured { latencies, time }))
     }
 
+    /// Submits the next request of `slot`.
     fn ask(&mut self, job: &Job, slot: &mut Slot) -> io::Result<()> {
         let at = job.place(slot.nr, slot.turn, self.region.len() as u64);
         slot.turn += 1;

@@ -36,9 +36,10 @@ pub(crate) fn is_compression_on(context: &Context) -> bool {
     loaded.is_ok_and(|checked| checked.config.net.compression != Compression::Off)
 }
 
-/// The part that explains a rate, with its share. Each part comes with the rate as a share of what it achieves alone.
+/// The component, such as the link or a disk, that limits a measured rate. Each component comes with its *share*: the
+/// measured rate divided by the rate that the component achieves alone. Returns the highest share, if it is near 1.
 pub(crate) fn bottleneck<T>(shares: impl IntoIterator<Item = (T, f64)>) -> Option<(T, f64)> {
-    /// From this share of a limit on, the limit explains the rate.
+    /// From this share on, a component counts as saturated.
     const NEAR: f64 = 0.7;
     let near = shares.into_iter().filter(|(_, share)| *share >= NEAR);
     near.max_by(|a, b| a.1.total_cmp(&b.1))

@@ -1,4 +1,6 @@
-//! Turns what the daemons measured between two nodes into a result and into text. Pure.
+//! Formats the result of `twinadm bench net`. The daemons of two nodes measure the round-trip time and the throughput
+//! of their connection, and return a [`NetReport`]. This file turns that into text and into the [`Report`] that all
+//! benchmarks share, with a *verdict*: one sentence on what the figures mean for a guest. Does no I/O.
 
 use replicator::types::Compression;
 use twinblk_api::{NetCase, NetReport};
@@ -15,70 +17,83 @@ const COMPRESS: &str = "compression could up to double large writes and resyncs 
                         lengths through TLS: twinadm set net.compression=lz4";
 
 /// Whether the link is slow enough for `[net] compression` to pay.
-pub(super) fn would_compression_pay(found: &NetReport) -> bool {
-    found.replicates && found.throughput.bytes_per_second() < Compression::LINK_RATE_MAX as f64
+pub(super) fn would_compression_pay(measured: &NetReport) -> bool {
+    measured.replicates
+        && measured.throughput.bytes_per_second() < Compression::LINK_RATE_MAX as f64
 }
 
-/// The measurement in the form that all results have, so that two of them can be compared. `advises`: to
-/// turn compression on.
-pub(super) fn report(found: &NetReport, machine: Option<Machine>, advises: bool) -> Report {
-    let cases = vec![case(ECHO, &found.echo), case(THROUGHPUT, &found.throughput)];
-    let verdict = match advises {
-        true => format!("{}; {COMPRESS}", verdict(found)),
-        false => verdict(found),
+/// The measurement in the form that all results have, so that two of them can be compared.
+pub(super) fn report(
+    measured: &NetReport,
+    machine: Option<Machine>,
+    suggests_compression: bool,
+) -> Report {
+    let cases = vec![
+        case(ECHO, &measured.echo),
+        case(THROUGHPUT, &measured.throughput),
+    ];
+    let verdict = match suggests_compression {
+        true => format!("{}; {COMPRESS}", verdict(measured)),
+        false => verdict(measured),
     };
-    Report::new("net", way(found), machine, cases, verdict)
-}
-
-fn case(name: &str, found: &NetCase) -> Case {
-    Case {
-        name: name.to_owned(),
-        block_bytes: found.message_bytes,
-        depth: found.depth,
-        operations: found.messages,
-        operations_per_second: found.bytes_per_second() / found.message_bytes as f64,
-        bytes_per_second: found.bytes_per_second(),
-        p50_microseconds: found.p50_microseconds,
-        p99_microseconds: found.p99_microseconds,
-        p999_microseconds: found.p999_microseconds,
-    }
-}
-
-fn way(found: &NetReport) -> String {
-    let (from, to) = (&found.from, &found.to);
-    let mtu = found
-        .mtu
-        .map_or("unknown".to_owned(), |mtu| mtu.to_string());
-    let tls = if found.tls { "on" } else { "off" };
-    format!(
-        "{} {} → {} {}   mtu {mtu}   tls {tls}   {} streams",
-        from.node, from.address, to.node, to.address, found.throughput.streams
+    Report::new(
+        "net",
+        describe_connection(measured),
+        machine,
+        cases,
+        verdict,
     )
 }
 
-pub(super) fn text(found: &NetReport, advises: bool) -> String {
-    let advice = match advises {
+fn case(name: &str, measured: &NetCase) -> Case {
+    Case {
+        name: name.to_owned(),
+        block_bytes: measured.message_bytes,
+        depth: measured.depth,
+        operations: measured.messages,
+        operations_per_second: measured.bytes_per_second() / measured.message_bytes as f64,
+        bytes_per_second: measured.bytes_per_second(),
+        p50_microseconds: measured.p50_microseconds,
+        p99_microseconds: measured.p99_microseconds,
+        p999_microseconds: measured.p999_microseconds,
+    }
+}
+
+fn describe_connection(measured: &NetReport) -> String {
+    let (from, to) = (&measured.from, &measured.to);
+    let mtu = measured
+        .mtu
+        .map_or("unknown".to_owned(), |mtu| mtu.to_string());
+    let tls = if measured.tls { "on" } else { "off" };
+    format!(
+        "{} {} → {} {}   mtu {mtu}   tls {tls}   {} streams",
+        from.node, from.address, to.node, to.address, measured.throughput.streams
+    )
+}
+
+pub(super) fn text(measured: &NetReport, suggests_compression: bool) -> String {
+    let advice = match suggests_compression {
         true => format!("  advice       {COMPRESS}\n"),
         false => String::new(),
     };
-    let (rate, echo) = (found.throughput.bytes_per_second(), &found.echo);
+    let (rate, echo) = (measured.throughput.bytes_per_second(), &measured.echo);
     format!(
         "{}\n  throughput   {:.2} Gbit/s ({}/s)        4 KiB echo  p50 {:.0} µs  p99 {:.0} µs  p99.9 {:.0} µs\n  \
          verdict      {}\n{advice}",
-        way(found),
+        describe_connection(measured),
         rate * 8.0 / 1e9,
         bytes(rate),
         echo.p50_microseconds,
         echo.p99_microseconds,
         echo.p999_microseconds,
-        verdict(found)
+        verdict(measured)
     )
 }
 
 /// What the figures mean for a guest.
-fn verdict(found: &NetReport) -> String {
-    let echo = found.echo.p50_microseconds;
-    if !found.replicates {
+fn verdict(measured: &NetReport) -> String {
+    let echo = measured.echo.p50_microseconds;
+    if !measured.replicates {
         return format!(
             "this connection carries votes, not data: half of them take {echo:.0} µs or more"
         );
@@ -86,7 +101,7 @@ fn verdict(found: &NetReport) -> String {
     format!(
         "guests' replicated writes cannot exceed {}/s together, except as zeroes or compressed; half of the \
          synchronous ones wait {echo:.0} µs or more for the network",
-        bytes(found.throughput.bytes_per_second())
+        bytes(measured.throughput.bytes_per_second())
     )
 }
 
@@ -105,7 +120,7 @@ mod tests {
 
     use super::*;
 
-    fn found() -> NetReport {
+    fn measured() -> NetReport {
         let end = |node: &str, address: &str| NetEnd {
             node: node.to_owned(),
             address: address.to_owned(),
@@ -138,10 +153,10 @@ kvm-a 10.9.0.1 → kvm-b 10.9.0.2   mtu 9000   tls off   4 streams
   throughput   8.59 Gbit/s (1.0 GiB/s)        4 KiB echo  p50 41 µs  p99 88 µs  p99.9 210 µs
   verdict      guests' replicated writes cannot exceed 1.0 GiB/s together, except as zeroes or compressed; half of the synchronous ones wait 41 µs or more for the network
 ";
-        assert_eq!(text(&found(), false), expected);
+        assert_eq!(text(&measured(), false), expected);
         let to_arbitrator = NetReport {
             replicates: false,
-            ..found()
+            ..measured()
         };
         assert!(text(&to_arbitrator, false).contains("this connection carries votes"));
     }
@@ -149,9 +164,9 @@ kvm-a 10.9.0.1 → kvm-b 10.9.0.2   mtu 9000   tls off   4 streams
     #[test]
     fn compression_is_advised_for_a_data_link_of_up_to_two_and_a_half_gigabits() {
         let at = |megabytes: u64| {
-            let mut found = found();
-            found.throughput.messages = 2 * megabytes * 1_000_000 / (1 << 18);
-            found
+            let mut link = measured();
+            link.throughput.messages = 2 * megabytes * 1_000_000 / (1 << 18);
+            link
         };
         let pays = [118, 295, 590, 1180].map(|it| would_compression_pay(&at(it)));
         assert_eq!(pays, [true, true, false, false]);
@@ -167,7 +182,7 @@ kvm-a 10.9.0.1 → kvm-b 10.9.0.2   mtu 9000   tls off   4 streams
 
     #[test]
     fn a_result_has_its_verdict_too() {
-        let report = report(&found(), None, false);
+        let report = report(&measured(), None, false);
         assert_eq!(report.cases.len(), 2);
         assert!((report.cases[0].operations_per_second - 20_000.0).abs() < 0.1);
         let markdown = report.to_markdown();

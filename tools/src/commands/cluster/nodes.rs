@@ -1,4 +1,11 @@
-//! Verbs about a node: drain, resume, maintenance, confirm-fenced.
+//! The `twinadm` commands about a whole node. Each sends one request to that node's daemon, or with `--dry-run`
+//! predicts the steps from its status.
+//!
+//! - `node drain` moves all resources to the peer, and puts the node on *standby*: it takes nothing over automatically.
+//!   `node resume` ends the standby.
+//! - `node evacuate` moves the resources whose guests run, restarting those that cannot migrate live.
+//! - `maintenance` and `freeze-automation` switch automatic actions off or on, on both data nodes.
+//! - `confirm-fenced` is the operator's assurance that a node is dead.
 
 use replicator::types::Role;
 use twinblk_api::{Code, Problem, Status, Verb, VoterReport, exit};
@@ -44,6 +51,7 @@ pub(crate) fn evacuate(context: &Context) -> Result<u8, Failure> {
     put_plan(context, &drain_plan(&status, true))
 }
 
+/// The steps of a drain. With `restarts`, a guest that cannot migrate live is moved by a restart.
 fn drain_plan(status: &Status, restarts: bool) -> Vec<String> {
     let mut steps = Vec::new();
     if !status.cluster.standby {
@@ -88,21 +96,21 @@ pub(crate) fn resume(context: &Context, arguments: &cli::WhichNode) -> Result<u8
 }
 
 /// A setting that is turned on or off on both data nodes.
-pub(crate) struct Automation {
+pub(crate) struct AutomationSwitch {
     word: &'static str,
     order: fn(bool) -> Verb,
     is_on: fn(&Status) -> bool,
 }
 
 /// `maintenance`.
-pub(crate) const MAINTENANCE: Automation = Automation {
+pub(crate) const MAINTENANCE: AutomationSwitch = AutomationSwitch {
     word: "maintenance",
     order: |on| Verb::Maintenance { on },
     is_on: |status| status.cluster.maintenance,
 };
 
 /// `freeze-automation`.
-pub(crate) const FREEZE: Automation = Automation {
+pub(crate) const FREEZE: AutomationSwitch = AutomationSwitch {
     word: "freeze-automation",
     order: |on| Verb::FreezeAutomation { on },
     is_on: |status| status.cluster.frozen,
@@ -115,7 +123,7 @@ pub(crate) const FREEZE: Automation = Automation {
 pub(crate) fn switch(
     context: &Context,
     arguments: &cli::OnOff,
-    what: &Automation,
+    what: &AutomationSwitch,
 ) -> Result<u8, Failure> {
     let on = arguments.switch == Switch::On;
     let nodes = match &context.node {
@@ -197,6 +205,7 @@ pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
     }
 }
 
+/// Sends `verb` to the daemon that `context` addresses, and prints its answer under the name `node`.
 pub(crate) fn order(context: &Context, node: &str, verb: Verb) -> Result<u8, Failure> {
     let request = with_user_timeout(context, verb);
     context.tell_done("node", node, &client::query(context, request)?)

@@ -1,4 +1,6 @@
-//! `notify test`. The daemons send the messages, so their files and sandboxes are tested, too.
+//! `twinadm notify test`: has each node's daemon send a test alert to its configured notification receivers, and prints
+//! the result of each delivery. The daemons send the messages themselves, so that their configuration and their systemd
+//! sandboxes are tested, too.
 
 use serde_json::json;
 use twinblk_api::{Code, ErrorReport, TestDelivery, exit};
@@ -24,7 +26,9 @@ pub(crate) fn test(context: &Context) -> Result<u8, Failure> {
     }
     let mut all = Vec::new();
     for node in nodes {
-        let deliveries = match test_node(context, node) {
+        let deliveries = match client::send(context, Some(node), rpc::notify_test())
+            .map_err(ErrorReport::from)
+        {
             Ok(deliveries) => deliveries,
             Err(report) if *node == status.node => return Err(report.into()),
             Err(it) => vec![TestDelivery::new(
@@ -65,10 +69,6 @@ pub(crate) fn test(context: &Context) -> Result<u8, Failure> {
         all.len()
     );
     Err(Code::NotNotified.error(what, line(first)).into())
-}
-
-fn test_node(context: &Context, node: &str) -> Result<Vec<TestDelivery>, ErrorReport> {
-    Ok(client::send(context, Some(node), rpc::notify_test())?)
 }
 
 fn line(delivery: &TestDelivery) -> String {

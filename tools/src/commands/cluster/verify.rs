@@ -1,4 +1,6 @@
-//! `verify`: gives the order, and with `--wait` reports how it ended.
+//! `twinadm verify`: starts an online comparison of a resource's two replicas, as in DRBD. The daemons do the work.
+//! With `--wait` this command polls the Primary's status until the comparison has ended, and reports the ranges that
+//! differ.
 
 use replicator::types::{ReplicationState, Role};
 use twinblk_api::{

@@ -1,5 +1,10 @@
-//! `voter readmit` and `voter replace`: sent to both data nodes, since each of them decides for the resources
-//! whose Primary it is.
+//! `twinadm voter readmit` and `voter replace`. The *voters* are the two data nodes and the arbitrator, which decide
+//! failovers by majority. A node that has lost its *store*, the on-disk record of its votes, has no vote any more,
+//! since it may have forgotten a promise.
+//!
+//! `readmit` lets such a node vote again with its new store. `replace` ends the vote of a machine that is gone, in
+//! favour of the next machine that joins under its name. The request goes to both data nodes, since each makes the
+//! change for the resources of which it is Primary.
 
 use twinblk_api::{Verb, exit};
 

@@ -1,4 +1,9 @@
-//! The course of the demo: set up, write, break something, watch, repair, compare.
+//! The scenario of `twinadm demo`. It starts two hosts (A and B) and an arbitrator as local processes, and a *writer*:
+//! an NBD client that stamps each block it writes, and journals each acknowledgement. It then injects the chosen fault,
+//! waits until the volume is served again, repairs the fault, and waits for the resync. Finally both backing files are
+//! compared with the journal: no acknowledged write may be missing.
+//!
+//! Each step prints one line of the *story* through the [`Reporter`].
 
 use std::fs::OpenOptions;
 use std::io;
@@ -18,9 +23,9 @@ use twinblk_api::{LastResync, ResourceStatus, Status};
 use super::report::{Outcome, Reporter, grouped, mebibytes};
 use crate::cli::demo::{DemoArgs, Fault};
 
-/// Longest time that the fast profile promises from a failure until the volume is served again. It is the sum
-/// of the grant (650 ms) from the last beacon received, a round of the register with two fsyncs, and the
-/// client, which notices after 300 ms and tries both nodes in turn.
+/// Longest time that the fast timing profile promises from a failure until the volume is served again. It is the sum of
+/// the peer's wait for the old Primary's lease (650 ms from the last heartbeat), one round of voting with two fsyncs,
+/// and the delay of the client, which notices after 300 ms and tries both nodes in turn.
 const TAKEOVER_BOUND: Duration = Duration::from_millis(1500);
 /// How long the writer runs before the fault, after it, and after the repair.
 const WRITE_BEFORE: Duration = Duration::from_millis(2000);
@@ -51,7 +56,7 @@ pub(super) fn tell(args: &DemoArgs, reporter: &mut Reporter) -> Result<Outcome, 
     };
     story.cluster.bring_up()?;
     let writer = story.start_writer(seed)?;
-    let outcome = story.go_on(args, seed, writer);
+    let outcome = story.inject_and_judge(args, seed, writer);
     // Printed before the directory is deleted, which may take seconds.
     if let Ok(outcome) = &outcome {
         story.reporter.verdict(outcome);
@@ -94,7 +99,12 @@ impl Story<'_> {
         Ok(writer)
     }
 
-    fn go_on(&mut self, args: &DemoArgs, seed: u64, writer: Writer) -> Result<Outcome, TestError> {
+    fn inject_and_judge(
+        &mut self,
+        args: &DemoArgs,
+        seed: u64,
+        writer: Writer,
+    ) -> Result<Outcome, TestError> {
         self.cluster.write_for(&writer, WRITE_BEFORE)?;
         writer.reset_stall();
         let outage = match args.fault {
@@ -135,7 +145,7 @@ impl Story<'_> {
     }
 
     fn kill(&mut self, writer: &Writer) -> Result<Outage, TestError> {
-        let at = self.strike(writer, "kill -9 kvm-a");
+        let at = self.announce_fault(writer, "kill -9 kvm-a");
         self.cluster.kill(A);
         let takeover = self.wait_for_takeover(writer, B, at)?;
         self.cluster.write_for(writer, WRITE_DURING)?;
@@ -145,7 +155,7 @@ impl Story<'_> {
     }
 
     fn pause(&mut self, writer: &Writer) -> Result<Outage, TestError> {
-        let at = self.strike(writer, "kvm-a is halted (SIGSTOP)");
+        let at = self.announce_fault(writer, "kvm-a is halted (SIGSTOP)");
         self.cluster.pause(A, true);
         let takeover = self.wait_for_takeover(writer, B, at)?;
         self.cluster.write_for(writer, WRITE_DURING)?;
@@ -157,7 +167,7 @@ impl Story<'_> {
     }
 
     fn partition(&mut self, writer: &Writer) -> Result<Outage, TestError> {
-        let at = self.strike(writer, "kvm-a is cut off from kvm-b and the arbitrator");
+        let at = self.announce_fault(writer, "kvm-a is cut off from kvm-b and the arbitrator");
         self.cluster.isolate_by_relay(A, true);
         let takeover = self.wait_for_takeover(writer, B, at)?;
         self.cluster.write_for(writer, WRITE_DURING)?;
@@ -167,7 +177,7 @@ impl Story<'_> {
     }
 
     fn reboot_switch(&mut self, writer: &Writer) -> Result<Outage, TestError> {
-        self.strike(writer, "the switch reboots: no node hears another");
+        self.announce_fault(writer, "the switch reboots: no node hears another");
         for node in [ARBITRATOR, B, A] {
             self.cluster.isolate_by_relay(node, true);
         }
@@ -198,7 +208,7 @@ impl Story<'_> {
     }
 
     fn lose_arbitrator(&mut self, writer: &Writer) -> Result<Outage, TestError> {
-        self.strike(writer, "kill -9 the arbitrator");
+        self.announce_fault(writer, "kill -9 the arbitrator");
         self.cluster.kill(ARBITRATOR);
         self.cluster.write_for(writer, WRITE_DURING * 2)?;
         let stall = writer.progress().stall;
@@ -220,7 +230,7 @@ impl Story<'_> {
     }
 
     fn lose_power(&mut self, writer: &Writer) -> Result<Outage, TestError> {
-        self.strike(writer, "kill -9 kvm-a and kvm-b at once");
+        self.announce_fault(writer, "kill -9 kvm-a and kvm-b at once");
         self.cluster.kill_all(&[A, B]);
         let order = if self.random.below(2) == 0 {
             [A, B]
@@ -254,7 +264,7 @@ impl Story<'_> {
     }
 
     /// Prints which fault happens now, and after how many writes; returns the time.
-    fn strike(&mut self, writer: &Writer, what: &str) -> Instant {
+    fn announce_fault(&mut self, writer: &Writer, what: &str) -> Instant {
         let acknowledged = grouped(writer.progress().acknowledged);
         self.reporter
             .say(&format!("{what}, after {acknowledged} acknowledged writes"));

@@ -1,4 +1,10 @@
-//! `guest bind` and `guest unbind`: change the storage of a disk in the definition of a guest that is off, without a copy.
+//! `twinadm guest bind` and `guest unbind`: repoint one disk in the libvirt definition of a guest that is shut off.
+//! `bind` points it to a twinblk volume, over NBD or vhost-user; `unbind` points it to a plain file or device.
+//!
+//! No data are copied, unlike with `guest migrate-in` and `migrate-out`: the new storage must already hold the disk's
+//! contents. So most of this file checks that the new storage is not in use by another guest, and is not the target of
+//! an interrupted copy. `Found` is the guest's disk as libvirt defines it now, and a `Backing` is the XML that replaces
+//! its source.
 
 use std::fs::File;
 
@@ -114,6 +120,7 @@ pub(crate) fn unbind(context: &Context, arguments: &ToPath) -> Result<u8, Failur
     )
 }
 
+/// Gives the disk the new `backing` in libvirt's persistent definition. `place` names that storage in the message.
 fn redefine(
     context: &Context,
     found: &Found<'_>,

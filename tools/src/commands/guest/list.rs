@@ -1,4 +1,8 @@
-//! `guest list`: the libvirt guests of one host, and which of them are protected.
+//! `twinadm guest list`: lists the libvirt guests of one host with their states and disks. A guest is *protected* if a
+//! resource names it, so that twinblk replicates it and fails it over.
+//!
+//! libvirt's state is corrected in two cases. A guest that twinblk has frozen still runs according to libvirt, and is
+//! shown as paused. A protected guest that is off here may run on the peer, which the daemon's status tells.
 
 use std::time::Duration;
 

@@ -1,4 +1,10 @@
-//! `guest state`: lists, restores or resets a guest's definition, UEFI variables and TPM state.
+//! `twinadm guest state`: manages the *state* of a protected guest that lies outside its disks: its libvirt definition,
+//! UEFI variables and TPM state. The daemons record that state so that the guest can boot on either host, and keep a
+//! *copy* whenever they replace it.
+//!
+//! Without options the command lists the copies on both hosts. `--restore` goes back to a copy or to the last record.
+//! `--accept` and `--reset` begin a new *generation* of the record, from the present state or with the named parts
+//! reset.
 
 use replicator::types::NodeId;
 use serde_json::json;

@@ -1,4 +1,8 @@
-//! `guest xml`: prints the disk elements for a resource.
+//! `twinadm guest xml`: prints the libvirt `<disk>` elements with which a guest uses a resource's volumes, over NBD or
+//! vhost-user, for pasting into a domain definition. A *target* is a disk's name in the guest, such as `vda`.
+//!
+//! The [`QueuePolicy`] adds virtqueue settings to the disks, or for SCSI to their controller. Elements that the domain
+//! needs besides its disks are named on stderr.
 
 use twinblk_api::exit;
 
@@ -13,7 +17,8 @@ use crate::tasks::guest::{Endpoint, QemuVersions, target_after, vhost_user};
 /// Name of the disk in the guest, if the configuration has none.
 const TARGET: &str = "vda";
 
-/// SCSI disks have their queue in this element, which the domain has already.
+/// A stand-in for the domain's SCSI controller. The queue settings of SCSI disks belong in this element, so it is
+/// passed to the queue policy along with the disks, and shown only if the policy has changed it.
 const CONTROLLER: &str =
     "<controller type='scsi' index='0' model='virtio-scsi'><driver/></controller>";
 

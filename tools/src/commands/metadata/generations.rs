@@ -1,8 +1,13 @@
-//! What `show-gi` prints: which replica is newest, and what decides it. The schema `twinblk.generations/1`,
-//! documented in docs/metadata.md. Pure.
+//! The report of `twinadm show-gi`: which replica has the newest data, and why. Its JSON schema,
+//! `twinblk.generations/1`, is documented in docs/metadata.md. Does no I/O.
 //!
-//! DRBD infers this from two sets of UUIDs. Here the voters' view decides it, and identifiers can only veto.
-//! So each identifier is shown with DRBD's word for it, and with what it does *not* decide.
+//! DRBD infers the answer from two sets of UUIDs. Here it is decided by the *view*: the numbered record of the Primary
+//! and the in-sync replicas, on which the two hosts and the arbitrator (the *voters*) agree. The identifiers in the
+//! metadata can only forbid a resync. So each is shown with DRBD's word for it, and with what it does *not* decide.
+//!
+//! A *mark* is a dirty bit. The bitmap's *base* is what the marks are relative to: another replica, or a disk of
+//! zeroes. Marks are *coarse* if they may cover blocks that are equal, as after a crash. [`Wanted`] is the replica as
+//! configured, and [`Contents`] is what was read from its metadata.
 
 use replicator::meta::inspect::{Contents, LogContent};
 use replicator::meta::{ReplicaState, Superblock};
@@ -128,14 +133,15 @@ impl Claim {
     }
 }
 
-fn listed(contents: &Contents) -> bool {
+/// Whether the activity log lists extents, in which writes may have been in flight.
+fn has_active_extents(contents: &Contents) -> bool {
     matches!(&contents.activity_log, LogContent::Whole { listed, .. } if !listed.is_empty())
 }
 
 fn marks_are_coarse(contents: &Contents) -> bool {
     contents.superblock.bits_coarse
         || contents.all_marked
-        || listed(contents)
+        || has_active_extents(contents)
         || contents.bitmap.damaged > 0
 }
 
@@ -190,19 +196,19 @@ fn explanation(
     view: Option<&View>,
     peer: Option<&Peer>,
 ) -> Vec<String> {
-    let mut said = vec![
+    let mut sentences = vec![
         state_words(superblock),
         generation_words(superblock),
         marks_words(superblock, claim),
     ];
-    said.extend(volatile_words(claim));
-    said.push(view_words(wanted, superblock, view));
-    said.extend(peer.and_then(|peer| {
+    sentences.extend(volatile_words(claim));
+    sentences.push(view_words(wanted, superblock, view));
+    sentences.extend(peer.and_then(|peer| {
         peer.refused
             .as_ref()
             .map(|why| format!("{} is refused: {why}.", peer.node))
     }));
-    said
+    sentences
 }
 
 fn state_words(superblock: &Superblock) -> String {
@@ -301,8 +307,8 @@ fn view_words(wanted: &Wanted, superblock: &Superblock, view: Option<&View>) -> 
     if !view.in_sync.contains(node) {
         return format!("{newest} So {names} is newer, and {node} is resynced from there.");
     }
-    let stranger = superblock.state == ReplicaState::Blank;
-    if stranger {
+    let is_blank = superblock.state == ReplicaState::Blank;
+    if is_blank {
         format!(
             "{newest} It refers to another replica of {node}: this one is blank, and new to it."
         )

@@ -1,4 +1,10 @@
-//! Verbs that show, erase and repair metadata, with or without a running daemon.
+//! `twinadm dump-md`, `show-gi`, `wipe-md` and `repair-md`: show, erase and repair a replica's on-disk metadata
+//! (superblocks, activity log and dirty bitmap). They open the metadata *area* on this host themselves, so they work
+//! without a daemon. The two that write take the area's lock, so they fail while the replica is attached.
+//!
+//! [`Wanted`] describes a replica as the configuration expects it. Its *standing* is what the cluster's newest known
+//! decision says about it: whether it is in sync, and whether it is the only such copy. Erasing the only up-to-date
+//! copy needs `--yes-lose`.
 //!
 //! ```text
 //! configuration → area (opens read-only, looks) → report (pure values) → text or JSON
@@ -229,6 +235,8 @@ fn put_wiped(
     Ok(exit::OK)
 }
 
+/// Calls `each` for this node's replica of every selected resource. An error is printed and does not stop the others;
+/// the first failure decides the exit code.
 fn for_each(
     context: &Context,
     verb: &str,

@@ -1,5 +1,9 @@
 //! The output of `dump-md` and `show-gi` for people and for grep: each line is a word followed by `key:value`
 //! pairs. Pure.
+//!
+//! `twinadm dump-md` shows a replica's on-disk metadata: the copies of its superblock, its activity log and its dirty
+//! bitmap. `show-gi` shows what decides which replica is newest. There the *claim* is what the replica would tell its
+//! peer when they connect, and a *view* is the cluster's numbered record of the Primary and the in-sync replicas.
 
 use super::generations::Generations;
 use crate::tasks::replica::metadata::report::{

@@ -1,4 +1,5 @@
-//! `events2`.
+//! `twinadm events2`, modelled on `drbdsetup events2`: subscribes to the daemon's state changes, and prints one line
+//! for each. The stream begins with the present state of every object, which ends with an event for the object `-`.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8,
         selected(context, selector)?;
     }
     let resource = selector.and_then(|selector| selector.resource.as_deref());
-    // Changes may take any time, the present state may not.
+    // With `--now` the daemon must answer at once. Otherwise the next change may take any time.
     let wait = arguments.now.then_some(Duration::ZERO);
     let request = rpc::events(resource, arguments.now).with_time(wait.or(Some(FOREVER)));
     let mut events = client::begin(context, context.node.as_deref(), request)?;
@@ -38,6 +39,7 @@ pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8,
         if selector.is_some_and(|it| !it.takes(&event)) {
             continue;
         }
+        // The printer needs this node's name to derive DRBD's `peer-node-id`.
         if context.output == Output::Plain && event.object == "connection" && !is_node_asked {
             is_node_asked = true;
             if let Ok(daemon) = client::query_within(context, Duration::ZERO, rpc::version()) {

@@ -1,4 +1,6 @@
-//! Verbs that explain: `why`, `quorum show`, `what-if`, `history`.
+//! Read-only `twinadm` commands that each send one query to the daemon and print its report: `why` (why a node is or is
+//! not Primary), `quorum show` (the voters and their state), `what-if kill` (the predicted effect of a node's death)
+//! and `history` (the logged decisions about a resource).
 
 use crate::context::{Context, Failure};
 use crate::render::history::history_text;

@@ -1,4 +1,6 @@
-//! `status`, once or repeatedly.
+//! `twinadm status`: fetches the daemon's status, and prints it as text, as JSON (in twinblk's schema or DRBD 9's), or
+//! as one line for Nagios. `--check` turns the health into the exit code. `--watch` repeats the query: it redraws a
+//! terminal, and prints only the changes to a pipe or as JSON.
 
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use crate::client::orders::selected;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
 use crate::render::drbd9::drbd9;
-use crate::render::health::{health, nagios};
+use crate::render::health::nagios;
 use crate::render::message::error_text;
 use crate::render::tasks::{task_line, task_status};
 use twinblk_api::text::{Detail, resource_line, status_text};
@@ -44,7 +46,7 @@ pub(crate) fn status(context: &Context, arguments: &cli::Status) -> Result<u8, F
         Some(schema) => put_status(context, &status, schema, arguments.problems, false)?,
     }
     Ok(if arguments.check {
-        health(&status).exit()
+        status.severity().exit()
     } else {
         exit::OK
     })

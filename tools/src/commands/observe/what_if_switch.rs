@@ -1,4 +1,9 @@
-//! `what-if switch`: what each host would do with what it serves, if no node heard another.
+//! `twinadm what-if switch`: predicts what a failed network switch would do, when no node hears another. Changes
+//! nothing.
+//!
+//! Without a majority nobody can take over, so each resource stays on its Primary, but is not served if its peer was in
+//! sync. This command fetches the status of both hosts, and reports each resource's *fate*: whether its requests wait
+//! or fail, and whether its guest is frozen or killed.
 
 use replicator::types::Role;
 use twinblk_api::text::duration;
@@ -51,7 +56,7 @@ pub(crate) fn run(context: &Context) -> Result<u8, Failure> {
     context.put_as(&report, &fates_text(heading, &report))
 }
 
-/// `policy` is `None` if the configuration cannot be read.
+/// Says what happens to I/O requests without quorum. `policy` is `None` if the configuration cannot be read.
 fn requests(policy: Option<OnNoQuorum>) -> &'static str {
     match policy {
         Some(OnNoQuorum::SuspendIo) => "its requests wait",

@@ -1,4 +1,6 @@
-//! `primary --accept-loss`: ends the mark `lossy`.
+//! `twinadm primary --accept-loss`. A resource is marked *lossy* after a takeover that may have lost acknowledged
+//! writes, as is possible under protocol A. The mark blocks failback. With this command the operator accepts the loss,
+//! and the daemon clears the mark.
 
 use twinblk_api::{Verb, exit};
 

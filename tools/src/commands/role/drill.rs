@@ -1,7 +1,12 @@
-//! `drill isolate`: prints what would happen, asks, has the node cut itself off, and prints what happened.
+//! `twinadm drill isolate`: tests a real failover. It prints the predicted effects, asks for confirmation, and has one
+//! node cut itself off from the others for a given time. Then it waits until the replicas are in sync and the guests
+//! run, and reports for each resource what happened. It fails if a predicted takeover did not occur, or a guest stays
+//! down.
 //!
-//! What happened is read from the remaining data node, on its clock: its history has the order, the takeover
-//! and the views. The node itself refuses a drill that would leave a resource unserved.
+//! The timings come from the *history*, the log of decisions, of the data node that was not cut off (called `left`
+//! here), so they are all on one clock. That history has the drill's request, each takeover, and each new *view* (the
+//! record of the Primary and the in-sync replicas). The isolated node itself refuses a drill that would leave a
+//! resource unserved.
 
 mod guests;
 
@@ -76,7 +81,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
         let history = client::query(&left, rpc::history(&fate.resource, DECISIONS))?;
         let equal = in_sync.iter().find(|(name, _)| *name == fate.resource);
         let (was, is) = (before.get(&fate.resource), after.get(&fate.resource));
-        told.push(Told {
+        told.push(ResourceResult {
             resource: fate.resource.clone(),
             outcome: match outcome(&history, node) {
                 Outcome::Unaffected if fate.fate == FateKind::Moves => Outcome::NotTakenOver,
@@ -93,7 +98,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
     if let Some(report) = told.iter().find_map(|it| failure(it, &outlook.node)) {
         return Err(report.into());
     }
-    let is_known = |it: &Told| in_sync.iter().any(|(name, _)| *name == it.resource);
+    let is_known = |it: &ResourceResult| in_sync.iter().any(|(name, _)| *name == it.resource);
     let Some(late) = told.iter().find(|it| !is_known(it)) else {
         return Ok(exit::OK);
     };
@@ -126,7 +131,7 @@ fn check_duration(report: &WhatIfReport, time: Duration) -> Result<(), ErrorRepo
 }
 
 /// The error for a resource that has not failed over as predicted. `left`: the node that was not cut off.
-fn failure(told: &Told, left: &str) -> Option<ErrorReport> {
+fn failure(told: &ResourceResult, left: &str) -> Option<ErrorReport> {
     let name = &told.resource;
     if told.outcome == Outcome::NotTakenOver {
         let what = format!("the drill is over, but {left} has not taken {name} over");
@@ -173,7 +178,7 @@ fn wait_until_equal(
 
 /// What happened to one resource.
 #[derive(Debug, Serialize)]
-struct Told {
+struct ResourceResult {
     resource: String,
     #[serde(flatten)]
     outcome: Outcome,
@@ -229,7 +234,7 @@ fn guest_words(guest: &GuestStatus) -> String {
     format!("{}@{node} {}", guest.domain, guest.state)
 }
 
-fn line(told: &Told, left: &str) -> String {
+fn line(told: &ResourceResult, left: &str) -> String {
     let what = match told.outcome {
         Outcome::TookOver { after_seconds } => {
             format!("{left} took over after {after_seconds:.2} s")
@@ -313,7 +318,7 @@ mod tests {
 
     #[test]
     fn what_came_of_it_is_one_line() {
-        let told = Told {
+        let told = ResourceResult {
             resource: "vm-web".to_owned(),
             outcome: Outcome::TookOver {
                 after_seconds: 0.712,
@@ -329,12 +334,12 @@ mod tests {
              killed on kvm-a, now web@kvm-b running\n"
         );
         assert_eq!(failure(&told, "kvm-b"), None);
-        let down = Told {
+        let down = ResourceResult {
             guest_is_down: true,
             ..told
         };
         assert_eq!(failure(&down, "kvm-b").unwrap().id, "E1015");
-        let stayed = Told {
+        let stayed = ResourceResult {
             outcome: Outcome::NotTakenOver,
             ..down
         };

@@ -1,5 +1,9 @@
-//! `primary --force`: prints what would be given up, and on a terminal asks for the resource's name and the
-//! number of the view that is given up.
+//! `twinadm primary --force`: promotes this node although the usual rules forbid it, which can lose acknowledged
+//! writes.
+//!
+//! The daemon first refuses, and describes the loss. On a terminal the user can then confirm it by typing `RES@VIEW`,
+//! and the request is sent again. A *view* is the numbered record of a resource's Primary and in-sync replicas. Its
+//! number ties the confirmation to the state that the user has seen. Scripts pass the same word as `--yes-lose`.
 
 use twinblk_api::{Code, Verb, exit};
 

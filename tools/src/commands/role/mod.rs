@@ -1,4 +1,5 @@
-//! Verbs that decide which node serves, against the usual rules.
+//! The `twinadm` commands by which an operator overrides or tests the automatic choice of the Primary: forced
+//! promotion, accepting lost writes, failover drills, and resolving a split brain.
 
 pub(crate) mod accept_loss;
 pub(crate) mod drill;

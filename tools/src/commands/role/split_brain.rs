@@ -1,7 +1,10 @@
-//! `split-brain`: shows both sides of a resource whose replicas were served separately, and ends that state.
+//! `twinadm split-brain show` and `resolve`, for a resource whose two replicas have diverged, as after a forced
+//! promotion or writes to a backing disk that bypassed twinblk.
 //!
-//! Nothing is decided here: each side reports what it holds, and the side that loses its data carries out an
-//! `invalidate`, with all its refusals.
+//! `show` fetches the status of both *sides* (nodes), and prints how much each has written that the other may lack.
+//! `resolve --keep NODE` has the other side discard its data by an `invalidate`, and reconnects both. The daemon's own
+//! checks of `invalidate` apply, including the typed confirmation of the loss. A *view* is the numbered record of a
+//! resource's Primary and in-sync replicas.
 
 use std::fmt::Write;
 

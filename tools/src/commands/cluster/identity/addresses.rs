@@ -1,4 +1,6 @@
-//! Checks that this machine has the addresses that the configuration gives its node.
+//! Checks, while a node is set up, that this machine has the IP addresses that the configuration gives it. A mistyped
+//! address would otherwise show only when the daemon fails to bind it. A [`Place`] is the cluster's configuration
+//! together with this machine's node in it.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
@@ -71,6 +73,7 @@ fn missing(place: &Place) -> Vec<String> {
         .collect()
 }
 
+/// Whether no interface of this machine has the address, as a trial `bind` shows.
 fn is_elsewhere(mut address: SocketAddr) -> bool {
     address.set_port(0);
     UdpSocket::bind(address).is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable)

@@ -1,4 +1,6 @@
-//! The first `twinblk.toml` of a node: `init` makes it from its flags, and `join` fetches it.
+//! Builds, checks and writes the cluster's configuration file, `twinblk.toml`, on a node that has none yet. `twinadm
+//! init` generates it from its `--node` and `--arbitrator` flags, and `twinadm join` fetches it from a host of the
+//! cluster.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -23,7 +25,7 @@ pub(super) fn is_missing(context: &Context) -> bool {
     fs::symlink_metadata(path(context)).is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
 }
 
-/// The file for these `NAME=ADDRESS[,ADDRESS]`.
+/// The text of the file. Each of `hosts`, and the `arbitrator`, is given as `NAME=ADDRESS[,ADDRESS]`.
 pub(super) fn text(
     cluster: &str,
     hosts: &[&str],
@@ -80,8 +82,8 @@ pub(super) fn check(context: &Context, text: &str) -> Result<Config, Failure> {
     Ok(checked.config)
 }
 
-/// Refuses nodes of which none is named like this `host`. `--node NAME` would get past this check, but the daemon's unit
-/// would then not start.
+/// Refuses a configuration in which no node has the name of this `host`. `--node NAME` would get past this check, but
+/// the daemon's systemd unit would then not start.
 pub(super) fn check_host_name(config: &Config, host: &str) -> Result<(), ErrorReport> {
     if config.node_id(host).is_some() {
         return Ok(());

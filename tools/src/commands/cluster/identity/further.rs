@@ -1,6 +1,10 @@
-//! `join --add-cluster`: an arbitrator joins a further cluster (docs/dev/design.md#shared-arbitrator).
+//! `twinadm join --add-cluster`: makes an arbitrator, the third voter of a pair of hosts, serve one more cluster
+//! (docs/dev/design.md#shared-arbitrator). It exchanges a one-time join token for that cluster's keys, and installs a
+//! copy of its `twinblk.toml` below `clusters.d`.
 //!
-//! The running arbitrator serves every cluster whose configuration is in its place. So that appears last, and whole.
+//! The running arbitrator begins to serve a cluster as soon as its configuration directory appears. So the directory is
+//! written under a hidden name, and renamed last, when the keys are there. A [`Place`] is a cluster's configuration
+//! together with this machine's node in it.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -50,7 +54,7 @@ pub(super) fn join(
     if context.dry_run || config_dir.exists() {
         return get_keys(context, token, &place, &keys_at);
     }
-    // Before the token is used up.
+    // The directories are written first, so that a failure here does not use up the token.
     let hidden = config_dir.with_file_name(format!(".{}.new", cluster.name));
     write(&hidden, &text)?;
     make_below(state_dir, &keys_at).map_err(unusable(&keys_at))?;
@@ -119,7 +123,7 @@ fn make_below(state_dir: &Path, dir: &Path) -> io::Result<()> {
     let owner = fs::metadata(state_dir)?;
     let below: Vec<_> = dir.ancestors().take_while(|it| *it != state_dir).collect();
     for made in below.into_iter().rev() {
-        // That user could have put a link there.
+        // The arbitrator's user could have put a symlink there, to redirect what root writes.
         if fs::symlink_metadata(made)?.is_symlink() {
             return Err(io::Error::other(format!(
                 "{} is a symbolic link",

@@ -1,7 +1,13 @@
-//! `init`, `join`, `leave` and `identity`: make, replace and remove the keys by which a node belongs to the cluster.
+//! `twinadm init`, `join` and `leave`: create, install and remove the TLS keys by which a node belongs to the cluster.
 //!
-//! They work on this node's state directory; only `join` speaks to another node, the one that issued the
-//! token. The only secrets that are printed are the tokens, on stdout.
+//! `init`, on the first node, creates the cluster's certificate *authority* and that node's keys. For each other node
+//! it prints a *token*: a short-lived secret that also has the addresses of the *issuer*, the node with the authority's
+//! key, and the authority's fingerprint. `join TOKEN` creates a private key, and has the issuer's daemon certify it. On
+//! a node without `twinblk.toml`, `init` generates that file and `join` fetches it. During a key rotation
+//! (`rotation.rs`), `join` installs the new keys beside the old ones.
+//!
+//! These commands work on this node's state directory; only `join` contacts another node. The only secrets that are
+//! printed are the tokens, on stdout.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -78,7 +84,8 @@ impl Place {
         names.filter(|name| *name != self.name).collect()
     }
 
-    /// A token has no room for the scopes of link-local addresses, so they are taken from the configuration.
+    /// The token with the scope ids of its IPv6 link-local addresses. A token has no room for those, so they are taken
+    /// from the configuration.
     fn with_scopes(&self, token: &Token, issuer: NodeId) -> Token {
         let mut config = self.config.clone();
         config.resolve_interfaces(self.node, |name| nix::net::if_::if_nametoindex(name).ok());
@@ -182,7 +189,8 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     Ok(code)
 }
 
-/// This node in the cluster that `text` describes, and that text unless `twinblk.toml` has the same nodes already.
+/// Handles the `twinblk.toml` that `init` has generated as `text`. Returns this node's place in it, and the text if the
+/// file still has to be written. An existing file is kept if it has the same nodes, and is an error otherwise.
 fn described(context: &Context, text: String) -> Result<(Place, Option<String>), Failure> {
     let config = first_file::check(context, &text)?;
     if context.node.is_none() {
@@ -207,6 +215,7 @@ fn described(context: &Context, text: String) -> Result<(Place, Option<String>),
     Ok((known, None))
 }
 
+/// `init --token NODE`: prints one more token, for `node`.
 fn one_token(
     context: &Context,
     place: &Place,

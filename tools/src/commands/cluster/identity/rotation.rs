@@ -1,5 +1,9 @@
-//! `identity rotate` and `identity finish`: replace all keys of the cluster while it runs
-//! (docs/dev/design.md#key-rotation).
+//! `twinadm identity rotate` and `identity finish`: replace the certificate authority and all TLS keys of the cluster
+//! while it runs (docs/dev/design.md#key-rotation).
+//!
+//! `rotate` creates a new authority and new keys on one node, and prints a join *token* for each other node, which gets
+//! its new keys with `twinadm join TOKEN`. Until all nodes have the new keys, the old ones are accepted, too; then they
+//! are deleted. `finish` forces that last step on one node, which locks out the nodes that have not joined.
 
 use std::time::Duration;
 
@@ -68,7 +72,7 @@ fn refuse_unfit(place: &Place, keys: &NodeKeys) -> Result<(), ErrorReport> {
     Err(Code::KeysUnusable.error(what, why))
 }
 
-/// Deletes the old keys of this node, whoever still has no others.
+/// Deletes the old keys of this node, even if other nodes do not have the new ones yet.
 ///
 /// # Errors
 /// What was refused or failed.

@@ -1,4 +1,8 @@
-//! Reads how large DRBD's devices are, if their disks are on this machine. Changes nothing.
+//! For `import-drbd`: reads the size of each DRBD device from DRBD's on-disk metadata, if its backing disk is on this
+//! machine. Changes nothing.
+//!
+//! The imported volume must have exactly that size, since DRBD's internal metadata follow the data on the same disk and
+//! must not become visible to the guest. This file also finds out which disks are LVM logical volumes.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -49,7 +53,7 @@ fn size(volume: &Volume) -> Option<Size> {
         MetaDisk::Internal => {
             let found = internal_superblock(len).and_then(|at| superblock(&disk, at));
             let found = found.and_then(|found| found.device(len).map(|size| (found, size)));
-            // They are still where the disk ended before it was enlarged. Guests would overwrite them.
+            // If the disk was enlarged, the metadata are still at its former end, where guests would overwrite them.
             Some(found.map_or(Size::NoMetadata, |(found, size)| known(&found, size)))
         }
         // Which part of the device belongs to this volume is not determined: without a size, the smaller disk
@@ -64,8 +68,8 @@ fn size(volume: &Volume) -> Option<Size> {
     }
 }
 
-/// Whether the metadata also say that both nodes hold the same. DRBD may still run and be Primary here, so
-/// `create-md` checks it again.
+/// Classifies `size` by whether the metadata also say that both nodes hold the same data. DRBD may still run and be
+/// Primary here, so `create-md` checks that again.
 fn known(found: &Superblock, size: ByteLen) -> Size {
     match found.state == DataState::UpToDate && !found.out_of_sync {
         true => Size::Alike(size.0),

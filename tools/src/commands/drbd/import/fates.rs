@@ -1,4 +1,6 @@
-//! What becomes of each option of DRBD: a table in which every option can be looked up.
+//! For the report of `twinadm import-drbd`: the *fate* of each DRBD option. It is mapped to a twinblk setting, dropped
+//! as unnecessary, or refused because it has no equivalent. This table has only the wording; `options.rs` converts the
+//! values, and reports as an [`Effect`] whether a mapped option was really applied.
 
 /// What becomes of an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

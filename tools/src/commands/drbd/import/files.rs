@@ -1,4 +1,6 @@
-//! Reads the named files, and those that they include.
+//! For `import-drbd`: reads DRBD's configuration files, following `include` and `template-file` as `drbdadm` does, and
+//! collects their statements in one [`Drbd`] model. The texts are kept, so that errors and the report can turn a
+//! [`Spot`] (file index and byte range) into a file name and line. Size, nesting and number of files are bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,5 @@
-//! The report: what was mapped, dropped or refused, each with its reason.
+//! The report of `import-drbd`: for each part of DRBD's configuration, whether it was mapped to a twinblk setting,
+//! dropped as unnecessary, or refused, and why.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
-//! Decides which of DRBD's options take effect, and as what. Pure.
+//! For `import-drbd`: reduces DRBD's options to twinblk's settings. Does no I/O.
 //!
-//! DRBD can have another value for each host, volume and connection. twinblk has one for a resource, or one for the
-//! cluster. [`Effects`] records what became of each setting, so that the report says what was really done.
+//! DRBD can have a different value for each host, volume and connection. twinblk has one value per resource
+//! ([`ResourceOptions`]), or one for the whole cluster ([`ClusterOptions`]), so some settings lose. [`Effects`] records
+//! what became of each [`Setting`], so that the import's report says what was really done.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -201,12 +202,12 @@ impl<'d> ResourceOptions<'d> {
 
     /// DRBD's controller is on unless `c-plan-ahead` is 0. Only without it is `resync-rate` a limit.
     fn read_rate(&mut self, options: &Options<'d>) {
-        let [plans, fixed, most] =
+        let [plans, fixed, ceiling] =
             ["c-plan-ahead", "resync-rate", "c-max-rate"].map(|name| options.each("disk", name));
-        for ((plan, fixed), most) in plans.into_iter().zip(fixed).zip(most) {
+        for ((plan, fixed), ceiling) in plans.into_iter().zip(fixed).zip(ceiling) {
             let (limit, unused, why) = match plan.and_then(|set| number(&set.value, 1)) {
-                Some(0) => (fixed, most, Effect::ControllerOff),
-                _ => (most, fixed, Effect::ControllerOn),
+                Some(0) => (fixed, ceiling, Effect::ControllerOff),
+                _ => (ceiling, fixed, Effect::ControllerOn),
             };
             self.effects.extend(unused.map(|set| (set, why)));
             self.effects

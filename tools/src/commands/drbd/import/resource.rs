@@ -1,4 +1,11 @@
-//! Writes the file of one resource. Pure.
+//! For `import-drbd`: translates one DRBD resource into the text of its TOML file, a [`Draft`]. Does no I/O.
+//!
+//! The volumes keep their backing disks and the sizes of their DRBD devices. twinblk's metadata get a place of their
+//! own, so that DRBD's stay intact and the user can go back. Each choice adds a note to the import's report; a resource
+//! that cannot be translated gives an [`ImportBlocker`].
+//!
+//! [`Pair`] names the cluster's two data nodes and its arbitrator. [`Facts`] are the device sizes that were read from
+//! this machine's disks or given with `--size`.
 
 use replicator::meta::MetaOptions;
 use replicator::meta::activity_log::SLOTS_ELASTIC;

@@ -1,5 +1,9 @@
-//! Translates DRBD's configuration into twinblk's, with a report. Pure: what the disks say comes in as a
-//! fact.
+//! The core of `import-drbd`: translates the parsed DRBD configuration into the texts of twinblk's files, with a report
+//! of what was mapped, dropped or refused. Does no I/O: the sizes found on disks come in as [`Facts`].
+//!
+//! [`translate`] refuses the resources that twinblk cannot represent, picks the [`Pair`] (the two data nodes and the
+//! arbitrator), and makes a [`Draft`] of each resource's file. It then drops drafts that share a disk or fail twinblk's
+//! own validation, and settles the options that are cluster-wide here. A refused resource does not stop the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,8 @@
-//! Checks whether each host could run all guests and hold all their data, and whether both hosts define the guests
-//! the same.
+//! Checks of `twinadm doctor` for whether one host could carry everything after a failover: memory for all guests, room
+//! in the thin pools for a full resync, and equal guest definitions on both hosts.
+//!
+//! An [`Answer`] is one node's report about its host. A [`Check`] has the problems found, and a summary that is printed
+//! if there are none.
 
 use twinblk_api::text::size;
 use twinblk_api::{Code, GuestReport};
@@ -42,8 +45,8 @@ pub(super) fn memory(hosts: &[&Answer]) -> Option<Check> {
     let shown = known.iter().map(|(host, needs, has)| {
         format!("{} of {} on {}", size(*needs), size(*has), host.daemon.node)
     });
-    let well = format!("all guests need {}", listed(shown));
-    (!known.is_empty()).then(|| Check::new("memory", well, findings))
+    let summary = format!("all guests need {}", listed(shown));
+    (!known.is_empty()).then(|| Check::new("memory", summary, findings))
 }
 
 /// Whether the thin pools below the replicas have room for a full resync, which writes the free space of a guest's
@@ -59,8 +62,8 @@ pub(super) fn pools(hosts: &[&Answer]) -> Check {
             Code::ThinPoolCrowded.error( what, why)
         })
     });
-    let well = "no full resync fills one";
-    Check::new("thin pools", well, findings)
+    let summary = "no full resync fills one";
+    Check::new("thin pools", summary, findings)
 }
 
 /// Whether each guest is defined the same on both hosts: if not, a failover changes it.

@@ -1,4 +1,6 @@
-//! Turns the problems that `status` lists on each node into findings.
+//! Checks of `twinadm doctor` that repeat the problems which the daemons themselves list in their status. [`Facts`] has
+//! the status of each data node that answers. Each problem becomes a *finding*, an error report with advice, and one
+//! that several nodes report is listed once.
 
 use twinblk_api::{Code, ErrorReport, Problem, Status};
 
@@ -7,9 +9,9 @@ use super::judge::{Check, Facts};
 /// The problems of resources, on all data nodes that answer.
 pub(super) fn resources(facts: &Facts) -> Check {
     let count = facts.statuses().map(|it| it.resources.len()).max();
-    let well = format!("{} without a problem", count.unwrap_or(0));
+    let summary = format!("{} without a problem", count.unwrap_or(0));
     let found = findings(facts, |it| it.resource.is_some());
-    Check::new("resources", well, found)
+    Check::new("resources", summary, found)
 }
 
 /// The other problems, except those that have a check of their own.
@@ -37,6 +39,7 @@ pub(super) fn findings(facts: &Facts, wanted: impl Fn(&Problem) -> bool) -> Vec<
             false => problem.read_elsewhere(node),
         };
         let is_same = |known: &ErrorReport| known.id == problem.id && known.what == problem.what;
+        // A `PeerProblem` relays a problem of the other host, whose own status is here, too.
         let is_repeated = has_both_hosts && problem.is(Code::PeerProblem);
         if wanted(&problem) && !is_repeated && !found.iter().any(is_same) {
             found.push(report(node, problem));

@@ -47,8 +47,8 @@ fn compare(hosts: &[Host<'_>]) -> Option<Check> {
     ];
     let shown = counts.iter().filter(|it| it.0 > 0);
     let shown = Vec::from_iter(shown.map(|(count, words)| format!("{count} {words}")));
-    let well = format!("volumes: {}", shown.join(", "));
-    (!volumes.is_empty()).then(|| Check::new("encryption", well, findings))
+    let summary = format!("volumes: {}", shown.join(", "));
+    (!volumes.is_empty()).then(|| Check::new("encryption", summary, findings))
 }
 
 /// Only a note: one host may stand in a safer place, or have disks that encrypt by themselves.
@@ -98,7 +98,7 @@ mod tests {
             let own = host("kvm-a", &[Some(true), Some(false), Some(true)]);
             let check = compare(&[own, host("kvm-b", theirs)]).unwrap();
             assert!(check.findings.is_empty());
-            check.well
+            check.summary
         };
         assert_eq!(
             words(&[Some(true), Some(false), None]),

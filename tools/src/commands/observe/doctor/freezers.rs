@@ -1,4 +1,6 @@
-//! Says how the guests that run are frozen if their host loses its lease.
+//! The check of `twinadm doctor` that shows how each running guest would be frozen. A Primary that loses contact with
+//! the other nodes loses its *lease*, the peer's promise not to take over. Its guests must then be halted at once,
+//! before they can start on the peer. The status names the mechanism for each guest; `SIGSTOP` is the fallback.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +8,8 @@ use twinblk_api::Status;
 
 use super::judge::Check;
 
-/// Counts the guests for each way, and names those that only get a signal; `None` if no guest runs. It finds nothing
-/// wrong: either way a guest is halted by its guardian before it runs elsewhere.
+/// Counts the guests for each mechanism, and names those that only get a signal; `None` if no guest runs. It reports no
+/// problem: with any mechanism a guest is halted before it runs elsewhere.
 pub(super) fn freezers<'a>(statuses: impl Iterator<Item = &'a Status>) -> Option<Check> {
     let resources = statuses.flat_map(|it| &it.resources);
     let mut ways = BTreeMap::<&str, Vec<&str>>::new();
@@ -20,6 +22,6 @@ pub(super) fn freezers<'a>(statuses: impl Iterator<Item = &'a Status>) -> Option
         "signal" => format!("only by SIGSTOP, the log says why: {}", guests.join(", ")),
         _ => format!("{} by {way}", guests.len()),
     });
-    let well = shown.collect::<Vec<_>>().join("; ");
-    (!ways.is_empty()).then(|| Check::new("freezing", well, Vec::new()))
+    let summary = shown.collect::<Vec<_>>().join("; ");
+    (!ways.is_empty()).then(|| Check::new("freezing", summary, Vec::new()))
 }

@@ -1,15 +1,20 @@
-//! Turns facts about the hosts into findings. Pure.
+//! The evaluation of `twinadm doctor`: turns the [`Facts`] that were gathered from all nodes into a list of [`Check`]s.
+//! Does no I/O.
+//!
+//! A check has *findings*, which are error reports with advice, and a summary for when there are none. A *note* is a
+//! finding that does not change the exit code. [`judge`] lists all checks in their order. This file has those of
+//! reachability, versions, configuration files, clocks, kernel, MTU, free space, write caches, watchdogs, socket
+//! permissions and guests' disk settings.
 
 use std::collections::BTreeSet;
 
-use twinblk_api::{Code, ErrorReport, HostReport, Problem, Status, exit};
+use twinblk_api::{Code, ErrorReport, HostReport, Problem, Severity, Status, exit};
 
 use super::capacity::{builds, memory, pools};
 use super::cluster::{cluster, findings, resources};
 use super::freezers::freezers;
 use super::on_time::{arbitrator, leases, on_time, pauses, shared_paths, votes};
 use super::syncs::syncs;
-use crate::render::health::{Health, health};
 use twinblk_api::text::{quoted, size};
 use twinblk_host::wait::SCALE_KEY;
 
@@ -94,23 +99,23 @@ impl Facts {
     }
 }
 
-/// The result of one check: `well` is printed if there are no findings.
+/// The result of one check: `summary` is printed if there are no findings.
 #[derive(Debug)]
 pub(super) struct Check {
     pub(super) name: &'static str,
-    pub(super) well: String,
+    pub(super) summary: String,
     pub(super) findings: Vec<ErrorReport>,
 }
 
 impl Check {
     pub(super) fn new(
         name: &'static str,
-        well: impl Into<String>,
+        summary: impl Into<String>,
         findings: impl IntoIterator<Item = ErrorReport>,
     ) -> Self {
         Self {
             name,
-            well: well.into(),
+            summary: summary.into(),
             findings: Vec::from_iter(findings),
         }
     }
@@ -167,12 +172,15 @@ pub(super) fn judge(facts: &Facts) -> Vec<Check> {
 }
 
 /// The overall health, which decides the exit code. Findings with exit code 0 are only notes.
-pub(super) fn worst(facts: &Facts, checks: &[Check]) -> Health {
+pub(super) fn worst(facts: &Facts, checks: &[Check]) -> Severity {
     let mut found = checks.iter().flat_map(|check| &check.findings);
     let degraded = found.any(|finding| finding.exit != exit::OK);
-    let reported = facts.statuses().map(health).fold(Health::Fine, Health::max);
+    let reported = facts
+        .statuses()
+        .map(Status::severity)
+        .fold(Severity::Note, Severity::max);
     match degraded {
-        true => reported.max(Health::Degraded),
+        true => reported.max(Severity::Warning),
         false => reported,
     }
 }
@@ -221,10 +229,10 @@ fn files(hosts: &[&Answer]) -> Check {
 
 fn clocks(hosts: &[&Answer]) -> Check {
     let late = hosts.iter().filter_map(|it| {
-        let said = it.host.unix_millis;
+        let host_millis = it.host.unix_millis;
         let (ahead, behind) = (
-            said.saturating_sub(it.answered_unix_millis),
-            it.asked_unix_millis.saturating_sub(said),
+            host_millis.saturating_sub(it.answered_unix_millis),
+            it.asked_unix_millis.saturating_sub(host_millis),
         );
         let (by, word) = match ahead > 0 {
             true => (ahead, "ahead of"),
@@ -279,8 +287,8 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
         findings.push(report);
     }
     let releases = hosts.iter().flat_map(|answer| &answer.host.kernel);
-    let well = listed(BTreeSet::from_iter(releases));
-    Check::new("kernel", format!("{well}, io_uring available"), findings)
+    let summary = listed(BTreeSet::from_iter(releases));
+    Check::new("kernel", format!("{summary}, io_uring available"), findings)
 }
 
 /// Major and minor version of a kernel release: `(6, 1)` of `6.1.0-18-amd64`.
@@ -309,11 +317,11 @@ fn paths(hosts: &[&Answer]) -> Check {
             }
         }
     }
-    let well = match sizes.is_empty() {
+    let summary = match sizes.is_empty() {
         true => "not known from here".to_owned(),
         false => format!("{} at both ends", listed(sizes)),
     };
-    Check::new("MTU", well, findings)
+    Check::new("MTU", summary, findings)
 }
 
 fn room(hosts: &[&Answer]) -> Check {
@@ -372,8 +380,8 @@ fn watchdogs(facts: &Facts, hosts: &[&Answer]) -> Option<Check> {
         None if watchdog.armed => format!("{node} armed"),
         None => format!("{node} ready"),
     });
-    let well = listed(shown);
-    (!known.is_empty()).then(|| Check::new("watchdog", well, findings))
+    let summary = listed(shown);
+    (!known.is_empty()).then(|| Check::new("watchdog", summary, findings))
 }
 
 fn sockets(barred: &[Barred]) -> Check {
@@ -387,7 +395,7 @@ fn sockets(barred: &[Barred]) -> Check {
 
 fn guests(all: &Guests) -> Check {
     let guests = &all.checked;
-    let hasty = guests.iter().filter_map(does_not_wait);
+    let not_waiting = guests.iter().filter_map(does_not_wait);
     let started = guests.iter().filter(|it| it.autostart).map(|guest| {
         let domain = &guest.domain;
         let what = format!("libvirt starts {domain} when this host boots");
@@ -407,7 +415,7 @@ fn guests(all: &Guests) -> Check {
     Check::new(
         "guests",
         format!("{} wait for their disks, and for twinblk", guests.len()),
-        hasty.chain(started).chain(unchecked),
+        not_waiting.chain(started).chain(unchecked),
     )
 }
 

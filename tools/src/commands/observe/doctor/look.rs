@@ -1,4 +1,6 @@
-//! Gathers what only this host knows: its guests, as libvirt defines them, and which sockets QEMU may open.
+//! Gathers the facts for `twinadm doctor` that need direct access to this host. From libvirt it reads whether each
+//! guest's disks survive a restart of the daemon, and whether the guest autostarts. From the file modes it finds the
+//! NBD sockets that are *barred*: QEMU's user may not open them.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -30,7 +32,7 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
     let mut can_reconnect = None;
     let mut look = |name: &str, resource: &str| {
         let domain = libvirt.domain(name);
-        // The daemon answers for the running process, whose disks it may have changed (W0333).
+        // Only the definition for the next start is checked. The daemon itself reports on the running QEMU (W0333).
         let Some(disks) = disk_settings(&domain.xml(Xml::Next)?, resource) else {
             return Ok(None);
         };

@@ -1,6 +1,9 @@
-//! `doctor`: checks on this host and all others what an experienced colleague would look at.
+//! `twinadm doctor`: audits all nodes of the cluster for misconfigurations that would hurt in a failure, and prints
+//! advice. Changes nothing.
 //!
-//! The facts are gathered here, and judged in [`judge`], which is pure. Changes nothing.
+//! This file gathers the *facts*: the status of each data node, each node's report about its host, and local libvirt
+//! settings. [`judge`] turns them into *checks* without any I/O. A check prints either one line of summary, or its
+//! *findings*, each an error report with next steps.
 
 mod capacity;
 mod cluster;
@@ -88,7 +91,7 @@ fn text(checks: &[Check]) -> String {
     let mut text = String::new();
     for check in checks {
         if check.findings.is_empty() {
-            text += &format!("{:<10} ok     {}\n", check.name, check.well);
+            text += &format!("{:<10} ok     {}\n", check.name, check.summary);
         }
         for found in &check.findings {
             text += &format!("{:<10} {}  {}\n", check.name, found.id, found.what);
@@ -116,12 +119,12 @@ fn as_json(checks: &[Check]) -> Vec<serde_json::Value> {
             };
             json!({ "id": it.id, "severity": severity, "what": it.what, "why": it.why, "next": it.next })
         });
-        let well = check.findings.is_empty();
+        let is_ok = check.findings.is_empty();
         json!({
             "check": check.name,
-            "ok": well,
+            "ok": is_ok,
             "found": found.collect::<Vec<_>>(),
-            "words": well.then_some(&check.well),
+            "words": is_ok.then_some(&check.summary),
         })
     });
     all.collect()

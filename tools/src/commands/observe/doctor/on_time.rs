@@ -1,4 +1,10 @@
-//! Checks for what separates healthy nodes: answers that come late, and machines and cables that fail together.
+//! Checks of `twinadm doctor` for causes of a needless or failed failover: late heartbeats, slow votes, and machines or
+//! cables that fail together.
+//!
+//! The Primary serves only while it holds a *lease*, which each answered heartbeat renews; `[quorum] timing` sets its
+//! length. If a data host dies, the survivor and the arbitrator must each write their *votes* to disk in time. An
+//! [`Answer`] is one node's report about its host. A [`Check`] has the problems found, and a summary that is printed if
+//! there are none.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +30,8 @@ pub(super) fn on_time(hosts: &[&Answer]) -> Check {
             Code::NotOnTime.error(what, why)
         })
     });
-    let well = "real-time priority and locked memory";
-    Check::new("priority", well, findings)
+    let summary = "real-time priority and locked memory";
+    Check::new("priority", summary, findings)
 }
 
 /// Whether each data host would notice that it was suspended. `kvm-clock` stands still while the machine above pauses
@@ -66,8 +72,8 @@ pub(super) fn votes(hosts: &[&Answer]) -> Option<Check> {
         Code::VotesSlow.error(what, why)
     });
     let slowest = known.iter().map(|(_, it)| it.seconds).fold(0.0, f64::max);
-    let well = format!("recorded within {slowest:.2} s, for all resources at once");
-    (!known.is_empty()).then(|| Check::new("votes", well, findings))
+    let summary = format!("recorded within {slowest:.2} s, for all resources at once");
+    (!known.is_empty()).then(|| Check::new("votes", summary, findings))
 }
 
 /// Whether `[quorum] timing` fits what each data node measured; `None` before one of them has served.
@@ -88,10 +94,12 @@ pub(super) fn leases<'a>(all: impl Iterator<Item = &'a Status>) -> Option<Check>
             it.least_day_seconds, it.lease_seconds, it.timing
         )
     });
-    let well = words.collect::<Vec<_>>().join("; ");
-    (!known.is_empty()).then(|| Check::new("leases", well, findings))
+    let summary = words.collect::<Vec<_>>().join("; ");
+    (!known.is_empty()).then(|| Check::new("leases", summary, findings))
 }
 
+/// A finding if the node suggests a slower timing profile than the configured one, because of the delays it has
+/// measured.
 fn too_quick(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
     let place = |word: &str| TIMINGS.iter().position(|it| *it == word);
     let suggested = leases.suggested.as_deref()?;
@@ -142,11 +150,11 @@ pub(super) fn arbitrator(hosts: &[&Answer]) -> Option<Check> {
              replace {name}"
         ))
     });
-    let well = match first {
+    let summary = match first {
         None => format!("{name} has a machine of its own"),
         Some(_) => "everything is on one machine, for a trial".to_owned(),
     };
-    Some(Check::new("arbitrator", well, finding))
+    Some(Check::new("arbitrator", summary, finding))
 }
 
 /// Whether `guest` is a virtual machine on `host`. For each card of a guest, libvirt gives the host an interface with

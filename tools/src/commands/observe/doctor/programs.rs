@@ -1,4 +1,9 @@
 //! Checks the programs that twinblk works with: hooks, LVM, libvirt, and the security module that confines QEMU.
+//!
+//! These are checks of `twinadm doctor`. Each has *findings* (error reports with advice), or a summary if there are
+//! none. Unusable hooks and libvirt problems come from the daemons' reports in [`Facts`]. Two things are examined on
+//! this host directly: whether its LVM scans a replica's disk, where it could activate a guest's volume group, and
+//! whether SELinux or AppArmor lets QEMU connect to the daemon's sockets.
 
 mod apparmor;
 mod selinux;

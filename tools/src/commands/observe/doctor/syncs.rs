@@ -1,4 +1,8 @@
-//! Checks whether each voter keeps the votes that it reports as recorded.
+//! The check of `twinadm doctor` for whether fsync is really durable in each node's state directory.
+//!
+//! Each node is a *voter* in failover decisions, and records its votes there. A voter that forgets a vote in a power
+//! cut could vote twice, and so elect two Primaries. The check looks for a filesystem in RAM, mount options that
+//! disable flushes, an overlay filesystem, and an fsync that is too fast for a rotating disk.
 
 use twinblk_api::{Code, ErrorReport, StoreReport};
 use twinblk_host::disk_cache::{is_in_memory, option_without_flushes};
@@ -8,7 +12,8 @@ use super::judge::{Answer, Check, note};
 const MAY_VOTE_TWICE: &str =
     "after a power cut it may have forgotten a vote and give another one, so that two nodes serve";
 
-/// Whether anything shows that a sync in a state directory is not one. `None` if no node says where that is.
+/// Whether anything suggests that fsync in a state directory is not durable. `None` if no node reports on its
+/// filesystem.
 pub(super) fn syncs(hosts: &[&Answer]) -> Option<Check> {
     let known = hosts.iter().map(|it| &it.host);
     let known: Vec<_> = known
@@ -20,8 +25,8 @@ pub(super) fn syncs(hosts: &[&Answer]) -> Option<Check> {
             store,
         )
     });
-    let well = "no sign that a voter forgets what it has synced";
-    (!known.is_empty()).then(|| Check::new("syncs", well, findings))
+    let summary = "no sign that a voter forgets what it has synced";
+    (!known.is_empty()).then(|| Check::new("syncs", summary, findings))
 }
 
 /// What is wrong with the state directory that `place` names. What may be harmless is only a note.

@@ -1,4 +1,8 @@
-//! Notes settings that slow this host's guests down: a long queue on a slow link, and shared memory in small pages.
+//! The check of `twinadm doctor` for two settings that slow this host's guests down:
+//!
+//! - A deep virtqueue on a slow replication link. A guest's small synchronous writes (*commits*) then wait behind its
+//!   queued large writes. The finding appears if the [`QueuePolicy`] would shorten the queue.
+//! - No transparent huge pages for shared memory. A guest with a vhost-user disk has all its RAM in shared memory.
 
 use std::fs;
 

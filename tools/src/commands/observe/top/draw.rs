@@ -1,9 +1,10 @@
-//! Draws the model on the screen. Pure: everything goes into a buffer of cells.
+//! Draws the state of `twinadm top`, the [`Model`], into a ratatui buffer. Does no I/O. This file has the layout, the
+//! first and the last line, and the colours; the other parts come from `table`, `pane` and `pages`.
 //!
 //! ```text
-//! header     which cluster, as which node sees it
-//! body       the list and, below it, the chosen resource; or a page of text
-//! last line  keys, a question, or how something ended
+//! header     cluster name, the node that is asked, quorum, number of problems
+//! body       the table of resources and, below it, details of the selected one; or a page of text
+//! last line  the keys, a command that awaits confirmation, or a command's result
 //! ```
 
 use ratatui::buffer::Buffer;

@@ -1,4 +1,6 @@
-//! Asks the daemon repeatedly, in a thread of its own: a daemon that hangs must not block the keyboard.
+//! The data source of `twinadm top`: polls the daemon for its status, and for the history (the logged *decisions*) of
+//! the selected resource, and sends the results to the main loop. It runs in its own thread, so that a daemon that
+//! hangs cannot block the keyboard.
 
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
@@ -13,7 +15,7 @@ use twinblk_host::rpc;
 use twinblk_host::wait::{Unknown, Wait};
 
 /// How often it is asked.
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many decisions are requested.
 const DECISIONS: u32 = 20;
@@ -24,8 +26,9 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
     let mut due = now();
     loop {
         if now() >= due {
-            due = now() + EVERY;
-            let said = look(context).unwrap_or_else(|error| Happened::Trouble(error.to_string()));
+            due = now() + POLL_INTERVAL;
+            let said =
+                query_status(context).unwrap_or_else(|error| Happened::Trouble(error.to_string()));
             if news.send(said).is_err() {
                 return;
             }
@@ -49,7 +52,7 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
     }
 }
 
-fn look(context: &Context) -> Result<Happened, rpc::RpcError> {
+fn query_status(context: &Context) -> Result<Happened, rpc::RpcError> {
     let report = client::query_within(context, Duration::ZERO, rpc::status(None))?;
     let status = Box::new(report.for_display());
     // Only the node that serves a guest knows how long its writes take.

@@ -1,4 +1,5 @@
-//! `top`: shows the cluster on a screen, continuously.
+//! `twinadm top`: a full-screen, continuously updated view of the cluster. This file has the event loop and its
+//! threads.
 //!
 //! ```text
 //! keyboard, signals ─┐
@@ -6,7 +7,9 @@
 //! orders that ended ─┘        └─ an order that was confirmed: the same twinadm, run once more
 //! ```
 //!
-//! This file only passes things from one part to the next.
+//! Each thread sends its events to one channel, and the loop applies them to the [`Model`] and redraws. The *feed*
+//! polls the daemon. An *order* is a `twinadm` command, such as `move`, that the user has chosen by a key and
+//! confirmed; it runs as a child process.
 
 mod draw;
 mod feed;
@@ -171,10 +174,7 @@ fn read_keys(sender: &Sender<Happened>) {
 
 /// Ends the loop at a signal, so that the terminal is restored.
 fn watch_signals(sender: &Sender<Happened>) -> Result<(), Failure> {
-    let mut signals = SigSet::empty();
-    for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
-        signals.add(signal);
-    }
+    let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]);
     signals.thread_block().map_err(std::io::Error::from)?;
     start("signals", sender, move |told| {
         if signals.wait().is_ok() {

@@ -1,4 +1,8 @@
-//! The state of `top`, and what each key does to it. Pure: state and key → state and a wish.
+//! The state of `twinadm top`, the full-screen cluster monitor, and what each key does to it. Does no I/O: the event
+//! loop feeds in statuses and keys, and carries out the returned [`KeyAction`].
+//!
+//! An *order* is the argument list of a `twinadm` command, such as `move vm-web kvm-b`. A key only proposes one; it
+//! runs after the user has seen the whole command and confirmed it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -189,10 +193,11 @@ impl Model {
         }
     }
 
+    /// Moves the cursor in the list, or scrolls a page of text, by `by` lines.
     fn step(&mut self, by: isize) {
         if self.page != Page::List {
-            let most = pages::text(self).len().saturating_sub(self.size.1);
-            self.scroll = self.scroll.saturating_add_signed(by).min(most);
+            let scroll_max = pages::text(self).len().saturating_sub(self.size.1);
+            self.scroll = self.scroll.saturating_add_signed(by).min(scroll_max);
             return;
         }
         let rows = self.rows();
@@ -312,6 +317,7 @@ impl Model {
         };
     }
 
+    /// The command that the key `letter` stands for on this resource, or why there is none.
     fn order(&self, letter: char, resource: &ResourceStatus) -> Result<Vec<String>, String> {
         let name = resource.name.as_str();
         if !resource.up {

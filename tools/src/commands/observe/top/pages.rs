@@ -1,4 +1,5 @@
-//! The pages that consist of text: one resource in detail, changes, and help. Pure.
+//! The text pages of `twinadm top`: the details of the selected resource, the state changes since the start, and the
+//! help. Also formats latencies and network paths for the main screen. Does no I/O.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! The pane below the list, about the chosen resource. Pure.
+//! The pane below the resource list of `twinadm top`. For the selected resource it shows its problem and the advised
+//! action, sparklines of write latency and resync rate, the network paths, and the newest *decisions* (entries of its
+//! history). Does no I/O.
 
 use ratatui::text::Line as Row;
 use twinblk_api::{ResourceStatus, rfc3339_seconds};
@@ -36,7 +38,7 @@ pub(super) fn rows(model: &Model, look: Look, width: usize) -> Vec<Row<'static>>
             .unwrap_or("none; it continues automatically");
         rows.push(Row::from(format!(" action     {action}")));
     }
-    rows.extend(lately(model, resource, look));
+    rows.extend(rate_rows(model, resource, look));
     let peer = resource.peers.first().filter(|it| !it.paths.is_empty());
     if let Some(peer) = peer {
         let paths: Vec<_> = peer.paths.iter().map(path_text).collect();
@@ -57,39 +59,35 @@ pub(super) fn rows(model: &Model, look: Look, width: usize) -> Vec<Row<'static>>
 }
 
 /// Where writes wait, and how their latency and the resync have developed.
-fn lately(model: &Model, resource: &ResourceStatus, look: Look) -> Vec<Row<'static>> {
+fn rate_rows(model: &Model, resource: &ResourceStatus, look: Look) -> Vec<Row<'static>> {
     let Some(rates) = model.rates.of(&resource.name) else {
         return Vec::new();
     };
     let latencies: Vec<u64> = rates
         .latencies
         .iter()
-        .map(|it| small(it.as_micros()))
+        .map(|latency| u64::try_from(latency.as_micros()).unwrap_or(u64::MAX))
         .collect();
     let mut text = format!(" write p99  {}", stages_text(rates.stages()));
     if latencies.len() > 1 && latencies.iter().any(|it| *it > 0) {
-        text += &format!("  {}", trail(&latencies, look));
+        text += &format!("  {}", sparkline(&latencies, look));
     }
     let mut rows = vec![Row::from(text)];
     if let Some(rate) = rates.resync.back().filter(|it| **it > 0) {
         let all: Vec<u64> = rates.resync.iter().copied().filter(|it| *it > 0).collect();
-        let text = format!(" resync     {}/s  {}", size(*rate), trail(&all, look));
+        let text = format!(" resync     {}/s  {}", size(*rate), sparkline(&all, look));
         rows.push(Row::from(text));
     }
     rows
 }
 
-fn small(micros: u128) -> u64 {
-    u64::try_from(micros).unwrap_or(u64::MAX)
-}
-
 /// The last 12 values as bars; the highest of them is a full bar.
-fn trail(values: &[u64], look: Look) -> String {
+fn sparkline(values: &[u64], look: Look) -> String {
     let newest = &values[values.len().saturating_sub(12)..];
-    let most = newest.iter().copied().max().unwrap_or(0).max(1);
+    let highest = newest.iter().copied().max().unwrap_or(0).max(1);
     let bars = if look.ascii { PLAIN_BARS } else { BARS };
     let bar = |value: &u64| {
-        let step = u128::from(*value) * 7 / u128::from(most);
+        let step = u128::from(*value) * 7 / u128::from(highest);
         bars[usize::try_from(step).unwrap_or(7).min(7)]
     };
     newest.iter().map(bar).collect()
@@ -105,10 +103,10 @@ mod tests {
             color: false,
             ascii,
         };
-        assert_eq!(trail(&[0, 50, 100], look(false)), "▁▄█");
-        assert_eq!(trail(&[0, 50, 100], look(true)), "_-#");
-        assert_eq!(trail(&[0, 0], look(true)), "__");
-        assert_eq!(trail(&[], look(true)), "");
-        assert_eq!(trail(&[u64::MAX; 40], look(true)).len(), 12);
+        assert_eq!(sparkline(&[0, 50, 100], look(false)), "▁▄█");
+        assert_eq!(sparkline(&[0, 50, 100], look(true)), "_-#");
+        assert_eq!(sparkline(&[0, 0], look(true)), "__");
+        assert_eq!(sparkline(&[], look(true)), "");
+        assert_eq!(sparkline(&[u64::MAX; 40], look(true)).len(), 12);
     }
 }

@@ -1,5 +1,6 @@
-//! Rates of a resource, calculated from successive samples of its counters: bytes a second, and where writes
-//! waited.
+//! Computes the write throughput and latency percentiles that `twinadm top` shows. The daemon reports only cumulative
+//! counters and histograms, so each figure is the difference between two recent status samples from the resource's
+//! Primary.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -8,14 +9,14 @@ use replicator::types::Role;
 use twinblk_api::{LatencyStatus, ResourceStatus, Status, WaitsStatus};
 
 /// Rates are averages over this many samples, one a second: steady enough to be read, quick enough to follow.
-const LOOKS: usize = 8;
+const SAMPLES_MAX: usize = 8;
 
 /// How many seconds a row of small bars shows.
 pub(super) const TRAIL: usize = 30;
 
 /// The counters of a resource at one moment.
 #[derive(Clone, Debug, PartialEq)]
-struct Look {
+struct Sample {
     at: Duration,
     written: u64,
     waits: WaitsStatus,
@@ -24,14 +25,14 @@ struct Look {
 /// The samples of one resource.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Rates {
-    looks: VecDeque<Look>,
+    recent: VecDeque<Sample>,
     /// 99th percentile of the writes in each second, oldest first; zero if there were none.
     pub(super) latencies: VecDeque<Duration>,
     /// Bytes a second of the resync, as the node reports them, oldest first.
     pub(super) resync: VecDeque<u64>,
 }
 
-/// 99th percentiles of the time that writes waited, by what they waited for.
+/// 99th percentiles of write latency: in total, and of its parts on the local disk, the network and the peer's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stages {
     pub(super) total: Option<Duration>,
@@ -44,28 +45,28 @@ impl Rates {
     /// Takes a sample from the node that serves the resource.
     fn note(&mut self, at: Duration, resource: &ResourceStatus) {
         let counted = resource.volumes.iter().filter_map(|it| it.statistics);
-        let look = Look {
+        let sample = Sample {
             at,
             written: counted.map(|it| it.written_bytes).sum(),
             waits: resource.waits.clone().unwrap_or_default(),
         };
         if self
-            .looks
+            .recent
             .back()
-            .is_some_and(|last| last.written > look.written)
+            .is_some_and(|last| last.written > sample.written)
         {
             // Another node serves it, or the daemon was restarted, so the counters began again.
             *self = Self::default();
         }
-        if let Some(last) = self.looks.back() {
-            let fresh = look.waits.total.since(&last.waits.total);
+        if let Some(last) = self.recent.back() {
+            let fresh = sample.waits.total.since(&last.waits.total);
             push(
                 &mut self.latencies,
                 fresh.per_mille(990).unwrap_or_default(),
                 TRAIL,
             );
         }
-        push(&mut self.looks, look, LOOKS);
+        push(&mut self.recent, sample, SAMPLES_MAX);
         let volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
         let rate = volumes.filter_map(|it| it.resync.as_ref()?.rate_bytes_per_second);
         push(&mut self.resync, rate.sum(), TRAIL);
@@ -73,14 +74,14 @@ impl Rates {
 
     /// Bytes that guests write in a second; `None` before the second sample.
     pub(super) fn written_per_second(&self) -> Option<f64> {
-        let (first, last) = (self.looks.front()?, self.looks.back()?);
+        let (first, last) = (self.recent.front()?, self.recent.back()?);
         let time = last.at.checked_sub(first.at)?.as_secs_f64();
         (time > 0.0).then(|| (last.written - first.written) as f64 / time)
     }
 
     /// How long writes waited, and for what.
     pub(super) fn stages(&self) -> Stages {
-        let (Some(first), Some(last)) = (self.looks.front(), self.looks.back()) else {
+        let (Some(first), Some(last)) = (self.recent.front(), self.recent.back()) else {
             return Stages::default();
         };
         let p99 = |of: fn(&WaitsStatus) -> &LatencyStatus| {
@@ -95,8 +96,9 @@ impl Rates {
     }
 }
 
-pub(super) fn push<T>(all: &mut VecDeque<T>, one: T, most: usize) {
-    if all.len() == most {
+/// Appends a value, and drops the oldest one if the queue is full.
+pub(super) fn push<T>(all: &mut VecDeque<T>, one: T, len_max: usize) {
+    if all.len() == len_max {
         all.pop_front();
     }
     all.push_back(one);

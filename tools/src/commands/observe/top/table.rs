@@ -1,4 +1,5 @@
-//! The list of resources: as many columns as fit, the most important ones first. Pure.
+//! The table of resources in `twinadm top`: one row for each, with role, disk states, resync progress, write rate,
+//! latency and guest. A narrow terminal loses the least important columns, which are on the right. Does no I/O.
 
 use std::time::Duration;
 

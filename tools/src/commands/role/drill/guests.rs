@@ -1,4 +1,5 @@
-//! What a drill does to guests. Only the node that serves a resource sees its guest, so both data nodes are asked.
+//! Observes the guests before and after a failover drill (`twinadm drill isolate`), to report which were killed and
+//! whether they run again. Only a resource's Primary knows the state of its guest, so both data nodes are asked.
 
 use std::collections::BTreeMap;
 

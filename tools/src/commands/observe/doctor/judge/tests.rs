@@ -327,7 +327,10 @@ fn a_missing_watchdog_is_a_finding_only_where_one_is_expected() {
     let mut none = facts(|it| it.watchdog = Some(watchdog(Some("this host has none"))));
     assert_eq!(found(&none), (Vec::new(), 0));
     let shown = judge(&none).into_iter().find(|it| it.name == "watchdog");
-    assert_eq!(shown.unwrap().well, "kvm-b uses none (this host has none)");
+    assert_eq!(
+        shown.unwrap().summary,
+        "kvm-b uses none (this host has none)"
+    );
     let expected = Problem::new(Code::NoWatchdog, "kvm-a cannot arm a watchdog");
     none.status.cluster.self_check.push(expected);
     assert_eq!(found(&none), (vec!["W0170".to_owned()], 0));
