@@ -3,6 +3,9 @@
 //! The kernel drops flushes and FUA at each device that it takes for write-through. Device-mapper decides that when it
 //! loads a table. So if a disk's cache is turned on below an active logical volume, the disk says "write back", the
 //! volume still says "write through", and a power cut loses writes that were acknowledged as durable.
+//!
+//! This file also has the sysfs helpers that other modules share: where a device is described (its *place*), which
+//! physical disks lie below it, and whether those rotate or are only memory.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,7 +27,7 @@ const UNFLUSHED: [&str; 5] = [
 ];
 
 /// Deeper than anybody stacks devices.
-const DEPTH_MAX: usize = 16;
+pub(crate) const DEPTH_MAX: usize = 16;
 
 /// A disk with a write cache that flushes do not reach.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,12 +104,9 @@ pub fn disks_of(path: &Path) -> Vec<String> {
 
 /// Adds the physical disks below `place`, through volumes, mirrors and partitions.
 pub(crate) fn push_disks(place: &Path, disks: &mut Vec<String>, depth: usize) {
-    let Ok(mut place) = fs::canonicalize(place) else {
+    let Some(place) = whole_device(place) else {
         return;
     };
-    if place.join("partition").exists() {
-        place.pop();
-    }
     let below = entries(&place.join("slaves"));
     if below.is_empty() || depth == DEPTH_MAX {
         disks.extend(
@@ -142,12 +142,9 @@ fn descend(
     depth: usize,
     found: &mut BTreeSet<UnflushedCache>,
 ) {
-    let Ok(mut place) = fs::canonicalize(place) else {
+    let Some(place) = whole_device(place) else {
         return;
     };
-    if place.join("partition").exists() {
-        place.pop();
-    }
     let name = place.file_name().unwrap_or_default();
     let name = name.to_string_lossy().into_owned();
     let mode = line_of(&place.join("queue/write_cache"));
@@ -173,7 +170,17 @@ pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
     all.map(|it| it.path()).collect()
 }
 
-fn line_of(path: &Path) -> Option<String> {
+/// The directory in sysfs of the whole disk if `place` is a partition, or else of the device itself.
+pub(crate) fn whole_device(place: &Path) -> Option<PathBuf> {
+    let mut place = fs::canonicalize(place).ok()?;
+    if place.join("partition").exists() {
+        place.pop();
+    }
+    Some(place)
+}
+
+/// The value of a sysfs attribute.
+pub(crate) fn line_of(path: &Path) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.trim().to_owned())
 }
 

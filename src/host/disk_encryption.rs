@@ -9,15 +9,12 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::major;
 
-use crate::disk_cache::place_of;
+use crate::disk_cache::{DEPTH_MAX, entries, line_of, place_of, whole_device};
 use crate::disk_users::is_device;
 use crate::files::nearest_existing;
 use crate::program::Program;
 use crate::wait::Timeout;
 use crate::{lvm, mounts};
-
-/// Deeper than anybody stacks devices.
-const DEPTH_MAX: usize = 16;
 
 /// The devices that libcryptsetup makes without encrypting anything, by the word after `CRYPT-` in their UUIDs.
 const UNENCRYPTED_KINDS: [&str; 3] = ["INTEGRITY", "SUBDEV", "VERITY"];
@@ -61,11 +58,8 @@ fn of_path(path: &Path, depth: usize) -> Option<bool> {
 
 /// Whether every way down from the device that sysfs describes at `place` leads through dm-crypt.
 fn of_device(place: &Path, depth: usize) -> Option<bool> {
-    let mut place = fs::canonicalize(place).ok()?;
-    if place.join("partition").exists() {
-        place.pop();
-    }
-    let uuid = line_of(place.join("dm/uuid")).unwrap_or_default();
+    let place = whole_device(place)?;
+    let uuid = line_of(&place.join("dm/uuid")).unwrap_or_default();
     let mut words = uuid.split('-');
     if words.next() == Some("CRYPT")
         && words
@@ -74,7 +68,7 @@ fn of_device(place: &Path, depth: usize) -> Option<bool> {
     {
         return Some(true);
     }
-    if let Some(file) = line_of(place.join("loop/backing_file")) {
+    if let Some(file) = line_of(&place.join("loop/backing_file")) {
         return of_path(Path::new(&file), depth + 1);
     }
     let below = entries(&place.join("slaves"));
@@ -148,15 +142,6 @@ fn btrfs_devices(sys: &Path, member: &Path) -> Vec<PathBuf> {
     devices
         .find(|it| it.iter().any(is_member))
         .unwrap_or_default()
-}
-
-fn line_of(attribute: PathBuf) -> Option<String> {
-    Some(fs::read_to_string(attribute).ok()?.trim().to_owned())
-}
-
-fn entries(directory: &Path) -> Vec<PathBuf> {
-    let all = fs::read_dir(directory).into_iter().flatten().flatten();
-    all.map(|it| it.path()).collect()
 }
 
 #[cfg(test)]

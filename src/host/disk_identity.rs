@@ -11,10 +11,12 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use nix::sys::stat::{major, minor};
 use nix::sys::statfs::statfs;
 use replicator::types::DeviceIdentity;
 use twinblk_api::rfc3339_seconds;
 
+use crate::disk_cache::{entries, line_of, place_of};
 use crate::program::Program;
 
 /// `zfs` hangs while its pool is suspended, and an attach has ten seconds for all its disks.
@@ -23,11 +25,11 @@ const ZFS_TIMEOUT: Duration = Duration::from_secs(2);
 /// changes with `vgsplit`, and its own.
 const LVM_UUID_LEN: usize = 32;
 /// Suffix of the device-mapper's UUID of the device that stores a snapshot's changed blocks.
-const STORE: &str = "-cow";
-/// The same, of the device that holds the data of a volume that has snapshots.
-const DATA: &str = "-real";
+const COW_SUFFIX: &str = "-cow";
+/// Suffix of the device-mapper's UUID of the device that holds the data of a volume that has snapshots.
+const REAL_SUFFIX: &str = "-real";
 /// Lengths of the groups into which LVM's own tools divide a UUID by dashes.
-const LVM_GROUPS: [usize; 7] = [6, 4, 4, 4, 4, 4, 6];
+pub(crate) const LVM_GROUPS: [usize; 7] = [6, 4, 4, 4, 4, 4, 6];
 
 /// What the kernel and LVM say about the disks of a replica.
 #[derive(Clone, Debug, Default)]
@@ -127,43 +129,35 @@ fn of_file(file: &Metadata) -> DeviceIdentity {
     DeviceIdentity::new("file", &format!("{} of {second}.{nanos:09}Z", file.ino()))
 }
 
-fn major_and_minor(number: u64) -> String {
-    let major = (number >> 8 & 0xfff) | (number >> 32 & !0xfff);
-    let minor = (number & 0xff) | (number >> 12 & 0xff_ff_ff_00);
-    format!("{major}:{minor}")
-}
-
 /// Directory of a block device in sysfs.
 pub fn sysfs(number: u64) -> PathBuf {
-    Path::new("/sys/dev/block").join(major_and_minor(number))
+    place_of(number)
 }
 
 /// Whether LVM is merging a snapshot into this volume or into one beneath it. Then the volume uses the store of that
 /// snapshot, which otherwise only the snapshot itself uses.
 fn is_merging(device: &Path) -> bool {
-    let own_store = dm_uuid(device) + STORE;
+    let own_store = dm_uuid(device) + COW_SUFFIX;
     beneath(device).any(|it| {
         let uuid = dm_uuid(&it);
-        (uuid.ends_with(STORE) && uuid != own_store) || is_merging(&it)
+        (uuid.ends_with(COW_SUFFIX) && uuid != own_store) || is_merging(&it)
     })
 }
 
 /// Whether this volume or one beneath it has a snapshot that LVM could merge into it. `device`: its directory in sysfs.
 pub fn has_snapshot(device: &Path) -> bool {
-    let data = dm_uuid(device) + DATA;
+    let data = dm_uuid(device) + REAL_SUFFIX;
     beneath(device).any(|it| dm_uuid(&it) == data || has_snapshot(&it))
 }
 
 /// The UUID by which the device-mapper knows a device; empty if it does not.
 fn dm_uuid(device: &Path) -> String {
-    let uuid = fs::read_to_string(device.join("dm/uuid"));
-    uuid.unwrap_or_default().trim().to_owned()
+    line_of(&device.join("dm/uuid")).unwrap_or_default()
 }
 
 /// The devices that a device uses.
 fn beneath(device: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let found = fs::read_dir(device.join("slaves"));
-    found.into_iter().flatten().flatten().map(|it| it.path())
+    entries(&device.join("slaves")).into_iter()
 }
 
 fn of_device(number: u64) -> DeviceIdentity {
@@ -172,10 +166,8 @@ fn of_device(number: u64) -> DeviceIdentity {
     if let Some(file) = read(&sysfs.join("loop/backing_file")) {
         return at(Path::new(file.trim_end_matches('\n')));
     }
-    let udev = read(Path::new(&format!(
-        "/run/udev/data/b{}",
-        major_and_minor(number)
-    )));
+    let udev = format!("/run/udev/data/b{}:{}", major(number), minor(number));
+    let udev = read(Path::new(&udev));
     let facts = Facts {
         attribute: &|name| read(&sysfs.join(name)),
         properties: [read(&sysfs.join("uevent")), udev],
@@ -220,11 +212,7 @@ impl Facts<'_> {
             let uuid = uuid.filter(|uuid| !uuid.starts_with("00000000-"));
             return DeviceIdentity::new("partition", &uuid.unwrap_or_default());
         }
-        let mut links = self
-            .properties
-            .iter()
-            .flatten()
-            .flat_map(|text| text.lines());
+        let mut links = self.lines();
         if let Some(dataset) = links.find_map(|line| line.strip_prefix("S:zvol/")) {
             let guid = (self.zfs_guid)(dataset).map(|guid| guid.to_string());
             return DeviceIdentity::new("zvol", &guid.unwrap_or_default());
@@ -240,13 +228,13 @@ impl Facts<'_> {
         DeviceIdentity::new("disk", &serial.unwrap_or_default())
     }
 
+    fn lines(&self) -> impl Iterator<Item = &str> {
+        let texts = self.properties.iter().flatten();
+        texts.flat_map(|text| text.lines())
+    }
+
     fn property(&self, key: &str) -> Option<String> {
-        let lines = self
-            .properties
-            .iter()
-            .flatten()
-            .flat_map(|text| text.lines());
-        let mut values = lines.filter_map(|line| {
+        let mut values = self.lines().filter_map(|line| {
             let line = line.strip_prefix("E:").unwrap_or(line);
             line.strip_prefix(key)?.strip_prefix('=')
         });

@@ -3,11 +3,11 @@
 //! After `zfs set sync=disabled`, for example, every flush succeeds at once, and nothing shows until the power fails.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::disk_cache::{disks_of, place_of};
+use crate::disk_cache::disks_of;
 use crate::lvm::Volume;
 use crate::lvm::report::Listing;
 use crate::program::{Output, Program, ProgramError};
@@ -38,7 +38,7 @@ pub struct Inspection {
 impl Inspection {
     /// The hazards of a logical volume, by whichever path it is named; none for anything else.
     pub fn of_lvm(&mut self, path: &Path) -> Vec<Hazard> {
-        let Some(volume) = logical_volume(path) else {
+        let Some(volume) = Volume::behind(path) else {
             return Vec::new();
         };
         let list =
@@ -84,16 +84,6 @@ impl Inspection {
             Err(error) => Some(Hazard::Unknown(format!("zfs failed: {error}"))),
         }
     }
-}
-
-fn logical_volume(path: &Path) -> Option<Volume> {
-    let device = path
-        .metadata()
-        .ok()
-        .filter(|found| found.file_type().is_block_device())?;
-    let attribute = |name| fs::read_to_string(place_of(device.rdev()).join(name)).ok();
-    attribute("dm/uuid").filter(|uuid| uuid.starts_with("LVM-"))?;
-    Volume::of(&Path::new("/dev/mapper").join(attribute("dm/name")?.trim()))
 }
 
 /// `lvs` shows a postponed merge like a running one, during which the volume reads like its snapshot, and keeps writes.

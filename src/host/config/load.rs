@@ -103,8 +103,7 @@ pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> 
 
 /// Like [`load_usable`] for an arbitrator, which has only `twinblk.toml`.
 pub fn load_cluster(directory: &Path) -> Result<Usable, Vec<Diagnostic>> {
-    let file = read_source(FileKind::Cluster, &directory.join("twinblk.toml"));
-    let files = vec![file.map_err(|error| vec![*error])?];
+    let files = read_all(&[(FileKind::Cluster, directory.join("twinblk.toml"))])?;
     Ok(Usable {
         checked: super::parse(&files)?,
         files,

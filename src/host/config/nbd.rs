@@ -13,7 +13,7 @@ use super::reader::{PerNode, bad_value};
 use super::rules::{data_node, path};
 use super::shape::DraftNbd;
 use super::source::{Located, Span};
-use super::types::{NODE_IN_PATH, NbdConfig, NodeConfig};
+use super::types::{NODE_IN_PATH, NbdConfig, NodeConfig, are_on_one_machine};
 
 /// Default directory of the certificates, unless only loopback addresses are used.
 pub(super) const TLS_DIR_DEFAULT: &str = "/etc/twinblk/nbd-tls";
@@ -97,9 +97,7 @@ fn addresses(
 /// Reads `socket-dir`. Nodes on one machine need `{node}` in it, or they would take each other's sockets.
 fn socket_dir(text: &Located<&str>, nodes: &[NodeConfig], found: &mut Findings) -> Option<String> {
     let dir = path(text, "socket-dir", found)?;
-    let mut addresses = nodes.iter().flat_map(|node| &node.addresses);
-    let on_one_machine = addresses.all(|address| address.ip().is_loopback());
-    if on_one_machine && !text.value.contains(NODE_IN_PATH) {
+    if are_on_one_machine(nodes) && !text.value.contains(NODE_IN_PATH) {
         let fault = "include {node} in the path: both nodes are on this machine, and each needs a directory of its \
                      own";
         bad_value(found, "socket-dir", text.value, text.span, fault);
@@ -157,10 +155,8 @@ fn warn_of_shared(
         return;
     };
     let (address, ip) = (second.value, second.value.ip());
-    let mut addresses = nodes.iter().flat_map(|node| &node.addresses);
-    let on_one_machine = addresses.all(|it| it.ip().is_loopback());
     let is_everywhere = ip.is_unspecified() || ip.is_loopback();
-    if first.value != address || (is_everywhere && !on_one_machine) {
+    if first.value != address || (is_everywhere && !are_on_one_machine(nodes)) {
         return;
     }
     let message =

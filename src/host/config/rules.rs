@@ -1,4 +1,9 @@
-//! Second pass: checks that the parts fit together. Drafts in, [`Config`] out.
+//! The second pass over the configuration: checks that its parts fit together, and builds the [`Config`].
+//!
+//! The first pass has read each file into *drafts*, whose values are well-formed and remember their places in the
+//! files. Here node names are resolved, and the rules that span tables are checked: two data nodes, unique addresses,
+//! devices and guests, and safe choices of TLS and protocol. `found.given(keys, ..)` withholds an error if one of
+//! `keys` is itself invalid, so that one mistake is reported once.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +19,7 @@ use super::meta_place::INTERNAL;
 use super::reader::{PerNode, bad_value, shown};
 use super::shape::{Draft, DraftNode, DraftResource};
 use super::source::{Located, Span};
-use super::types::{NodeConfig, NodeRole, Tls};
+use super::types::{NodeConfig, NodeRole, Tls, are_on_one_machine};
 use super::units::{did_you_mean, is_same_host};
 use super::{ahead, metrics, nbd, volumes};
 
@@ -457,10 +462,7 @@ impl Devices {
     }
 
     fn check(&self, nodes: &[NodeConfig], found: &mut Findings) {
-        let one_machine = nodes
-            .iter()
-            .flat_map(|node| &node.addresses)
-            .all(|address| address.ip().is_loopback());
+        let one_machine = are_on_one_machine(nodes);
         let mut seen: BTreeMap<(NodeId, &Path), &str> = BTreeMap::new();
         for Use { node, what, path } in &self.used {
             let shown_path = shown(&path.value.to_string_lossy());

@@ -1,4 +1,7 @@
-//! A checked configuration.
+//! The types of a checked configuration, and look-ups on it.
+//!
+//! The structs that mirror a TOML table key by key, such as [`Config`] and [`ResourceConfig`], are generated from the
+//! table of keys; their methods are here. A resource's *row* is the single address space that holds all its volumes.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -321,11 +324,14 @@ impl Config {
 
     /// Whether every address is a loopback address: all nodes are on one machine.
     pub fn is_loopback(&self) -> bool {
-        self.nodes
-            .iter()
-            .flat_map(|node| &node.addresses)
-            .all(|address| address.ip().is_loopback())
+        are_on_one_machine(&self.nodes)
     }
+}
+
+/// Whether every address of `nodes` is a loopback address.
+pub(super) fn are_on_one_machine(nodes: &[NodeConfig]) -> bool {
+    let mut addresses = nodes.iter().flat_map(|node| &node.addresses);
+    addresses.all(|address| address.ip().is_loopback())
 }
 
 impl ResourceConfig {

@@ -1,9 +1,11 @@
 //! The other resources of a node, and the disks that their metadata know. A restart may exchange device names, but
 //! not the identities that metadata record (docs/dev/design.md#disk-identity).
+//!
+//! Before a disk is overwritten, this tells whether it belongs to such a *neighbour*. A superblock lists its resource's
+//! volumes (the *row*) and the identity of each one's disk; a *tombstone* marks a removed volume.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
@@ -15,6 +17,7 @@ use crate::config::{MetaPlace, ResourceConfig};
 use crate::disk_identity;
 use crate::disk_users::is_same;
 use crate::meta_area::MetaArea;
+use crate::overlay::open_image;
 
 /// Another resource with its devices on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,12 +106,7 @@ fn is_longer(superblock: &Superblock, resource: ResourceId, row: &VolumeRow) -> 
 
 /// Reads the superblock of a metadata area. `None` if it cannot be read: another process may be writing it.
 pub fn superblock_in(meta: &MetaPlace) -> Option<Superblock> {
-    let kind = std::fs::metadata(&meta.path).ok()?.file_type();
-    // To open a FIFO would wait for a writer, perhaps for ever.
-    if !kind.is_file() && !kind.is_block_device() {
-        return None;
-    }
-    let area = MetaArea::new(File::open(&meta.path).ok()?, meta.origin);
+    let area = MetaArea::new(open_image(&meta.path)?, meta.origin);
     let [first, second] = superblock_copies(&area).ok()?;
     probe(&first, &second).ok()
 }

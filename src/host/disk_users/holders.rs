@@ -8,12 +8,9 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use nix::sys::stat::{major, minor};
-
 use super::lvm_filter::lvm_filter_step;
-
-/// Lengths of the parts of a UUID as LVM prints it.
-const UUID_PARTS: [usize; 7] = [6, 4, 4, 4, 4, 4, 6];
+use crate::disk_cache::{line_of, place_of};
+use crate::disk_identity::LVM_GROUPS;
 
 /// A volume group that is active on a disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,12 +39,12 @@ impl Holders {
         let all = partitions.chain([dir.to_owned()]);
         let mut found = Self::default();
         for holder in all.flat_map(|it| entries(&it.join("holders"))) {
-            let Some(name) = attribute(&holder.path(), "dm/name") else {
+            let Some(name) = line_of(&holder.path().join("dm/name")) else {
                 let name = holder.file_name();
                 found.devices.insert(format!("/dev/{}", name.display()));
                 continue;
             };
-            let uuid = attribute(&holder.path(), "dm/uuid").unwrap_or_default();
+            let uuid = line_of(&holder.path().join("dm/uuid")).unwrap_or_default();
             found.groups.extend(Group::of(&name, &uuid));
             found.devices.insert(format!("/dev/mapper/{name}"));
         }
@@ -84,7 +81,7 @@ impl Group {
     /// doubled, and its UUID is `LVM-` with that of the group and that of the volume.
     fn of(dm_name: &str, dm_uuid: &str) -> Option<Self> {
         let mut rest = dm_uuid.strip_prefix("LVM-")?;
-        let parts = UUID_PARTS.iter().map(|len| {
+        let parts = LVM_GROUPS.iter().map(|len| {
             let part;
             (part, rest) = rest.split_at_checked(*len)?;
             Some(part)
@@ -98,7 +95,8 @@ impl Group {
 
 /// Whether `disk` is a block device that LVM may scan: by default it does not look into logical volumes.
 pub fn may_be_scanned_by_lvm(disk: &Path) -> bool {
-    let is_volume = |dir: &Path| attribute(dir, "dm/uuid").is_some_and(|it| it.starts_with("LVM-"));
+    let is_volume =
+        |dir: &Path| line_of(&dir.join("dm/uuid")).is_some_and(|it| it.starts_with("LVM-"));
     sysfs_dir(disk).is_some_and(|dir| !is_volume(&dir))
 }
 
@@ -112,16 +110,7 @@ pub fn is_partition_of(part: &Path, whole: &Path) -> bool {
 fn sysfs_dir(disk: &Path) -> Option<PathBuf> {
     let found = fs::metadata(disk).ok();
     let number = found.filter(|it| it.file_type().is_block_device())?.rdev();
-    fs::canonicalize(format!(
-        "/sys/dev/block/{}:{}",
-        major(number),
-        minor(number)
-    ))
-    .ok()
-}
-
-fn attribute(dir: &Path, name: &str) -> Option<String> {
-    Some(fs::read_to_string(dir.join(name)).ok()?.trim().to_owned())
+    fs::canonicalize(place_of(number)).ok()
 }
 
 #[cfg(test)]

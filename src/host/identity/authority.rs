@@ -132,17 +132,18 @@ pub fn name_of(cluster_id: u128, node: &str) -> String {
     let mut text = b"twinblk node\0".to_vec();
     text.extend_from_slice(&cluster_id.to_le_bytes());
     text.extend_from_slice(node.as_bytes());
-    let hash = digest(&SHA256, &text);
-    let (head, _) = hash.as_ref().split_at(16);
-    format!("{}.node.twinblk", hex::encode(head))
+    format!("{}.node.twinblk", hex::encode(&sha256(&text)[..16]))
 }
 
 /// SHA-256 of a certificate.
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> [u8; 32] {
-    let hash = digest(&SHA256, certificate);
-    let mut bytes = [0; 32];
-    bytes.copy_from_slice(hash.as_ref());
-    bytes
+    sha256(certificate)
+}
+
+pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
+    let mut hash = [0; 32];
+    hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
+    hash
 }
 
 /// Whether `key`, PKCS #8, is the private key of this certificate of an authority.

@@ -102,7 +102,14 @@ impl PeerTls {
         let chain = vec![keys.certificate.clone()];
         let own = CertifiedKey::from_der(chain, keys.private_key(), &PROVIDER)?;
         let [a, b, arbitrator] = nodes.map(|node| server_name(keys.cluster_id, node));
-        check_own(keys, &server_name(keys.cluster_id, &keys.node)?)?;
+        // If this node's own certificate is not valid, all other nodes would refuse it.
+        let pinned = Pinned::to(fingerprint(&keys.authority));
+        pinned.check(
+            keys.cluster_id,
+            &keys.node,
+            &keys.certificate,
+            &keys.authority,
+        )?;
         Ok(Self {
             roots: Arc::new(roots),
             own: Arc::new(own.into()),
@@ -184,21 +191,6 @@ fn is_for(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     certificate.is_ok_and(|it| it.verify_is_valid_for_subject_name(name).is_ok())
 }
 
-/// Checks this node's own certificate: if it is not valid, all other nodes would refuse it.
-fn check_own(keys: &NodeKeys, name: &ServerName<'_>) -> Result<(), PeerTlsError> {
-    let pinned = Pinned {
-        authority: fingerprint(&keys.authority),
-        algorithms: ring::default_provider().signature_verification_algorithms,
-    };
-    let chain = [keys.authority.clone()];
-    // Certificates never expire, so no clock is needed.
-    let now = UnixTime::since_unix_epoch(core::time::Duration::ZERO);
-    let checked = pinned.verify_server_cert(&keys.certificate, &chain, name, &[], now);
-    checked
-        .map(drop)
-        .map_err(|_| PeerTlsError::Foreign(keys.node.clone()))
-}
-
 /// Begins TLS with a joining node, on the issuer. The joining node has no certificate yet. The issuer shows its own
 /// and the authority's, whose fingerprint is in the token.
 ///
@@ -220,12 +212,8 @@ pub fn join_server(keys: &NodeKeys) -> Result<ServerConnection, PeerTlsError> {
 /// # Errors
 /// If the token does not name a valid issuer.
 pub(crate) fn join_client(token: &Token) -> Result<ClientConnection, PeerTlsError> {
-    let provider = ring::default_provider();
-    let pinned = Pinned {
-        authority: token.authority,
-        algorithms: provider.signature_verification_algorithms,
-    };
-    let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
+    let pinned = Pinned::to(token.authority);
+    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(pinned))
@@ -246,17 +234,7 @@ pub(crate) fn check_admission(
     certificate: &CertificateDer<'static>,
     authority: &CertificateDer<'static>,
 ) -> Result<(), PeerTlsError> {
-    let pinned = Pinned {
-        authority: token.authority,
-        algorithms: ring::default_provider().signature_verification_algorithms,
-    };
-    let name = server_name(token.cluster, node)?;
-    let now = UnixTime::since_unix_epoch(core::time::Duration::ZERO);
-    let chain = core::slice::from_ref(authority);
-    let checked = pinned.verify_server_cert(certificate, chain, &name, &[], now);
-    checked
-        .map(drop)
-        .map_err(|_| PeerTlsError::Foreign(node.to_owned()))
+    Pinned::to(token.authority).check(token.cluster, node, certificate, authority)
 }
 
 /// Trusts exactly one authority, of which nothing but the fingerprint is known.
@@ -264,6 +242,33 @@ pub(crate) fn check_admission(
 struct Pinned {
     authority: [u8; 32],
     algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Pinned {
+    fn to(authority: [u8; 32]) -> Self {
+        Self {
+            authority,
+            algorithms: ring::default_provider().signature_verification_algorithms,
+        }
+    }
+
+    /// Checks that `authority` is the pinned one, and has issued `certificate` for `node`.
+    fn check(
+        &self,
+        cluster_id: u128,
+        node: &str,
+        certificate: &CertificateDer<'_>,
+        authority: &CertificateDer<'_>,
+    ) -> Result<(), PeerTlsError> {
+        let name = server_name(cluster_id, node)?;
+        // Certificates never expire, so no clock is needed.
+        let now = UnixTime::since_unix_epoch(core::time::Duration::ZERO);
+        let chain = core::slice::from_ref(authority);
+        match self.verify_server_cert(certificate, chain, &name, &[], now) {
+            Ok(_) => Ok(()),
+            Err(_) => Err(PeerTlsError::Foreign(node.to_owned())),
+        }
+    }
 }
 
 impl ServerCertVerifier for Pinned {

@@ -4,15 +4,17 @@
 //! it was tried with a wrong secret, and which node may use it. The secret itself is only in the token.
 //!
 //! Invariant: a token is removed from the disk, durably, before a certificate is issued for it.
+//!
+//! A *token* is the one-time credential with which a new node joins the cluster. The *issuer* is the node that holds
+//! the cluster's certificate authority.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 
-use super::authority::fingerprint;
+use super::authority::{fingerprint, sha256};
 use super::files::{KeysError, NodeKeys, exists, lock, newest_dir, read, replace_file};
 use super::token::{ADDRESSES_MAX, TOKEN_SECRET_LEN, Token};
 
@@ -79,7 +81,7 @@ pub fn add(
     }
     entries.push(Entry {
         id: token.id,
-        hash: hash_of(&secret),
+        hash: sha256(&secret),
         expires: now_unix.saturating_add(TOKEN_LIFE.as_secs()),
         wrong: 0,
         node: node.to_owned(),
@@ -107,7 +109,7 @@ pub fn present(
         return Ok(Redeemed::No);
     };
     // Hashes are compared, so the time that this takes says nothing about the secret.
-    let good = entries[at].hash == hash_of(secret);
+    let good = entries[at].hash == sha256(secret);
     if good && entries[at].node != node {
         return Ok(Redeemed::ForAnother);
     }
@@ -117,12 +119,6 @@ pub fn present(
     }
     save(&dir, &entries)?;
     Ok(if good { Redeemed::Yes } else { Redeemed::No })
-}
-
-fn hash_of(secret: &[u8]) -> [u8; 32] {
-    let mut hash = [0; 32];
-    hash.copy_from_slice(digest(&SHA256, secret).as_ref());
-    hash
 }
 
 /// Reads the tokens that have not expired. A token that would be valid for longer than [`TOKEN_LIFE`] is dropped,

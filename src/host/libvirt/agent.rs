@@ -61,17 +61,14 @@ impl Domain {
                 why,
             )));
         }
-        self.request_freeze(timeout).map_err(|error| match error {
+        let words = self.words("domfsfreeze", &[]);
+        let frozen = self.libvirt.execute(&words, None, timeout).map(drop);
+        frozen.map_err(|error| match error {
             LibvirtError::Failed { .. } if lacks_thaw(&ask("guest-info")) => {
                 FreezeError::Refused(error)
             }
             _ => FreezeError::Failed(error),
         })
-    }
-
-    pub(super) fn request_freeze(&self, timeout: Duration) -> Result<()> {
-        let words = self.words("domfsfreeze", &[]);
-        self.libvirt.execute(&words, None, timeout).map(drop)
     }
 
     /// Thaws them, even after the caller's deadline. libvirt passes this on only when a running freeze has been answered.

@@ -1,4 +1,8 @@
 //! Measures and copies the disks of a domain, and durably changes which ones it has.
+//!
+//! These are `virsh` operations for moving a guest onto twinblk volumes or off them: defining a domain, attaching
+//! disks, and block jobs. A *mirror* copies a disk while the guest runs, and the *pivot* switches the guest to the
+//! copy. An [`Invitation`] lets the guest's QEMU open a volume that its definition does not name yet.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -62,13 +66,10 @@ impl Domain {
 
     /// Adds the element `disk`. It keeps its address unless that is taken.
     pub fn attach(&self, scope: Scope, target: &str, disk: &str) -> Result<()> {
-        match scope {
-            Scope::Live => self.attach_with("--live", target, disk),
-            Scope::Config => self.attach_with("--config", target, disk),
-        }
-    }
-
-    pub(super) fn attach_with(&self, option: &str, target: &str, disk: &str) -> Result<()> {
+        let option = match scope {
+            Scope::Live => "--live",
+            Scope::Config => "--config",
+        };
         let words = ["attach-device", option, "--", self.name(), "/dev/stdin"];
         let attach = |disk: &str| self.libvirt.execute(&words, Some(disk), Timeout::Change);
         match (attach(disk), without_address(disk, target)) {
@@ -213,8 +214,9 @@ impl Domain {
     }
 }
 
-/// A query that fails is no progress, and no reason to give hours of copying up. Only a fresh sample shows that QEMU
-/// still zeroes the target.
+/// The progress to report after `query`. A failed query counts as no progress, not as an error, so that hours of
+/// copying are not given up. An old sample of zero bytes is dropped, since only a fresh one shows that QEMU still
+/// zeroes the target.
 fn newest_sample(
     last: Option<(u64, u64)>,
     query: Result<Option<(u64, u64)>>,

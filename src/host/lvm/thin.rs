@@ -13,6 +13,7 @@ use nix::sys::stat::{major, makedev, minor};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{LvmError, Volume, run, thin_dump, with_environment};
+use crate::disk_cache::place_of;
 use crate::program::{NO_TIMEOUT, Output, Program, ProgramError};
 use crate::wait::Timeout;
 
@@ -109,7 +110,7 @@ impl ThinPool {
 
     /// The pool as LVM knows it.
     fn volume(self) -> Option<Volume> {
-        let read = |name| fs::read_to_string(sysfs(self.device).join(name)).ok();
+        let read = |name| fs::read_to_string(place_of(self.device).join(name)).ok();
         pool_volume(read("dm/uuid")?.trim(), read("dm/name")?.trim())
     }
 }
@@ -203,12 +204,8 @@ fn device_number(text: &str) -> Option<u64> {
     Some(makedev(major.parse().ok()?, minor.parse().ok()?))
 }
 
-fn sysfs(device: u64) -> PathBuf {
-    format!("/sys/dev/block/{}:{}", major(device), minor(device)).into()
-}
-
 fn device_node(device: u64) -> io::Result<PathBuf> {
-    let target = fs::read_link(sysfs(device))?;
+    let target = fs::read_link(place_of(device))?;
     Ok(Path::new("/dev").join(target.file_name().unwrap_or_default()))
 }
 

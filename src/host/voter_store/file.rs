@@ -1,4 +1,13 @@
-//! The file of the voter store: what was acknowledged survives any crash, and only one daemon can use it at a time.
+//! The *voter store*: the file in which a node keeps its part in the quorum protocol. A voter that forgot a promise
+//! could allow two Primaries, so every acknowledged record survives any crash, and only one daemon can use the store at
+//! a time.
+//!
+//! The file has one *entry* for the node itself and one for each resource. Each write of an entry is a new
+//! *generation*, which goes to other sectors than the previous one, in two copies. The node's entry counts the starts
+//! of the daemon: each *life* has a new *incarnation* number, by which other nodes tell old messages from new ones.
+//!
+//! [`Entries`] implements this on any file, so that tests can inject crashes. [`VoterStore`] adds the directory, its
+//! lock, and the check that the file is this node's own.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -26,7 +35,6 @@ pub const RESOURCES_MAX: usize = 4096;
 
 /// The store's name in the state directory.
 pub const STORE_FILE: &str = "voter-store";
-const LOCK_FILE: &str = DAEMONS_LOCK;
 
 /// Why a state directory cannot be used.
 #[derive(Debug, Error)]
@@ -82,6 +90,11 @@ pub enum OpenStoreError {
         /// What cannot be read.
         what: String,
     },
+}
+
+fn system(path: &Path) -> impl FnOnce(io::Error) -> OpenStoreError + use<> {
+    let path = path.to_owned();
+    move |error| OpenStoreError::System { path, error }
 }
 
 /// Why the contents of the file cannot be used.
@@ -310,6 +323,10 @@ impl<F: StoreFile> Entries<F> {
 
     /// Makes `node` the node's record, durably.
     fn write_node(&mut self, node: NodeRecord) -> io::Result<()> {
+        debug_assert!(
+            node.entries <= self.room,
+            "the node's record counts an entry that has no space in the file"
+        );
         let payload = node.encode();
         self.write_entry(0, self.node_sequence + 1, &payload)?;
         self.file.sync()?;
@@ -412,7 +429,7 @@ impl<F: StoreFile> Entries<F> {
         self.file.sync()
     }
 
-    fn count_life(&mut self) -> io::Result<()> {
+    fn record_incarnation(&mut self) -> io::Result<()> {
         let incarnation = self.node.incarnation.checked_add(1);
         let incarnation =
             incarnation.ok_or_else(|| io::Error::other("the incarnation counter is exhausted"))?;
@@ -426,7 +443,7 @@ impl<F: StoreFile> Entries<F> {
     /// Makes durable what was read, and records a new incarnation of this node's process. Before that nothing else
     /// may be written or answered.
     pub(super) fn begin_life(&mut self) -> io::Result<()> {
-        self.count_life()?;
+        self.record_incarnation()?;
         self.trust = Trust::Durable;
         Ok(())
     }
@@ -483,10 +500,6 @@ impl VoterStore {
     /// # Errors
     /// If it is in use, foreign, damaged, or the system refuses; see [`OpenStoreError`].
     pub fn open(dir: &Path, identity: &StoreIdentity) -> Result<Self, OpenStoreError> {
-        let system = |path: &Path| {
-            let path = path.to_owned();
-            move |error| OpenStoreError::System { path, error }
-        };
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -523,10 +536,7 @@ impl VoterStore {
         let path = dir.join(STORE_FILE);
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            opened => opened.map_err(|error| OpenStoreError::System {
-                path: path.clone(),
-                error,
-            })?,
+            opened => opened.map_err(system(&path))?,
         };
         load_own(file, dir, identity).map(drop)
     }
@@ -544,10 +554,7 @@ impl VoterStore {
         let path = dir.join(STORE_FILE);
         let file = match input_file::open(&path).map_err(io::Error::from) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(|error| OpenStoreError::System {
-                path: path.clone(),
-                error,
-            })?,
+            opened => opened.map_err(system(&path))?,
         };
         let entries = Entries::load(file).map_err(|error| error.at(&path))?;
         let whose = entries.node();
@@ -649,25 +656,19 @@ fn is_of(node: &NodeRecord, dir: &Path, identity: &StoreIdentity) -> Result<(), 
 }
 
 fn lock_dir(dir: &Path) -> Result<Flock<File>, OpenStoreError> {
-    let path = dir.join(LOCK_FILE);
+    let path = dir.join(DAEMONS_LOCK);
     let file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(false)
         .mode(0o600)
         .open(&path)
-        .map_err(|error| OpenStoreError::System {
-            path: path.clone(),
-            error,
-        })?;
+        .map_err(system(&path))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
         nix::errno::Errno::EWOULDBLOCK => OpenStoreError::Locked {
             dir: dir.to_owned(),
         },
-        other => OpenStoreError::System {
-            path,
-            error: other.into(),
-        },
+        other => system(&path)(other.into()),
     })
 }
 
