@@ -37,7 +37,7 @@ pub struct StoredMarks {
     pub alone: bool,
     /// The newest view names the peer as Primary.
     pub(crate) was_secondary: bool,
-    /// The highest view number under which this node permanently refuses to accept writes (R6).
+    /// The highest view number that this node refuses for good (its *seal*, R6).
     pub seal: ViewNumber,
 }
 

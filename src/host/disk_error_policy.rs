@@ -1,6 +1,8 @@
-//! Reads how a guest's disks react to the end of their connection. Pure.
+//! Finds out what a guest sees when a disk loses its connection to twinblk, as in a daemon restart: QEMU may wait,
+//! pause the guest, or pass I/O errors on. Parses text and does no I/O.
 //!
-//! libvirt's live definition has all disks. QEMU's command line lacks those that were plugged in or switched later.
+//! There are two sources. libvirt's live domain XML has all disks. QEMU's command line lacks those that were plugged in
+//! or switched later.
 
 use std::path::Path;
 

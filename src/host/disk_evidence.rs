@@ -1,4 +1,8 @@
-//! Reads from real disks what [`Evidence`] needs, so that an attach and `repair-md` judge a disk alike.
+//! Reads from real disks what is needed to decide whether a disk is the one that a replica's metadata belong to.
+//!
+//! The metadata record the identity of each disk and samples of its blocks ([`Evidence`]). The comparison itself does
+//! no I/O, and asks a [`Candidate`]; [`OfferedDisk`] implements that for a file or block device. An attach and `twinadm
+//! repair-md` both use it, so they judge a disk alike.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,7 +1,8 @@
-//! Finds the hardware below a file or device, and how much work that does for all its users.
+//! Finds the physical disks below a file or device, and how much I/O they complete for all their users.
 //!
-//! A volume whose requests wait behind a backup of another volume is not slow, and only the kernel counts both. Nothing
-//! here touches a disk, so a hung one cannot block it.
+//! This tells a busy disk from a slow one: a volume's requests may only be waiting behind a backup of another volume,
+//! which only the kernel's counters show. Only sysfs and the mount table are read, so a hung disk cannot block it. A
+//! *unit of work* is one request, or `UNIT_LEN` bytes transferred.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
-//! Finds out whether a cluster lives already, for a node that has no keys.
+//! Finds out whether the configured cluster already runs on other nodes, for a node that has no keys.
 //!
-//! A reinstalled host looks like a new one. If its operator ran `init` there, it would found a second cluster of the same
-//! name, and tell the host that serves to join that.
+//! A reinstalled host looks like a new one. If its operator ran `twinadm init` there, it would found a second cluster
+//! of the same name, and tell the serving host to join that. So the other nodes get a *preamble*, the clear-text
+//! opening of a TLS connection, which a daemon accepts only if it has keys of this cluster.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};

@@ -84,6 +84,7 @@ pub fn listen_at(socket: &TcpListener, address: SocketAddr) -> io::Result<()> {
     Ok(listen(socket, Backlog::MAXCONN)?)
 }
 
+/// Binds a TCP listener to `address` in the way that [`how`] has chosen.
 pub fn tcp(address: SocketAddr, how: How) -> io::Result<TcpListener> {
     if how == How::Here {
         return TcpListener::bind(address);
@@ -95,6 +96,7 @@ pub fn tcp(address: SocketAddr, how: How) -> io::Result<TcpListener> {
     Ok(TcpListener::from(socket))
 }
 
+/// Binds a UDP socket to `address` in the way that [`how`] has chosen.
 pub fn udp(address: SocketAddr, how: How) -> io::Result<UdpSocket> {
     if how == How::Here {
         return UdpSocket::bind(address);

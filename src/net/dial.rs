@@ -1,4 +1,8 @@
 //! Opens a TCP connection to another node, and introduces this one.
+//!
+//! Such a *call* carries a relayed command or another blocking conversation. It begins with a *preamble*, a fixed-size
+//! message that names the cluster, both nodes and the purpose, and that the other node accepts or refuses. With TLS, a
+//! first preamble in clear text asks for the handshake, and the real one follows inside.
 
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};

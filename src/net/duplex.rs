@@ -1,6 +1,9 @@
 //! Copies bulk data in both directions between a local socket and a TLS connection, on a thread that does nothing else.
 //!
 //! Each direction holds about one chunk, and reads the next only when that is written. Neither waits for the other.
+//!
+//! This is the tunnel for a live migration. It runs at a low CPU and network priority, so that it does not delay
+//! heartbeats (*beacons*) or the data path threads (*shards*).
 
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};

@@ -1,4 +1,8 @@
 //! `flush-sync` and `[resource.NAME.congestion]`: how far guests may be ahead of the peer under protocol A.
+//!
+//! Protocol A acknowledges a write before the peer has it. `bytes` and `age` limit that lag, `policy` says what happens
+//! beyond the limit, and `flush-sync` whether a guest's flush still waits for the peer. This file parses and checks
+//! them.
 
 use std::time::Duration;
 
@@ -10,9 +14,9 @@ use super::keys::{self, congestion};
 use super::reader::Section;
 use super::source::Span;
 
-/// Least `bytes`: a guest writes as much at once.
+/// Smallest allowed `bytes`: a single guest write can be this large.
 const BYTES_MIN: u64 = 64 << 10;
-/// Least `age`: a busy disk takes as long for one write.
+/// Smallest allowed `age`: a single write can take this long on a busy disk.
 const AGE_MIN: Duration = Duration::from_millis(100);
 
 /// The values, and where they are written, for warnings that depend on the protocol.

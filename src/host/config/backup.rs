@@ -1,4 +1,8 @@
-//! `[backup]` and `[resource.NAME.backup]`. Each key of a resource overrides the cluster's.
+//! Rules of the `[backup]` and `[resource.NAME.backup]` tables: parses and checks their values, and turns them into the
+//! plan for scheduled backups.
+//!
+//! Each key of a resource overrides the cluster's. A backup requires a mount point to be mounted, so that it does not
+//! fill the root filesystem when the backup storage is missing.
 
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Component, Path, PathBuf};

@@ -1,4 +1,8 @@
 //! Mistakes and warnings, as values and as text with a caret.
+//!
+//! The parser of the configuration makes two passes, first over the shape of each file and then over the rules between
+//! the parts. Both add to [`Findings`], which limits their number, withholds errors that only follow from others, and
+//! sorts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

@@ -1,4 +1,8 @@
-//! Compares two configurations key by key.
+//! Compares two configurations key by key, and works out which changes a running resource can take (`twinadm adjust`).
+//!
+//! A key is *live* if it may change without a restart. The `with_*_of` methods return the running configuration with
+//! only one permitted kind of change taken from the new one. The *row* is the single address space that holds all
+//! volumes of a resource, in *segments*. The *view*, the voters' committed state of the resource, records its size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -64,7 +68,7 @@ fn changed_keys(old: &[Table], new: &[Table]) -> Vec<Difference> {
     let (old, new) = (flat(old), flat(new));
     let keys = BTreeSet::from_iter(old.keys().chain(new.keys())).into_iter();
     let changed = keys.filter(|at| old.get(at) != new.get(at));
-    let difference = |at: &At| Difference::Key {
+    let difference = |at: &KeyPath| Difference::Key {
         resource: at.resource.clone(),
         key: at.key.clone(),
         from: old.get(at).cloned(),
@@ -74,7 +78,7 @@ fn changed_keys(old: &[Table], new: &[Table]) -> Vec<Difference> {
 }
 
 /// Each key with its value, defaults included.
-fn flat(tables: &[Table]) -> BTreeMap<At, String> {
+fn flat(tables: &[Table]) -> BTreeMap<KeyPath, String> {
     let mut flat = BTreeMap::new();
     let runs = tables.chunk_by(|one, next| one.path == next.path);
     for (nr, table) in runs.flat_map(|run| run.iter().enumerate()) {
@@ -84,7 +88,7 @@ fn flat(tables: &[Table]) -> BTreeMap<At, String> {
                 true => entry.key.to_owned(),
                 false => format!("{prefix}.{}", entry.key),
             };
-            let at = At {
+            let at = KeyPath {
                 resource: resource.clone(),
                 key,
             };
@@ -95,7 +99,7 @@ fn flat(tables: &[Table]) -> BTreeMap<At, String> {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct At {
+struct KeyPath {
     resource: Option<String>,
     key: String,
 }

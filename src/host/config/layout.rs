@@ -2,6 +2,11 @@
 //!
 //! `0@0B 1@40GiB 0@50GiB -1@60GiB` says that volume 0 goes on behind volume 1, which is then removed. Volumes that the
 //! table does not name follow it, in the order of their numbers.
+//!
+//! All volumes of a resource share one address space, the *row*. A *segment* is a range of it that belongs to one
+//! volume, and a *tombstone* the segment of a removed volume. Volumes never move, so one that grows while another
+//! follows it gets a new segment at the end. The *view*, the voters' committed state of the resource, records the size
+//! of the row.
 
 use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, Segment, VolumeId, VolumeRow};
 use twinblk_api::Code;
@@ -46,7 +51,7 @@ pub(super) fn parse_layout(text: &str) -> Result<VolumeRow, String> {
 
 /// Why volumes do not fit a layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Misfit {
+pub(super) enum LayoutMismatch {
     /// The volume is not removed, but has no table.
     Missing(VolumeId),
     /// It has no size, or another one than these blocks.
@@ -56,7 +61,10 @@ pub(super) enum Misfit {
 }
 
 /// The row of `layout` with these volumes.
-pub(super) fn row_of(layout: &VolumeRow, volumes: &[VolumeConfig]) -> Result<VolumeRow, Misfit> {
+pub(super) fn row_of(
+    layout: &VolumeRow,
+    volumes: &[VolumeConfig],
+) -> Result<VolumeRow, LayoutMismatch> {
     let size_of = |id: VolumeId| {
         let volume = volumes.iter().find(|it| it.id == id)?;
         Some(
@@ -70,9 +78,9 @@ pub(super) fn row_of(layout: &VolumeRow, volumes: &[VolumeConfig]) -> Result<Vol
         let closed = layout.mapped_blocks(place, BlockCount(layout.last_start().0));
         let grows = layout.growing() == Some(place);
         match size_of(id) {
-            None => row = row.without_disk(place).ok_or(Misfit::Missing(id))?,
+            None => row = row.without_disk(place).ok_or(LayoutMismatch::Missing(id))?,
             Some(size) if size == closed || grows && size > closed => {}
-            Some(_) => return Err(Misfit::Size(id, closed)),
+            Some(_) => return Err(LayoutMismatch::Size(id, closed)),
         }
     }
     for volume in volumes
@@ -88,7 +96,7 @@ pub(super) fn row_of(layout: &VolumeRow, volumes: &[VolumeConfig]) -> Result<Vol
             start: BlockIndex(row.end_with(before.unwrap_or(BlockCount(0))).0),
             is_tombstone: false,
         };
-        row = row.then(next).ok_or(Misfit::Further(volume))?;
+        row = row.then(next).ok_or(LayoutMismatch::Further(volume))?;
     }
     Ok(row)
 }
@@ -102,12 +110,12 @@ pub(super) fn check(
 ) {
     let (id, fault, hint) = match row_of(&layout.value, volumes) {
         Ok(_) => return,
-        Err(Misfit::Missing(id)) => (
+        Err(LayoutMismatch::Missing(id)) => (
             id,
             "is missing".to_owned(),
             "write it back; twinadm volume del removes a volume",
         ),
-        Err(Misfit::Size(id, blocks)) => (
+        Err(LayoutMismatch::Size(id, blocks)) => (
             id,
             format!(
                 "has {} in `layout`, but not as its `size`",
@@ -115,7 +123,7 @@ pub(super) fn check(
             ),
             "restore the size; twinadm resize --extend enlarges a volume",
         ),
-        Err(Misfit::Further(id)) => (
+        Err(LayoutMismatch::Further(id)) => (
             id,
             "cannot follow those of `layout`".to_owned(),
             "it needs a greater number, and 16 volumes are the most, including removed ones",

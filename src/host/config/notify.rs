@@ -1,4 +1,7 @@
-//! `[notify]`. It names webhooks, but holds neither their URLs nor a program: every node gets this table.
+//! Parsers for the values of `[notify]`, which says who is told about problems: mail addresses, webhook names and
+//! delays.
+//!
+//! The table holds neither the secret URLs of webhooks nor a program to run, because it is copied to every node.
 
 use std::time::Duration;
 

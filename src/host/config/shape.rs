@@ -1,5 +1,8 @@
 //! First pass: files into drafts. Checks keys, types, units and words; knows nothing of how the
 //! parts must fit together. The keys and their defaults are in [`keys`].
+//!
+//! A *draft* holds the values of a table together with their places (*spans*) in the files, so that the second pass
+//! (`rules`) can point at them. Mistakes are collected in `Findings`, and reading continues.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Quantities in their canonical form, and names.
+//! Small text helpers of the configuration: prints sizes and durations, validates names, suggests a correction for a
+//! misspelt word, and reads and prints the steps of `on-demote`.
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use super::units::size_text;
 const VOLUMES_LEN_MAX: u64 = 64 << 40;
 
 /// A volume before all volumes get the metadata paths of volume 0.
-struct Read {
+struct CheckedVolume {
     id: VolumeId,
     at: Span,
     size: Option<Located<u64>>,
@@ -41,7 +41,7 @@ pub(super) fn resolve(
     found: &mut Findings,
 ) -> Option<Vec<VolumeConfig>> {
     let wanted = drafts.len();
-    let mut volumes: Vec<Read> = drafts
+    let mut volumes: Vec<CheckedVolume> = drafts
         .into_iter()
         .filter_map(|draft| read(resource, draft, nodes, devices, found))
         .collect();
@@ -82,7 +82,7 @@ fn read(
     nodes: &[NodeConfig],
     devices: &mut Devices,
     found: &mut Findings,
-) -> Option<Read> {
+) -> Option<CheckedVolume> {
     let (number, at) = (draft.id.value, draft.id.span);
     if let Some(size) = &draft.size {
         check_size(size, found);
@@ -113,7 +113,7 @@ fn read(
         };
         devices.note(node, what, &disk[node.index()]);
     }
-    Some(Read {
+    Some(CheckedVolume {
         id: VolumeId(u16::try_from(number).unwrap_or(u16::MAX)),
         at,
         size: draft.size,
@@ -125,7 +125,7 @@ fn read(
 }
 
 /// Checks that each number is used once, and that there is a volume 0: clients get it that ask only for the resource.
-fn check_numbers(resource: &str, volumes: &[Read], found: &mut Findings) {
+fn check_numbers(resource: &str, volumes: &[CheckedVolume], found: &mut Findings) {
     for pair in volumes.windows(2).filter(|pair| pair[0].id == pair[1].id) {
         let message = format!("volume {} of {resource} is defined twice", pair[1].id.0);
         found.at(Code::DefinedTwice, pair[1].at, message, "the second one");
@@ -146,7 +146,7 @@ fn check_numbers(resource: &str, volumes: &[Read], found: &mut Findings) {
 
 /// Checks that all volumes but the last have a `size`, and the total. A volume starts where the previous one ends,
 /// and that must be the same on both nodes and for ever.
-fn check_sizes(resource: &str, volumes: &[Read], found: &mut Findings) {
+fn check_sizes(resource: &str, volumes: &[CheckedVolume], found: &mut Findings) {
     let before_last = volumes.split_last().map_or(&[][..], |(_, before)| before);
     for volume in before_last.iter().filter(|volume| volume.size.is_none()) {
         let number = volume.id.0;
@@ -175,7 +175,7 @@ fn is_internal(meta: &Located<PathBuf>) -> bool {
 /// Checks what internal metadata need of their resource; `at`: where they are asked for.
 fn check_internal(
     resource: &str,
-    first: &Read,
+    first: &CheckedVolume,
     snapshot: ResyncSnapshot,
     at: Span,
     found: &mut Findings,

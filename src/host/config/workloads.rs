@@ -1,4 +1,7 @@
-//! The graphs of `after` and `apart-from`, and the rules that they must keep. Nothing here is specific to guests.
+//! The start order (`after`) and anti-affinity (`apart-from`) of *workloads*, which are guests and services.
+//!
+//! Builds both graphs from the configuration and answers questions about them. The check refuses cycles in `after`, and
+//! `apart-from` rules that two hosts cannot satisfy or that contradict `prefer`.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +55,8 @@ impl<'a> Workloads<'a> {
             .collect()
     }
 
-    /// All that `apart-from` connects with `name`, and whether each belongs on the other host than it. `None` if two
-    /// hosts are not enough.
+    /// Two-colours the workloads that `apart-from` connects with `name`: `true` for those that belong on the other
+    /// host. `None` if two hosts are not enough.
     pub fn sides(&self, name: &'a str) -> Option<BTreeMap<&'a str, bool>> {
         let (mut sides, mut open) = (BTreeMap::from([(name, false)]), vec![(name, false)]);
         while let Some((one, side)) = open.pop() {
@@ -93,7 +96,11 @@ impl<'a> Workloads<'a> {
     }
 
     /// A workload whose `prefer` cannot hold together with that of `name`.
-    fn rival(&self, name: &str, sides: &BTreeMap<&'a str, bool>) -> Option<&'a str> {
+    fn conflicting_preference(
+        &self,
+        name: &str,
+        sides: &BTreeMap<&'a str, bool>,
+    ) -> Option<&'a str> {
         let own = self.0.get(name)?.prefer?;
         let clashes = |(other, side): &(&&str, &bool)| {
             let prefer = self.0.get(**other).and_then(|it| it.prefer);
@@ -136,7 +143,7 @@ pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings)
             None => "two hosts are not enough".to_owned(),
             Some(sides) => match sides
                 .keys()
-                .find_map(|it| Some((it, all.rival(it, &sides_of(&sides, it))?)))
+                .find_map(|it| Some((it, all.conflicting_preference(it, &sides_of(&sides, it))?)))
             {
                 Some((one, other)) => format!("it contradicts `prefer` of {one} and {other}"),
                 None => continue,

@@ -15,8 +15,9 @@ use replicator::types::ByteLen;
 const END_LEN: usize = 2 << 20;
 /// A device counts as blank only if this much at its start is zero, since data may begin at an offset.
 const HEAD_LEN: u64 = 32 << 20;
-const PLACES: u64 = 64;
-const PLACE_LEN: usize = 4096;
+/// The disk is divided into this many parts, and a sample is read at the start of each.
+const SAMPLE_COUNT: u64 = 64;
+const SAMPLE_LEN: usize = 4096;
 /// Most reads of a file's data, [`END_LEN`] each: an attach waits for no more.
 const READS_MAX: usize = 128;
 
@@ -118,8 +119,8 @@ fn content_before(disk: &Path, end: ByteLen) -> io::Result<Content> {
     if !is_zero(end) {
         return Ok(Content::Unknown);
     }
-    for nr in 1..PLACES {
-        if !is_zero(read_place(&file, &mut buffer, len, nr)?) {
+    for nr in 1..SAMPLE_COUNT {
+        if !is_zero(read_sample(&file, &mut buffer, len, nr)?) {
             return Ok(Content::Unknown);
         }
     }
@@ -134,8 +135,8 @@ fn content_before(disk: &Path, end: ByteLen) -> io::Result<Content> {
 pub fn likeness_of(disk: &Path, end: ByteLen) -> io::Result<u32> {
     let (file, len, mut buffer) = open(disk, end)?;
     let mut likeness = crc32c(read(&file, &mut buffer, 0)?);
-    for nr in 1..PLACES {
-        let place = read_place(&file, &mut buffer, len, nr)?;
+    for nr in 1..SAMPLE_COUNT {
+        let place = read_sample(&file, &mut buffer, len, nr)?;
         likeness = crc32c_append(likeness, place);
     }
     Ok(likeness)
@@ -190,10 +191,10 @@ fn recognised(begin: &[u8]) -> Option<&'static str> {
     })
 }
 
-/// Reads place `nr` of a disk of `len` bytes.
-fn read_place<'b>(file: &File, buffer: &'b mut [u8], len: u64, nr: u64) -> io::Result<&'b [u8]> {
-    let at = len / PLACES * nr;
-    read(file, &mut buffer[..at_most(PLACE_LEN, len - at)], at)
+/// Reads sample `nr` of a disk of `len` bytes.
+fn read_sample<'b>(file: &File, buffer: &'b mut [u8], len: u64, nr: u64) -> io::Result<&'b [u8]> {
+    let at = len / SAMPLE_COUNT * nr;
+    read(file, &mut buffer[..at_most(SAMPLE_LEN, len - at)], at)
 }
 
 /// Reads until `buffer` is full or the file ends.
@@ -210,8 +211,8 @@ fn read<'b>(file: &File, buffer: &'b mut [u8], at: u64) -> io::Result<&'b [u8]> 
 
 /// Compares slices, which is many times faster than a loop over megabytes of single bytes.
 fn is_zero(bytes: &[u8]) -> bool {
-    static ZEROES: [u8; PLACE_LEN] = [0; PLACE_LEN];
-    let mut pieces = bytes.chunks(PLACE_LEN);
+    static ZEROES: [u8; SAMPLE_LEN] = [0; SAMPLE_LEN];
+    let mut pieces = bytes.chunks(SAMPLE_LEN);
     pieces.all(|piece| piece == &ZEROES[..piece.len()])
 }
 

@@ -1,4 +1,9 @@
-//! The side of the node that joins: from a token to its keys.
+//! The client side of joining a cluster: from a one-time token to this node's keys.
+//!
+//! The *issuer* is the node that holds the cluster's certificate authority. The token has its addresses, the
+//! fingerprint of the authority, and a secret. The joining node connects by TLS pinned to that fingerprint, presents
+//! the secret and a fresh public key, and gets its certificate and the cluster's shared secret. A node without a
+//! configuration can fetch `twinblk.toml` in the same way first.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};

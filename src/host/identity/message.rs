@@ -3,6 +3,9 @@
 //! Each side sends one message: its length (2 bytes, little-endian), then as many bytes. A node without a
 //! configuration first asks for that, on a connection of its own. The answer is a refusal, or else an empty message,
 //! the text in parts, and another empty message.
+//!
+//! The *issuer* is the node that holds the cluster's certificate authority, and a *token* the one-time credential with
+//! which a new node asks it for a certificate.
 
 use core::fmt;
 

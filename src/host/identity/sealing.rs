@@ -1,4 +1,5 @@
-//! Seals datagrams, which shows that a node of the cluster made them.
+//! Authenticates the UDP datagrams of the quorum protocol (votes, leases and heartbeats). The *seal* is an HMAC that
+//! shows that a node of the cluster made the datagram. Nothing is encrypted.
 //!
 //! Each datagram is followed by 32 bytes: the HMAC-SHA256 of all of it. There is one key for each cluster, sender and
 //! receiver, derived from the cluster's secret (HKDF-SHA256). Sender and receiver are named in the datagram and

@@ -46,19 +46,19 @@ pub enum Start {
 /// A domain at about one moment.
 #[derive(Debug)]
 pub struct Description {
-    /// See [`Domain::recorded_status`].
+    /// Its state as libvirt has recorded it, without asking QEMU.
     pub status: DomainStatus,
     /// Changes with each start; `None` while it is off.
     pub id: Option<u32>,
     /// It stays defined when it stops.
     pub is_persistent: bool,
-    /// See [`Domain::autostarts`].
+    /// libvirt starts it when the host boots.
     pub autostarts: bool,
-    /// See [`Domain::has_managed_save`].
+    /// Its next start restores saved memory.
     pub has_managed_save: bool,
-    /// See [`Xml::Live`].
+    /// The definition that it runs with.
     pub live_xml: String,
-    /// See [`Xml::Editable`].
+    /// The definition for its next start, with passwords.
     pub editable_xml: String,
 }
 

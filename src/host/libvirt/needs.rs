@@ -1,4 +1,8 @@
 //! Asks libvirt whether this host has what a guest needs, such as its network or its processor model.
+//!
+//! This tells in advance whether a guest could start here after a failover. A [`Need`] is one requirement from the
+//! guest's definition. A [`Fact`] says whether this host supplies it, and which further needs it implies. A [`Remedy`]
+//! is a step that supplies a missing one, such as starting a network.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +18,8 @@ impl Libvirt {
         let asked = needs
             .iter()
             .filter_map(|need| Some((need, questions(need)?)));
-        let (needs, questions): (Vec<_>, Vec<_>) = asked.unzip();
-        let answers = needs.into_iter().zip(self.batch(questions)?);
+        let (needs, queries): (Vec<_>, Vec<_>) = asked.unzip();
+        let answers = needs.into_iter().zip(self.batch(queries)?);
         Ok(answers
             .map(|(need, [state, definition])| object(need, &state, &definition))
             .collect())
@@ -206,10 +210,10 @@ fn object(need: &Need, state: &str, definition: &str) -> Fact {
             (!says("Autostart:", "yes")).then_some(Lack::LostAtBoot)
         }
         Need::Secret(id) => {
-            let is_it = |line: &str| {
+            let is_wanted_secret = |line: &str| {
                 line.starts_with(&format!("{id} ")) || line.ends_with(&format!(" {id}"))
             };
-            (!state.lines().map(str::trim).any(is_it)).then_some(Lack::Missing)
+            (!state.lines().map(str::trim).any(is_wanted_secret)).then_some(Lack::Missing)
         }
         _ => None,
     };

@@ -1,4 +1,7 @@
 //! Names, creates and changes one logical volume.
+//!
+//! Creation has two steps, so that an interrupted command can be repeated safely. A new volume carries an LVM tag until
+//! the caller *commits* it, and only a volume with that tag may be reused.
 
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;

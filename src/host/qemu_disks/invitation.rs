@@ -1,8 +1,11 @@
 //! Tells the daemon that a running libvirt guest is about to open a volume.
 //!
-//! The daemon admits a guest's QEMU to the volumes that libvirt's records list for it. But libvirt records a disk that is
-//! plugged in, or the target of a copy, only after QEMU has opened it. Meanwhile a file beside the socket stands in.
-//! It names its author, and counts only while that lives. An empty one is the administrator's, and counts until removed.
+//! The daemon admits a guest's QEMU only to the volumes that libvirt lists for it. But libvirt lists a hot-plugged
+//! disk, or the target of a block copy, only after QEMU has opened it. An *invitation*, the file
+//! `SOCKET.admits-DOMAIN`, bridges that gap.
+//!
+//! The file names the process that wrote it, and is valid only while that process lives. An empty file is the
+//! administrator's, and is valid until it is removed.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,8 @@
-//! The table of requests: what each one sends, and which reply answers it.
+//! The table of typed requests to a daemon: which [`Verb`] each one sends, and which [`Reply`] answers it.
+//!
+//! A row `name(parameters) -> Type = verb, pattern => value;` becomes a function `name` that returns an [`Rpc`]. The
+//! caller sends that over the control socket or to the peer. A reply that matches `pattern` yields `value`, and any
+//! other one is an error.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -90,9 +90,9 @@ fn full_size(listing: &Listing, snapshot: &Row, chunk_kib: u32) -> Option<u64> {
     Some(snapshot.whole_extents((chunks + records + 1) * chunk_len))
 }
 
-/// The size of a new snapshot that needs `least` bytes, in a group that has `spare` more.
-pub(super) fn initial_size(least: u64, spare: u64) -> u64 {
-    least.max((least + spare / 4).min(2 * HEADROOM_BYTES))
+/// The size of a new snapshot that needs `min_bytes`, in a group that has `spare` more.
+pub(super) fn initial_size(min_bytes: u64, spare: u64) -> u64 {
+    min_bytes.max((min_bytes + spare / 4).min(2 * HEADROOM_BYTES))
 }
 
 /// The bytes of a thick snapshot, and those that it could get.
@@ -104,8 +104,8 @@ struct Space {
 }
 
 impl Space {
-    /// A precaution takes only a share of the group, which other snapshots may need. Space that is used or announced
-    /// may take all of it.
+    /// The size to extend the snapshot to. Mere headroom takes only a share of the group's free space, which other
+    /// snapshots may need. Writes that the caller has announced may take all of it.
     fn wanted_size(self, request: &GrowthRequest, size_max: u64) -> u64 {
         let (used, available) = (self.size - self.free, self.free + self.group_free);
         let at_this_rate = request.bytes_per_second.saturating_mul(HEADROOM_SECONDS);

@@ -1,4 +1,9 @@
-//! The read-only snapshots that an operator or a backup asks for.
+//! Takes, inspects and removes the read-only snapshots that an operator or a backup asks for, on this host's disks.
+//!
+//! Each volume gets a *reflink* (a clone of its image file), a *thin* LVM snapshot in its pool, or a *thick* one with
+//! extents of its own. A helper process calls [`execute`] once for each step: `Plan` chooses the kinds and checks the
+//! space, `Stage` clones image files in advance so that the next step is short, `Take` makes the snapshots, `Inspect`
+//! reports their state, and `Remove` deletes them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,6 @@
-//! Layout of the voter store's file. Pure: no I/O.
+//! Layout of the voter store, the file in which a node keeps its votes in the quorum protocol. Does no I/O.
+//!
+//! Each write of a record is a new *generation* with the next sequence number, and is stored twice.
 //!
 //! The file is an array of entries. Entry 0 is the node's own record, entry `1 + n` the record of
 //! the n-th resource this voter ever met. An entry is four sectors of 4 KiB: a generation with an

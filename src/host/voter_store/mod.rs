@@ -1,7 +1,9 @@
-//! The voter store: what this node promised, accepted and marked, on its root disk.
+//! The voter store: this node's durable state in the quorum protocol, in one small file on its root disk.
 //!
-//! Owns one small file per node, and the only copy of it in memory. Does not know what views mean. Invariant: the
-//! next start reads everything that was ever acknowledged, or fails.
+//! For each resource it holds what the node has promised and accepted, as a Paxos acceptor would, and what it knows of
+//! its own replica. This module owns the file and the only copy of it in memory, and does not interpret the records.
+//!
+//! Invariant: the next start reads everything that was ever acknowledged, or fails.
 
 mod file;
 mod layout;

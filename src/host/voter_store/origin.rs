@@ -1,4 +1,5 @@
-//! Recognises a store that is a copy, as after a restore of `/var/lib` by tar or rsync.
+//! Recognises a voter store (the file with this node's quorum votes) that is a copy, as after a restore of `/var/lib`
+//! by tar or rsync.
 //!
 //! Such a store has forgotten its later votes, and could give a resource to a stale replica. A note beside the store
 //! says which file it was at the last start. A backup carries the note along, but not the file's inode and birth time.

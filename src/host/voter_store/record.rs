@@ -1,4 +1,8 @@
-//! The node's own record, which identifies this voter. Pure. The records of resources are defined by the controller.
+//! Encodes the first record of the voter store, the file in which a node keeps its quorum votes. Does no I/O.
+//!
+//! The record says which node and cluster the store belongs to, and counts the starts of the daemon. The store's random
+//! id is recorded in the *views* (the voters' decisions), so that a store that was created anew is not taken for the
+//! old one. The records of resources are defined by the quorum crate.
 
 use replicator::types::VoterId;
 use thiserror::Error;

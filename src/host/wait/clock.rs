@@ -1,4 +1,7 @@
 //! The clock and the deadline of the current thread. With a clock of its own, a test of a timeout takes no time.
+//!
+//! [`within`] sets a thread-local deadline that all waits inside it inherit, so that a caller's timeout bounds its
+//! callees without a parameter.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -91,6 +94,8 @@ pub fn sleep(time: Duration) {
     });
 }
 
+/// Lets `event` block for at most `time`. On the simulated clock it only polls, and the clock jumps ahead if nothing
+/// came.
 pub(super) fn block<T>(time: Duration, event: impl FnOnce(Duration) -> Option<T>) -> Option<T> {
     let Some(now) = SIMULATED_TIME.get() else {
         return event(time);

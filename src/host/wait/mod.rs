@@ -4,7 +4,7 @@
 //! the callee can answer, and nobody can adapt the numbers to a slow host. So a wait names a [`Timeout`] class, and a
 //! caller adds the classes of its callee. A caller that has less time passes its [`Deadline`] down with [`within`].
 //!
-//! Leases, the guardian, the watchdog and the data path keep their own times, since safety depends on them.
+//! Leases, the fencing of guests, the watchdog and the data path keep their own times, since safety depends on them.
 
 mod answer;
 mod clock;
@@ -34,11 +34,14 @@ const INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// One wait. Its condition is checked at least once, and once more when the time is over.
 #[must_use]
 pub struct Wait<'a> {
+    /// The timeout; with [`Self::progress`], the longest time without progress.
     limit: Duration,
     deadline: Deadline,
     interval: Duration,
     interval_max: Duration,
+    /// The last value given to [`Self::progress`].
     position: Option<u64>,
+    /// Checks that are still made even after the deadline.
     repeats_owed: usize,
     is_cancelled: Option<Box<dyn FnMut() -> bool + 'a>>,
 }

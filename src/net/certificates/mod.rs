@@ -1,7 +1,9 @@
 //! Certificates of the NBD listener: turns the files of a directory into a TLS configuration.
 //!
 //! Defines the names of the files, which are those of QEMU's `tls-creds-x509`, the protocol versions and the checks.
-//! Knows no connections: the shard asks for the current set when it begins TLS, and each connection keeps its set.
+//! A *set* is the content of these files at one time. The NBD server asks for the current set when it begins TLS, and
+//! each connection keeps its set across reloads. A *doubt* is a reason why clients will refuse the server's
+//! certificate, such as its expiry.
 
 mod subject;
 
@@ -182,9 +184,9 @@ struct InForce {
     config: Arc<ServerConfig>,
     /// The server's certificate, and those between it and the authority.
     chain: Vec<CertificateDer<'static>>,
-    /// See [`Certificates::valid`].
+    /// When the chain is valid, in seconds since 1970; `None`: never.
     valid: Option<Range<u64>>,
-    /// See [`Certificates::doubt`].
+    /// Why clients refuse the server's certificate, if they do.
     doubt: Option<String>,
 }
 

@@ -1,4 +1,12 @@
-//! What a row of the table of keys says, and how its key is read, printed and described.
+//! The machinery behind the table of configuration keys in the parent module.
+//!
+//! Each key is declared once there, as a *row* of the `tables!` macro: its name, type, kind of value, default and
+//! description. From a row come the code that reads the key from TOML, its *canonical form* (the normalised output of
+//! `twinadm dump`, which nodes also compare), and its JSON Schema.
+//!
+//! A row is `CONSTANT "name" [in FIELD | maybe FIELD]: Type = kind, attributes... [=> expression];`. `in` adds a field
+//! with a default to the table's struct, and `maybe` an optional one. `=>` gives the value to print for a key without a
+//! field. The attributes are the builder methods of [`Key`].
 
 use serde_json::Value as Json;
 

@@ -1,4 +1,7 @@
 //! The kinds of values that keys have. Each is read, printed and described in one place.
+//!
+//! A [`Kind`] reads a configuration value from a TOML table (a `Section`) and reports mistakes to `Findings`, prints it
+//! in normalised form, and gives its JSON Schema. Each entry in the table of configuration keys names one kind.
 
 use std::time::Duration;
 

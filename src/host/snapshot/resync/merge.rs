@@ -2,6 +2,9 @@
 //!
 //! Invariant: a merge is never postponed. While the volume or its snapshot is open, LVM would report success, merge at
 //! the next activation, and so discard what was written meanwhile.
+//!
+//! This restores a consistent replica after the source of its resync was lost. The caller runs [`prepare`], [`begin`]
+//! and [`end`] in that order, and can repeat them after an interruption; [`remaining`] reports the progress.
 
 use super::SUFFIX;
 use super::origin::{MERGED_TAG, Origin, State};

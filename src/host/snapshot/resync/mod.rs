@@ -130,14 +130,14 @@ fn fits_in(pool: Pool, copied: u64) -> bool {
 fn room_for(size: u64, copied: u64, free: u64, extent: u64) -> Option<u64> {
     let extent = extent.max(1);
     // LVM's own records of where each piece is take less than a 64th.
-    let with_notes = |bytes: u64| {
+    let with_overhead = |bytes: u64| {
         let bytes = bytes.saturating_add(bytes / 64).saturating_add(extent);
         bytes.div_ceil(extent).saturating_mul(extent)
     };
     let copied = copied.min(size);
     let wanted = copied.saturating_mul(4).saturating_add(size / 10).min(size);
-    let room = with_notes(wanted).min(free / extent * extent);
-    (room >= with_notes(copied)).then_some(room)
+    let room = with_overhead(wanted).min(free / extent * extent);
+    (room >= with_overhead(copied)).then_some(room)
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! The state of a volume and of its snapshot from before a resync.
+//! Reads from `lvs` the state of a replica's logical volume (the *origin*) and of its snapshot from before a resync.
+//!
+//! A resync leaves its target inconsistent until it ends. If the source is lost meanwhile, the target *goes back* to
+//! the snapshot by an LVM merge. LVM forgets a snapshot once it is merged, so a tag on the origin records that the
+//! merge was requested.
 
 use super::SUFFIX;
 use crate::lvm::report::{Listing, Row, Usage};
@@ -60,7 +64,8 @@ impl Origin {
             .ok_or_else(|| LvmError::NoVolume(volume.clone()))
     }
 
-    /// See [`super::merge::is_possible`].
+    /// Whether the snapshot can be merged, or already was by an interrupted command. `began`: the replica's metadata
+    /// say that such a command has begun, and that nothing was copied to the replica since.
     pub(super) fn can_merge(&self, began: bool) -> bool {
         match self.snapshot {
             State::Valid => true,
