@@ -1,4 +1,7 @@
 //! The interface through which a driver starts, inspects and stops its workload: libvirt, plain QEMU or a service.
+//!
+//! A workload is a guest or a service. Its driver is the thread that makes these blocking calls on behalf of the
+//! workload's state machine.
 
 use std::sync::Arc;
 

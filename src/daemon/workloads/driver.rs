@@ -1,4 +1,14 @@
-//! One guest's driver: a thread that carries out one job at a time and may hang with it.
+//! The driver: one thread for each guest or service, which makes all calls that may block on libvirt, QEMU or systemd.
+//!
+//! The supervisor thread runs the guest's state machine, and must stay able to kill the guest when the lease expires.
+//! So it sends each slow action here as a job. After every job the driver probes the guest, and returns both results in
+//! a [`JobReport`].
+//!
+//! A probe asks the hypervisor for the guest's state and the kernel for its process. It also *inspects* the guest's
+//! definition: a guest is `astray` if its disk is not the replicated volume, for example after an external snapshot.
+//!
+//! A guest is created paused, and is guarded before it runs. Its *guardian* is a process that freezes or kills it when
+//! the lease expires. The *warden* is the host's watchdog process, which resets the host if that fails.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,7 +28,7 @@ use super::hypervisor::saved_memory::SavedMemory;
 use super::memory::SharedRoom;
 use super::process::{Mark, hold};
 use super::stopped::Stopped;
-use super::supervisor::Finished;
+use super::supervisor::{Finished, JobReport};
 use super::watchdog::{Registration, Warden};
 use super::{freeze_obstacle, tracer};
 use crate::state::guardian_links::{GuardLinks, guests_in, socket_of};
@@ -49,11 +59,14 @@ pub(super) struct Driver {
     pub(super) id: ResourceId,
     pub(super) resource: String,
     pub(super) hypervisor: Box<dyn Backend>,
+    /// Recognises the guest's process.
     pub(super) mark: Mark,
+    /// The sockets of the guest's guardians, and the end of the lease.
     pub(super) links: Arc<GuardLinks>,
     /// Directory of the guardians' sockets.
     pub(super) guardians: PathBuf,
     pub(super) warden: Arc<Warden>,
+    /// Time from the end of the lease until the guest is killed.
     pub(super) kill_after: Duration,
     pub(super) answers: Arc<Mailbox<Finished>>,
     pub(super) inspection: Option<Inspection>,
@@ -71,24 +84,30 @@ pub(super) struct Driver {
     pub(super) status: Option<Result<DomainStatus, Fault>>,
     /// The guest has had a process, and the hypervisor has not said yet how that ended.
     pub(super) awaits_end: bool,
+    /// Remembers across a restart of the daemon that twinblk has stopped the guest, and not a user.
     pub(super) stopped: Stopped,
+    /// The guests whose newest data are in a file on the other host, and which therefore must not start here.
     pub(super) newer: Arc<NewerThere>,
+    /// The host's memory budget for guests, from which a start claims its share.
     pub(super) room: SharedRoom,
-    /// `None` for a guest without libvirt.
+    /// The guest's replicated definition, UEFI variables and TPM state; `None` for a guest without libvirt.
     pub(super) state: Option<GuestState>,
-    /// `None` for a guest without libvirt.
+    /// Checks whether a managed save still matches the volumes; `None` for a guest without libvirt.
     pub(super) saved_memory: Option<SavedMemory>,
-    /// libvirt's file with the definition, before the last inspection that its change has caused.
+    /// Inode and change time of libvirt's definition file. When they change, the definition is inspected at once.
     pub(super) definition_stamp: Option<Stamp>,
+    /// Called before a start, to restore a lost definition, UEFI variables or TPM state. It may refuse the start.
     pub(super) start_guard: StartGuard,
 }
 
-/// What was found behind the guest's disk.
+/// The cached result of checking the guest's definition.
 pub(super) struct Inspection {
     at: Instant,
     /// The process that was checked; `None`: the definition for the next start.
     of: Option<ProcessId>,
+    /// Why the guest's disk is not the replicated volume, or why the guest could not start here.
     astray: Option<Fault>,
+    /// Why the guest cannot stay frozen without a lease, and would be killed instead.
     freeze_obstacle: Option<FreezeObstacle>,
 }
 
@@ -109,21 +128,21 @@ impl Driver {
                 Some(known) if known.of == seen.process => known.freeze_obstacle.clone(),
                 _ => Some(FreezeObstacle::Unknown),
             };
-            let finished = Finished::Job {
+            let finished = Finished::Job(Box::new(JobReport {
                 resource: self.id,
                 order: id,
                 result,
-                seen: Box::new(seen),
+                seen,
                 condition: self.condition,
                 was_reset: self.was_reset.take(),
                 process,
-                build: Box::new(self.build.clone()),
+                build: self.build.clone(),
                 has_huge_pages: self.has_huge_pages,
                 has_saved_memory: self.saved_memory.as_ref().is_some_and(SavedMemory::exists),
                 preserves_crash: self.preserves_crash,
                 freeze_obstacle,
-                failure: self.hypervisor.failure().map(Box::new),
-            };
+                failure: self.hypervisor.failure(),
+            }));
             if self.answers.push(finished).is_err() {
                 tracing::error!(
                     resource = self.resource,
@@ -427,6 +446,7 @@ impl Driver {
         socket_of(&self.guardians, &self.resource, process, self.kill_after)
     }
 
+    /// Gives `process` a guardian, and registers it with the warden.
     fn guard(&self, process: ProcessId) -> Result<(), Fault> {
         self.begin_guardian(process)?;
         if !tracer::is_frozen(process.pid) {
@@ -449,6 +469,7 @@ impl Driver {
         guarded.map_err(Fault::NoGuardian)
     }
 
+    /// Connects to the guardian of `process`, and starts one if none listens.
     fn begin_guardian(&self, process: ProcessId) -> Result<(), Fault> {
         let socket = self.socket_of(process);
         if self.links.add(&socket) {
@@ -628,10 +649,10 @@ mod tests {
                 let mut fds = [PollFd::new(answers.as_fd(), PollFlags::POLLIN)];
                 poll_until(&mut fds, Some(deadline));
             };
-            let Finished::Job { order, result, .. } = answer else {
+            let Finished::Job(report) = answer else {
                 panic!("not an answer to a job");
             };
-            assert_eq!((order, result.is_err()), (OrderId(nr), fails));
+            assert_eq!((report.order, report.result.is_err()), (OrderId(nr), fails));
         }
     }
 

@@ -1,5 +1,8 @@
 //! Records the exits that a guest's state machine reports: in the log, in `history`, and on the board, from which
 //! commands, `status` and notifications learn of them.
+//!
+//! An exit is any end of a guest's or service's process: a shutdown, a crash, or a kill by twinblk. The board is the
+//! in-memory state that the daemon's threads share. The workload supervisor calls [`ExitLog::follow`] in each round.
 
 use replicator::io::clock;
 use replicator::types::ResourceId;

@@ -1,7 +1,9 @@
 //! Freezes a guest's cgroup after its SIGSTOP, and thaws it after its SIGCONT or SIGKILL (docs/dev/design.md#guests).
 //!
-//! Anybody's SIGCONT undoes a SIGSTOP, and helper processes get neither. But the kernel has one lock for all cgroups,
-//! which others may hold for long. So a thread of its own does everything that concerns the cgroup.
+//! A guest is stopped when its host loses the lease, since the peer may start it. SIGSTOP alone is weak: any process
+//! can undo it with SIGCONT, and helpers such as swtpm do not get it. The cgroup freezer closes both gaps. But the
+//! kernel has one lock for all cgroups, which others may hold for long, so a separate thread does all cgroup
+//! operations.
 //!
 //! Invariant: no signal waits for a cgroup.
 
@@ -30,8 +32,9 @@ pub(super) struct Freezer {
 
 #[derive(Default)]
 struct Shared {
-    /// Whether the cgroup should be frozen. Only the newest wish counts.
+    /// Whether the cgroup should be frozen. Only the newest request counts.
     frozen: AtomicBool,
+    /// The freezing method for `status`: `cgroup2`, `cgroup1` or `signal`.
     way: OnceLock<&'static str>,
 }
 
@@ -68,7 +71,7 @@ impl Freezer {
     pub(super) fn note_signal(&self, signal: Signal) {
         let frozen = signal == Signal::SIGSTOP;
         self.shared.frozen.store(frozen, Ordering::SeqCst);
-        // If the channel is full, the thread has yet to read the wish.
+        // If the channel is full, the thread has yet to read the flag.
         self.wake.try_send(()).ok();
     }
 
@@ -77,7 +80,7 @@ impl Freezer {
         self.shared.way.get().copied()
     }
 
-    /// Waits until all wishes are carried out, for a process that is about to end. May block.
+    /// Waits until all requests are carried out, for a process that is about to end. May block.
     pub(super) fn finish(self) {
         drop(self.wake);
         if let Some(thread) = self.thread {
@@ -108,7 +111,7 @@ impl Shared {
                 let dir = cgroup.dir.display();
                 tracing::info!(resource, "its guest can be frozen by the cgroup {dir}");
             }
-            // It may have been frozen before the stranger came, so it is thawed all the same.
+            // The cgroup may have been frozen before a foreign process entered it, so it is still thawed on request.
             Err(why) => by_signal(why),
         }
         while woken.recv().is_ok() {

@@ -1,14 +1,25 @@
-//! The guardian: a process that holds one guest and one deadline, and freezes or kills the guest when the
-//! deadline passes ([`FreezeGuard`]). It outlives the daemon, which may hang or die, and ends with the guest.
+//! The guardian: a process that watches one guest, and freezes or kills it when this host's lease expires
+//! ([`FreezeGuard`] decides which).
 //!
-//! It knows nothing about views. Datagrams tell it until when the guest may run: eight bytes, little-endian
-//! nanoseconds of `CLOCK_MONOTONIC_RAW`. The newest one counts; all ones mean *for ever*. After [`RELEASE`]
-//! it ends, and its guest runs on unless it is frozen. [`FreezeTerms`] let it freeze the guest, and thaw it.
+//! After the lease, the peer may start the same guest. The daemon cannot be relied on to prevent two running copies,
+//! since it may hang or die. So each guest has a guardian, which outlives the daemon and ends with the guest. This file
+//! has both [`start`], which the daemon calls, and the guardian's [`main`].
 //!
-//! If it has not run for a while, the newest may be missing: a full queue refuses it, and keeps the older ones. Then a
-//! guest whose lease seems over is only frozen, and killed if the daemon stays silent.
+//! The guardian knows nothing about the cluster. The daemon sends it three kinds of datagrams:
 //!
-//! For a service it holds the keeper, and runs the service's fence where it would send SIGKILL.
+//! - Until when the guest may run: eight bytes, little-endian nanoseconds of `CLOCK_MONOTONIC_RAW`. The newest value
+//!   counts; all ones mean *for ever*.
+//! - [`FreezeTerms`]: how long the guest may stay frozen, and whether it may be thawed.
+//! - [`RELEASE`]: the guardian ends, and its guest runs on unless it is frozen.
+//!
+//! A freeze is *confirmed* once the [`Tracer`] has halted all threads with ptrace. Without that, the guest is killed.
+//!
+//! If the guardian was not scheduled for a while, the newest deadline may be missing, because a full socket queue
+//! refuses new datagrams. A guest whose lease seems over is then *spared*: it is only stopped, and is killed if the
+//! daemon stays silent.
+//!
+//! For a service, the guardian watches the *keeper*, the process that runs the service. In place of SIGKILL it runs the
+//! service's fence, which also removes the IP addresses and stops the units.
 
 use std::ffi::OsString;
 use std::fs;
@@ -59,7 +70,7 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a guardian waits for the daemon's next word before it kills, if it starts late or may have missed messages.
 /// Meanwhile its guest is frozen. A daemon that works extends leases at least twice a second, and repeats as soon what
 /// was refused.
-const FIRST_WORD: Duration = Duration::from_secs(1);
+const RENEWAL_GRACE: Duration = Duration::from_secs(1);
 
 /// If fewer messages are waiting, none was refused: this is the kernel's default for `net.unix.max_dgram_qlen`, and
 /// some distributions have a higher one.
@@ -265,8 +276,10 @@ struct Guardian {
     lease: FreezeGuard,
     /// The tracer has frozen the guest.
     is_confirmed: bool,
+    /// Notices a suspension of the host, during which the lease's clock stands still.
     suspend: SuspendWatch,
     killed: bool,
+    /// The last datagram was [`RELEASE`].
     released: bool,
     /// Whether its guest has got SIGSTOP; `None`: a guardian that was killed may have frozen it.
     frozen: Option<bool>,
@@ -286,7 +299,7 @@ impl Guardian {
             killed: false,
             released: false,
             frozen: None,
-            spared_until: is_late.then(|| now.plus(FIRST_WORD)),
+            spared_until: is_late.then(|| now.plus(RENEWAL_GRACE)),
         }
     }
 
@@ -310,7 +323,7 @@ impl Guardian {
             self.released = bytes[..len] == *RELEASE;
         }
         if count >= QUEUE_LEN {
-            self.spared_until = Some(now().plus(FIRST_WORD));
+            self.spared_until = Some(now().plus(RENEWAL_GRACE));
         }
     }
 
@@ -407,8 +420,8 @@ mod tests {
         let mut late = begins(end);
         assert_eq!(late.verdict(end, Duration::ZERO), None);
         assert_eq!(late.freeze_or_thaw(end), Some(Signal::SIGSTOP));
-        assert_eq!(late.timeout(end), FIRST_WORD);
-        let silent = end.plus(FIRST_WORD);
+        assert_eq!(late.timeout(end), RENEWAL_GRACE);
+        let silent = end.plus(RENEWAL_GRACE);
         assert!(late.verdict(silent, Duration::ZERO).is_some());
 
         // What the daemon says counts at once.
@@ -435,8 +448,8 @@ mod tests {
             daemon.send(&until.0.to_le_bytes()).unwrap();
         };
         let old = Instant(1_000_000_000);
-        let woke = old.plus(10 * FIRST_WORD);
-        let silent = woke.plus(FIRST_WORD);
+        let woke = old.plus(10 * RENEWAL_GRACE);
+        let silent = woke.plus(RENEWAL_GRACE);
         // What the daemon says next, when the guardian looks again, and whether the guest lives.
         let cases = [
             (Some(silent), woke, true),
@@ -453,7 +466,7 @@ mod tests {
             assert_eq!(guardian.verdict(woke, Duration::ZERO), None);
             assert_eq!(guardian.freeze_or_thaw(woke), Some(Signal::SIGSTOP));
             assert_eq!(guardian.freeze_or_thaw(woke), None, "once");
-            assert_eq!(guardian.timeout(woke), FIRST_WORD);
+            assert_eq!(guardian.timeout(woke), RENEWAL_GRACE);
             if let Some(until) = next {
                 tell(until);
             }
@@ -476,7 +489,7 @@ mod tests {
     fn a_guest_that_is_spared_runs_no_longer_than_its_lease_allows() {
         let until = Instant(1_000_000_000);
         let mut guardian = guardian(until);
-        guardian.spared_until = Some(until.plus(FIRST_WORD));
+        guardian.spared_until = Some(until.plus(RENEWAL_GRACE));
         assert_eq!(guardian.freeze_or_thaw(until), None);
         assert_eq!(guardian.timeout(until), KILL_AFTER);
         let end = until.plus(KILL_AFTER);
@@ -493,9 +506,12 @@ mod tests {
     fn a_frozen_guest_is_killed_by_its_release_and_by_a_suspension() {
         for (released, slept, lives) in [(false, 0, true), (true, 0, false), (false, 9, false)] {
             let mut guardian = guardian(Instant::ZERO);
-            guardian.lease.set_limit(60 * FIRST_WORD);
+            guardian.lease.set_limit(60 * RENEWAL_GRACE);
             (guardian.is_confirmed, guardian.released) = (true, released);
-            let kill = guardian.verdict(Instant::ZERO.plus(FIRST_WORD), Duration::from_secs(slept));
+            let kill = guardian.verdict(
+                Instant::ZERO.plus(RENEWAL_GRACE),
+                Duration::from_secs(slept),
+            );
             assert_eq!(kill.is_none(), lives);
         }
     }

@@ -1,7 +1,8 @@
-//! The note that a guardian leaves when it has killed its guest, in the directory of the guardians' sockets.
+//! A file in which a guardian records that it has killed its guest, and why.
 //!
-//! A guardian acts when the daemon is dead or hangs. libvirt then reports a crash, so without the note the daemon
-//! would send the administrator looking for the OOM killer.
+//! A guardian is the process that kills a guest whose lease has expired, even if the daemon is dead or hangs. libvirt
+//! reports such a kill as a crash, so without this note the daemon would send the administrator looking for the OOM
+//! killer. The file is in the directory of the guardians' sockets.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

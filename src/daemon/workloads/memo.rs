@@ -16,6 +16,18 @@
 //!
 //! `asked` is a time of the clock that counts since the host booted, in nanoseconds. Other lines are ignored: a newer
 //! version may have written them.
+//!
+//! The memo is what the guest's state machine cannot learn again from libvirt:
+//!
+//! | line | meaning |
+//! |---|---|
+//! | `by-hand` | a user switched the guest off, so it stays off |
+//! | `in-hand` | another client used the volume while the guest was off, so only an operator starts it |
+//! | `was-away` | the guest has not run here since the peer served its volume |
+//! | `made` | twinblk created it paused, and may resume it |
+//! | `incoming`, `departs` | it is the unconfirmed target, or the source, of a live migration |
+//! | `asked` | when twinblk last asked it to shut down |
+//! | `exits` | how its processes have ended |
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,7 @@
-//! The memory that this host has for guests. Drivers claim it; the thread of the guests gives it back.
+//! Shares this host's memory budget for guests ([`Room`]) between threads.
+//!
+//! A guest's driver thread claims memory just before it starts the guest, and the start is refused if there is too
+//! little. The supervisor thread gives memory back, and keeps the budget current.
 
 use std::sync::{Arc, MutexGuard};
 

@@ -17,6 +17,11 @@
 //!
 //! Nothing here runs on the shard, the beacon or a client's thread, except that the beacon thread sends one datagram
 //! when a lease has changed.
+//!
+//! The *lease* is the time until which the peer will not take a resource over, so no workload may run beyond it. The
+//! *beacon* thread renews leases with the peer. A *guardian* enforces the lease for one workload, and the *warden* is
+//! the process that feeds the watchdog. The *board* is the in-memory state that the daemon's threads share, and a
+//! *shard* is an event loop of the data path.
 
 mod backend;
 mod cgroup;

@@ -1,7 +1,11 @@
-//! The guests that are paused for a restart or for held I/O, as files in the run directory.
+//! Records which guests twinblk has paused, so that this daemon process or the next one resumes them.
 //!
-//! They are no tasks: a pause ends with its host, and must be possible when the state directory is full or hangs, and
-//! beside a daemon of an older version.
+//! A guest is paused if it would get I/O errors or timeouts while the daemon restarts, or while its I/O is held. Each
+//! pause is a file in the run directory, named by the guest's process id. A `flock` on the directory keeps guests from
+//! being resumed while others are being paused.
+//!
+//! Pauses are not stored with the tasks, the durable records of long commands: a pause ends with its host, and must be
+//! possible when the state directory is full or hangs, and beside a daemon of an older version.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -123,6 +127,7 @@ impl Pauses {
         Ok(hold)
     }
 
+    /// Whether a file from [`Self::hold`] is still open, so that the guests of `resource` must stay paused.
     pub(crate) fn is_held(&self, resource: &str) -> bool {
         match File::open(self.hold_file(resource)) {
             Ok(hold) => flock(&hold, FlockOperation::NonBlockingLockExclusive).is_err(),

@@ -1,4 +1,9 @@
-//! Finds a guest's process, and makes sure that it is the right one.
+//! Finds the QEMU process of a guest through `/proc`, without asking libvirt, and examines processes.
+//!
+//! twinblk must be able to kill a guest when its lease expires, also while libvirt hangs, and must never signal another
+//! process. So a [`Mark`] recognises the guest by its command line, a process is identified by its id and its start
+//! time, and signals go through a pidfd ([`hold`]). For a service, the process is its keeper, which a record file
+//! names.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -111,6 +116,8 @@ impl Mark {
         })
     }
 
+    /// The QEMU processes that were switched to the resource while they ran, so that their command lines lack its
+    /// socket.
     fn pivoted(&self) -> Vec<i32> {
         let list = state_file::read(&self.path.with_extension(PIVOTED_EXTENSION));
         let list = list.unwrap_or_default();
@@ -211,16 +218,13 @@ fn may_use(pid: i32, socket: &Path) -> bool {
         return false;
     }
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    // The first of four ids belongs to whoever started it.
-    let own = |name: &str| -> Option<u32> {
-        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_whitespace().next()?.parse().ok()
-    };
     let ids = |name: &str| -> Vec<u32> {
         let line = status.lines().find_map(|line| line.strip_prefix(name));
         let words = line.into_iter().flat_map(str::split_whitespace);
         words.filter_map(|id| id.parse().ok()).collect()
     };
+    // The first of the four ids is the real one, which belongs to whoever started the process.
+    let own = |name: &str| ids(name).first().copied();
     let user = own("Uid:");
     let in_group = own("Gid:") == Some(socket.gid()) || ids("Groups:").contains(&socket.gid());
     let anybody = socket.mode() & 0o006 == 0o006;

@@ -1,8 +1,8 @@
-//! Remembers whether people had switched a guest off before this daemon started, or an order that was not finished.
+//! Remembers across a restart of the daemon whether twinblk or a user has switched a guest off.
 //!
-//! libvirt reports both in the same way. A guest that people switched off stays off, perhaps because its disk is being
-//! restored; one that an order stopped starts again if the resource stays. So orders leave a file in the run
-//! directory, which is in memory.
+//! libvirt reports both in the same way. A guest that a user switched off stays off, perhaps because its disk is being
+//! restored. A guest that twinblk stopped for an order, such as a `move` that was then interrupted, starts again if the
+//! resource stays on this host. So a marker file is created in the run directory before twinblk stops a guest.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -6,6 +6,10 @@
 //!
 //! That thread shows by its name that the freeze is complete. So the daemon and the warden get their confirmation from
 //! the kernel ([`is_frozen`]), and it cannot outlive the freeze.
+//!
+//! The guardian is the process that stops one guest when the host's lease expires; this code runs in it. The warden is
+//! the process that feeds the host's watchdog. Both the daemon and the warden kill a guest without a lease unless its
+//! freeze is confirmed.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

@@ -1,7 +1,10 @@
-//! Lets guests survive a planned restart that the peer has not confirmed, for example because it runs an older version.
+//! Lets guests survive a planned restart of the daemon that the peer has not confirmed.
 //!
-//! Such a peer waits, but forgets that if it is restarted, too. So a guest must not run beyond its ordinary lease. It
-//! is frozen instead, and the next daemon process thaws it once it serves again, or kills it (P2).
+//! Normally the peer records the restart on disk and grants a long lease, under which guests keep running. A peer that
+//! has not confirmed may wait, too, but forgets that if it is restarted itself. So a guest must not run beyond its
+//! ordinary lease (P2). The old daemon process stops it with SIGSTOP instead, and postpones the kill by its guardian
+//! and the warden, the two processes that enforce the lease. The next daemon process thaws the guest once it is Primary
+//! again, or kills it if the peer has served the volume in between.
 
 use nix::sys::signal::Signal;
 use replicator::io::clock;

@@ -1,6 +1,11 @@
-//! Collects the evidence by which [`twinblk_policy::volume_access`] judges a client of this host.
+//! Identifies a local client that opens a volume, so that one guest cannot open the disk of another.
 //!
-//! This runs on a shard, once for each connection. So it starts no program, and reads no process's memory.
+//! The QEMUs of a host usually share one user, so the permissions of the socket do not separate them. This module finds
+//! out whether the client is the resource's own guest, a foreign guest or another program, and
+//! [`twinblk_policy::volume_access`] decides. `table` is the resource's guest configuration.
+//!
+//! This runs on an event loop of the data path, once for each connection. So it starts no program, and reads no
+//! process's memory.
 
 use std::fs;
 

@@ -1,5 +1,8 @@
 //! Follows the clients of a guest's volume: whether the guest has connected again, and whether somebody works on the
 //! volume after the guest has ended.
+//!
+//! The workload supervisor passes both facts to the guest's state machine. For example, a guest must not be started
+//! while an administrator repairs its filesystem through the volume.
 
 use std::sync::Arc;
 
@@ -9,24 +12,25 @@ use twinblk_datapath::snapshot::NbdClient;
 #[derive(Default)]
 pub(super) struct VolumeClients {
     /// Clients that had the volume while the guest ran: the guest itself, and a backup perhaps.
-    beside: Arc<[NbdClient]>,
+    clients_while_running: Arc<[NbdClient]>,
 }
 
 impl VolumeClients {
     /// Whether the process `pid` is among the volume's `clients`, and these have changed since the last
     /// [`Self::look`] at a running guest. The list is replaced with each change.
     pub(super) fn may_have_reconnected(&self, pid: i32, clients: &Arc<[NbdClient]>) -> bool {
-        !Arc::ptr_eq(&self.beside, clients) && clients.iter().any(|it| it.pid == Some(pid))
+        !Arc::ptr_eq(&self.clients_while_running, clients)
+            && clients.iter().any(|it| it.pid == Some(pid))
     }
 
     /// Whether any of the volume's present `clients` came after the guest had ended, and can change something.
     /// `is_here`: the guest runs.
     pub(super) fn look(&mut self, is_here: bool, clients: &Arc<[NbdClient]>) -> bool {
         if is_here {
-            self.beside = Arc::clone(clients);
+            self.clients_while_running = Arc::clone(clients);
         }
         let mut clients = clients.iter();
-        clients.any(|it| !it.only_reads && !self.beside.contains(it))
+        clients.any(|it| !it.only_reads && !self.clients_while_running.contains(it))
     }
 }
 

@@ -4,6 +4,9 @@
 //! moment does not, since a login session or a service may get new processes at any time.
 //!
 //! Everything here may wait for a lock of the kernel that all cgroups share.
+//!
+//! A guest is frozen when its host loses the lease. The cgroup freezer complements SIGSTOP there: it also stops helpers
+//! such as swtpm, and a stray SIGCONT does not undo it.
 
 use std::fs::{self, File};
 use std::io;
@@ -116,7 +119,7 @@ impl Cgroup {
         let (cgroups, mounts) = tables_of(&guest.to_string());
         let mut unfit = Unfit::NotItsOwn;
         for version in Version::ALL {
-            let own = version.path_in(&cgroups).and_then(made_for_guest);
+            let own = version.path_in(&cgroups).and_then(nearest_guest_cgroup);
             let Some(dir) = own.and_then(|own| version.dir_in(&mounts, own)) else {
                 continue;
             };
@@ -228,7 +231,7 @@ fn tables_of(process: &str) -> (String, Vec<MountEntry>) {
 }
 
 /// The nearest cgroup at or above `path` that was made for a guest. libvirt keeps QEMU's threads in several below it.
-fn made_for_guest(path: &Path) -> Option<&Path> {
+fn nearest_guest_cgroup(path: &Path) -> Option<&Path> {
     path.ancestors().find(|it| {
         let name = it.file_name().unwrap_or_default().to_string_lossy();
         // libvirt's names, with systemd and without.

@@ -16,7 +16,7 @@ fn only_a_cgroup_that_was_made_for_a_guest_is_its_own() {
     ];
     for (own, below) in made {
         let path = format!("{own}{below}");
-        assert_eq!(made_for_guest(Path::new(&path)), Some(Path::new(own)));
+        assert_eq!(nearest_guest_cgroup(Path::new(&path)), Some(Path::new(own)));
     }
     for other in [
         "/",
@@ -26,7 +26,7 @@ fn only_a_cgroup_that_was_made_for_a_guest_is_its_own() {
         "/system.slice/libvirtd.service",
         "/user.slice/user-0.slice/session-3.scope",
     ] {
-        assert_eq!(made_for_guest(Path::new(other)), None, "{other}");
+        assert_eq!(nearest_guest_cgroup(Path::new(other)), None, "{other}");
     }
     assert_eq!(name_for("../a b-1"), "twinblk-guest-___a_b-1");
 }

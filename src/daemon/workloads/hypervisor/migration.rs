@@ -1,6 +1,10 @@
 //! One live migration by libvirt: `virsh migrate`, how far it has come, and how it has ended.
 //!
 //! Invariant: the guest arrives paused. Only the node that serves its volume lets it run.
+//!
+//! The command that moves a resource begins a [`LiveMigration`] on the source host, and polls it. The migration is
+//! *confirmed* once the target has all of the guest and libvirt will never resume it here. libvirt's status file
+//! ([`JobRecord`]) shows that sooner than the end of `virsh` does, which shortens the guest's pause.
 
 mod record;
 pub(crate) mod sockets;

@@ -1,7 +1,9 @@
-//! What libvirt says about all guests, asked at once: guests in which nothing changes cost next to nothing.
+//! Caches libvirt's answers about all guests, so that probing an idle guest does not cost a run of `virsh`.
 //!
-//! `virsh event` waits until any guest changes, and then ends. Invariant: an answer is given out only while one waits
-//! that was started before libvirt was asked. Whenever there is none, each guest is asked about separately.
+//! One thread starts `virsh event`, which ends when any guest changes, and then asks libvirt about all guests at once.
+//!
+//! Invariant: a cached answer is returned only while a `virsh event` is still waiting that was started before libvirt
+//! was asked. Otherwise there is no answer, and the caller asks libvirt about its guest separately.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -2,6 +2,9 @@
 //!
 //! Nobody but QEMU knows how its guest ended. So QEMU is told to stay when the guest shuts down, and is ended here once
 //! that was seen. A QEMU that is gone without it has crashed.
+//!
+//! The guest's driver thread calls this through [`Backend`]. QEMU must start paused (`-S`), since a guest may run only
+//! once it has a guardian, the process that stops it when the host's lease expires.
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -46,7 +49,7 @@ const SHUTS_DOWN_FOR: Duration = Duration::from_secs(30);
 const LOG_LEN_MAX: u64 = 1 << 20;
 
 /// Most characters of a line in the log that become a message.
-const WORDS_LEN_MAX: usize = 300;
+const MESSAGE_LEN_MAX: usize = 300;
 
 /// Exists if systemd runs this host: see `sd_booted(3)`.
 pub(crate) const SYSTEMD: &str = "/run/systemd/system";
@@ -353,7 +356,7 @@ impl Qemu {
         let mut lines = said.lines().map(str::trim).filter(|it| !it.is_empty());
         Fault::Said(lines.next_back().map_or_else(
             || format!("{} fails without a word", self.config.program.display()),
-            |line| line.chars().take(WORDS_LEN_MAX).collect(),
+            |line| line.chars().take(MESSAGE_LEN_MAX).collect(),
         ))
     }
 

@@ -38,10 +38,7 @@ impl Monitor {
 
     /// Connects to the guest agent behind `path`, whose commands and answers have the same form.
     pub(super) fn open_agent(path: &Path, timeout: Duration) -> io::Result<Self> {
-        let mut agent = Self {
-            stream: BufReader::new(Self::connect(path)?),
-            deadline: clock::now().plus(timeout),
-        };
+        let mut agent = Self::new(Self::connect(path)?, timeout);
         // The agent knows nothing of connections, so answers to earlier clients may come first.
         let id = clock::now().0 >> 12;
         let mut answer = agent.ask("guest-sync", &json!({ "id": id }))?;
@@ -55,10 +52,7 @@ impl Monitor {
     /// returns their number. It waits as long as that QEMU lives.
     pub(super) fn discard_late_replies(path: &Path) -> io::Result<usize> {
         const ID: &str = "twinblk";
-        let mut monitor = Self {
-            stream: BufReader::new(Self::connect(path)?),
-            deadline: clock::now().plus(Duration::from_secs(u32::MAX.into())),
-        };
+        let mut monitor = Self::new(Self::connect(path)?, Duration::from_secs(u32::MAX.into()));
         // QEMU answers in order.
         let line = json!({ "execute": "qmp_capabilities", "id": ID }).to_string() + "\n";
         monitor.stream.get_mut().write_all(line.as_bytes())?;
@@ -81,11 +75,15 @@ impl Monitor {
         Ok(stream)
     }
 
-    fn begin(stream: UnixStream, timeout: Duration) -> io::Result<Self> {
-        let mut monitor = Self {
+    fn new(stream: UnixStream, timeout: Duration) -> Self {
+        Self {
             stream: BufReader::new(stream),
             deadline: clock::now().plus(timeout),
-        };
+        }
+    }
+
+    fn begin(stream: UnixStream, timeout: Duration) -> io::Result<Self> {
+        let mut monitor = Self::new(stream, timeout);
         // QEMU accepts no other command before this one.
         monitor.ask("qmp_capabilities", &json!({}))?;
         Ok(monitor)

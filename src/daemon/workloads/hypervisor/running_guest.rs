@@ -1,5 +1,9 @@
 //! Inspects and pauses a guest of which only the process is known, such as one that `virt-install` has just started on
-//! a volume. It needs no guest table.
+//! a volume. The guest need not be in twinblk's configuration.
+//!
+//! When the daemon restarts, the guest's disks lose their connections. [`RunningGuest`] finds out from QEMU's command
+//! line or libvirt's definition how each disk reacts: it waits, pauses the guest, or returns I/O errors. [`Control`]
+//! pauses and resumes the guest, through libvirt or QMP.
 
 use std::fs;
 use std::path::PathBuf;

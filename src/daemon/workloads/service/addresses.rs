@@ -1,4 +1,8 @@
 //! A service's IP addresses, on an interface of the host or on a macvlan device above one.
+//!
+//! A service's addresses float: they move to whichever host runs it. An address with its own MAC address gets a macvlan
+//! device, so that the MAC address moves, too. The service's process calls [`probe`] before the start and [`maintain`]
+//! every few seconds. The policy's [`Plan`] says what an address needs on this host's network.
 
 use std::fs;
 

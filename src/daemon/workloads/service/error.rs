@@ -1,4 +1,7 @@
 //! Why a service does not start, or does not go on.
+//!
+//! A service is a set of mounts, IP addresses and systemd units that fails over with its resource. Its *keeper* is the
+//! process that starts, watches and stops it, and its *record* is the file that lists what the keeper has set up.
 
 use std::io;
 use std::net::IpAddr;

@@ -1,10 +1,15 @@
-//! Ends a service by force. It needs neither the daemon nor the service's filesystems, and what has a deadline
-//! ([`halt`]) needs no other program.
+//! Ends a service by force when this host has lost its lease, before the peer starts the same service.
 //!
-//! Invariant: twinblk kills a keeper only after the addresses are gone and the units stand still. So the keeper's end
-//! means to the state machine and to the warden what the end of QEMU means for a guest.
+//! A service consists of mounts, IP addresses and systemd units. Its *keeper* process sets them up, and lists them in a
+//! [`Record`] file. Killing the keeper would leave all of them in place, so this module removes them by the record. It
+//! runs in the daemon ([`Halter`]) and in the *guardian* ([`ServiceFence`]), the process that enforces the lease if the
+//! daemon hangs. It never touches the service's filesystems, and the part with a deadline ([`halt`]) starts no program.
 //!
-//! The mounts come last, and have no deadline: nothing reaches a volume without a lease, and the daemon never serves a
+//! Invariant: twinblk kills a keeper only after the addresses are gone and the units are frozen. So the keeper's end
+//! proves that the service is fenced, as the end of QEMU does for a guest. The supervisor and the watchdog rely on
+//! that.
+//!
+//! The mounts come last, and have no deadline: no write reaches a volume without a lease, and the daemon never serves a
 //! block device again once the other node has had its volume.
 
 use std::thread::JoinHandle;

@@ -2,6 +2,11 @@
 //!
 //! It knows nothing of leases, and has one thread, so SIGSTOP keeps it from doing anything more. After a failure it
 //! stops the service and ends; whether that is started again, and where, is the daemon's decision.
+//!
+//! A service consists of mounts, IP addresses and systemd units, which are set up in this order. The daemon writes a
+//! [`Record`] file with the configuration and the block devices, starts the keeper, and later sends [`START`] or
+//! [`STOP`]. The keeper adds each step to the record before it takes it, so that another process can undo everything
+//! after a kill.
 
 use std::ffi::{CStr, OsString};
 use std::io::{self, Write};

@@ -11,6 +11,10 @@
 //!
 //! Invariant: a service has a record for as long as anything of it may be on this host. Until that is gone, the service
 //! neither counts as stopped nor starts again.
+//!
+//! A service is a set of mounts, IP addresses and systemd units that fails over with its resource. The *driver* is the
+//! daemon's thread for one guest or service. The *guardian* is a process that ends the service when the host's lease
+//! expires, even if the daemon hangs. To *map* a volume is to give it a kernel NBD device.
 
 mod addresses;
 mod error;

@@ -2,6 +2,9 @@
 //!
 //! Invariant: nothing here formats, and nothing touches a filesystem or its device from the calling thread, which may
 //! belong to the daemon that serves that device.
+//!
+//! The service's own process, the keeper, mounts and unmounts. The daemon calls [`facts`] and [`lacks`] to check
+//! whether this host could run the service, and [`detach`] cleans up after a keeper that was killed.
 
 use std::fs::{self, File};
 use std::io;

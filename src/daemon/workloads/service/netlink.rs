@@ -1,5 +1,7 @@
-//! The requests of rtnetlink(7) that a service needs. Each is done when its system call returns, so a fence starts
-//! no program, and no child of a stopped keeper adds an address later.
+//! The rtnetlink(7) requests for a service's floating IP addresses: addresses, macvlan devices and source routes.
+//!
+//! `ip` is not used, because each request must be complete when its system call returns. So fencing a service starts no
+//! program, and once the service's process is stopped, no child of it can add an address later.
 
 pub(super) mod dump;
 

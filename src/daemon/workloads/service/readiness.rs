@@ -1,4 +1,8 @@
 //! Collects what this host has of a service's needs, for the readiness monitor and for the check before a start.
+//!
+//! A service needs mount points, filesystem drivers, network interfaces and systemd units. The daemon checks them
+//! regularly on both hosts, so that `status` warns before a failover would fail. This file gathers the [`Facts`], and
+//! the policy's [`judge`] turns them into findings.
 
 pub(super) mod text;
 

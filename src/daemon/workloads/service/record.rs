@@ -1,7 +1,11 @@
-//! What a service has, or may have, on this host: a file in the run directory, which any process can undo it from.
+//! The record of a service: a file in the run directory that lists the mounts, IP addresses and systemd units that the
+//! service has, or may have, on this host.
 //!
-//! Invariant: a step is in the record before it is taken. While a keeper runs, nobody else writes it.
-//! A later version of twinblk must be able to read it: new fields need defaults.
+//! The *keeper*, the process that runs the service, writes it. From the record alone, any other process can undo the
+//! service: the daemon, or the *guardian* that fences the service when the lease expires.
+//!
+//! Invariant: a step is in the record before it is taken. While a keeper runs, nobody else writes the record. A later
+//! version of twinblk must be able to read it, so new fields need defaults.
 
 use std::io;
 use std::path::{Path, PathBuf};

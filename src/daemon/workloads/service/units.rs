@@ -1,4 +1,7 @@
 //! A service's systemd units: started, watched and stopped by `systemctl`, frozen and killed by their cgroups.
+//!
+//! An orderly stop goes through systemd. Fencing the service after a lost lease has a deadline, so it writes to the
+//! units' cgroups directly and does not wait for systemd.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

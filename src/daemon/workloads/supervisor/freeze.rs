@@ -1,8 +1,16 @@
-//! The daemon's side of a guest that its guardian has frozen: confirms the freeze to the state machine, and passes the
-//! machine's permit to the guardian (G1, G3).
+//! The daemon's side of freezing a guest whose lease has expired.
 //!
-//! The daemon may miss a whole freeze, for example while it is stopped. So it permits every lease that the machine has
-//! seen, whether or not it knows of one.
+//! A guest without a lease must not run, since the peer may take over. Its *guardian*, a separate process, freezes it
+//! with ptrace, so that it can continue if the peer has not taken over after all. [`FreezeWatch`] does three things for
+//! the supervisor thread:
+//!
+//! - It confirms the freeze to the guest's state machine ("the machine"), which kills a guest that is not frozen (G1).
+//! - It passes the machine's *permit* to the guardian. A new lease alone thaws nothing, since the peer may have served
+//!   the volume in between, which makes the guest's memory stale (G3).
+//! - After a long freeze, it delays the thaw until pending I/O is answered and a hypervisor pause is queued.
+//!
+//! The daemon may miss a whole freeze, for example while it is stopped. So it sends a permit for every lease that the
+//! machine has accepted, whether or not it knows of a freeze.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +27,7 @@ use twinblk_policy::guests::{Guest, ProcessId, ResourceRole, State};
 
 /// After a freeze of this length, the timeouts of a guest's disk driver may be due as soon as it runs.
 const LONG_FREEZE: Duration = Duration::from_secs(10);
-/// So its thaw waits for the replies to its requests, at most for this long.
+/// Longest time for which a thaw is delayed once the volume is served again.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A freeze of this length ends with a [pause](super::thaw_pause). Linux suspects a lockup after twice as long.
@@ -47,6 +55,7 @@ pub(super) enum FreezeEvent {
 pub(super) struct FreezeWatch {
     /// The key `freeze-limit`; zero for a service.
     pub(super) limit: Duration,
+    /// Why the guest cannot stay frozen, such as a passed-through device. Its guardian then gets a limit of zero.
     pub(super) obstacle: Option<FreezeObstacle>,
     /// The lease of the newest role; `None` while this node is not active.
     until: Option<Instant>,
@@ -65,7 +74,8 @@ impl FreezeWatch {
         self.frozen_since.is_some()
     }
 
-    /// Notes the lease of `role`, and returns the role for the machine. `has_requests`: the engine owes replies.
+    /// Notes the end of the lease, and returns `role` for the machine. While the thaw has to wait, the returned role
+    /// says that the volume is not served yet. `has_requests`: I/O requests are in flight on the volume.
     pub(super) fn follow_role(
         &mut self,
         mut role: ResourceRole,

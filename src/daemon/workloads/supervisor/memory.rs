@@ -1,4 +1,8 @@
-//! Keeps the [`Room`] of this host current with what the kernel reports, and records what each guest uses.
+//! Measures the host's free memory and the use of each guest, so that a failover does not start more guests than fit.
+//!
+//! The supervisor thread calls this in each round. The results go to the [`Room`], the host's memory budget for guests,
+//! in which each guest is a *tenant*. A guest's *footprint* is how much more memory it is expected to take. Its last
+//! use is also *recorded* and sent to the peer, which needs it in a failover.
 //!
 //! The host and its guests are measured together. Otherwise memory that a booting guest takes in between would count
 //! twice, or not at all.

@@ -1,5 +1,21 @@
-//! The thread that runs every guest's state machine: facts come in from the board, the drivers and the kernel, and
-//! requests through the `WorkloadHandle`; signals and jobs go out.
+//! The supervisor: the one thread that runs the state machines of all guests and services of this host.
+//!
+//! In each round it takes the reports of the drivers, follows configuration changes, shares out the host's memory,
+//! gives each state machine the current facts, and publishes the resulting states. It never waits for a hypervisor, so
+//! it can always freeze or kill a guest whose lease has expired.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | driver | a thread for each guest that makes the blocking calls to libvirt, QEMU or systemd, one job at a time |
+//! | board | the in-memory state that the daemon's threads share: roles come from it, and guest states go to it |
+//! | activation | one numbered period in which this node is Primary of a resource |
+//! | guardian | a process for each guest that freezes or kills it at the end of the lease, even without the daemon |
+//! | warden | the process that feeds the host's watchdog, and lets it reset the host if a guest survives that kill |
+//! | keeper | the process that runs a service |
+//! | table | the `guest` or `service` section of a resource's configuration |
+//! | room | the host's memory budget for guests |
+//!
+//! Commands such as `start` and `move` reach this thread through `WorkloadHandle`.
 
 mod freeze;
 mod memory;
@@ -74,24 +90,27 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Messages to the thread. A change of the board only wakes it.
 pub(crate) enum Finished {
-    /// A driver's job ended, and this is what it saw afterwards.
-    Job {
-        resource: ResourceId,
-        order: OrderId,
-        result: Result<(), Fault>,
-        seen: Box<Seen>,
-        condition: Option<Condition>,
-        was_reset: Option<bool>,
-        process: Option<(ProcessId, PidFd)>,
-        build: Box<Build>,
-        has_huge_pages: bool,
-        has_saved_memory: bool,
-        preserves_crash: bool,
-        freeze_obstacle: Option<FreezeObstacle>,
-        failure: Option<Box<Failure>>,
-    },
+    /// A driver has finished a job.
+    Job(Box<JobReport>),
     /// End the thread. Guests run on.
     Stop,
+}
+
+/// The result of a driver's job, and what the driver's probe saw afterwards.
+pub(crate) struct JobReport {
+    pub(super) resource: ResourceId,
+    pub(super) order: OrderId,
+    pub(super) result: Result<(), Fault>,
+    pub(super) seen: Seen,
+    pub(super) condition: Option<Condition>,
+    pub(super) was_reset: Option<bool>,
+    pub(super) process: Option<(ProcessId, PidFd)>,
+    pub(super) build: Build,
+    pub(super) has_huge_pages: bool,
+    pub(super) has_saved_memory: bool,
+    pub(super) preserves_crash: bool,
+    pub(super) freeze_obstacle: Option<FreezeObstacle>,
+    pub(super) failure: Option<Failure>,
 }
 
 /// The running thread.
@@ -174,6 +193,7 @@ enum Since {
     Adjust,
 }
 
+/// The state of the supervisor thread.
 struct Guests {
     _essential: PanicGuard,
     daemon: Arc<Daemon>,
@@ -201,38 +221,14 @@ impl Guests {
         loop {
             self.wait();
             for finished in self.mailbox.drain() {
-                match finished {
-                    Finished::Stop => return,
-                    Finished::Job {
-                        resource,
-                        order,
-                        result,
-                        seen,
-                        condition,
-                        was_reset,
-                        process,
-                        build,
-                        has_huge_pages,
-                        has_saved_memory,
-                        preserves_crash,
-                        freeze_obstacle,
-                        failure,
-                    } => {
-                        // The result is judged by what the node may do now, so update that first.
-                        self.look_at(resource);
-                        let one = self.watched.get_mut(&resource);
-                        if let Some(one) = one.filter(|it| it.guest.awaits(order)) {
-                            one.build = *build;
-                            one.has_huge_pages = has_huge_pages;
-                            one.has_saved_memory = has_saved_memory;
-                            one.failure = failure.map(|failure| *failure);
-                            one.freeze.obstacle = freeze_obstacle;
-                            one.guest.set_preserves_crash(preserves_crash);
-                            one.guest.set_condition(condition);
-                            one.guest.set_was_reset(was_reset);
-                            one.job_done(order, result, *seen, process);
-                        }
-                    }
+                let Finished::Job(report) = finished else {
+                    return;
+                };
+                // The result is judged by what the node may do now, so update that first.
+                self.look_at(report.resource);
+                let one = self.watched.get_mut(&report.resource);
+                if let Some(one) = one.filter(|it| it.guest.awaits(report.order)) {
+                    one.job_done(*report);
                 }
             }
             self.follow_configuration(Since::Adjust);
@@ -257,9 +253,10 @@ impl Guests {
         let first = starting.map(|it| it.priority).min();
         // Right after the daemon has started, it is not known yet which guests use the memory.
         let is_unknown = |it: &Watched| it.guest.state() == State::Unknown;
-        let counts = guest_memory(&self.daemon).is_some() && self.watched.values().any(is_unknown);
+        let awaits_memory_use =
+            guest_memory(&self.daemon).is_some() && self.watched.values().any(is_unknown);
         for one in self.watched.values_mut() {
-            let waits = counts || first.is_some_and(|first| one.priority > first);
+            let waits = awaits_memory_use || first.is_some_and(|first| one.priority > first);
             one.guest.set_waits(waits);
         }
     }
@@ -363,6 +360,8 @@ impl Guests {
         }
     }
 
+    /// Sleeps until a report or a board change arrives, a guest or the warden exits, or a state machine's deadline is
+    /// due.
     fn wait(&self) {
         let next = self
             .watched
@@ -458,7 +457,7 @@ impl Guests {
         // Nobody could start a service by hand afterwards. Its start fails while somebody else has the volume.
         one.guest.set_used(used && one.service.is_none());
         one.look(clock::now(), role, (stop, stop_request_id), arrival);
-        // After the role: the activation that precedes the request would withdraw it.
+        // Start requests come after the role: a new activation would withdraw a request that the machine already has.
         if requests.start {
             one.guest.request_start();
             one.needs_publish = true;
@@ -481,6 +480,7 @@ impl Guests {
         self.ask_for_thaw_pause(resource);
     }
 
+    /// Before a long freeze ends, has the hypervisor pause the guest, so that its kernel reports no lockup afterwards.
     fn ask_for_thaw_pause(&mut self, resource: ResourceId) {
         let Some((is_asked, one)) = (self.watched.get_mut(&resource))
             .and_then(|one| Some((one.freeze.begin_pause()?, one)))
@@ -556,7 +556,7 @@ impl Guests {
         });
         let needed = one.build.memory_bytes.filter(|_| one.guest.can_start());
         let shortage = needed.and_then(|needed| planned.shortage(resource, needed));
-        let again = match one.guest.is_tried_on() {
+        let retry_hint = match one.guest.is_tried_on() {
             true if one.guest.lacks_room() => "; it starts as soon as there is room".to_owned(),
             true => format!(
                 "; twinblk tries again every few minutes, until: twinadm stop {}",
@@ -602,7 +602,7 @@ impl Guests {
         let shown = GuestShown {
             word: state.word(),
             why: why
-                .map(|why| why + &cause + &again)
+                .map(|why| why + &cause + &retry_hint)
                 .or_else(|| overdue().filter(|_| one.guest.is_overdue())),
             obstacle: errors::guest_obstacle(&state),
             here: one.guest.process().is_some() || remains,
@@ -670,6 +670,7 @@ impl Guests {
     }
 }
 
+/// This node's role as the state machine needs it. `until` is the end of the lease; `None` unless this node is Primary.
 fn role_of(
     board: &BoardState,
     resource: ResourceId,

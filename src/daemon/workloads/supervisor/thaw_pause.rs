@@ -1,8 +1,11 @@
 //! Ends a long freeze with a pause by the hypervisor, so that the guest's kernel learns that it was stopped.
 //!
-//! KVM tells it that only at the end of such a pause. Without it, Linux reports a soft lockup or an RCU stall, and may be
-//! set to panic for one. The request waits in the monitor of the frozen QEMU, which reads it before the processors are
-//! thawed. `ResumeMonitor` ends the pause. Whatever fails here leaves a plain thaw.
+//! A guest is frozen with ptrace while its host has no lease. KVM tells a guest about stopped time only at the end of a
+//! hypervisor pause. Without that, Linux reports a soft lockup or an RCU stall, and may be set to panic for one.
+//!
+//! So the pause is requested before the thaw. The request waits in the monitor socket of the frozen QEMU, which reads
+//! it before its vCPU threads are thawed. The pause is recorded in [`Pauses`], from which the daemon's `ResumeMonitor`
+//! resumes the guest. If anything fails here, the guest is thawed without a pause.
 
 use std::fs::File;
 use std::sync::{Arc, Weak};

@@ -1,7 +1,21 @@
-//! One guest or service as the supervisor holds it: its state machine, its driver, and a handle on its process.
+//! Connects the state machine of one guest or service to its process and its hypervisor.
 //!
-//! The machine's orders go two ways. A signal, such as the kill after a lost lease, goes straight to the process, so
-//! that a hung libvirt cannot delay it. Every other order is a job for the driver.
+//! The state machine ([`Guest`]) does no I/O. The supervisor thread gives it facts through [`Watched::look`] and
+//! [`Watched::job_done`], and [`Watched::perform`] carries out the actions that it returns. A signal, such as the kill
+//! after a lost lease, goes straight to the process, so that a hung libvirt cannot delay it. Every other action is a
+//! job for the driver.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | driver | the thread that makes the blocking calls to libvirt, QEMU or systemd for this guest, one job at a time |
+//! | activation | one period in which this node is Primary of the resource; activations are numbered from 1 |
+//! | lease | the time until which the peer will not take over; the guest must not run beyond it |
+//! | guardian | a process for each guest that freezes or kills it when the lease expires, even if the daemon hangs |
+//! | warden | a process for each host that lets the watchdog reset the host if a guest survives that kill |
+//! | keeper | the process that runs a service, and stands where a guest has its QEMU |
+//! | board | the in-memory state that the daemon's threads share, from which `status` is made |
+//!
+//! "Guest" includes a service, unless a comment says "virtual machine".
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +29,7 @@ use replicator::io::pidfd::PidFd;
 use replicator::types::{Instant, ResourceId};
 
 use super::freeze::FreezeWatch;
-use super::{Guests, Since, arrival};
+use super::{Guests, JobReport, Since, arrival};
 use crate::report::errors;
 use crate::state::board::{BoardState, GuestShown};
 use crate::state::exits::ExitBoard;
@@ -48,79 +62,115 @@ use twinblk_policy::guests::{
     ResourceRole, Seen, State, Stop,
 };
 
-/// A guest with its state machine and its driver.
+/// A guest or service under supervision: its state machine, its driver, and a handle on its process.
 pub(super) struct Watched {
+    /// Name of the resource.
     pub(super) name: String,
     pub(super) resource: ResourceId,
     /// Guests with a lower value are started first.
     pub(super) priority: u32,
     pub(super) config: GuestConfig,
-    /// Number of the activation in which its table was added; 0: before the first one, or while the peer served.
+    /// Number of the activation during which the guest was added to the configuration; 0 if this node was not Primary
+    /// then. A failover that preceded the addition is no reason to kill or start the guest.
     pub(super) added_in: u64,
+    /// The sockets of the guest's guardians, and the end of the lease that they were last told.
     pub(super) links: Arc<GuardLinks>,
+    /// The state machine.
     pub(super) guest: Guest,
     driver: SyncSender<Job>,
+    /// The guest's QEMU or the service's keeper. The pidfd keeps signals from reaching a process that reuses the id.
     pub(super) process: Option<(ProcessId, PidFd)>,
-    /// Of `process`.
+    /// Freezes and thaws the cgroup of `process`, in addition to SIGSTOP and SIGCONT. `None` for a service.
     pub(super) freezer: Option<Freezer>,
+    /// Tracks whether the guardian has frozen the guest, and tells the guardian when it may thaw it.
     pub(super) freeze: FreezeWatch,
-    /// The previous daemon process may have frozen it, and its state machine does not know the process yet.
+    /// The previous daemon process may have frozen the guest for a planned restart, and the state machine does not know
+    /// the process yet. The supervisor then thaws it directly, since a probe of a frozen QEMU times out.
     pub(super) may_be_frozen: bool,
-    /// `None` for a virtual machine.
+    /// Ends a service by force: a SIGKILL alone would leave its IP addresses and units behind. `None` for a virtual
+    /// machine.
     pub(super) service: Option<Halter>,
-    /// Why its last process has given up.
+    /// Why the service's last keeper has given up.
     pub(super) failure: Option<Failure>,
+    /// The stop request that the state machine was last given.
     pub(super) stop: Stop,
-    /// Number of the request on the board that `stop` belongs to.
+    /// Serial number of that request, by which the requesting command recognises its outcome.
     pub(super) stop_request_id: u64,
-    /// The file that its driver leaves when an order stops the guest.
-    stopped: PathBuf,
+    /// A file that the driver creates before it stops the guest. It tells the next daemon process that twinblk stopped
+    /// the guest, and not a user, so the guest may be started again.
+    stop_marker: PathBuf,
+    /// The part of the state machine's state that survives a restart of the daemon.
     memo: MemoFile,
+    /// The file in which a guardian records that it has killed the guest, which libvirt reports as a crash.
     kill_note: KillNote,
-    /// As on the board.
+    /// The guest's exits and freezes, as last published on the board.
     pub(super) exits: ExitBoard,
+    /// As last published: the guest cannot be started because libvirt does not answer.
     pub(super) is_libvirt_silent: bool,
+    /// Notices when the guest reconnects to its volume, and when another client opens the volume after the guest's end.
     pub(super) volume_clients: VolumeClients,
-    /// What the guest is made of, as its driver last read it.
+    /// The guest's memory, processors and network cards, as the driver last read them from its definition.
     pub(super) build: Build,
+    /// Its memory is in reserved huge pages, so it does not count against the host's free memory.
     pub(super) has_huge_pages: bool,
+    /// libvirt has a managed save of the guest.
     pub(super) has_saved_memory: bool,
+    /// How much more host memory the guest is expected to take.
     pub(super) footprint: Footprint,
+    /// The state that was last published on the board.
     pub(super) shown: Option<GuestShown>,
     /// The condition that was published with `shown`.
     pub(super) condition: Option<Condition>,
-    /// It has got a request to start or to probe since `shown`.
+    /// A command has requested a start or a probe, and waits for the next publication even if nothing changes.
     pub(super) needs_publish: bool,
 }
 
 impl Watched {
+    /// Starts the driver thread for `guest`, and recovers the guardians and the state that an earlier daemon process
+    /// has left. This does not start the guest. `virsh` is used only if libvirt runs the guest.
     pub(super) fn start(
-        all: &Guests,
+        supervisor: &Guests,
         resource: &ResourceConfig,
         guest: &GuestConfig,
         virsh: Virsh,
         since: Since,
     ) -> io::Result<Self> {
-        let timing = all.timing;
+        let timing = supervisor.timing;
         let id = resource.id();
-        let links = all.daemon.resources().guards_of(id).unwrap_or_default();
-        let guardians = all.daemon.run_dir().join(GUARDIANS);
+        let links = supervisor
+            .daemon
+            .resources()
+            .guards_of(id)
+            .unwrap_or_default();
+        let guardians = supervisor.daemon.run_dir().join(GUARDIANS);
         links.find(&guardians, &resource.name);
-        let stopped = Stopped::file(&guardians, &resource.name);
+        let stop_marker = Stopped::file(&guardians, &resource.name);
         let record = RecordFile::new(&guardians, &resource.name);
         let service = guest.service.as_ref().map(|_| record.clone());
-        let mark = Mark::of(&all.daemon, resource, &guest.domain);
+        let mark = Mark::of(&supervisor.daemon, resource, &guest.domain);
         let mark = mark.of_service(service.clone());
         let log = guardians.join(format!("{}.log", resource.name));
         let definition = guest.service.as_ref().map(ServiceDefinition::of);
-        let saved_memory = (guest.qemu.is_none() && service.is_none()).then(|| {
-            let watch = all.daemon.save_watch(&resource.name);
-            SavedMemory::new(virsh.domain.clone(), id, all.daemon.board.clone(), watch)
+        let has_libvirt = guest.qemu.is_none() && service.is_none();
+        let saved_memory = has_libvirt.then(|| {
+            let watch = supervisor.daemon.save_watch(&resource.name);
+            SavedMemory::new(
+                virsh.domain.clone(),
+                id,
+                supervisor.daemon.board.clone(),
+                watch,
+            )
         });
         let hypervisor: Box<dyn Backend> = match (definition, &guest.qemu) {
             (Some(config), _) => {
                 let (name, socket) = (&resource.name, mark.socket());
-                Box::new(Service::new(name, config, record, socket, &all.mapper))
+                Box::new(Service::new(
+                    name,
+                    config,
+                    record,
+                    socket,
+                    &supervisor.mapper,
+                ))
             }
             (None, Some(qemu)) => Box::new(Qemu::new(&guest.domain, qemu, mark.clone(), log)),
             (None, None) => Box::new(virsh),
@@ -135,13 +185,13 @@ impl Watched {
             mark,
             links: Arc::clone(&links),
             guardians,
-            warden: Arc::clone(&all.warden),
+            warden: Arc::clone(&supervisor.warden),
             kill_after: timing.kill_after,
-            answers: Arc::clone(&all.mailbox),
-            room: all.room.clone(),
-            state: (guest.qemu.is_none() && service.is_none())
-                .then(|| GuestState::new(&all.daemon, &resource.name, &guest.domain)),
-            start_guard: Arc::clone(&all.start_guard),
+            answers: Arc::clone(&supervisor.mailbox),
+            room: supervisor.room.clone(),
+            state: has_libvirt
+                .then(|| GuestState::new(&supervisor.daemon, &resource.name, &guest.domain)),
+            start_guard: Arc::clone(&supervisor.start_guard),
             definition_stamp: None,
             inspection: None,
             was_reset: None,
@@ -152,24 +202,25 @@ impl Watched {
             has_huge_pages: false,
             saved_memory,
             preserves_crash: false,
-            newer: Arc::clone(all.placement_file.newer_there()),
+            newer: Arc::clone(supervisor.placement_file.newer_there()),
         };
         let mut machine = Guest::new(
-            settings_of(&all.daemon, resource, guest, timing),
+            settings_of(&supervisor.daemon, resource, guest, timing),
             clock::now(),
         );
         machine.recall(memo.known());
         machine.recall_exits(memo.exits());
-        let added_in = all.daemon.read(|board| {
+        let added_in = supervisor.daemon.read(|board| {
             let known = board.resources.get(&id)?;
             let view = known.controller.as_ref()?.view.as_ref()?;
-            let serves = view.primary == all.daemon.node() && !view.held;
+            let serves = view.primary == supervisor.daemon.node() && !view.held;
             known.guest.activation.filter(|_| serves)
         });
         if service.is_some() {
             machine.note_service();
         } else if since == Since::Adjust && added_in.is_none() {
-            // No keeper is a stranger: only twinblk starts one.
+            // A virtual machine that is added while this node is not Primary may have been started by hand. That cannot
+            // happen to a service: only twinblk starts a keeper, so an existing one is always ours.
             machine.note_added_elsewhere();
         }
         Ok(Self {
@@ -189,10 +240,12 @@ impl Watched {
             failure: None,
             stop: Stop::No,
             stop_request_id: 0,
-            stopped,
+            stop_marker,
             memo,
             kill_note,
-            exits: all.daemon.read(|board| board.known(id).guest.exits.clone()),
+            exits: supervisor
+                .daemon
+                .read(|board| board.known(id).guest.exits.clone()),
             is_libvirt_silent: false,
             volume_clients: VolumeClients::default(),
             build: Build::default(),
@@ -205,7 +258,8 @@ impl Watched {
         })
     }
 
-    /// Whether it is being started, stopped or migrated. Left alone now, it might stay paused.
+    /// Whether the guest is being started, stopped or migrated, or a service still has mounts, addresses or units here.
+    /// Its removal from the configuration has to wait then, since an unsupervised guest might stay paused.
     pub(super) fn is_in_transit(&self, board: &BoardState) -> bool {
         let known = board.resources.get(&self.resource);
         let is_ordered = known.is_some_and(|it| it.guest.stop != Stop::No);
@@ -215,7 +269,8 @@ impl Watched {
         is_ordered || arrives || starts || remains || self.guest.is_made()
     }
 
-    /// The process of a virtual machine that a command is stopping or starting, and that is not known to be exiting.
+    /// The process of a virtual machine that a command is stopping or starting, unless it is known to be exiting. The
+    /// supervisor polls it, since a pidfd reports only the end of an exit, and freeing a large memory takes long.
     pub(super) fn stopping(&self) -> Option<ProcessId> {
         let is_awaited = !matches!(self.stop, Stop::No | Stop::Migrates) || self.guest.has_demand();
         let is_asked = is_awaited && self.service.is_none();
@@ -224,7 +279,7 @@ impl Watched {
         process.map(|(id, _)| *id)
     }
 
-    /// Lets go of the guest: nothing freezes or kills it any more.
+    /// Ends supervision, because the guest was removed from the configuration: nothing freezes or kills it any more.
     pub(super) fn release(&mut self, warden: &Warden) {
         self.links.release();
         warden.release(self.resource);
@@ -240,9 +295,12 @@ impl Watched {
             }
         }
         self.memo.note(Memo::default(), ExitMemo::default());
-        fs::remove_file(&self.stopped).ok();
+        fs::remove_file(&self.stop_marker).ok();
     }
 
+    /// Gives the state machine the present facts, and performs the resulting actions. `role` says whether this node is
+    /// Primary and holds a lease, `stop` whether commands want the guest stopped, and `arrival` how far a live
+    /// migration to this host is.
     pub(super) fn look(
         &mut self,
         now: Instant,
@@ -258,20 +316,21 @@ impl Watched {
         self.confirm_freeze(now);
         self.guest.handle_arrival(now, arrival, &mut orders);
         self.guest.handle_role(now, role, &mut orders);
-        let is_next = core::mem::replace(&mut self.stop_request_id, stop_request_id)
+        let is_new_request = core::mem::replace(&mut self.stop_request_id, stop_request_id)
             != stop_request_id
             && self.stop != Stop::No;
         let has_changed = core::mem::replace(&mut self.stop, stop) != stop;
-        if is_next || has_changed {
-            match is_next {
+        if is_new_request || has_changed {
+            match is_new_request {
                 // One request to stop ended and another began since the last check.
                 true => self.guest.handle_next_stop(now, stop, &mut orders),
                 false => self.guest.handle_stop(now, stop, &mut orders),
             }
             let process = self.process.as_ref();
             if stop == Stop::No && process.is_some_and(|(_, it)| !it.has_ended()) {
-                // The guest did not shut down. If it still does, the memo says that it was asked.
-                fs::remove_file(&self.stopped).ok();
+                // The stop request has ended and the guest still runs, so the marker is out of date. If the guest
+                // shuts down late, the memo still records that twinblk had asked for it.
+                fs::remove_file(&self.stop_marker).ok();
             }
         }
         if let Some((id, _)) = self.process.take_if(|(_, process)| process.has_ended()) {
@@ -280,6 +339,8 @@ impl Watched {
         self.perform(orders);
     }
 
+    /// Tells the state machine whether the guardian keeps the guest frozen. Without that, it kills a guest whose lease
+    /// has expired.
     pub(super) fn confirm_freeze(&mut self, now: Instant) {
         let process = self.process.as_ref().map(|(id, _)| *id);
         self.freeze.confirm(now, process, &mut self.guest);
@@ -299,27 +360,33 @@ impl Watched {
         })
     }
 
-    pub(super) fn job_done(
-        &mut self,
-        order: OrderId,
-        result: Result<(), Fault>,
-        mut seen: Seen,
-        process: Option<(ProcessId, PidFd)>,
-    ) {
-        if let Err(fault) = &result {
+    /// Gives the state machine the result of the driver's job and of the probe after it, and performs the next actions.
+    pub(super) fn job_done(&mut self, report: JobReport) {
+        self.build = report.build;
+        self.has_huge_pages = report.has_huge_pages;
+        self.has_saved_memory = report.has_saved_memory;
+        self.failure = report.failure;
+        self.freeze.obstacle = report.freeze_obstacle;
+        self.guest.set_preserves_crash(report.preserves_crash);
+        self.guest.set_condition(report.condition);
+        self.guest.set_was_reset(report.was_reset);
+        let mut seen = report.seen;
+        if let Err(fault) = &report.result {
             tracing::warn!(resource = self.name, "{}", errors::guest_fault(fault));
         }
-        match process {
+        match report.process {
             Some((id, held)) if self.process.as_ref().is_none_or(|(known, _)| *known != id) => {
                 self.process = Some((id, held));
             }
             Some(_) => {}
             None => {
-                // The check failed, or missed the process. The one that is held has not ended, so it is there.
+                // The probe has failed or missed the process. The pidfd is more reliable: a process that it does not
+                // report as ended still exists.
                 self.process.take_if(|(_, held)| held.has_ended());
                 seen.process = self.process.as_ref().map(|(id, _)| *id);
             }
         }
+        // A process that has vanished for no known reason may have been killed by its guardian.
         let unexplained = self.guest.unexplained_process();
         let gone = unexplained.filter(|it| seen.process != Some(*it));
         if let Some(kill) = gone.and_then(|it| self.kill_note.read(it)) {
@@ -331,10 +398,11 @@ impl Watched {
         let failure = self.failure.as_ref().filter(|it| it.at_start);
         (self.guest).set_start_failure(failure.map(|it| Fault::Said(it.why.clone())));
         self.guest
-            .handle_done(now, order, result, seen, &mut orders);
+            .handle_done(now, report.order, report.result, seen, &mut orders);
         self.perform(orders);
     }
 
+    /// Carries out the state machine's actions: signals at once, everything else through the driver.
     pub(super) fn perform(&mut self, orders: Vec<(OrderId, GuestAction)>) {
         let process = self.process.as_ref().map(|(id, _)| *id);
         let freezes = process.filter(|_| self.service.is_none());
@@ -351,7 +419,8 @@ impl Watched {
                 job => jobs.push((id, job)),
             }
         }
-        // Signals do not wait for the file. Jobs do: the daemon may end while libvirt carries them out.
+        // The memo is written after the signals, which must not be delayed, but before the jobs: the daemon may end
+        // while libvirt carries out a job, and the next daemon process must know that the job was begun.
         self.memo.note(self.guest.memo(), self.guest.exit_memo());
         for job in jobs {
             // A guest has one job at a time, so there is room; otherwise the driver has panicked.
@@ -361,6 +430,7 @@ impl Watched {
         }
     }
 
+    /// Signals `process`, if it is still the guest's process, and has its cgroup frozen or thawed to match.
     fn signal(&self, process: ProcessId, signal: Signal) {
         let held = self.process.as_ref().filter(|(id, _)| *id == process);
         let Some((_, held)) = held else { return };

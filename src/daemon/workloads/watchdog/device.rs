@@ -1,4 +1,7 @@
 //! Chooses and opens one of the host's watchdogs.
+//!
+//! The warden, the process that feeds the watchdog, calls [`take`]. The daemon uses [`rehearse`] and [`survey`] to
+//! predict the result from sysfs, since opening a watchdog starts it.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -18,7 +21,7 @@ const SOFTWARE: &str = "Software Watchdog";
 
 const NONE: &str = "this host has none, or its driver is not loaded";
 const ONLY_SOFTWARE: &str = "\"auto\" does not use softdog: it hangs together with the kernel";
-const FOR_EVER: &str = "it could not be stopped again (nowayout)";
+const NOWAYOUT: &str = "it could not be stopped again (nowayout)";
 const IN_USE: &str = "another program uses it, such as systemd with RuntimeWatchdogSec";
 
 /// A watchdog that was opened and is stopped.
@@ -43,12 +46,12 @@ enum Kind {
 
 /// A watchdog of this host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Found {
+struct Candidate {
     kind: Kind,
     name: String,
     identity: String,
     /// Once started it cannot be stopped (`nowayout`): the host would be reset when the process that feeds it ends.
-    is_for_ever: bool,
+    is_nowayout: bool,
 }
 
 /// Opens the first watchdog that is available and supports a timeout as short as necessary. `left`, the device of one
@@ -89,7 +92,7 @@ fn first_usable<T>(
     dev: &Path,
     terms: Terms,
     left: Option<&Path>,
-    try_one: impl Fn(&Found, &Path) -> Result<T, String>,
+    try_one: impl Fn(&Candidate, &Path) -> Result<T, String>,
 ) -> Result<T, String> {
     let mut refusals = Vec::new();
     let mut all = find(sys);
@@ -100,7 +103,7 @@ fn first_usable<T>(
         let may = terms.required || Some(path.as_path()) == left;
         let taken = match found.kind == Kind::Software && !may {
             true => Err(ONLY_SOFTWARE.to_owned()),
-            false if found.is_for_ever => Err(FOR_EVER.to_owned()),
+            false if found.is_nowayout => Err(NOWAYOUT.to_owned()),
             false => try_one(&found, &path),
         };
         match taken {
@@ -117,9 +120,9 @@ fn first_usable<T>(
 /// Checks whether there is a watchdog that can be used, without opening one: that would start it.
 pub(super) fn survey(sys: &Path, takes_software: bool) -> Result<(), String> {
     let all = find(sys);
-    let usable = |it: &&Found| it.kind != Kind::Software || takes_software;
+    let usable = |it: &&Candidate| it.kind != Kind::Software || takes_software;
     match all.iter().find(usable) {
-        Some(_) if all.iter().filter(usable).all(|it| it.is_for_ever) => Err(FOR_EVER.to_owned()),
+        Some(_) if all.iter().filter(usable).all(|it| it.is_nowayout) => Err(NOWAYOUT.to_owned()),
         Some(_) => Ok(()),
         None if all.is_empty() => Err(NONE.to_owned()),
         None => Err(ONLY_SOFTWARE.to_owned()),
@@ -127,20 +130,20 @@ pub(super) fn survey(sys: &Path, takes_software: bool) -> Result<(), String> {
 }
 
 /// All watchdogs of this host, hardware first.
-fn find(sys: &Path) -> Vec<Found> {
+fn find(sys: &Path) -> Vec<Candidate> {
     let entries = fs::read_dir(sys.join("class/watchdog"));
-    let mut all: Vec<Found> = (entries.into_iter().flatten().flatten())
+    let mut all: Vec<Candidate> = (entries.into_iter().flatten().flatten())
         .map(|entry| {
             let says = |name: &str| attribute(&entry.path(), name);
             let identity = says("identity");
-            Found {
+            Candidate {
                 kind: match identity == SOFTWARE {
                     true => Kind::Software,
                     false => Kind::Hardware,
                 },
                 name: entry.file_name().to_string_lossy().into_owned(),
                 // One that does not say that it can be stopped is not tried.
-                is_for_ever: says("nowayout") != "0",
+                is_nowayout: says("nowayout") != "0",
                 identity,
             }
         })
@@ -152,17 +155,17 @@ fn find(sys: &Path) -> Vec<Found> {
 
 /// The watchdog of `ipmi_watchdog`. That driver bypasses the kernel's watchdog core, so it is not in `class/watchdog`
 /// and has only the legacy device `/dev/watchdog`.
-fn ipmi(sys: &Path) -> Option<Found> {
+fn ipmi(sys: &Path) -> Option<Candidate> {
     let parameters = sys.join("module/ipmi_watchdog/parameters");
     // The core gives the number 0 only to the watchdog for which it has registered the legacy device.
     let has_device =
         sys.join("class/misc/watchdog").exists() && !sys.join("class/watchdog/watchdog0").exists();
     let resets = !["", "none"].contains(&attribute(&parameters, "action").as_str());
-    (has_device && resets).then(|| Found {
+    (has_device && resets).then(|| Candidate {
         kind: Kind::Ipmi,
         name: "watchdog".to_owned(),
         identity: "IPMI".to_owned(),
-        is_for_ever: attribute(&parameters, "nowayout") != "N",
+        is_nowayout: attribute(&parameters, "nowayout") != "N",
     })
 }
 
@@ -172,7 +175,7 @@ fn attribute(dir: &Path, name: &str) -> String {
     text.trim().to_owned()
 }
 
-fn open(found: &Found, path: &Path, timeout: u32) -> Result<Taken, String> {
+fn open(found: &Candidate, path: &Path, timeout: u32) -> Result<Taken, String> {
     let watchdog = Watchdog::open(path).map_err(|error| refusal(&error))?;
     // Before the timeout: a management controller refuses one that is shorter than its pretimeout.
     without_pretimeout(|| watchdog.pretimeout(), || watchdog.clear_pretimeout())?;
@@ -210,12 +213,12 @@ fn without_pretimeout(
     })
 }
 
-/// Sets a timeout of `most` seconds or a little less, since a device may support only certain values. Returns the one
-/// that it took.
-pub(super) fn set_timeout(watchdog: &Watchdog, most: u32) -> Option<u32> {
-    let tries = (1..=most).rev();
+/// Sets a timeout of `max_seconds` or a little less, since a device may support only certain values. Returns the
+/// timeout that the device has accepted.
+pub(super) fn set_timeout(watchdog: &Watchdog, max_seconds: u32) -> Option<u32> {
+    let tries = (1..=max_seconds).rev();
     let taken = tries.map(|seconds| watchdog.set_timeout(seconds));
-    taken.flatten().find(|taken| *taken <= most)
+    taken.flatten().find(|taken| *taken <= max_seconds)
 }
 
 fn refusal(error: &io::Error) -> String {
@@ -286,7 +289,7 @@ mod tests {
         assert!(!why.contains(&refusal), "one that runs is stopped: {why}");
         fs::remove_dir_all(sys.join("class/watchdog/watchdog1")).unwrap();
         assert_eq!(survey(&sys, true), Ok(()));
-        assert_eq!(survey(&sys, false), Err(FOR_EVER.to_owned()));
+        assert_eq!(survey(&sys, false), Err(NOWAYOUT.to_owned()));
         fs::remove_dir_all(sys.join("class/watchdog/watchdog2")).unwrap();
         assert_eq!(survey(&sys, false), Err(ONLY_SOFTWARE.to_owned()));
     }
@@ -330,7 +333,7 @@ mod tests {
         put("class/misc/watchdog/dev", "10:130");
         assert_eq!(survey(&sys, false), Ok(()));
         put("module/ipmi_watchdog/parameters/nowayout", "Y");
-        assert_eq!(survey(&sys, false), Err(FOR_EVER.to_owned()));
+        assert_eq!(survey(&sys, false), Err(NOWAYOUT.to_owned()));
         put("class/watchdog/watchdog1/identity", SOFTWARE);
         put("class/watchdog/watchdog2/identity", "iTCO_wdt");
         assert_eq!(names(), ["watchdog2", "watchdog", "watchdog1"]);

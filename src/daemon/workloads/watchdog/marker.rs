@@ -1,8 +1,9 @@
-//! Remembers whether this host last went down with a running watchdog.
+//! Remembers whether this host last went down with a running watchdog, to prevent a loop of needless resets.
 //!
-//! A host that was reset for nothing may find the same reason at its next start. So while a watchdog may run, a note
-//! with the id of this boot lies in the state directory. If it is found at another boot, "auto" arms no watchdog until
-//! a person has checked. A power cut leaves the note, too: nothing tells the two apart for certain.
+//! If the watchdog has reset a healthy host, the same cause may reset it again after the boot. So while a watchdog may
+//! run, a note with the id of this boot lies in the state directory. If a note of another boot is found, `watchdog =
+//! "auto"` arms no watchdog until an administrator has removed it. A power cut leaves the note, too, since it cannot be
+//! told from a reset.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,7 @@
 //! Messages from the daemon to the warden: one line of text in each datagram, with spaces between its fields.
+//!
+//! The warden is the process that feeds the host's watchdog. It *answers for* each registered guest: it lets the
+//! watchdog reset the host if that guest still runs after its lease has expired.
 
 use std::time::Duration;
 
@@ -16,6 +19,7 @@ pub(in crate::workloads) struct Registration {
     /// Name of the resource, for messages.
     pub(in crate::workloads) name: String,
     pub(in crate::workloads) process: ProcessId,
+    /// The end of the guest's lease, and the time from then until it is killed.
     pub(in crate::workloads) bound: Bound,
 }
 

@@ -1,4 +1,8 @@
-//! The warden: one process per host, which holds the host's watchdog and answers for all guests.
+//! The daemon's side of the *warden*: one process for each host, which holds the host's watchdog.
+//!
+//! When this host's lease expires, the peer may start its guests. Each guest has a *guardian* process that freezes or
+//! kills it by then, but that fails if the kernel hangs. So the warden feeds the watchdog only as long as the guests
+//! are sure to end in time; otherwise the host is reset. [`twinblk_policy::guests::Feeder`] has the rules.
 //!
 //! ```text
 //!   beacon ── leases of all resources ──▶ warden process ── feeds ──▶ watchdog ── reset
@@ -6,8 +10,8 @@
 //!   guests thread ◀── its end ─┘
 //! ```
 //!
-//! [`twinblk_policy::guests::Feeder`] says when the watchdog is fed, and why. Like guardians, the warden outlives the daemon;
-//! it ends a while after the last guest. This module is the daemon's side of it.
+//! The beacon thread renews the leases, a driver thread starts one guest, and the guests thread supervises all of them.
+//! The warden is started for the first guest, outlives the daemon, and ends a while after the last guest.
 
 mod device;
 mod marker;
@@ -340,6 +344,7 @@ impl Warden {
         GuardLinks::is_there(&self.dir.join(SOCKET))
     }
 
+    /// Sends one datagram without blocking. After a failure, the next call connects again.
     fn send(&self, word: &Word) -> io::Result<()> {
         let mut link = self.link.lock();
         let socket = match link.take() {
@@ -351,18 +356,13 @@ impl Warden {
                 socket
             }
         };
-        match socket.send(word.text().as_bytes()) {
-            // Its queue is full, so the warden is there.
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                *link = Some(socket);
-                Err(error)
-            }
-            Err(error) => Err(error),
-            Ok(_) => {
-                *link = Some(socket);
-                Ok(())
-            }
-        }
+        let sent = socket.send(word.text().as_bytes()).map(drop);
+        // A full queue shows that the warden is there, so the connection is kept then, too.
+        let is_gone = sent
+            .as_ref()
+            .is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock);
+        *link = (!is_gone).then_some(socket);
+        sent
     }
 
     fn spawn(

@@ -2,6 +2,11 @@
 //!
 //! Invariant: the watchdog runs only while this process can stop it, and is stopped before the process ends by itself.
 //! While it runs, nothing here waits for a disk, for memory or for a reader of the log: that could get the host reset.
+//!
+//! The warden is the last defence against a guest that runs on two hosts. When a lease expires, the guest's *guardian*
+//! process freezes or kills it. The warden kills it, too, and checks that it uses no more CPU time. If the guest still
+//! runs, the warden stops feeding, and the watchdog resets the host before the peer starts the guest. For a service,
+//! the watched process is its *keeper*. [`Feeder`] decides when to start, feed and stop the watchdog.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -135,8 +140,8 @@ fn watch(
         registrations: Vec::new(),
         idle_since: clock::now(),
         leaving: false,
-        doomed: false,
-        unstopped: false,
+        has_announced_reset: false,
+        has_failed_to_stop: false,
     };
     for registration in registrations {
         warden.guard(registration);
@@ -197,11 +202,12 @@ struct Warden {
     feeder: Feeder,
     registrations: Vec<Held>,
     idle_since: Instant,
+    /// The warden ends as soon as it has no guest: it has got SIGTERM, or cannot use the new timeout.
     leaving: bool,
     /// A message has said that the host is about to be reset.
-    doomed: bool,
+    has_announced_reset: bool,
     /// The last attempt to stop the watchdog failed.
-    unstopped: bool,
+    has_failed_to_stop: bool,
 }
 
 impl Warden {
@@ -378,7 +384,7 @@ impl Warden {
                 return self.note_stop(stopped);
             }
         };
-        self.doomed = false;
+        self.has_announced_reset = false;
         if let Err(error) = result {
             complain(&format!("the watchdog cannot be {what}: {error}"));
         }
@@ -386,8 +392,8 @@ impl Warden {
 
     /// Takes the result of stopping the watchdog. If that failed, it has to be fed further.
     fn note_stop(&mut self, stopped: io::Result<()>) {
-        self.doomed = false;
-        let was_unstopped = core::mem::replace(&mut self.unstopped, stopped.is_err());
+        self.has_announced_reset = false;
+        let was_unstopped = core::mem::replace(&mut self.has_failed_to_stop, stopped.is_err());
         let Err(error) = stopped else { return };
         if !was_unstopped {
             complain(&format!(
@@ -401,14 +407,14 @@ impl Warden {
     /// Announces a coming reset, also in the kernel's log, which may reach another machine: it is the last that is
     /// seen of this host.
     fn warn_of_the_end(&mut self, now: Instant) {
-        let stubborn = |held: &&Held| {
+        let survives_kill = |held: &&Held| {
             let left = held.registration.bound.dead_by().since(now);
             held.killed.is_some() && !held.is_over && left <= held.registration.bound.kill_after / 4
         };
-        let Some(held) = self.registrations.iter().find(stubborn) else {
+        let Some(held) = self.registrations.iter().find(survives_kill) else {
             return;
         };
-        if self.feeder.is_running() && !core::mem::replace(&mut self.doomed, true) {
+        if self.feeder.is_running() && !core::mem::replace(&mut self.has_announced_reset, true) {
             let text = format!(
                 "{}: the guest cannot be killed, and may be started elsewhere, so this host is reset",
                 held.registration.name

@@ -1,15 +1,16 @@
-//! Decides whether this host gets a watchdog, and with which settings.
+//! Decides whether this host gets a watchdog, and with which settings. The *warden* is the process that feeds it.
 //!
-//! When a healthy host is reset, all its guests end, because of a fault that hardly ever happens. So by default no
-//! host gets a watchdog that could do that: one busy CPU can keep a process from running for seconds, whatever its
-//! priority, for example while the kernel writes much to a serial console.
+//! The watchdog resets a host whose guests outlive their lease, which hardly ever happens. A false reset ends all
+//! guests of a healthy host. So the default, "auto", arms a watchdog only if its timeout is long enough: one busy CPU
+//! can keep even a real-time process from running for seconds, for example while the kernel writes much to a serial
+//! console.
 
 use nix::errno::Errno;
 
 use twinblk_host::config::WatchdogMode;
 
 /// Shortest timeout, in seconds, with which "auto" arms a watchdog.
-const CALM_MIN: u32 = 10;
+const AUTO_TIMEOUT_MIN: u32 = 10;
 
 /// The settings that the warden is started with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +31,7 @@ impl Terms {
         };
         match longest {
             None => Err("leases are too short for a watchdog (`timing`)".to_owned()),
-            Some(timeout) if !required && timeout < CALM_MIN => Err(format!(
+            Some(timeout) if !required && timeout < AUTO_TIMEOUT_MIN => Err(format!(
                 "this `timing` leaves it only {timeout} s, so it could also reset a busy host; \"auto\" needs timing \
                  = \"relaxed\""
             )),

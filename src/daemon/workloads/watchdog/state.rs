@@ -1,4 +1,7 @@
 //! The warden's state, in a file beside its socket, so that it can be read without asking the warden.
+//!
+//! The warden is the process that feeds the host's watchdog. The daemon reads this file for `status`, and to find a
+//! watchdog that a killed warden has left running.
 
 use std::fs::{self, File};
 use std::io;

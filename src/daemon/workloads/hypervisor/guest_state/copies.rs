@@ -2,6 +2,9 @@
 //!
 //! A copy is a directory with `domain.xml`, `nvram`, `tpm` and `number`. Its name is its time and the suffix of its kind.
 //! The numbers give the order, since a clock may have been wrong.
+//!
+//! A guest's state is its libvirt definition, UEFI variables and TPM state. Losing the TPM state can make an encrypted
+//! disk unreadable, so a copy is kept before state is overwritten by anything that may not be a later version of it.
 
 use std::fs;
 use std::path::PathBuf;

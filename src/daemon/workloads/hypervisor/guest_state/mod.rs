@@ -1,4 +1,16 @@
-//! Reads and installs a guest's libvirt definition, UEFI variables and TPM state on this host.
+//! Reads and installs a guest's *state*: its libvirt definition, UEFI variables and TPM state.
+//!
+//! These files are not on the replicated volume, but a guest needs them after a failover. So the Primary reads them
+//! ([`GuestState::capture`]), and the peer installs what it receives ([`GuestState::install`]). This host keeps:
+//!
+//! | name | content |
+//! |---|---|
+//! | record | the last complete state, from which a lost file is restored |
+//! | receipt | digests of the state that was last received and installed, which reveal later local changes |
+//! | pending | the journal of an installation that has begun |
+//! | copies | backups of state that was overwritten |
+//!
+//! A *generation* is one line of descent of the state. It ends, for example, when the TPM is reset.
 //!
 //! Invariant: what is read existed as a whole at one instant, so it is no worse than what a power cut leaves, which
 //! firmware and TPM are made for. An installation is journalled, and completed before the guest is started.

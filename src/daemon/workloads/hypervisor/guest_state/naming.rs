@@ -2,6 +2,10 @@
 //!
 //! For example, libvirt before 9.2 may derive the path of the UEFI variables from the name, so a renamed guest would
 //! start with blank ones. Only [`Naming::rename`] asks libvirt, so its hook may use the rest.
+//!
+//! The state is the guest's definition, UEFI variables and TPM state. Three names may disagree: that in the *table*
+//! (the guest's section of twinblk's configuration), that in libvirt, and that in the *record* (twinblk's copy of the
+//! last complete state).
 
 use twinblk_api::StatePart;
 
@@ -78,13 +82,7 @@ impl Naming<'_> {
         let old = state_files(&before)?.name;
         domain.rename(self.0.domain.name())?;
         // Otherwise the new name would count as an edit of this host.
-        let digest = |definition| {
-            digests(&Parts {
-                definition,
-                ..Parts::default()
-            })
-            .definition
-        };
+        let digest = |definition: Option<String>| definition.as_deref().map(super::digest_of);
         if let Some(mut receipt) = self.0.store.receipt()
             && receipt.installed.definition == digest(Some(before))
         {

@@ -4,6 +4,11 @@
 //! replace a deleted TPM state while the other one is away.
 //!
 //! Nothing here asks libvirt, which does not answer while its hook runs.
+//!
+//! The state is the guest's libvirt definition, UEFI variables and TPM state; the last two are its *parts*. [`Parts`]
+//! holds a state as it is stored, in base64, and a [`Unit`] holds it decoded. A *generation* lasts as long as each
+//! state is a later version of the one before. When a generation ends, as with a reset TPM, its last state is kept as a
+//! backup copy.
 
 use std::fs;
 use std::path::PathBuf;

@@ -7,6 +7,10 @@
 //! | `pending` | the parts of an installation that has begun and not ended |
 //! | `replaced/` | the [`Copies`] |
 //! | `*.lock` | nothing |
+//!
+//! The state is the guest's libvirt definition, UEFI variables and TPM state, which the Primary sends to its peer. The
+//! record is the last complete state. The receipt has the digests of what was last received, which reveal later local
+//! changes. The copies are backups of overwritten state.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,6 +1,8 @@
-//! Looks for the files that guests need.
+//! Checks whether the files, directories and programs that guests need exist on this host, and are usable by QEMU.
 //!
-//! A file server that is gone blocks everybody who asks for its files, so each path has a thread, and never two.
+//! Each [`Need`] of a guest's definition gets a [`Supply`] as its answer, from which `status` warns before a failover
+//! fails. A dead file server blocks every thread that asks for its files. So each path is examined on a separate thread
+//! with a timeout, and is not examined again while that thread hangs.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;

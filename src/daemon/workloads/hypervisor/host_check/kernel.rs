@@ -1,4 +1,7 @@
 //! What the kernel says about memory, processors, interfaces and devices that guests need.
+//!
+//! Each [`Need`] of a guest's definition gets a [`Supply`] as its answer, from which `status` warns that this host
+//! could not start the guest in a failover.
 
 use std::collections::BTreeSet;
 use std::fs;

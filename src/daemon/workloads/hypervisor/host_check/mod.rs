@@ -1,4 +1,9 @@
-//! Collects the facts about this host for [`twinblk_policy::readiness::guest`]. Changes nothing.
+//! Collects the facts by which [`twinblk_policy::readiness::guest`] judges whether this host could start a guest, so
+//! that `status` can warn before a failover fails. Changes nothing.
+//!
+//! A [`Need`] is one thing that a guest's definition requires, such as a bridge, a file or a CPU model. A [`Fact`]
+//! pairs it with what this host supplies, and may imply further needs, such as the backing file of an image. The
+//! answers come from libvirt, the filesystem and the kernel.
 
 mod files;
 mod kernel;
@@ -35,8 +40,9 @@ const HOOKS: &str = "/etc/libvirt/hooks";
 /// This host.
 pub(crate) struct HostCheck {
     libvirt: Libvirt,
-    /// Each of these would cost a `virsh` of its own in every survey.
+    /// The needs that libvirt has accepted, and when. They are cached, since each costs a run of `virsh`.
     accepted: Vec<(Need, Instant)>,
+    /// Modification times of the directories of programs and firmware. A change empties the cache.
     packages: [Option<i64>; 2],
     qemu_uid: Option<u32>,
 }

@@ -1,4 +1,7 @@
 //! The Unix sockets of a tunnelled migration: libvirt's own, and the one for the guest's memory.
+//!
+//! In a tunnelled migration, libvirt and QEMU connect only to local sockets, and the two twinblk daemons carry the
+//! streams between the hosts. A `ticket` is the number of one migration.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Permissions};
