@@ -1,4 +1,9 @@
-//! The sentences and the advice for the findings of [`twinblk_policy::readiness::guest`].
+//! Words the reasons why a host could not run a guest after a failover, each with the steps that fix it.
+//!
+//! [`twinblk_policy::readiness::guest`] compares a guest's libvirt definition with a host, and returns findings. Most
+//! pair a [`Need`] of the guest, such as a bridge or a file, with the host's [`Lack`], such as "missing". Others name a
+//! *store*: a disk or directory to which the guest writes, and which is not replicated with it. A [`Remedy`] is a fix
+//! that twinblk can apply by itself.
 
 pub(crate) mod migration;
 

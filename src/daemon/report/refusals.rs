@@ -1,6 +1,9 @@
 //! Explains to people what the controller refuses or waits for: why, and what to do next.
 //!
-//! The controller only names its reasons ([`Blocker`]). Each of them has one row here.
+//! The controller is the consensus logic that decides which node is Primary. It answers an *order*, such as `primary`
+//! or `move`, with typed reasons ([`Blocker`]), each of which has one match arm here. A *view* is a numbered decision
+//! of the voters (both hosts and the arbitrator) on who is Primary and which replicas are in sync. An order is
+//! *undecided* if its vote has begun but has no result yet.
 
 use core::time::Duration;
 
@@ -123,7 +126,9 @@ impl Names<'_> {
 
     /// What the person who gave `order` can do about it, one step a line.
     pub(crate) fn next_steps(&self, blocker: Blocker, order: Command) -> Vec<String> {
-        self.advice(blocker, order).1
+        let (_, steps) = self.advice(blocker, order);
+        debug_assert!(!steps.is_empty(), "every blocker has a next step");
+        steps
     }
 
     /// The reason in one line, and what the person who gave `order` can do about it.

@@ -1,4 +1,8 @@
 //! Describes the state changes of a resource, in one sentence each. Pure.
+//!
+//! The daemon calls [`transitions`] whenever the data path publishes a new copy of a resource's state (a
+//! [`ShardSnapshot`]), and logs the result. The states are DRBD's. A *rule* is the reason by which the handshake of a
+//! new connection has chosen a resync, or refused the connection.
 
 use replicator::engine::Snapshot;
 use replicator::types::{BLOCK_LEN, ConnectionState, DiskError, DiskState, ReplicationState};

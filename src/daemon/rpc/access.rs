@@ -1,4 +1,8 @@
-//! Applies the table of [`Access`] to a request: finds out who its caller is, and words the refusal.
+//! Decides whether the sender of a request may make it, and words the refusal.
+//!
+//! Each verb has an [`Access`] level. The [`Asker`] says which user has sent the request, and which node has forwarded
+//! it, if any. From that follows the kind of [`Caller`]: a user who may only read, a local administrator, the other
+//! host, or the arbitrator, which must not touch data or configuration.
 
 use replicator::types::NodeId;
 use twinblk_api::{Access, Caller, Code, ErrorReport, Verb};

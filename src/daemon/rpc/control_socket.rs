@@ -197,12 +197,12 @@ pub(crate) fn admit(
 ) {
     let uid = getsockopt(&stream, sockopt::PeerCredentials).map(|it| it.uid());
     // Those who may only read must leave room for an operator, or a UPS.
-    let most = if uid.is_ok_and(may_change) {
+    let clients_max = if uid.is_ok_and(may_change) {
         CLIENTS_MAX
     } else {
         CLIENTS_MAX - 8
     };
-    let Some(permit) = ConnectionPermit::take(clients, most) else {
+    let Some(permit) = ConnectionPermit::take(clients, clients_max) else {
         refuse_busy(stream);
         return;
     };

@@ -1,4 +1,9 @@
 //! Carries out the verbs of the control socket. Runs on the asking client's thread and may wait.
+//!
+//! A [`Verb`] is one kind of request from `twinadm` or from another node. Each request is first routed, which checks
+//! its permission and may forward it to another node. On a data node it then waits for conflicting long commands
+//! (*operations*). Finally the matching function in `commands` is called. A request that changes something is an
+//! *order*, and is recorded in the resource's history.
 
 use std::io;
 use std::sync::Arc;
@@ -95,6 +100,7 @@ pub(crate) struct Dispatcher {
     pub(crate) resync_priorities: Arc<ResyncPriorities>,
     /// `None` on an arbitrator, whose program then lacks the code of those commands.
     pub(crate) resource_verbs: Option<ResourceVerbs>,
+    /// The code that records long commands and keeps them from conflicting; also `None` on an arbitrator.
     pub(crate) operation_calls: Option<EntryPoints>,
 }
 
@@ -238,6 +244,7 @@ impl Dispatcher {
         }
     }
 
+    /// Carries out a verb that ends with one reply, and returns that reply.
     fn carry_out(
         &self,
         verb: Verb,

@@ -9,6 +9,11 @@
 //!
 //! Invariant: a connection that has not shown which node of the cluster it comes from, by a certificate or by its
 //! address, holds a permit for at most twice [`GREETING_TIMEOUT`], and none of those for connections that have.
+//!
+//! A *shard* is an event loop of the data path. A *call* is a TCP connection from another node that is not a
+//! replication link. Its fixed-size *preamble* names the cluster, the two nodes and the kind of call: `Relay` for a
+//! control request, `Forward` for an NBD client of the Secondary, or `Secure` to begin TLS, within which a second
+//! preamble follows.
 
 use std::io::{self, Write};
 use std::net::{IpAddr, TcpStream};
@@ -225,7 +230,7 @@ impl UnjudgedCall {
         };
         let mut status = self.policy.judge(&call, address, shown);
         // Find this out before anything is answered, while the other end must still be there.
-        let believed = match shown {
+        let is_authenticated = match shown {
             Some(_) => true,
             None => Origin::of(wire.socket()).is_ok_and(Origin::speaks_for_its_node),
         };
@@ -237,7 +242,7 @@ impl UnjudgedCall {
             }
             Call::Relay(preamble) => preamble,
             Call::Forward(preamble) => {
-                if status == PreambleStatus::Accepted && !believed {
+                if status == PreambleStatus::Accepted && !is_authenticated {
                     status = PreambleStatus::Node;
                 }
                 if status != PreambleStatus::Accepted {
@@ -258,8 +263,8 @@ impl UnjudgedCall {
         }
         drop(self.permit);
         let asker = Asker {
-            may_change: preamble.may_change && believed,
-            doubted: preamble.may_change && !believed,
+            may_change: preamble.may_change && is_authenticated,
+            doubted: preamble.may_change && !is_authenticated,
             uid: preamble.uid,
             pid: None,
             relayed_by: Some(preamble.from),

@@ -1,4 +1,8 @@
 //! Carries out the verbs for one resource, which only a data node accepts.
+//!
+//! A verb is a request of `twinadm`, such as `up`, `primary` or `move`. This file finds the resource, checks the
+//! arguments, and calls the matching command. The dispatcher reaches it through a function pointer, which keeps these
+//! commands out of the arbitrator's program.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +51,8 @@ use twinblk_quorum::controller::Command;
 pub(crate) type ResourceVerbs =
     fn(&Dispatcher, Verb, Option<Duration>, Asker, &mut dyn Answers) -> Outcome;
 
-/// An order that goes against the resource's preferred node is recorded as a choice before it takes effect, so that no
-/// failback undoes it.
+/// Carries out `verb`. If it places the resource against its preferred node, that is recorded as the operator's choice
+/// before it takes effect, so that no automatic failback undoes it.
 pub(crate) fn carry_out(
     handles: &Dispatcher,
     verb: Verb,

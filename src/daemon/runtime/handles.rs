@@ -1,4 +1,11 @@
 //! Creates the parts of a node that its threads share, and hands each thread those that it needs.
+//!
+//! Most parts keep their state on the *board*, one struct that all threads read and wait on. Each group of its fields
+//! (a *subject*) has exactly one [`Publisher`], which [`Handles::new`] gives to the part that owns those fields.
+//!
+//! The *beacon* thread exchanges heartbeats and runs the *controller*, which decides who is Primary. *Shards* are the
+//! event loops of the data path. *Monitors* are periodic background jobs. The *warden* is the process that feeds the
+//! watchdog.
 
 use std::io;
 use std::path::PathBuf;

@@ -1,8 +1,11 @@
-//! Before an orderly stop or a restart, the Secondary of a resource votes for the view that leaves it out.
+//! Before an orderly stop or a restart, lets each Primary on the other host continue without this Secondary.
 //!
-//! Where every vote is needed, without an arbitrator or while it is away, that view could not be decided once this
-//! node's controller has ended. The guests of the other host would then be held until this node is back, and those
-//! that `[guest]` names would be killed.
+//! A Primary may write without its peer only after the voters have agreed on a *view* (the resource's cluster state) in
+//! which the peer is no longer in sync. Without an arbitrator, or while it is away, that needs this node's vote. If
+//! this node simply stopped, the I/O of the other host would be held until it is back, and the guests that `[guest]`
+//! names would be killed. So it disconnects first, and keeps voting until that view is decided.
+//!
+//! A *beacon* is a heartbeat between the nodes.
 
 use std::sync::Arc;
 
@@ -23,7 +26,7 @@ const SETTLED_BEACONS: u32 = 2;
 
 /// Whether the Primary needs this node, by the newest view known here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tie {
+enum PrimaryDependence {
     /// The peer serves, and the view counts on this node.
     Counted,
     /// The peer serves without this node.
@@ -32,9 +35,9 @@ enum Tie {
     None,
 }
 
-fn tie(board: &BoardState, resource: ResourceId, node: NodeId) -> Tie {
+fn dependence(board: &BoardState, resource: ResourceId, node: NodeId) -> PrimaryDependence {
     let Some(known) = board.controller_state(resource) else {
-        return Tie::None;
+        return PrimaryDependence::None;
     };
     // After a recent hand-over the view names the peer, though its last beacon may not say yet that it serves. If the
     // peer has handed over, too, or the cluster is stopped, no node serves.
@@ -45,10 +48,10 @@ fn tie(board: &BoardState, resource: ResourceId, node: NodeId) -> Tie {
             .is_some_and(|claim| claim.active || (named && !claim.handed_over))
     };
     match known.view.filter(|view| served(view) && !known.activated) {
-        Some(view) if !view.in_sync.contains(node.peer()) => Tie::None,
-        Some(view) if view.in_sync.contains(node) => Tie::Counted,
-        Some(_) => Tie::LeftOut,
-        None => Tie::None,
+        Some(view) if !view.in_sync.contains(node.peer()) => PrimaryDependence::None,
+        Some(view) if view.in_sync.contains(node) => PrimaryDependence::Counted,
+        Some(_) => PrimaryDependence::LeftOut,
+        None => PrimaryDependence::None,
     }
 }
 
@@ -57,17 +60,20 @@ fn tie(board: &BoardState, resource: ResourceId, node: NodeId) -> Tie {
 pub(crate) fn part_from_primaries(daemon: &Daemon, shards: &Shards, comes_back: bool) {
     let timing = timing(daemon.config().quorum.timing);
     let deadline = Deadline::after(Timeout::Brief.get().max(timing.suspicion * 2));
-    let tie_of = |resource: &Arc<ResourceConfig>| {
-        daemon.read(|board| tie(board, resource.id(), daemon.node()))
+    let dependence_of = |resource: &Arc<ResourceConfig>| {
+        daemon.read(|board| dependence(board, resource.id(), daemon.node()))
     };
     let mut parting = running_resources(daemon);
     let is_dispensable = |resource: &Arc<ResourceConfig>| {
         daemon.read(|board| votes_seen(board, resource)) > VoterSet::MAJORITY
     };
     parting.retain(|resource| {
-        tie_of(resource) != Tie::None && !(comes_back && is_dispensable(resource))
+        dependence_of(resource) != PrimaryDependence::None
+            && !(comes_back && is_dispensable(resource))
     });
-    let returns = parting.iter().any(|it| tie_of(it) == Tie::LeftOut);
+    let returns = parting
+        .iter()
+        .any(|it| dependence_of(it) == PrimaryDependence::LeftOut);
     for resource in &parting {
         shards.admin(resource, AdminRequest::Disconnect);
     }
@@ -77,7 +83,8 @@ pub(crate) fn part_from_primaries(daemon: &Daemon, shards: &Shards, comes_back: 
     }
     for resource in &parting {
         let parted = daemon.wait(deadline, |board| {
-            (tie(board, resource.id(), daemon.node()) != Tie::Counted).then_some(())
+            (dependence(board, resource.id(), daemon.node()) != PrimaryDependence::Counted)
+                .then_some(())
         });
         if parted.is_none() {
             let peer = daemon.peer_name();
@@ -118,13 +125,17 @@ mod tests {
                 peer: Some(peer),
                 ..known_to_the_controller(true)
             });
-            tie(&board, vm(), NodeId::B)
+            dependence(&board, vm(), NodeId::B)
         };
-        assert_eq!(tie_to(claim), Tie::Counted, "it is about to serve");
+        assert_eq!(
+            tie_to(claim),
+            PrimaryDependence::Counted,
+            "it is about to serve"
+        );
         let left = PeerClaim {
             handed_over: true,
             ..claim
         };
-        assert_eq!(tie_to(left), Tie::None);
+        assert_eq!(tie_to(left), PrimaryDependence::None);
     }
 }

@@ -1,5 +1,9 @@
 //! The daemon's side of a planned restart, which keeps resources and guests on this host although it may take longer
 //! than a lease. [`twinblk_quorum::controller::restart`] has the rules.
+//!
+//! A lease is the time for which the peer has promised not to take over. Before `reexec`, this node announces the
+//! restart, and the peer confirms that it will wait longer. The *controller* is the consensus logic that keeps those
+//! promises.
 
 use std::path::Path;
 

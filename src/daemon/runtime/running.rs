@@ -1,4 +1,17 @@
 //! All threads of a data node: started in order, watched, and stopped in order.
+//!
+//! | thread | job |
+//! |---|---|
+//! | shards | the event loops of the data path: disks, replication links, NBD clients |
+//! | store | writes the voter store, the file with this node's votes and the agreed state (view) of each resource |
+//! | guests | supervises guests and services, and starts the guardians, which stop a guest when its lease expires |
+//! | hooks | runs the administrator's hooks |
+//! | beacon | exchanges heartbeats, and runs the controller, which decides when this node is Primary (activated) |
+//! | control | serves `twinadm` and the requests of other nodes |
+//! | monitors | periodic background jobs |
+//!
+//! The main thread then waits for a signal. In this file, `again` means `reexec`: the process executes the daemon's
+//! program anew, and keeps its listening sockets.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,4 +1,10 @@
-//! Where the reports of the shards and of the voter store go.
+//! Receives the callbacks of the data path and of the voter store, and passes them on to the rest of the daemon.
+//!
+//! A *shard* is an event loop of the data path, and an *engine* is the replication state machine of one resource in it.
+//! The *voter store* is the file with this node's votes, written by its own thread. Their reports go to the
+//! *controller*, which decides who is Primary, and to the *board*, the shared state that commands and `status` read.
+//!
+//! The shards call this on their event loops, so those methods must not block.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! Starts a daemon from its flags. Every refusal to start comes before `control.sock` appears.
+//!
+//! [`run`] reads the configuration and the keys, sets up signals and the log, takes the locks and ports, and hands over
+//! to [`Running`]. [`rehearse`] makes the same checks without starting: before `reexec`, the running daemon has the new
+//! program do that, so that an upgrade that could not start is refused.
 
 use std::ffi::OsString;
 use std::io;

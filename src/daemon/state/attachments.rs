@@ -1,6 +1,11 @@
-//! The steps by which a resource is added to the shard, attached, and removed again.
+//! Tracks how far each resource is with being added to the data path, having its disk attached, and being removed.
 //!
-//! A command that holds the resource's claim begins a step, and the shard's sink ends it.
+//! These steps are asynchronous. A command, which holds the resource's exclusive lock, calls a `begin_` method and then
+//! sends its request to the *shard*, the event loop that runs the resource. The shard's answer arrives as a call of an
+//! `end_` or `fail_` method. In between, the state is on the *board*, the in-memory state that the daemon's threads
+//! share and wait on.
+//!
+//! This module also remembers across restarts which replicas an operator has detached.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,7 +25,7 @@ use twinblk_policy::notify::exits::ExitReport;
 /// its own checks, and otherwise no guest would start.
 const DETACHED: Kind<BTreeSet<String>> = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
 
-/// The returns of a replica after failures of its disk.
+/// The results of attaching a replica again automatically after its disk has failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Returns {
     /// Its `count` is that of all returns since the daemon started.
@@ -155,6 +160,7 @@ impl Attachments {
         });
     }
 
+    /// Records whether the disk that has just failed is expected to have every acknowledged write.
     pub(crate) fn note_failure(&self, id: ResourceId, is_intact: bool) {
         self.publisher
             .publish(|step| *step.failed_intact(id) = is_intact);

@@ -8,6 +8,9 @@
 //!
 //! Invariant: an unreadable file never counts as "nothing is switched off". Maintenance is on then, and `status`
 //! says so.
+//!
+//! In `standby` (a drained node) and in `maintenance`, the node takes nothing over automatically. While `frozen`, it
+//! starts nothing automatically.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,7 @@
 //! Counts events of a resource for as long as this process lives, whether the resource is up or not. Pure.
+//!
+//! `status` and the metrics show these figures; most come from the data path. A *view* is the voters' decision on who
+//! is Primary. It is *held* if an operator has demoted the resource, so that no node serves it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,11 +31,11 @@ pub(crate) struct Tally {
     pub(crate) client_error: Option<(Instant, GuestError)>,
     /// When a client last got one from an earlier process of this boot.
     pub(crate) earlier_client_error: Option<Instant>,
-    /// What its links have saved.
+    /// The bytes that compression has saved on its replication links.
     pub(crate) saved: Savings,
-    /// Of the disks that were attached last.
+    /// For each disk that was attached last: why it uses flushes instead of FUA, if it does.
     pub(crate) flush_reasons: FlushReasons,
-    /// Of the same disks.
+    /// The handles by which the health of those disks is probed.
     pub(crate) disk_probes: DiskProbes,
     /// Reason of the takeover under way, and since when no node serves, as far as this one knows.
     begun: Option<(&'static str, Instant)>,

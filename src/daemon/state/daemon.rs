@@ -1,4 +1,8 @@
 //! This node as its threads see it: identity, configuration in force, and current state.
+//!
+//! Nearly every command and every monitor (a periodic background job) gets a [`Daemon`]. The current state is on the
+//! *board*, which all threads read and wait on; each group of its fields (a *subject*) has one owner that may write it.
+//! `adjust` is the command that applies edited configuration files to the running daemon.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

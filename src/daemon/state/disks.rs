@@ -1,4 +1,7 @@
-//! What the board knows about the health of this host's disks.
+//! The health of this host's disks, as the disk monitor has last measured it by probing them.
+//!
+//! The monitor publishes a [`DiskReport`] in the daemon's shared state. `status` shows it, and the other nodes are told
+//! which replicas have a dead disk.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,9 @@
-//! What the engines report, and the counters of each resource.
+//! Publishes what the data path reports about each resource, so that commands and `status` can read it and wait for it.
+//!
+//! A *shard* is an event loop of the data path, and an *engine* is the replication state machine of one resource in it.
+//! Their reports go to the *board*, the in-memory state that the daemon's threads share. A [`ShardSnapshot`] is a copy
+//! of one resource's state; the snapshot of a replica that an engine asks for is an LVM snapshot. A resource's *tally*
+//! holds its counters, which last as long as this process.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -101,7 +106,8 @@ impl EngineStatus {
         });
     }
 
-    /// A guest outlives the daemon, and its filesystem stays read-only after an error.
+    /// Saves the time of each resource's last I/O error for the next daemon process. A guest outlives the daemon, and
+    /// its filesystem stays read-only after an error, so `status` must go on showing it.
     pub(crate) fn save_client_errors(&self, run_dir: &Path) {
         let times = self.0.board().read(|board| {
             BTreeMap::from_iter(board.resources.iter().filter_map(|(id, known)| {

@@ -1,4 +1,11 @@
 //! Keeps track of which guests wait until the peer is fenced.
+//!
+//! After a takeover, a guest normally starts once the peer's lease has expired. With a `fence` hook installed, the
+//! guest *owes* a fence instead: it starts only when a *witness*, such as the hook or an operator, has confirmed that
+//! the peer is off. A debt is *void* if the guest already runs here, or the hook is gone.
+//!
+//! The state is on the board, which the daemon's threads share. A [`Step`] is one critical section of the board, and an
+//! *activation* is one period in which this node is Primary.
 
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
@@ -9,7 +16,7 @@ use twinblk_policy::fencing::{Method, PeerProcess, Witness};
 use twinblk_policy::guests::Fence;
 use twinblk_policy::succession::Predecessor;
 
-/// Told by the beacon thread, the thread of the hooks and `confirm-fenced`.
+/// The only writer of that state. It is called by the heartbeat thread, the hook thread and `confirm-fenced`.
 pub(crate) struct Fences(Publisher<subject::Fences>);
 
 impl Fences {

@@ -2,6 +2,10 @@
 //! and which applied ones that node still has to get.
 //!
 //! Invariant: a version is replaced only by one that descends from it, or by `--force`.
+//!
+//! `twinadm apply` copies configuration files between the nodes. When two nodes have different versions of a file,
+//! [`decide`] uses this history to tell an update from a conflict. A file's *bases* are the digests of the versions
+//! that it has had, and its *offer* is set while an applied version awaits delivery.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,5 @@
-//! What the board knows about configuration files that are missing or not in force.
+//! Publishes which configuration files are missing, refused or in conflict, in the shared state from which `status` is
+//! made.
 
 use replicator::types::ResourceId;
 use twinblk_api::UnusedFile;

@@ -1,9 +1,9 @@
-//! The longest timing profile under which this node may have answered its peer, kept across restarts as one word in
-//! the state directory.
+//! Remembers across restarts the longest timing profile under which this node may have granted its peer a lease.
 //!
-//! After a start a node does not know what it answered before, so it waits as if it had answered just then (R7).
-//! How long that is depends on the `[quorum] timing` that both nodes had before the restart, which may have been a
-//! longer one than the files have now.
+//! Each answer to the peer's heartbeat is a promise not to take over for a while. After a start, a node does not know
+//! its last answer, so it waits as if it had just given one (R7). That wait depends on the `[quorum] timing` from
+//! before the restart, which may have been longer than the one configured now. So the profile is kept as one word in
+//! the state directory.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,14 @@
-//! Tells guardians, on the beacon thread, until when a guest may run if they hear nothing more.
+//! The daemon's datagram sockets to the guardians of one resource.
 //!
-//! Invariant: when a lease becomes necessary, a guardian that was told *for ever* hears of it before anything leaves
-//! this node by which the peer could count on the lease.
+//! A *guardian* is a separate process that freezes or kills one guest when the lease expires, even if the daemon hangs.
+//! The beacon thread, which renews leases with the peer, sends each new end of the lease through [`GuardLinks`]. A
+//! Primary that runs without its peer needs no lease, and sends [`Instant::NEVER`], *for ever*.
+//!
+//! The name of a guardian's socket contains the resource and the guest's process, so a new daemon process finds the
+//! guardians and guests of the previous one.
+//!
+//! Invariant: when a lease becomes necessary, a guardian that was told *for ever* gets the deadline before this node
+//! sends anything by which the peer could count on the lease.
 
 use std::borrow::Cow;
 use std::os::unix::net::UnixDatagram;
@@ -26,7 +33,8 @@ pub(crate) const RELEASE: &[u8] = b"release";
 pub(crate) struct FreezeTerms {
     /// How long the guest may stay frozen; `None` leaves that as it is.
     pub(crate) limit: Option<Duration>,
-    /// The guest may run under the last lease that was sent, even if it is frozen (G2).
+    /// The guest may run under the last lease that was sent, so it is thawed if it is frozen. A lease alone thaws no
+    /// guest (G2), since the peer may have served its volume meanwhile.
     pub(crate) may_run: bool,
 }
 

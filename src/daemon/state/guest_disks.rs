@@ -2,6 +2,9 @@
 //!
 //! After a restart of the daemon, an idle guest has none, and a command that uses its disks would fail. A volume without
 //! a connection counts as disconnected until `ReconnectMonitor` has found that to be harmless, so no command is too early.
+//!
+//! All answers are derived from the board, the daemon's shared state, in which the data path lists each resource's
+//! clients and the workload supervisor names the guest's process.
 
 use replicator::types::{DiskIndex, GuestPhase, Instant, ResourceId, Role};
 

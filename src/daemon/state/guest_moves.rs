@@ -1,4 +1,8 @@
-//! What this host remembers of guests that come and go.
+//! Publishes what this host remembers about guests that have moved to or from it, for the decisions on failback.
+//!
+//! A guest's [`Trial`] says whether it has just arrived, failed to start, or was running when it left. If a guest does
+//! not start on its new host, the old host takes it back only if it had been running there. A [`Departure`] says why
+//! the guest has left. Both are stored in the state directory, and copied to the board, the daemon's shared state.
 
 use std::sync::Arc;
 
@@ -11,7 +15,8 @@ use super::placement::PlacementFile;
 use twinblk_host::config::ResourceConfig;
 use twinblk_policy::guests::Trial;
 
-/// Told by commands that move a resource, by the placement monitor, and at each activation.
+/// Called by commands that move a resource, by the placement monitor, and whenever this node becomes Primary (an
+/// *activation*).
 pub(crate) struct GuestMoves {
     publisher: Publisher<subject::Moves>,
     placement_file: Arc<PlacementFile>,

@@ -1,4 +1,8 @@
-//! What the board knows about `after` and `apart-from`, and why a guest has left this host.
+//! The state of the rules between guests, and the durable record of why a guest has left this host.
+//!
+//! `after` delays the start of a guest until other guests run. `apart-from` keeps guests on different hosts. Background
+//! monitors evaluate both rules, and publish a [`RulesBoard`] in the daemon's shared state. An *activation* is one
+//! numbered period in which this node is Primary; `after` is evaluated anew for each.
 
 use replicator::types::ResourceId;
 
@@ -13,7 +17,7 @@ use twinblk_policy::workloads::Separation;
 pub(crate) enum Departure {
     /// The host shut down, and wants it back.
     Shutdown,
-    /// An operator has moved it to a guest that it is to be apart from.
+    /// An operator has moved it to the host of a guest that `apart-from` names, which overrules that rule.
     ByHand,
 }
 

@@ -1,4 +1,8 @@
-//! What the board knows about the copy of a guest's definition, UEFI variables and TPM state.
+//! Publishes whether both hosts have a guest's current definition, UEFI variables and TPM state.
+//!
+//! These files are not on the replicated volume, so the Primary transfers them separately. The result goes to the
+//! board, the daemon's shared state, for `status`. The two queries at the end read from the board which node has the
+//! newest state, and whether a node's heartbeats arrive.
 
 use std::path::PathBuf;
 

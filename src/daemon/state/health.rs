@@ -1,4 +1,7 @@
-//! What this node tells the others about its disks, according to the board. Pure.
+//! Summarises the health of this node's disks for the other nodes. Pure.
+//!
+//! It covers the disk of each replica, and the *voter store*, the file in which this node records its votes. An
+//! [`Ailment`] says whether a disk hangs, fails or is full. The input is the board, the daemon's shared state.
 
 use std::time::Duration;
 

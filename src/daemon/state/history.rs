@@ -131,7 +131,7 @@ fn start(file: HistoryFile) -> io::Result<SyncSender<Request>> {
 
 /// Writes all waiting lines at once, until it is stopped or the senders are gone.
 fn write_all(mut file: HistoryFile, requests: &Receiver<Request>) {
-    let mut well = true;
+    let mut is_writable = true;
     while let Ok(first) = requests.recv() {
         let mut lines = Vec::new();
         let mut stop = None;
@@ -142,9 +142,9 @@ fn write_all(mut file: HistoryFile, requests: &Receiver<Request>) {
             }
         }
         match file.append(&lines) {
-            Ok(()) => well = true,
-            Err(error) if well => {
-                well = false;
+            Ok(()) => is_writable = true,
+            Err(error) if is_writable => {
+                is_writable = false;
                 tracing::warn!(%error, "the history cannot be written, and is kept in memory only");
             }
             Err(_) => {}

@@ -1,5 +1,13 @@
-//! What the board knows about the two hooks that can veto. [`twinblk_policy::fencing`] decides which guests wait for the
-//! hook `fence`.
+//! The state of the two administrator's hooks that can veto a failover, as part of the board (the daemon's shared
+//! state).
+//!
+//! `pre-promote` runs before this node becomes Primary, and may refuse. Each call answers one numbered *question* of
+//! the consensus controller.
+//!
+//! `fence` powers the peer off. If it is installed, a guest that this node takes over *owes* a fence: it starts only
+//! when a *witness*, such as the hook or an operator, has confirmed that the peer is dead. [`twinblk_policy::fencing`]
+//! decides which guests owe one. The debt belongs to one *activation*, a numbered period in which this node is Primary,
+//! and is *void* if the guest already runs here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,5 +1,9 @@
 //! How close the leases of this node came to expiring since this process started. Pure, and only for people: no
 //! decision depends on it.
+//!
+//! A Primary serves only while it holds a lease, which the peer extends by answering each heartbeat (*beacon*). The
+//! *margin* is the time that was left on a lease when it was extended, and a *gap* is the time between two answered
+//! beacons. From these, `status` suggests the fastest `[quorum] timing` that this network tolerates.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -123,11 +127,11 @@ impl LeaseMargin {
 fn suggested(gap: Duration, longest: Duration, timeout: Duration, now: &Timing) -> TimingProfile {
     let late = gap.saturating_sub(now.beacon) * 2;
     let late = late.max(longest.saturating_sub(now.beacon));
-    let bears = |it: &TimingProfile| {
+    let tolerates_delay = |it: &TimingProfile| {
         let timing = timing(*it);
         timing.beacon + late <= timing.suspicion && timeout <= timing.suspicion
     };
-    let found = PROFILES.into_iter().find(bears);
+    let found = PROFILES.into_iter().find(tolerates_delay);
     found.unwrap_or(TimingProfile::Relaxed)
 }
 

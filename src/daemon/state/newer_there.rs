@@ -36,7 +36,8 @@ const KIND: Kind<BTreeMap<String, String>> =
 #[derive(Debug, Default)]
 pub(crate) struct NewerThere(Stored<BTreeMap<String, String>>, Guarded<Tellings>);
 
-/// How often the peer has told of newer data unasked.
+/// Counts the peer's unsolicited reports of newer data. An answer of the peer is ignored if this count has changed
+/// since the question, since the answer may be older than such a report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tellings(u64);
 

@@ -1,4 +1,6 @@
-//! The controller's replies to orders, until their clients fetch them.
+//! Buffers the results of orders, such as `primary` or `move`, until the client's thread fetches them.
+//!
+//! The controller, the consensus logic that decides who is Primary, answers an order asynchronously on its own thread.
 
 use std::collections::VecDeque;
 

@@ -18,6 +18,11 @@
 //! Invariant: a file that cannot be read, or is of a newer version, never counts as "nobody chose", and is never
 //! overwritten. Every resource then stays where it is until `up` names it, and again after each restart, until
 //! somebody removes the file.
+//!
+//! A resource may have a preferred node, to which it fails back automatically. An operator's `move` or `primary`
+//! against that preference leaves a [`Mark`] (`away`, `here`), which suspends failback. `went` lines are the times of
+//! recent failbacks, which limit their rate. `came`, `failed` and `ran` form a guest's [`Trial`]: it has just arrived,
+//! could not be started, or was running when it left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,5 +1,12 @@
 //! What the hosts report to each other: which workloads operators have stopped, the cluster stop, and which state
 //! files cannot be written.
+//!
+//! A workload is a guest or a service. An *intent* is an operator's last `start` or `stop` of one. Intents are durable
+//! and are merged with the peer's, so that a failover does not start a workload that was stopped. A *cluster stop*
+//! shuts all workloads down on both hosts, with failover switched off.
+//!
+//! The state is on the board, which the daemon's threads share. Whenever `news` grows there, a monitor exchanges a
+//! [`PowerReport`] with the peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -69,6 +76,7 @@ impl PowerBoard {
         has_report && (self.intents).is_unconfirmed(resource, &self.offered, &self.peer)
     }
 
+    /// What keeps the workload from being started automatically, if anything does.
     pub(crate) fn hold(&self, id: ResourceId, resource: &str) -> Hold {
         let is_switched_off = self.intents.is_switched_off(resource);
         if self.stays_off(resource) && !is_switched_off {

@@ -1,4 +1,7 @@
-//! What the board knows about the privileges and the certificate of this process, and about what it lacks.
+//! Publishes for `status` what this daemon process runs without, and when its NBD certificate is valid.
+//!
+//! The daemon starts even if it gets no real-time priority, or cannot bind an optional address. Each such [`Lack`] is
+//! shown as a problem.
 
 use std::net::SocketAddr;
 use std::ops::Range;

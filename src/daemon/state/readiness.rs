@@ -1,4 +1,8 @@
 //! What this node knows about its readiness for a guest or service, and its record of a failed live migration.
+//!
+//! *Readiness* is whether a host could start a guest or service in a failover, or receive it by live migration. A
+//! monitor on each host checks that regularly, and puts its findings on the board, the daemon's shared state. The
+//! functions here collect them, together with those that the peer has reported.
 
 use twinblk_api::{Code, Problem, ReadinessReport};
 

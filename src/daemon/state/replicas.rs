@@ -1,4 +1,10 @@
-//! What the snapshots say about the two replicas of a resource.
+//! Answers questions about the two replicas of a resource, above all whether a verify has found differences that are
+//! still unrepaired.
+//!
+//! A [`Snapshot`] is a copy of the state of the resource's replication engine. The engine knows only the verifies and
+//! resyncs since it was started. So its result is combined with three fields of the daemon's shared state
+//! ([`ResourceBoard`]): `found`, the stored result of an earlier verify; `peer_found_at`, when the peer last reported
+//! differences; and `settled`, when the peer last reported that the copies are equal. The newest knowledge wins.
 
 use replicator::engine::{Snapshot, VerifyEnd};
 use replicator::types::{Instant, ReplicationState, ResourceId, Role};
@@ -86,6 +92,7 @@ pub(crate) fn is_target(engine: &Snapshot) -> bool {
     )
 }
 
+/// Whether this node is Primary of `resource` according to both the data path and the consensus controller.
 pub(crate) fn serves(board: &BoardState, resource: &ResourceConfig) -> bool {
     let shard = board.shard_state(resource.id());
     let controller = board.controller_state(resource.id());

@@ -3,6 +3,10 @@
 //!
 //! The rest of the configuration stays as it was read at the start. Readers get handles, so that an order under way
 //! keeps the configuration that it began with.
+//!
+//! Each resource also has the end of its *lease* here: the time until which this node may serve as Primary without
+//! hearing from the peer. The beacon thread, which exchanges heartbeats, writes it. The *shard* (the data path's event
+//! loop) and the *guardians* (processes that stop a guest whose lease has expired) enforce it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +22,7 @@ use twinblk_host::config::ResourceConfig;
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
     known: RwLock<Known>,
-    /// See [`ShardSetup::lease_changes`](twinblk_datapath::api::ShardSetup::lease_changes).
+    /// Incremented after each change of a lease. The shards read the leases again only then.
     pub(crate) lease_changes: Arc<AtomicU64>,
     /// Resources whose data on this node is being discarded by an `invalidate` that a client waits for.
     pub(crate) invalidating: Mutex<BTreeSet<ResourceId>>,

@@ -1,4 +1,8 @@
 //! The handle by which the daemon's threads reach the data path, and read what it has published.
+//!
+//! The data path consists of *shards*: event loop threads, each of which does the disk and network I/O of some
+//! resources. An *engine* is the replication state machine of one resource in a shard. Commands are queued, and their
+//! results appear in the daemon's shared state through [`Attachments`] and [`EngineStatus`].
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -42,7 +46,7 @@ impl Shards {
         self.running.get()
     }
 
-    /// See [`ShardSetup::silent_paths`].
+    /// A bit for each address of this node that the peer's heartbeats no longer reach, although they reach others.
     pub(crate) fn silent_paths(&self) -> &Arc<AtomicU8> {
         &self.silent_paths
     }

@@ -1,4 +1,8 @@
-//! What the board knows about the named snapshots of a resource, and who has reserved it.
+//! Publishes the work in progress on a resource's named snapshots (those of `twinadm snapshot`) on the board, the
+//! daemon's shared state.
+//!
+//! This keeps two snapshots of one resource from being taken at once, and wakes the background monitors when the stored
+//! records change. It also records which process has *reserved* the resource for its own use, as a restore does.
 
 use std::time::Duration;
 

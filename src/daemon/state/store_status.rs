@@ -1,4 +1,7 @@
-//! What the board knows about the voter store.
+//! Publishes the state of the *voter store* on the board, the daemon's shared state.
+//!
+//! The voter store is the file in which this node durably records its votes and the agreed state of each resource. A
+//! node whose store fails, hangs or is full cannot vote, so `status` and the other nodes are told of that.
 
 use std::time::Duration;
 
@@ -56,6 +59,7 @@ impl StoreStatus {
         self.0.publish(|step| *step.store_full() = why);
     }
 
+    /// Records how long a test write of all records has taken.
     pub(crate) fn note_test(&self, took: Duration) {
         self.0.publish(|step| *step.vote_took() = Some(took));
     }

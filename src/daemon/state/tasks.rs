@@ -1,4 +1,7 @@
-//! The state of `daemon::operations`, which alone changes it.
+//! The in-memory state of tasks: long changes to resources, such as a restore, that have a durable record. Some names
+//! call them operations. Only `crate::tasks` changes this state.
+//!
+//! [`TaskBoard`] is the part on the board, the state that all threads of the daemon read. [`TaskClaims`] has the locks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,13 +37,15 @@ pub(crate) struct TaskClaims {
     pub(crate) writer: Guarded<(u64, u64)>,
     /// Ids of the records that a thread of this process works on.
     pub(crate) held: Guarded<BTreeSet<String>>,
-    /// Operations that are being admitted, and moves.
+    /// Tasks that are being checked for conflicts and have no record yet, and moves, which never get one.
     pub(crate) starting: Guarded<Vec<TaskRecord>>,
-    /// The resources that are locked for their incomplete volumes.
+    /// The resources that are closed to clients, because a restore or rollback has left their volumes half written.
     pub(crate) locked: Guarded<BTreeSet<String>>,
-    /// The resources that a shard has locked for the marker in this volume, until they have a record.
+    /// The resources that the data path has locked by itself, because it found the marker of a half-written volume in
+    /// the given volume. They stay here until they have a record.
     pub(crate) half_written: Guarded<BTreeMap<ResourceId, VolumeId>>,
-    /// Reports that would let the peer into `in_sync`.
+    /// The data path's reports that the peer has caught up. They are held back until the peer knows of half-written
+    /// volumes and started guests, since it may take over once it counts as in sync.
     pub(crate) deferred_adds: Guarded<BTreeMap<ResourceId, EngineReport>>,
 }
 

@@ -4,6 +4,11 @@
 //! [`WorkloadHandle::receive`] for each workload, and publishes the outcome as `GuestBoard::shown`.
 //!
 //! The lock of the requests is taken before the board's.
+//!
+//! The supervisor is the thread that runs the state machine of each workload. The *board* is the daemon's shared state,
+//! on which commands wait for the outcome. A *turn* is the exclusive right of one `start`, `stop` or `restart` command
+//! to a workload. A `ticket` is the number of one live migration, and an *activation* is one numbered period in which
+//! this node is Primary.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

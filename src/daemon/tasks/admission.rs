@@ -1,4 +1,9 @@
-//! Lets an operation begin once no conflicting one runs on either host.
+//! Lets a task (a long change to a resource, such as a restore) begin once no conflicting task runs on either host.
+//!
+//! There is no lock that spans both hosts. Instead a host first *announces* its task in an in-memory list, then fetches
+//! the peer's records and announcements, and records its task only if none of them conflicts. Of two hosts that begin
+//! at once, at least one sees the other's announcement, withdraws its own, and retries. If the peer does not answer,
+//! the records that this host already has decide.
 
 use std::time::Duration;
 
@@ -21,12 +26,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// When both nodes have backed off, the first one retries sooner, and wins.
 const RETRY_INTERVAL_FIRST: Duration = Duration::from_millis(10);
 
-/// What happens once nothing is in the way.
+/// What happens to a task once nothing conflicts with it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
+    /// It gets a record.
     Record,
     /// For a move, which leaves nothing to resume, and must not wait for a failing peer.
     AnnounceOnly,
+    /// Nothing, for a dry run. The task is not announced either.
     CheckOnly,
 }
 
@@ -46,6 +53,8 @@ impl Drop for Announcement<'_> {
     }
 }
 
+/// Waits until `new` may begin, and sends the client progress lines meanwhile. Refuses after `timeout`, or at once if
+/// another task has left the volumes half written.
 pub(super) fn admit<'a>(
     context: TaskContext<'a>,
     new: &TaskRecord,
@@ -101,6 +110,8 @@ pub(crate) fn check_unpinned(board: &Board, resource: &str) -> Result<(), ErrorR
     obstacle(&new, &records, &[]).map_or(Ok(()), |(_, other)| Err(text::excluded(&new, other)))
 }
 
+/// How long `new` waits for `other`: longer if `other` is a recovery or has lost its process, since it then ends by
+/// itself.
 fn default_wait(new: &TaskRecord, other: &TaskRecord) -> Duration {
     let has_ended = |pid| !ProcessStat::of(pid).is_ok_and(|it| !it.is_ending);
     match other.is_recovery || other.node == new.node && other.pid.is_some_and(has_ended) {
@@ -109,6 +120,8 @@ fn default_wait(new: &TaskRecord, other: &TaskRecord) -> Duration {
     }
 }
 
+/// Checks for conflicts once, and returns the task that is in the way. If there is none, [`Mode::Record`] records `new`
+/// in the same step.
 fn attempt(
     context: TaskContext<'_>,
     new: &TaskRecord,
@@ -137,7 +150,7 @@ fn attempt(
     })
 }
 
-/// Also merges the peer's records. Without an answer, those that this node has already decide.
+/// The tasks that the peer has announced; none if it does not answer. Also merges the peer's records.
 fn starting_on_peer(context: TaskContext<'_>, timeout: Duration) -> Vec<TaskRecord> {
     let mut wait = Wait::new(timeout).slow();
     loop {

@@ -2,6 +2,9 @@
 //!
 //! A task is three files in the state directory: `ID.json` says what it is, `ID.log` is its output, and the command
 //! itself writes `ID.result`. It runs while its log is locked, so it outlasts a restart of the daemon.
+//!
+//! This serves `twinadm tasks --start` and other clients that do not stay connected. The worker is the child process
+//! `twinadm worker`. A *query* is a command whose output is returned at once, without a task.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};

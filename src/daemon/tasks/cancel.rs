@@ -7,6 +7,9 @@
 //!
 //! Only `twinadm` and the children that hold its lock are killed. An `lvcreate` finishes, since it may have suspended a
 //! device.
+//!
+//! A task is a long command, such as a backup or a restore, with a durable record. It counts as running while its
+//! `twinadm` process holds a `flock` on the task's lock file or log.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -92,6 +95,7 @@ pub(crate) fn end_backups(daemon: &Daemon, cause: Cause, progress: &mut Progress
     }
 }
 
+/// Sends SIGINT to `tasks`, kills those that do not end in time, and notes `cause` in their records.
 fn end(
     daemon: &Daemon,
     tasks: &[RunningTask],

@@ -1,6 +1,10 @@
-//! The locks that running commands hold on each resource. The board only shows them.
+//! The in-memory locks that running commands hold on each resource of this host.
 //!
-//! The lock of this table is taken before the board's.
+//! There are two. The exclusive *claim* serialises `up`, `down`, `attach` and `detach`. The [`Passage`] keeps commands
+//! that suspend writes apart from those that give up the Primary role.
+//!
+//! Each change is copied to the board, the state that the daemon's threads share, but only for others to read. The
+//! mutex of this table is taken before the board's.
 
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};

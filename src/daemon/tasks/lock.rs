@@ -1,4 +1,11 @@
-//! Keeps guests and clients away from a resource with incomplete volumes. Only a process with a reservation gets in.
+//! Keeps guests and clients away from a resource whose volumes are *incomplete*: a restore or a rollback has begun to
+//! overwrite them, and has not finished.
+//!
+//! The durable record of that task lists the incomplete volumes. This module makes the locks follow the records: the
+//! data path (the *shard*) admits only the process that has reserved the resource, and the guest is kept off.
+//!
+//! A half-written volume also has a *marker* in its first block. A shard that finds one at a promotion locks the
+//! resource by itself, which protects the volume even if the records are lost.
 
 use std::collections::BTreeSet;
 
@@ -107,7 +114,7 @@ pub(crate) fn enforce(daemon: &Daemon, shards: &Shards, name: &str) {
     }
 }
 
-/// Makes the locks follow the records.
+/// Locks exactly those resources for which a record lists incomplete volumes.
 pub(super) fn enforce_all(daemon: &Daemon, shards: &Shards) {
     let mut present = daemon.operations().locked.lock();
     let records = store::records(&daemon.board);
@@ -115,7 +122,8 @@ pub(super) fn enforce_all(daemon: &Daemon, shards: &Shards) {
     let wanted: BTreeSet<_> = locks.map(|it| it.resource.clone()).collect();
     for name in present.symmetric_difference(&wanted) {
         let (resource, locked) = (ResourceId::of_name(name), wanted.contains(name));
-        // A record has taken the shard's finding over. Recorded later, that could stop the guest of a complete volume.
+        // A record now covers any marker that the shard has reported. If that report got its own record later, it
+        // could stop the guest of a volume that is complete by then.
         daemon.operations().half_written.lock().remove(&resource);
         shards.send(ShardCommand::Lock { resource, locked });
         let request = match locked {

@@ -1,17 +1,21 @@
-//! The records of long changes to resources. [`twinblk_policy::operations`] makes the decisions.
+//! Records long changes to resources, such as a restore or a resize, so that two of them do not conflict, and an
+//! interrupted one is not forgotten. [`twinblk_policy::tasks`] makes the decisions.
+//!
+//! Such a change is a *task*, which some names call an *operation*. Its `TaskRecord` is durable, and known to both
+//! hosts.
 //!
 //! | file | job |
 //! |---|---|
 //! | `store.rs` | keeps the records durable, and notices dead processes |
-//! | `admission.rs` | exclusion across both hosts |
-//! | `claims.rs` | locks that commands hold on a resource of this host |
-//! | `requests.rs` | serves `twinadm` and the peer |
-//! | `gate.rs` | makes an operation of a single request |
+//! | `admission.rs` | lets a task begin once no conflicting one runs on either host |
+//! | `claims.rs` | in-memory locks that commands hold on a resource of this host |
+//! | `requests.rs` | serves the requests of `twinadm` and the peer about tasks |
+//! | `gate.rs` | records a single modifying request as a task |
 //! | `reconcile.rs` | exchanges records with the peer |
-//! | `lock.rs` | keeps clients and guests away from incomplete volumes |
-//! | `undo.rs` | guests that the daemon has paused or frozen |
+//! | `lock.rs` | keeps clients and guests away from half-written volumes |
+//! | `undo.rs` | remembers to resume or thaw guests that the daemon has paused or frozen |
 //! | `guest_pause/` | pauses guests around a restart of the daemon |
-//! | `worker.rs` | starts the worker process |
+//! | `worker.rs` | runs `twinadm worker` for work that may hang |
 //! | `background.rs` | runs commands for clients, and keeps their output |
 //! | `running.rs` | lists what runs on this host |
 //! | `stalls.rs` | marks tasks without progress |

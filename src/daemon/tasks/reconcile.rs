@@ -1,7 +1,13 @@
-//! Exchanges records with the peer. They travel only in answers, since a request is too short for them.
+//! Exchanges task records with the peer, so that each host knows which long changes run or were interrupted on the
+//! other.
 //!
-//! Invariant: a node that may be promoted without force knows the incomplete volumes of its replica. The Primary waits
-//! for it before it writes to them, before the peer joins `in_sync`, and before a replaced peer gets its vote.
+//! This matters most for *incomplete* volumes, which a restore or rollback has only half overwritten: after a failover,
+//! the peer must not serve them. Records travel only in answers, since a request is too short for them. To send its
+//! records, a node asks the peer to fetch them.
+//!
+//! Invariant: a node that may be promoted without force knows the incomplete volumes of its replica. So the Primary
+//! waits for the peer to record them before it writes to them, before the peer joins `in_sync` (the replicas that the
+//! voters allow to take over), and before a replaced peer gets its vote.
 
 use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
 use twinblk_api::{Code, ErrorReport, TaskKind, TaskList, TaskRecord, TaskRequest};
@@ -24,8 +30,9 @@ pub(crate) enum PeerError {
     NoAnswer(String),
 }
 
+/// Whether the peer's heartbeats (beacons) arrive.
 pub(crate) fn is_peer_seen(daemon: &Daemon, board: &BoardState) -> bool {
-    (board.node.as_ref()).is_some_and(|node| node.voters[daemon.peer().index()].seen)
+    crate::state::guest_state::is_heard(board, daemon.peer())
 }
 
 /// The records of this node.
@@ -107,6 +114,7 @@ fn note_peer_away(daemon: &Daemon) {
     });
 }
 
+/// Whose records decide which volumes of the resource `name` are incomplete, by the roles of the two nodes.
 fn authority(context: TaskContext<'_>, theirs: &TaskList, name: &str) -> Authority {
     let Some(id) = context
         .daemon
@@ -133,6 +141,7 @@ fn authority(context: TaskContext<'_>, theirs: &TaskList, name: &str) -> Authori
     standing.authority()
 }
 
+/// Whether the peer is in `in_sync` of the newest view, the cluster state that the voters have agreed on.
 fn counts_on_peer(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
     let view = board
         .controller_state(id)

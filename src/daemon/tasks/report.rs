@@ -1,4 +1,8 @@
-//! Operations in `status` and `events2`.
+//! Shows tasks in `status` and `events2`. A task, or operation, is a long change to a resource with a durable record.
+//!
+//! [`with_operations`] also adds the other sections that only a client's `status` has: workloads, compression, disk
+//! speeds, network paths and durability. The *scratch resource* is a temporary one on which `twinadm qualify` stages
+//! failures, so it is hidden from hooks and notifications.
 
 use twinblk_api::{Event, EventKind, Status, TaskRecord};
 
@@ -60,6 +64,7 @@ pub(crate) fn with_operations(
     status
 }
 
+/// The `exists` events with which `events2` begins: one for each unfinished task.
 pub(crate) fn existing(records: &[TaskRecord], unix_millis: u64) -> impl Iterator<Item = Event> {
     let unfinished = records.iter().filter(|it| it.is_unfinished());
     unfinished.map(move |it| event(EventKind::Exists, it, unix_millis))

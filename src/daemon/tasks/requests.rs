@@ -1,4 +1,15 @@
-//! Serves the requests about operations.
+//! Serves the requests by which `twinadm` and the peer read and change task records.
+//!
+//! A task, or operation, is a long change to a resource, such as a restore. `twinadm` does the work, and the daemon
+//! keeps the durable record:
+//!
+//! | request | effect |
+//! |---|---|
+//! | `Begin` | waits until no conflicting task runs on either host, then records the task |
+//! | `Update` | records its step, its half-written (`incomplete`) volumes, what must be undone, or its end |
+//! | `Abandon` | gives up an interrupted task |
+//! | `List`, `Refresh` | returns the records; `Refresh` first merges those of the peer |
+//! | `Background`, `Probe` | runs a command in a child process |
 
 use std::time::Duration;
 
@@ -66,6 +77,7 @@ pub(crate) fn answer(
     Ok(Reply::Operations(Box::new(list)))
 }
 
+/// Validates a client's new record, and makes it one of this node.
 fn checked(
     context: TaskContext<'_>,
     operation: TaskRecord,
@@ -91,6 +103,8 @@ fn checked(
     Ok(new)
 }
 
+/// Applies `changes` to a running task of this node. Changes on which a recovery depends must become durable, and newly
+/// incomplete volumes must be known to the peer, before the client may go on.
 fn update(context: TaskContext<'_>, id: &str, changes: &[TaskChange]) -> Result<(), ErrorReport> {
     use TaskChange::{Data, Incomplete, Step, Undo};
     let TaskContext { daemon, .. } = context;
@@ -113,7 +127,8 @@ fn update(context: TaskContext<'_>, id: &str, changes: &[TaskChange]) -> Result<
         true => store::commit(daemon, edit)?,
         false => store::note(daemon, edit),
     }
-    // After the record: a move that begins later sees it.
+    // A guest must not be frozen during a move. This check follows the record, so a move that begins later sees the
+    // freeze and waits for it.
     let freezes =
         has(|it| matches!(it, Undo(all) if all.iter().any(|it| it.action == UndoAction::Thaw)));
     if freezes && !is_freezing(own) && is_changing_role(context, &own.resource) {

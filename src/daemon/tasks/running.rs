@@ -1,6 +1,10 @@
 //! The tasks that run on this host, each with the lock that keeps it running.
 //!
 //! One process may have several: `tasks --start -- snapshot clone` is a background task that records two operations.
+//!
+//! A task is a long command. It has a record either as an *operation*, which excludes conflicting changes on both
+//! hosts, or as a *background task*, which the daemon has started for a client. Its process holds a `flock` while it
+//! lives. Cancelling and stall detection use this list.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,11 @@
-//! Samples the tasks of this host, and marks those without progress. The peer learns of that with the records.
+//! Detects tasks (long commands such as backups) that make no progress, and marks their records, so that `status` warns
+//! on both hosts.
 //!
-//! A `twinadm` reports through its lock file what the kernel cannot show: the file's text is what it waits for on
-//! purpose, and its time is a heartbeat.
+//! A monitor calls [`StallWatch::check`] regularly. It samples the [`Signs`] of life of each task: its step, the bytes
+//! copied, and the state of its process in `/proc`. A [`StallTimer`] judges them.
+//!
+//! A `twinadm` reports through its lock file what the kernel cannot show: the file's text says what it waits for on
+//! purpose, and the file's modification time is a heartbeat.
 
 use std::collections::BTreeMap;
 use std::fs;

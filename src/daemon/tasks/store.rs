@@ -1,4 +1,11 @@
-//! Keeps the records in `operations.json` of the state directory, and on the board.
+//! Keeps the records of tasks (long changes to resources, also called operations) in `operations.json` of the state
+//! directory, and publishes them on the board, the in-memory state that the daemon's threads share.
+//!
+//! A task runs as long as it has an owner: a `twinadm` process that locks the task's file in the run directory, or a
+//! thread of the daemon with a [`Hold`]. [`reap`] marks a task without an owner as interrupted.
+//!
+//! A record also lists the volumes that its task has half overwritten. So if the file is unreadable, every volume is
+//! locked until recovery has checked it for the marker that a half-written volume has in its first block.
 
 use std::fs::{self, DirBuilder, File};
 use std::hash::{BuildHasher, RandomState};

@@ -1,4 +1,7 @@
-//! Refusals and problems that are about operations.
+//! Words the refusals and the `status` problems that are about tasks.
+//!
+//! A task is a long change to a resource, such as a restore, and a [`TaskRecord`] is its durable record. A parameter
+//! `lock` is the record of a task that has left volumes half written, and so keeps clients away from them.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{

@@ -1,4 +1,9 @@
-//! Guests that the daemon pauses or freezes for a moment.
+//! Makes sure that a guest is resumed or thawed after a command has paused it or frozen its filesystems, even if the
+//! command fails or the daemon dies.
+//!
+//! Before the change, [`owe`] writes a durable task record of the kind `Cleanup`, and returns a [`Debt`]. The command
+//! settles the debt once it has undone the change. Otherwise the record stays, and a background monitor calls
+//! [`settle`] until the guest runs again.
 //!
 //! Invariant: from before such a change until it is known to be undone, a record names it.
 

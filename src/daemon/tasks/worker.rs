@@ -1,4 +1,7 @@
 //! Starts `twinadm worker` for a job, so that an LVM or a libvirt that hangs cannot block a thread that the daemon needs.
+//!
+//! The worker is a child process. It reads one [`Job`] as JSON from its standard input, and prints its replies as JSON
+//! lines.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::PathBuf;

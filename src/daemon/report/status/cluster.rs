@@ -1,4 +1,8 @@
 //! The part of `status` that is about the node and the voters.
+//!
+//! The voters are the two hosts and the arbitrator. Everything is read from the board, the daemon's shared state. It
+//! has two sources about other nodes: their UDP heartbeats (`voters`), and the results of occasional TCP calls
+//! (`probed`). This file also gathers the problems that the daemon's background checks have published.
 
 use std::sync::Arc;
 
@@ -113,14 +117,16 @@ pub(super) fn cluster_status(
     }
 }
 
-/// They end with its heartbeats, since nothing is known about a silent host.
+/// The alarms that other nodes have reported. They are dropped when a node's heartbeats stop, since nothing is known
+/// about a silent host.
 fn alarms_of_peer(board: &BoardState) -> impl Iterator<Item = &Problem> {
     let voters = board.node.iter().flat_map(|node| &node.voters);
     let seen = voters.zip(&board.probed).filter(|(voter, _)| voter.seen);
     seen.flat_map(|(_, probed)| &probed.alarms)
 }
 
-/// Whether the problem is the lock of a removed resource. No resync or restore ends that, only the removal of the copy.
+/// Whether `problem` reports half-written volumes of a resource that has been removed. It is hidden, since its advice
+/// is wrong there: no resync or restore ends it, only the removal of the replica.
 fn locks_left_over(board: &BoardState, problem: &Problem) -> bool {
     let id = problem.resource.as_deref().map(ResourceId::of_name);
     let known = id.and_then(|it| board.resources.get(&it));

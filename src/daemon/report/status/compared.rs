@@ -1,4 +1,7 @@
 //! The results of resyncs and verifies, for `status`.
+//!
+//! The input is a [`Snapshot`], a copy of the state of the resource's replication engine. The engine addresses all
+//! volumes of a resource as one range of blocks, the *row*, so its results are split up by volume here.
 
 use std::num::NonZeroU64;
 

@@ -1,4 +1,8 @@
-//! The status of a guest as one node sees it.
+//! The status of a resource's guest or service as one node sees it.
+//!
+//! The input is the board, the daemon's shared state: `shown` is what this node's workload supervisor has last
+//! published about the guest, and the *view* is the voters' decision on which node is Primary. If that is the peer, the
+//! guest's state is "unknown", and the reasons shown say why this node could not start it in a failover.
 
 use replicator::types::{GuestPhase, View};
 use twinblk_api::{Code, GuestObstacle, GuestStateStatus, GuestStatus, Problem};

@@ -1,4 +1,11 @@
-//! Assembles `status` from what the controller, the shard and the configuration say. Pure.
+//! Assembles the answer to `twinadm status` from the configuration and the *board*, the daemon's shared state. Pure.
+//!
+//! For each resource, the board (`known`) has copies of the state of two parts. The *controller* is the consensus
+//! logic; its *view* is the voters' numbered decision on who is Primary and which replicas are in sync. The *shard* is
+//! the data path's event loop; its *engine* is the replication state machine, with DRBD's roles and disk states.
+//!
+//! An engine treats all volumes of a resource as one address space, the *row*. So figures that exist only for the whole
+//! resource are shown with its first volume (`nr == 0`). A block is *marked* if it is dirty in the resync bitmap.
 
 mod client_errors;
 pub(crate) mod cluster;
@@ -484,10 +491,10 @@ fn peer_status(
     let peer = context.node.peer();
     let connection = engine.map_or(ConnectionState::StandAlone, |it| it.connection);
     let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
-    let told = board
+    let snapshot_age = board
         .node_at
         .map_or(Duration::ZERO, |at| moment.now.since(at));
-    let claim = known.controller.as_ref().and_then(|it| it.peer);
+    let peer_report = known.controller.as_ref().and_then(|it| it.peer);
     PeerStatus {
         node: context.config.node_name(peer).to_owned(),
         connection,
@@ -502,13 +509,13 @@ fn peer_status(
         last_seen_seconds: voter
             .and_then(|voter| voter.last_seen)
             .filter(|_| connection != ConnectionState::Connected)
-            .map(|ago| (ago + told).as_secs_f64()),
+            .map(|ago| (ago + snapshot_age).as_secs_f64()),
         disconnected_seconds: engine
             .and_then(|it| it.disconnected_at)
             .map(|at| moment.now.since(at).as_secs_f64()),
         degraded_seconds: moment.seconds_since(known.times.degraded),
-        up: claim.map(|it| it.up),
-        serves: claim.map(|it| it.active),
+        up: peer_report.map(|it| it.up),
+        serves: peer_report.map(|it| it.active),
         sync_paused: engine.is_some_and(|it| it.peer_sync_paused),
         refused: engine.and_then(|it| it.refused).map(refusal_words),
         refused_until: engine
@@ -600,7 +607,7 @@ fn peer_volume_status(
         it.full && it.ended.is_some() && after.is_some_and(|at| it.began >= at)
     });
     // The other node found differences while it served, later than anything that this node knows.
-    let told = known.peer_found_at.is_some()
+    let peer_found_later = known.peer_found_at.is_some()
         && engine.is_none_or(|it| learnt_at(it) <= known.peer_found_at);
     PeerVolumeStatus {
         volume: volume.id.0,
@@ -640,7 +647,7 @@ fn peer_volume_status(
             .filter(|it| (it.end.is_none() || is_finding_unrecorded(known)) && nr == 0)
             .map(|it| verify_status(it, known, engine)),
         last_verify: verify
-            .filter(|_| !told)
+            .filter(|_| !peer_found_later)
             .and_then(|it| {
                 let all = last_verify(it, it.end?, moment);
                 Some(match own {
@@ -654,7 +661,7 @@ fn peer_volume_status(
                 tells || known.found.is_none()
             })
             .or_else(|| known.found.clone().filter(|_| nr == 0))
-            .filter(|it| told || is_clean(it) || !(copied_since || settled)),
+            .filter(|it| peer_found_later || is_clean(it) || !(copied_since || settled)),
     }
 }
 

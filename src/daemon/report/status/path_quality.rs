@@ -1,4 +1,8 @@
 //! Describes what the probes show of each network path, such as a direct link that loses a tenth of its packets.
+//!
+//! A path is one configured address of another node. The daemon sends probe packets over each path, and grades it by
+//! loss, outages and round-trip time. Replication prefers the path with the best grade. This file turns the grades into
+//! figures and problems for `status`.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,8 @@
 //! The workloads of both hosts, the cluster stop, and what the hosts have not agreed on, in `status`.
+//!
+//! A workload is a guest or a service. The hosts exchange reports with the states of their workloads, and with the
+//! *intents*: each operator's `start` or `stop`, which a failover has to respect. `board.power` has this host's side
+//! and the peer's last report.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

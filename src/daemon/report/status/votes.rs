@@ -1,4 +1,8 @@
-//! Which voters have lost their vote on a resource.
+//! Finds the voters (the two hosts and the arbitrator) that have lost their vote on a resource.
+//!
+//! A voter keeps its promises in a file, its *store*. The *view*, the resource's agreed state, records the identity of
+//! each voter's store. A voter that answers with another store (`forgot`) may have forgotten promises, so its vote does
+//! not count until it is readmitted.
 
 use replicator::types::{NodeId, View, VoterSet};
 

@@ -1,4 +1,11 @@
-//! What the board knows about the guest or service of a resource.
+//! The state of one resource's guest or service on the *board*, the in-memory state that the daemon's threads share.
+//!
+//! Commands (*orders*) write what they want here, the workload supervisor writes what it sees ([`GuestShown`]), and
+//! `status` and the monitors read both.
+//!
+//! An *activation* is one period in which this node is Primary. It begins with a *view*, a numbered decision of the
+//! voters. If the peer was Primary before it, or acknowledged writes may be missing (it is *lossy*), a guest process
+//! from an earlier activation has stale memory and must not continue.
 
 use replicator::types::{GuestPhase, ViewNumber};
 use twinblk_api::GuestObstacle;
@@ -16,13 +23,13 @@ use twinblk_policy::guests::{Arrival, Fault, Fence, PrimaryChange, Shortage, Sto
 pub(crate) struct GuestBoard {
     /// This node's newest activation.
     pub(crate) activation: Option<ActivationBoard>,
-    /// What is known in that activation about the guest on the other host.
+    /// How this node knows, in that activation, that the guest no longer runs on the other host.
     pub(crate) fence: Fence,
     /// What the orders under way want: whether and how the guest must stop.
     pub(crate) stop: Stop,
     /// Number of orders under way that want the guest stopped.
     pub(crate) stoppers: usize,
-    /// Grows with each new wish to stop the guest.
+    /// Serial number of the stop request. It grows whenever `stop` changes from none to some.
     pub(crate) stop_request_id: u64,
     /// The guest was on this node, or about to start here, when one of these orders began.
     pub(crate) ran: bool,
@@ -30,8 +37,7 @@ pub(crate) struct GuestBoard {
     pub(crate) shown: Option<GuestShown>,
     /// What this node remembers of earlier attempts to run the guest; `None` before the first look.
     pub(crate) trial: Option<Trial>,
-    /// Whether the resource goes back to the peer because the guest does not start here; `None`: that is not the
-    /// question.
+    /// Set if the guest does not start here: whether the resource goes back to the peer for that reason.
     pub(crate) way_back: Option<WayBackShown>,
     /// Number of orders that moved the resource away and wait until its guest runs there.
     pub(crate) awaited: usize,
@@ -53,7 +59,7 @@ pub(crate) struct GuestBoard {
     pub(crate) harmless_unconnected: Option<Unconnected>,
     /// Whether both hosts have its definition, UEFI variables and TPM state.
     pub(crate) state_copy: StateCopy,
-    /// How it stands to other guests, and why it has left this host.
+    /// The state of its start order and anti-affinity rules, and why it has left this host.
     pub(crate) rules: RulesBoard,
     /// Whether this host could run it.
     pub(crate) readiness: twinblk_api::ReadinessReport,
@@ -132,11 +138,11 @@ pub(crate) struct GuestShown {
     pub(crate) freezer: Option<&'static str>,
     /// Somebody switched the guest off by hand, so it stays off.
     pub(crate) off_by_hand: bool,
-    /// That is not recorded yet, so the other host would start it.
+    /// The guest was switched off by hand, but that is not recorded yet, so the other host would start it.
     pub(crate) is_switched_off: bool,
     /// libvirt would restore saved memory at its next start.
     pub(crate) has_saved_memory: bool,
-    /// That memory may be older than the volumes, so it cannot start.
+    /// The saved memory may be older than the volumes, so the guest cannot start.
     pub(crate) is_saved_memory_stale: bool,
     /// The [`GuestBoard::stop_request_id`] after which it was seen that the guest neither runs here nor is about to; `None`: it
     /// may run.
@@ -159,7 +165,7 @@ pub(crate) struct GuestShown {
     pub(crate) build: Build,
     /// The guest could be started here.
     pub(crate) can_start: bool,
-    /// It could not, only because this host has no memory left for it.
+    /// Set if lack of host memory is the only reason why the guest could not be started here.
     pub(crate) shortage: Option<Shortage>,
     /// Why the guest's disk is not this resource, or would not be if it were started.
     pub(crate) astray: Option<Fault>,
@@ -172,10 +178,12 @@ pub(crate) struct GuestShown {
 }
 
 impl GuestBoard {
-    /// Why the volume lacks what the guest wrote last on this node; `None`: it has everything.
+    /// Why the volume lacks what the guest wrote last on this node, as when it wrote to the overlay file of an external
+    /// snapshot; `None` if the volume has everything.
     pub(crate) fn left_out(&self) -> Option<&Fault> {
         let shown = self.shown.as_ref()?;
-        // The file of a guest that is off may be older than the volume, unless the guest ran here since that came.
+        // The overlay of a guest that is off may be older than the volume, unless the guest has run here since the
+        // resource came to this node.
         let ran = self.trial.as_ref().is_some_and(|it| it.ran);
         let wrote = shown.here || shown.went_late || shown.is_past_mirror() && ran;
         shown.astray.as_ref().filter(|_| wrote)

@@ -1,5 +1,8 @@
 //! The board: the newest state of each subject of a node, for all threads to read and to wait for.
 //!
+//! The board is one struct behind a mutex and a condition variable. A *subject* is a group of its fields with a single
+//! writer, such as everything that the consensus controller reports, or the state of all guests.
+//!
 //! A [`Board`] only reads. Each subject has one [`Publisher`], which is created with the board, cannot be cloned, and
 //! reaches only the fields that [`subject`] lists for it. One owner holds it, and everybody else calls that owner.
 //!

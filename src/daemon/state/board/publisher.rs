@@ -1,4 +1,8 @@
 //! Write access to one subject of the board.
+//!
+//! The board is the in-memory state that the daemon's threads share, behind one mutex. A *subject* is a group of its
+//! fields. Each subject has exactly one [`Publisher`], so the type system ensures that every field has a single owner.
+//! A [`Step`] is one critical section: readers see all of its changes or none.
 
 use std::marker::PhantomData;
 use std::ops::Deref;

@@ -1,4 +1,14 @@
-//! What the board knows about the node and about each resource.
+//! The content of the *board*: the in-memory state that the daemon's threads share, and from which `status` is made.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | controller | the consensus logic that decides which node may be Primary |
+//! | view | a numbered decision of the voters: who is Primary, and which replicas are in sync |
+//! | lossy | of a view: acknowledged writes may have been lost before it |
+//! | voter store | the file in which this node keeps its votes and views |
+//! | activation | one period in which this node is Primary |
+//! | shard, engine | an event loop of the data path; the replication state machine of one resource in it |
+//! | snapshot | a copy of the state of the controller, a shard or an engine, unless it is a named or an LVM snapshot |
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -248,8 +258,8 @@ impl ResourceBoard {
         self.had_ended_replica = named.is_some() && named == record.replica;
     }
 
-    /// Whether the replica here is of a removed resource. That may not attach: only a view says that a volume, which the
-    /// metadata still name, is gone, and its disks may be gone, too.
+    /// Whether the replica here belongs to a removed resource. Such a replica may fail to attach, since its metadata
+    /// may name volumes or disks that are gone, so the voter store's record counts then.
     pub(crate) fn is_left_over(&self) -> bool {
         let has_failed = (self.shard.as_ref()).is_some_and(|it| it.attach_error.is_some());
         self.controller.as_ref().is_some_and(|it| it.removed)

@@ -1,4 +1,8 @@
-//! Which fields of the board belong to which subject. No field belongs to two.
+//! Assigns each field of the board to one subject, and so to one writer.
+//!
+//! The board is the in-memory state that the daemon's threads share. A *subject* is a marker type for a group of its
+//! fields. Whoever owns the subject's only [`Publisher`] can lock the board, and gets a [`Step`] that can read every
+//! field but write only those listed here. The fields are documented in `BoardState` and `ResourceBoard`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -2,6 +2,9 @@
 //!
 //! The Primary asks for the pause, and keeps the connection of that request open until the interruption has happened.
 //! The Secondary holds its guests until then, so a Primary that gives up or dies has nothing to undo.
+//!
+//! Such a guest is *forwarded*: its NBD connection ends at the Secondary's daemon, which passes its requests on to the
+//! Primary. So an interruption on the Primary could give it I/O errors.
 
 use std::fs::File;
 use std::io;

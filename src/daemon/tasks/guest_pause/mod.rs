@@ -2,6 +2,9 @@
 //! while it ran. `ResumeMonitor` resumes them: in the next process, or in this one if it stays.
 //!
 //! Invariant: from before such a pause until after the resume, a [`Pause`] names the guest.
+//!
+//! Whether a guest needs the pause depends on QEMU's reconnect delay and error policy for each of its disks. A
+//! [`Pause`] is a file in the run directory, so it survives the restart.
 
 pub(crate) mod forwarded;
 
@@ -43,10 +46,7 @@ impl VolumeUse {
         let of_resource = |resource: Arc<ResourceConfig>| {
             let connected = daemon
                 .read(|board| Some(Arc::clone(&board.shard_state(resource.id())?.nbd_clients)))?;
-            let socket =
-                daemon
-                    .config()
-                    .nbd_socket(daemon.node(), daemon.run_dir(), &resource.name);
+            let socket = daemon.nbd_socket(&resource.name);
             Some(Self::of(&resource, &socket, &connected))
         };
         daemon
