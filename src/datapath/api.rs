@@ -8,6 +8,15 @@
 //! controller thread ── ShardCommand ──▶ shard ── ShardEvent ──▶ controller, store thread
 //!                   ── lease: AtomicU64 ─▶       ── ShardSnapshot ─▶ control socket
 //! ```
+//!
+//! | term | meaning |
+//! |---|---|
+//! | shard | an event loop thread, which does all I/O of some resources |
+//! | engine | the replication state machine of one resource; it does no I/O |
+//! | controller | the consensus logic that decides who is Primary; its decisions are numbered *views* |
+//! | lease | the time until which a Primary may answer clients without hearing from its peer |
+//! | row, place | all volumes of a resource as one address space; the position of one volume in it |
+//! | snapshot | a copy of a resource's state, for `status` and commands |
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};

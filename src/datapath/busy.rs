@@ -1,8 +1,9 @@
-//! Tells an engine whose disk is silent whether that disk works for others.
+//! Tells a busy disk from a hung one, so that a replica is not detached merely because its disk is overloaded.
 //!
-//! For example, a backup program fills the queue of a hard disk, and the scheduler holds a guest's write for longer
-//! than `disk-timeout`. Only the kernel's counters tell that from a hang. They are read only while the engine has
-//! doubts, and never wait for the device.
+//! For example, a backup program fills the queue of a hard disk, and the I/O scheduler holds a guest's write for longer
+//! than `disk-timeout`. Only the kernel's counters in sysfs show that the disk still completes other requests. They are
+//! sampled only while the resource's replication engine *doubts* its disk, which means that a request is overdue.
+//! Reading them never waits for the device.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

@@ -1,4 +1,11 @@
-//! Carries out commands from the rest of the daemon.
+//! Carries out the commands that the rest of the daemon sends to a *shard*, an event loop thread of the data path.
+//!
+//! Most commands go to one part of the shard: `disks`, `links` (replication connections), `nbd`, or `admission`, which
+//! decides which clients may open a volume. Others are inputs for a resource's *engine*, its replication state machine.
+//! Among those are *views*, the voters' decisions on who is Primary, and *activations*, which make this node Primary.
+//!
+//! A [`Key`] identifies a resource within this shard. A resource's volumes form one address space, the *row*, in which
+//! each has a *place*. A *marker* in the first block shows that a restore has left a volume half written.
 
 use core::ops::ControlFlow;
 
@@ -174,7 +181,8 @@ impl Shard {
                 }
                 self.admission.note_view(&self.clients, key, view);
             }
-            // Only here is it certain whether a client has come since the command looked. In no view, it ends at once.
+            // A volume must not be removed under a client, and only the shard knows whether one has connected since
+            // the command checked. The invalid view number makes the engine end the request at once.
             Input::Admin(AdminRequest::Shorten { to, view }) => {
                 let resource = self.resources.get(key);
                 if resource.is_some_and(|it| {
@@ -184,7 +192,8 @@ impl Shard {
                     *view = ViewNumber::NONE;
                 }
             }
-            // Likewise for a tombstone. Unless the order names what joins, it ends at once.
+            // The same check for a volume that is removed by appending a tombstone to the row. Clearing `joins` makes
+            // the engine end the request at once.
             Input::Admin(AdminRequest::Grow { to, joins }) => {
                 let last = BlockRange::new(
                     BlockIndex(to.0.saturating_sub(VolumeRow::TOMBSTONE.0)),

@@ -1,4 +1,9 @@
 //! Everything that the event loop asks of all frontends, or of the one that serves a client.
+//!
+//! A *frontend* is a server through which clients reach a volume: NBD or vhost-user. An *engine* is the replication
+//! state machine of one resource, and a *turn* is one iteration of the event loop. A client is *forwarded* if it has
+//! connected to the Secondary, which passes its requests on to the Primary. The *gate* is the check that this node is
+//! still Primary and holds its lease.
 
 use replicator::engine::{GuestError, GuestReply};
 use replicator::types::slab::Key;

@@ -1,4 +1,13 @@
-//! A shard's event loop: it owns the parts, and brings each what is for it.
+//! The event loop of a *shard*: one thread that does all disk, replication and client I/O for some resources.
+//!
+//! Each resource has an *engine*, a replication state machine without I/O. One *turn* of the loop waits for I/O
+//! completions, commands or a deadline, and gives them to the engines as inputs. It carries out the actions that the
+//! engines return, publishes a copy (*snapshot*) of each changed resource's state, and finally sends all queued replies
+//! and messages.
+//!
+//! The *links* are the connections to the peer, and the *frontends* are the NBD and vhost-user servers. The *gate* is
+//! the check that this node is Primary and holds its lease. It must hold when a reply is sent, since the peer may take
+//! over once the lease has expired (R2).
 
 use std::io;
 use std::rc::Rc;
@@ -48,6 +57,7 @@ pub(super) struct Shard {
     long_waits: LongWaits,
     pub(super) nbd: NbdServer,
     pub(super) vhost: VhostServer,
+    /// Returns the total time for which the machine has been suspended.
     suspended: Box<dyn Fn() -> Duration>,
     suspend: SuspendWatch,
     /// Scratch list of engine actions, kept for its capacity.

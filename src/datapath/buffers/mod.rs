@@ -2,6 +2,11 @@
 //!
 //! Each client has an [`Account`], which its frontend keeps. While the frontend takes requests from the client, it
 //! gets their memory from an [`Allowance`].
+//!
+//! A *frontend* is the NBD or the vhost-user server. A *shard* is one event loop thread of the data path, and a *turn*
+//! is one iteration of its loop. All shards share one limit, [`GUEST_BYTES_MAX`]. A payload is *awaited* while it has
+//! arrived only in part. A *lone* request is that of a client with nothing else in flight, and is granted even beyond
+//! the limit.
 
 mod shared;
 
@@ -66,7 +71,7 @@ pub(super) fn room_of(read_len: usize) -> usize {
 
 /// Memory that a client's next request needs; lengths in bytes.
 #[derive(Clone, Copy, Debug)]
-enum Want {
+enum MemoryRequest {
     /// A buffer for a payload that has arrived.
     Whole(usize),
     /// A buffer for a payload that is still arriving.
@@ -77,7 +82,7 @@ enum Want {
 
 /// What a client gets even when memory is short.
 #[derive(Clone, Copy, Debug, Default)]
-struct Sure {
+struct Guarantee {
     /// Longest request; 0 if it has others under way.
     lone_len_max: usize,
     /// How many more short requests.
@@ -91,7 +96,7 @@ pub(super) struct Account {
     /// Bytes for a payload that has arrived only in part; 0 if that is short.
     awaited: usize,
     /// The memory that it was last denied.
-    denied: Option<Want>,
+    denied: Option<MemoryRequest>,
     /// Counts it among the clients of all shards.
     _counted: Counted,
 }
@@ -306,11 +311,11 @@ impl Buffers {
         }
     }
 
-    fn sure_for(&self, account: &Account, in_flight: usize) -> Sure {
+    fn sure_for(&self, account: &Account, in_flight: usize) -> Guarantee {
         let part = self.lone_part();
         let queue = part.saturating_sub(account.read_room) / SHORT_ROOM_MAX;
         let is_idle = in_flight == 0 && account.read_room == 0;
-        Sure {
+        Guarantee {
             lone_len_max: if is_idle { part } else { 0 },
             short_count: queue.saturating_sub(in_flight),
         }
@@ -322,10 +327,12 @@ impl Buffers {
         LONE_REQUEST_LEN_MAX.min(LONE_BYTES_MAX / clients.max(1))
     }
 
-    fn has_room_for(&self, want: Want, sure: Sure) -> bool {
+    fn has_room_for(&self, want: MemoryRequest, sure: Guarantee) -> bool {
         let (len, room) = match want {
-            Want::Whole(len) | Want::Ahead(len) => (len, BufferPool::footprint(len)),
-            Want::Read(len) => (len, room_of(len)),
+            MemoryRequest::Whole(len) | MemoryRequest::Ahead(len) => {
+                (len, BufferPool::footprint(len))
+            }
+            MemoryRequest::Read(len) => (len, room_of(len)),
         };
         let InUse { taken, awaited } = self.in_use(room);
         let is_left = taken + room <= GUEST_BYTES_MAX + LONE_BYTES_MAX;
@@ -334,7 +341,7 @@ impl Buffers {
         if is_lone || is_short && sure.short_count > 0 {
             return true;
         }
-        let is_ahead = matches!(want, Want::Ahead(AWAITED_LEN_MIN..));
+        let is_ahead = matches!(want, MemoryRequest::Ahead(AWAITED_LEN_MIN..));
         let awaited_max = match len {
             0..=LONE_REQUEST_LEN_MAX => AWAITED_BYTES_MAX,
             _ => AWAITED_BYTES_MAX_FOR_LONG,
@@ -353,7 +360,7 @@ pub(super) struct Allowance<'a> {
     buffers: &'a mut Buffers,
     account: &'a mut Account,
     /// What the client gets in any case.
-    sure: Sure,
+    sure: Guarantee,
     /// The client belongs to a suspended resource, and held writes take all of [`SUSPENDED_BYTES_MAX`].
     suspended_full: bool,
 }
@@ -361,19 +368,19 @@ pub(super) struct Allowance<'a> {
 impl Allowance<'_> {
     /// A buffer for a payload that has arrived.
     pub(super) fn take(&mut self, len: usize) -> Option<AlignedBuf> {
-        self.grant(Want::Whole(len))
+        self.grant(MemoryRequest::Whole(len))
             .then(|| self.buffers.pool.take(len))
     }
 
     /// A buffer for a payload that is still arriving.
     pub(super) fn take_ahead(&mut self, len: usize) -> Option<AlignedBuf> {
-        self.grant(Want::Ahead(len))
+        self.grant(MemoryRequest::Ahead(len))
             .then(|| self.buffers.pool.take(len))
     }
 
     /// Reserves [`room_of`] a read, until [`Buffers::free_read_room`].
     pub(super) fn reserve_read(&mut self, len: usize) -> bool {
-        let fits = self.grant(Want::Read(len));
+        let fits = self.grant(MemoryRequest::Read(len));
         if fits {
             let room = room_of(len);
             self.buffers.read_room += room;
@@ -388,10 +395,10 @@ impl Allowance<'_> {
     }
 
     /// Whether the client gets this memory.
-    fn grant(&mut self, want: Want) -> bool {
-        let is_held = self.suspended_full && !matches!(want, Want::Read(_));
+    fn grant(&mut self, want: MemoryRequest) -> bool {
+        let is_held = self.suspended_full && !matches!(want, MemoryRequest::Read(_));
         let fits = !is_held && self.buffers.has_room_for(want, self.sure);
-        self.sure = Sure {
+        self.sure = Guarantee {
             lone_len_max: 0,
             short_count: self.sure.short_count.saturating_sub(1),
         };

@@ -7,6 +7,8 @@
 //!
 //! Memory that is freed on one shard wakes no other: a shard with waiting clients soon asks again. A single shard
 //! needs none of this.
+//!
+//! A shard is one event loop thread of the data path. Links are the replication connections to the peer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

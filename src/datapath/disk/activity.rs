@@ -1,9 +1,12 @@
 //! Notices that an image file was written after the daemon had crashed (docs/dev/design.md#writes-that-bypass-twinblk).
 //!
-//! A crash leaves no stamp, and ends the locks. So the shard keeps touching an empty file in the run directory while it
-//! uses a replica's disks. An image that was modified clearly later than that file was written by somebody else.
+//! Such writes are not in the dirty bitmap, so the replicas would differ unnoticed. An orderly close records the
+//! image's times for the next attach to compare, but a crash records nothing, and releases the image's locks. So the
+//! event loop keeps touching an empty file in the run directory while it uses a replica's disks. An image that was
+//! modified clearly later than that file was written by somebody else.
 //!
-//! Invariant: the file is touched at most [`INTERVAL`] before each operation begins, and before each one is seen to end.
+//! Invariant: the file is touched at most [`INTERVAL`] before each operation begins, and before each one is seen to
+//! end.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -3,6 +3,9 @@
 //! Opening a device may take any time, so a separate thread does it, at most one for each resource, and its result
 //! comes back as a command. The shard serves everybody else meanwhile. After a detach, or when the resource is
 //! removed, nobody waits for the thread: what it opens is closed.
+//!
+//! The shard is the event loop thread that owns the resource. A device is in use while its lock is held, which includes
+//! the time in which writes of a killed daemon are still in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -44,7 +47,8 @@ pub(super) struct Attaching {
     findings: Arc<Mutex<Findings>>,
 }
 
-/// What the thread has found on the disks that it has opened.
+/// What the opening thread has read from the disks: which volumes are half written, and whether the disks' content
+/// matches the samples in the metadata.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) markers: Markers,
@@ -61,8 +65,8 @@ impl Attaching {
     }
 }
 
-/// Makes the saved memory of the resource's guest stale if the disks may have changed while they were closed. The
-/// source of a resync gets no write that would do that.
+/// Marks a saved memory image of the resource's guest as stale if the disks may have changed while they were closed.
+/// Normally a write does that, but a replica that becomes the source of a resync gets no write.
 fn end_save_if_changed(
     watch: &SaveWatch,
     meta_path: &Path,
@@ -150,7 +154,7 @@ impl Attacher {
             // Only the last of several tries has not ended yet, so an earlier error is reported if there was one.
             Err(attaching.refused.unwrap_or(OpenError::NoAnswer { path }))
         } else {
-            // The thread's result comes before that, or never.
+            // An open is still running. Wake only at the deadline, since its result arrives as a command.
             attaching.retry_at = attaching.give_up_at;
             self.wait(io, key, attaching);
             Ok(())

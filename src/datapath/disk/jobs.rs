@@ -4,6 +4,9 @@
 //!
 //! Invariant: a replica has at most one job under way, and its devices change only between jobs. So an outcome is always
 //! about the devices that the replica has, and a hung disk keeps one thread.
+//!
+//! The caller is a *shard*, an event loop thread, which must never block. A *row* is all volumes of a resource as one
+//! address space, of which only one volume can grow.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -125,7 +128,7 @@ pub(super) fn measure(
 ) -> Option<Lengths> {
     // A file that cannot get that space is reported as too short, whatever its length: the command that needs it is
     // refused then, and nothing begins that would make this replica fail.
-    let most = meta_len.and_then(|len| {
+    let meta_len_max = meta_len.and_then(|len| {
         let error = meta.lengthen(len).err()?;
         tracing::warn!(%error, "a metadata file cannot be extended");
         Some(ByteLen(len.0.saturating_sub(BLOCK_LEN)))
@@ -135,7 +138,7 @@ pub(super) fn measure(
             device: row
                 .end_with(BlockCount::whole_blocks_in(whole_blocks(device)))
                 .bytes(),
-            meta: most.map_or(meta, |most| meta.min(most)),
+            meta: meta_len_max.map_or(meta, |meta_len_max| meta.min(meta_len_max)),
         }),
         (Err(error), _) | (_, Err(error)) => {
             tracing::warn!(%error, "the size of a device cannot be read");

@@ -2,6 +2,10 @@
 //!
 //! A promotion must not serve such a volume, but cannot wait for a disk. So the first blocks are read when the disks are
 //! attached, and from then on every write to them passes by here, whether of a guest, the peer or a resync.
+//!
+//! A rollback or restore writes the marker to the first block of a volume before it overwrites the rest, and replaces
+//! it last. The marker is replicated like any other data, so it survives a failover. The *row* is all volumes of a
+//! resource as one address space.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -1,4 +1,12 @@
 //! The devices of a shard's resources: attaching them, their operations, and releasing them.
+//!
+//! A *shard* is an event loop thread, and each of its resources has an *engine*, a replication state machine without
+//! I/O. [`Disks`] submits the engines' disk operations, and returns the completions to them as inputs. A system call
+//! that may block, such as `open` or `close`, runs on a helper thread; on open devices that is called a *job*.
+//!
+//! The volumes of a resource form one address space, the *row*, in which each has a *place*. Devices stay open and
+//! locked until their last operation has completed, so that a late write cannot land on data that a later attach has
+//! written (R14).
 
 mod activity;
 mod attach;
@@ -544,7 +552,8 @@ impl Disks {
         self.begin_job(io, resources, key);
     }
 
-    /// See [`Surveyor::survey_to_await`].
+    /// Has the thin pool of the volume at `place` asked for its unallocated ranges (a *survey*), if that is due.
+    /// Returns the number of the running survey, and until when to wait for it.
     pub(super) fn survey_to_await(
         &mut self,
         io: &Reactor,

@@ -1,4 +1,9 @@
 //! Opens a resource's devices and checks them, on a thread that may block.
+//!
+//! Before the replication engine gets the devices, [`Opening::open`] checks that no guest writes to them directly, that
+//! they belong to this replica, and whether they have changed while it was closed. A *stamp* is the record of a disk's
+//! times or write counter at the last orderly close. `own` is the replica's superblock. The *row* is all volumes of the
+//! resource as one address space, in which each volume has a *place*.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -139,8 +144,9 @@ impl Opening {
     }
 }
 
-/// Takes the permissions of other users from an image or metadata file. Whoever can open it can lock it while the
-/// resource is down, and no attach may pass such a lock: it looks like that of a dead process's writes (R14).
+/// Removes the permissions of other users from an image or metadata file. Any user who can open the file can lock it
+/// while the resource is down. That would block every attach, since a lock may mean that writes of a dead process are
+/// still in flight (R14).
 fn keep_private(disk: &Disk) {
     let (DiskNumber::File { .. }, Ok(found)) = (disk.number(), fstat(disk.file())) else {
         return;

@@ -6,6 +6,10 @@
 //!
 //! Invariant: two counts are compared only if they are of the same device in the same boot, and the metadata are still
 //! as the replica left them. So no write of twinblk lies between them.
+//!
+//! Such writes are not in the dirty bitmap, so the replicas would differ unnoticed. The superblock's *sequence* number
+//! shows whether the metadata are unchanged. The replication engine reports it in a *mark*, a note about the replica
+//! that is stored on the root disk.
 
 use std::fs;
 use std::path::{Path, PathBuf};

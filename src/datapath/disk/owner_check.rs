@@ -3,6 +3,18 @@
 //!
 //! Only disks that the replica's own metadata do not know are checked. So a disk that hangs or is damaged elsewhere
 //! does not hold up resources whose disks are the same as before.
+//!
+//! This file also records in the superblock (`own`) when the disks were written to while the replica was closed, so
+//! that it counts as outdated or is compared in full. It all runs on the thread that opens the devices.
+//!
+//! | term | meaning |
+//! |---|---|
+//! | engine | the replication state machine of the resource |
+//! | identity | what the system says a device is, such as its WWID or LVM UUID |
+//! | samples | checksums of some data blocks, kept in the metadata, by which a disk is recognised |
+//! | stamp | a disk's times or write counter at the last orderly close |
+//! | row, place | all volumes of the resource as one address space; the position of one volume in it |
+//! | view | the voters' decision on who is Primary, and which replicas are in sync |
 
 use std::fs::File;
 use std::io;
@@ -42,7 +54,10 @@ use twinblk_host::disk_users;
 pub(super) struct Expected {
     pub(super) node: NodeId,
     pub(super) resource: ResourceId,
+    /// The other resources of this node, whose disks may appear under this resource's paths if device names have
+    /// changed.
     pub(super) neighbours: Vec<Neighbour>,
+    /// What this node remembers about the replica on its root disk, apart from the replica's own metadata.
     pub(super) known: KnownReplicas,
     /// The newest committed view counts on no other replica.
     pub(super) alone: bool,

@@ -1,6 +1,9 @@
 //! Keeps a replica detached while LVM has postponed the merge of an interrupted `undo-resync`.
 //!
 //! A resync would make that replica up to date, and the next boot would merge the old snapshot over it.
+//!
+//! `undo-resync` returns a replica to the LVM snapshot that was taken before a resync. LVM postpones such a merge until
+//! the next activation if the volume is open.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,11 @@
 //! The devices of one resource, from their attach until no operation can land on them any more.
+//!
+//! The resource's *engine*, its replication state machine, asks for the operations and gets their results. When it
+//! detaches or refuses the devices, the replica is *letting go*: it takes no new operations, and closes the devices
+//! after the last completion. Until then their lock keeps a new attach from racing with a late write (R14).
+//!
+//! A *job* is a blocking system call on a helper thread. The volumes form one address space, the *row*, in which each
+//! has a *place*.
 
 use replicator::engine::{Event, Input};
 use replicator::io::disk::DiskKind;
@@ -29,16 +36,20 @@ use twinblk_host::disk_identity;
 pub(crate) struct Replica {
     disk: Option<DiskQueue>,
     meta: Option<MetaQueue>,
+    /// The volumes that a restore or rollback has left half written.
     pub(super) markers: Markers,
     /// The engine has released its devices; they are closed after the last operation on them.
     letting_go: bool,
     /// The engine's refusal of the devices. It is reported once they are closed, since its remedy may need them.
     refusal: Option<Event>,
+    /// The jobs that wait to be begun.
     wanted: Wanted,
     has_job: bool,
     /// Which record of its metadata is valid once the replica has ended.
     last_record: LastRecord,
+    /// Records the disks' times or write counters at the close, so that the next attach notices foreign writes.
     pub(super) stamp: StampFile,
+    /// Records the time of the last operation, for the same check after a crash.
     activity: Option<Activity>,
     attach_error: Option<AttachFailure>,
     /// Place of the volume whose disk failed.

@@ -1,6 +1,8 @@
-//! Has the pool of a thin volume asked for its holes, when a client first wants to know them.
+//! Asks the thin pool of an LVM thin volume which ranges are unallocated (holes), so that backups can skip them.
 //!
-//! Not when the volume is opened: most are never asked, and a takeover must not wait for it.
+//! Such a *survey* runs on a helper thread, and its result returns to the event loop as a command. It begins when a
+//! client first asks for holes, and not when the volume is opened: most volumes are never asked, and a takeover must
+//! not wait for it.
 
 use core::time::Duration;
 
