@@ -1,4 +1,8 @@
-//! The request of libvirt's qemu hook.
+//! The request that libvirt's qemu hook sends to the daemon when a domain starts, is restored, or migrates to this
+//! host.
+//!
+//! The hook extracts from the domain's XML what the daemon needs to recognise a guest with twinblk disks, and to refuse
+//! a start that would be unsafe.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,18 +40,4 @@ pub struct LibvirtAction {
     /// The paths of the unreplicated disks and directories that it writes to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stores: Vec<String>,
-}
-
-impl LibvirtAction {
-    /// A call with these fields.
-    pub fn new(operation: LibvirtOperation, domain: String, sockets: Vec<String>) -> Self {
-        Self {
-            operation,
-            domain,
-            sockets,
-            run_id: None,
-            state: None,
-            stores: Vec::new(),
-        }
-    }
 }

@@ -1,4 +1,9 @@
 //! Messages about named snapshots of a resource, and about replacing its content (docs/snapshots.md).
+//!
+//! The Primary takes a snapshot on both hosts in three steps (`Prepare`, `Take`, `Commit`), so that both copies have
+//! the same content. A *replacement* overwrites the resource's volumes, in a rollback or a restore. The process that
+//! does so first *reserves* the resource, which keeps everybody else out, and a durable [`Replacement`] record keeps
+//! half-written volumes from being used after a crash.
 
 use crate::Access;
 use crate::timeout::Timeout::{Change, Cluster, Guest, Peer, Storage};
@@ -100,10 +105,7 @@ impl SnapshotStep {
             _ => (Storage + Storage + Guest) * 2,
         }
     }
-}
-
-impl SnapshotStep {
-    /// The step for the history of its resource, if that records it.
+    /// The step as the resource's history shows it; `None` if it is not recorded there.
     pub(super) fn words(&self) -> Option<String> {
         Some(match self {
             Self::Create(new) => format!("snapshot create {}", new.name),

@@ -1,9 +1,10 @@
-//! Gives the disk that a guest has left for a volume another name.
+//! Renames a guest's old disk after `guest protect` or `migrate-in` has switched the guest to a replicated volume.
 //!
-//! A nightly job copies `web.qcow2`. After `guest protect` that file no longer changes, and the job would go on
+//! Suppose that a nightly job copies `web.qcow2`. After the switch that file no longer changes, and the job would go on
 //! succeeding with stale data. Under another name the job fails, and the data are still there.
 //!
-//! Invariant: the path is in the task's record before the switch, since afterwards the guest no longer names it.
+//! Invariant: the path is in the task's record (the durable state from which an interrupted command resumes) before the
+//! switch, since afterwards the guest's definition no longer names it.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -12,13 +13,14 @@ use std::path::{Path, PathBuf};
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, TaskRecord};
 use twinblk_host::disk_guard::{DiskUser, unknown_users, users_of};
-use twinblk_host::disk_users::{is_device, is_same};
+use twinblk_host::disk_users::is_device;
 use twinblk_host::rpc::{self};
 use twinblk_host::{files, lvm, mounts};
 use twinblk_policy::readiness::guest::Remedy;
 
 use super::hosts::Hosts;
 use super::replica::create_md::failed;
+use super::resource::uses_path;
 use super::task::{self, Task};
 use crate::client;
 
@@ -173,15 +175,8 @@ fn rename(
 
 /// A guest or a resource that would not find the disk under another name. An open file needs no name.
 fn other_user(hosts: &Hosts<'_>, domain: &str, path: &Path) -> Result<Option<String>, ErrorReport> {
-    let resource = hosts.config.resources.iter().find(|resource| {
-        let replicas = resource
-            .volumes
-            .iter()
-            .map(|volume| volume.replica(hosts.node));
-        replicas
-            .flat_map(|replica| replica.all())
-            .any(|own| is_same(own, path))
-    });
+    let mut resources = hosts.config.resources.iter();
+    let resource = resources.find(|resource| uses_path(resource, hosts.node, path));
     let what = format!("{} is not renamed", path.display());
     let uses = users_of(&hosts.libvirt, &[path.to_owned()])
         .map_err(|error| unknown_users(&what, &error))?;

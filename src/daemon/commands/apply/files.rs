@@ -1,4 +1,10 @@
-//! The files that nodes share: `twinblk.toml` and `resources.d/*.toml`. Keys, hooks and `clusters.d` never travel.
+//! Reads, compares and validates the configuration files that `twinadm apply` copies between nodes: `twinblk.toml` and
+//! `resources.d/*.toml`. Keys, hooks and `clusters.d` are never copied.
+//!
+//! To tell which node has edited a file, each node keeps a *ledger* with the digests of the file's versions (`bases`)
+//! since both last agreed. A version that descends from the other node's replaces it; if both have changed, that is a
+//! conflict. An *offer* is an applied version that the other node has not fetched yet. Sender and receiver both use
+//! [`check`] before any file takes effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -60,7 +66,7 @@ pub(crate) fn note_versions(daemon: &Daemon) {
     let Some(Ok(texts)) = daemon.node().is_data().then(|| read(daemon)) else {
         return;
     };
-    let noted = daemon.ledger().update(|nodes| {
+    update_ledger(daemon, |nodes| {
         for other in others(daemon) {
             let files = &mut nodes[other.index()];
             let names = texts.keys();
@@ -72,7 +78,11 @@ pub(crate) fn note_versions(daemon: &Daemon) {
             }
         }
     });
-    if let Err(error) = noted {
+}
+
+/// Changes the ledger. A failure to store it is only logged, since the change still counts in this process.
+pub(super) fn update_ledger(daemon: &Daemon, change: impl FnOnce(&mut [FileStates; 3])) {
+    if let Err(error) = daemon.ledger().update(change) {
         tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
     }
 }
@@ -104,7 +114,8 @@ pub(super) fn direction(text: Option<&str>, ours: &FileState, theirs: &FileState
     decide((&own, &ours.bases), (&other, &theirs.bases))
 }
 
-/// Which way the version that `ours` offers has to go. It does not replace a later one that was copied by hand.
+/// Which way the version that `ours` offers has to go. If the other node already has a later version of ours, because
+/// somebody copied it by hand, the offer does not replace it.
 pub(super) fn direction_of_offer(
     offer: &FileOffer,
     ours: &FileState,

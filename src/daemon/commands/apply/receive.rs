@@ -1,4 +1,9 @@
-//! The side of the node that gets files. It takes all that are offered or none, and none from the arbitrator.
+//! The receiving side of `twinadm apply`, which copies one node's configuration files to the others.
+//!
+//! The sender records each applied text as an *offer*. It first asks this node to [`check_files`], and then to
+//! [`fetch_files`]. This node compares the offers with its *ledger*, the digests of each file's versions since both
+//! nodes last agreed, to find files that were edited on both. It writes all offered files or none, and then *adjusts*:
+//! puts them into force. It never takes files from the arbitrator.
 
 use std::collections::BTreeSet;
 
@@ -170,6 +175,7 @@ fn take(
     Ok((before, after))
 }
 
+/// Records in the ledger which files now agree with the sender's, and offers a new `twinblk.toml` to the arbitrator.
 fn note_taken(
     daemon: &Daemon,
     sender: NodeId,
@@ -177,7 +183,7 @@ fn note_taken(
     texts: &Texts,
     writes: &[(FileChange, bool)],
 ) {
-    let noted = daemon.ledger().update(|nodes| {
+    files::update_ledger(daemon, |nodes| {
         for (name, file) in theirs {
             let text = texts.get(name);
             let applied = file.offer.as_ref().map(|it| it.text.as_ref());
@@ -197,9 +203,6 @@ fn note_taken(
             own.or_default().offer = theirs.get(CLUSTER_FILE).and_then(|it| it.offer.clone());
         }
     });
-    if let Err(error) = noted {
-        tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
-    }
 }
 
 fn write(

@@ -1,4 +1,8 @@
-//! Finds the guests of this host that are defined with an export or with a snapshot of a disk, or were saved with a disk.
+//! Searches the libvirt definitions of this host for guests that depend on a disk or a resource, before a command takes
+//! it over.
+//!
+//! A guest may use an export (a volume as the daemon serves it over a socket), may write to an external snapshot on top
+//! of a disk, or may have a managed save image that names the disk. All three count while the guest is off, too.
 
 use std::path::Path;
 
@@ -112,7 +116,7 @@ mod tests {
     use twinblk_host::wait::simulated;
 
     use super::{check_no_snapshot, check_not_saved, defined_with_export};
-    use crate::tasks::replica::whose::{self, Heir, Overwrite};
+    use crate::tasks::replica::whose::{self, NewOwner, Overwrite};
 
     #[test]
     fn no_disk_is_adopted_bound_or_overwritten_while_libvirt_hangs() {
@@ -134,7 +138,7 @@ mod tests {
         }
         let node = config.node(NodeId::A);
         let libvirt = Libvirt::of(node);
-        let heir = Heir {
+        let heir = NewOwner {
             config: &config,
             node: NodeId::A,
             resource: None,

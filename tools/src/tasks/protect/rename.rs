@@ -1,7 +1,9 @@
-//! The first step of `guest protect` after `virsh domrename`: writes the new name into the files of both hosts.
+//! The first step of `guest protect` after `virsh domrename`: writes the guest's new name into the configuration files
+//! of both hosts.
 //!
-//! The peer's daemon then renames the domain that has the guest's UUID. Until the daemon here has the new table, it
-//! reports the old name, so an interrupted command needs no record.
+//! A rename is recognized when a domain has the resource's volumes, but not the name in the resource's `[guest]` table.
+//! After the edit, the peer's daemon renames its own domain with the same UUID. Until the local daemon has the new
+//! table it reports the old name, so a repeated command detects the rename again, and needs no saved state.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, GuestPart, PartReport};
@@ -12,13 +14,12 @@ use twinblk_policy::guests::definition::{Inventory, state_files};
 
 use super::plan::{Facts, is_on};
 use super::refusal::ProtectRefusal;
-use crate::client::local;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply::{apply_resource, check_resource};
-use crate::tasks::config::edit::{ConfigFile, Table, first_error};
+use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::config::guest_rules;
 use crate::tasks::guest::defined::defined_with_export;
-use crate::tasks::hosts::Hosts;
+use crate::tasks::hosts::{Hosts, worker_config};
 use crate::tasks::provision::part_report;
 use crate::tasks::resource::is_primary;
 use crate::tasks::task::Task;
@@ -41,6 +42,7 @@ pub(super) fn follow(
     let status = hosts.status_on(&hosts.here, resource)?;
     let old = status.guest.as_ref().map_or(new, |guest| &guest.domain);
     let has_volume = facts.domain.all_disks().any(|disk| is_on(disk, resource));
+    // Either this is the managed guest under its known name, or it has neither the volumes nor the name.
     if has_volume == (old == new) {
         return Ok(());
     }
@@ -127,12 +129,8 @@ pub(crate) fn check_new_name(
     uuid: &str,
     name: &str,
 ) -> Result<PartReport, ErrorReport> {
-    let config = context
-        .load_usable()
-        .map_err(|found| first_error(&found))?
-        .checked
-        .config;
-    let libvirt = Libvirt::of(config.node(local::data_node(&config, &context.local_node())?));
+    let (config, node) = worker_config(context)?;
+    let libvirt = Libvirt::of(config.node(node));
     let table = config.resource(resource).and_then(|own| own.guest.as_ref());
     for defined in reported(&libvirt, &[Xml::Next])? {
         let found = Inventory::of(&defined.xml).unwrap_or_default();

@@ -1,13 +1,15 @@
-//! One node's part of `create` or `adopt`. Its daemon runs this with the order on standard input; the answer
-//! has the form of the control socket. Each step may have been done already, since the command is repeated
-//! after a failure.
+//! What one node does for `create` or `adopt` (which makes a resource of a disk that has data).
+//!
+//! The command sends a [`PartOrder`] to each node's daemon, which runs this in a twinadm worker and relays the reply.
+//! The order's step says how far to go: `Look` only checks, `Claim` writes the resource's file, `Make` does everything,
+//! and `Finish` removes the "new" marks of the disks. Each step is idempotent, since the command is repeated after a
+//! failure.
 //!
 //! ```text
-//! look at everything → file → adjust → disk, metadata's place → create-md → up → look who else writes
+//! check everything → write the file → create disk and metadata space → adjust → create-md → up → check for other writers
 //! ```
 //!
-//! Invariant: nothing that existed before is written to unless it is empty, and the disk with the data not
-//! even then.
+//! Invariant: nothing that existed before is written to unless it is empty, and an adopted disk is never written to.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -25,7 +27,7 @@ use twinblk_host::libvirt::Libvirt;
 
 use super::file::ResourceFile;
 use super::space::check_room;
-use super::target::{Target, TargetState};
+use super::target::{DiskTarget, TargetState};
 use super::{first_disk, known, metas};
 use crate::client::local;
 use crate::client::orders::give_one;
@@ -34,8 +36,9 @@ use crate::tasks::advice::shell_path;
 use crate::tasks::config::adjust::apply_files;
 use crate::tasks::guest::{check_no_snapshot, check_not_saved, image_format};
 use crate::tasks::replica::create_md::{
-    self, Forget, Holds, check_no_user, check_no_writer, data_len, is_same, open_locked,
+    self, Forget, KnownContent, check_no_user, check_no_writer, data_len, is_same, open_locked,
 };
+use crate::tasks::resource::replica_paths;
 
 /// Prints the result of `carry_out` as an answer of the control socket.
 pub(crate) fn answer(
@@ -73,11 +76,11 @@ pub(crate) fn said_of(node: &str, report: ErrorReport) -> ErrorReport {
 }
 
 /// The order as this node sees it.
-struct Part<'a> {
+struct LocalResourceOrder<'a> {
     context: &'a Context,
     order: &'a PartOrder,
-    disk: Target,
-    meta: Target,
+    disk: DiskTarget,
+    meta: DiskTarget,
     file: ResourceFile,
     /// This daemon's status of the resource, if it knows it.
     known: Option<ResourceStatus>,
@@ -99,7 +102,7 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
         let daemon = nix::unistd::getppid().as_raw();
         let is_served = known.as_ref().is_some_and(|it| it.up && it.view.is_some());
         check_no_user(path, Some(daemon).filter(|_| is_up)).map_err(|report| match is_served {
-            true => beneath(report, &order.resource, &order.disks[1 - own].node),
+            true => with_bypass_advice(report, &order.resource, &order.disks[1 - own].node),
             false => report,
         })?;
         if !is_up {
@@ -110,11 +113,11 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
         return Ok(part_report(size_of_data(path)?, Vec::new()));
     };
     let meta_len = meta_len(size)?;
-    let part = Part {
+    let part = LocalResourceOrder {
         context,
         order,
-        disk: Target::disk(path, size).in_thin_pool(order.thin_pool.as_deref())?,
-        meta: Target::meta(&metas(order, size)[own], meta_len),
+        disk: DiskTarget::disk(path, size).in_thin_pool(order.thin_pool.as_deref())?,
+        meta: DiskTarget::meta(&metas(order, size)[own], meta_len),
         file: ResourceFile::of(&context.config_dir, order, size),
         known,
     };
@@ -139,7 +142,7 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
 
 /// Advice about a guest that has the disk of a resource which is served already. What it writes there reaches no other
 /// node and is marked nowhere, so the same command, run again after it has ended, would leave two copies that differ.
-fn beneath(mut report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
+fn with_bypass_advice(mut report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
     report.next.clear();
     report
     .next("shut down the guest that uses it, at once")
@@ -158,10 +161,10 @@ struct Missing<'a> {
     file: bool,
     disk: bool,
     /// The disk, the place of the metadata, or both.
-    targets: Vec<&'a Target>,
+    targets: Vec<&'a DiskTarget>,
 }
 
-impl Part<'_> {
+impl LocalResourceOrder<'_> {
     fn is_up(&self) -> bool {
         self.known.as_ref().is_some_and(|it| it.up)
     }
@@ -242,8 +245,7 @@ impl Part<'_> {
         let node = config.node_id(here).unwrap_or(NodeId::A);
         let others = config.resources.iter();
         for other in others.filter(|it| it.name != self.order.resource) {
-            let replicas = other.volumes.iter().map(|it| it.replica(node));
-            let mut paths = replicas.flat_map(|it| it.all());
+            let mut paths = replica_paths(other, node);
             let own = [&self.disk.path, &self.meta.path];
             if let Some(path) = paths.find(|theirs| own.iter().any(|own| is_same(own, theirs))) {
                 let what = format!("{} belongs to {}", path.display(), other.name);
@@ -289,14 +291,16 @@ impl Part<'_> {
         // Only blank metadata are overwritten below: those that an interrupted command left. Others describe
         // an earlier use of the disk.
         let holds = match self.order.origin {
-            DiskOrigin::Data => Holds::Data,
+            DiskOrigin::Data => KnownContent::Data,
             // Only if this very command made the disk: one from an interrupted command may have been served
             // since. And not for a copy: that is overwritten completely, whatever it holds.
-            DiskOrigin::New if missing.disk && self.order.copy_of.is_none() => Holds::LeftOvers,
-            DiskOrigin::New | DiskOrigin::Named => Holds::Unknown,
+            DiskOrigin::New if missing.disk && self.order.copy_of.is_none() => {
+                KnownContent::LeftOvers
+            }
+            DiskOrigin::New | DiskOrigin::Named => KnownContent::Unknown,
         };
         create_md::make(self.context, name, Forget::Blank, holds)
-            .map_err(|failure| self.as_told(failure_report(failure)))?;
+            .map_err(|failure| self.with_stale_metadata_advice(failure_report(failure)))?;
         self.give(Verb::Up {
             resource: name.clone(),
         })?;
@@ -326,7 +330,7 @@ impl Part<'_> {
     }
 
     /// Replaces the advice of `create-md` to keep existing metadata, which would be wrong here.
-    fn as_told(&self, report: ErrorReport) -> ErrorReport {
+    fn with_stale_metadata_advice(&self, report: ErrorReport) -> ErrorReport {
         if report.id != Code::MetadataExists {
             return report;
         }

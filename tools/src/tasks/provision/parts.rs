@@ -1,4 +1,7 @@
-//! Has both nodes make their parts of a new resource. `create` and `adopt` differ only in their orders and plans.
+//! Carries out the steps of `create` and `adopt` by sending requests to the two data nodes.
+//!
+//! A part is what one node has to make for a new resource: its configuration file, disk and metadata. An order
+//! ([`PartOrder`]) describes a part. The two commands differ only in their orders and in the sequence of steps.
 
 use twinblk_api::{ErrorReport, PartOrder, PartStep, TaskKind, TaskRequest, Verb};
 
@@ -8,7 +11,7 @@ use crate::client::orders::give_one;
 use crate::context::{Context, Failure};
 use crate::tasks::task::{self, Task};
 
-pub(super) struct Parts {
+pub(super) struct NodeOrders {
     pub(super) context: Context,
     /// Each data node with its order.
     pub(super) orders: [(String, PartOrder); 2],
@@ -16,7 +19,7 @@ pub(super) struct Parts {
     pub(super) serving: String,
 }
 
-impl Parts {
+impl NodeOrders {
     pub(super) fn name(&self) -> &str {
         &self.orders[0].1.resource
     }
@@ -65,8 +68,8 @@ impl Parts {
     }
 }
 
-/// A name belongs to the operation that creates its resource. An interrupted clone or `guest protect` that was to create
-/// it, too, would take the resource for its own, and fill it.
+/// Abandons the interrupted tasks of a clone or a `guest protect` that were to create a resource of the same name. If
+/// such a task were resumed, it would take this resource for its own, and overwrite it.
 fn abandon_rivals(context: &Context, name: &str) -> Result<(), ErrorReport> {
     let own = task::current(name);
     let resumed = own.as_ref().and_then(Task::previous).map(|it| &it.id);

@@ -1,11 +1,13 @@
-//! The result of the last run, with the open findings of earlier ones. Each host keeps those of its own runs, and
-//! `--last` asks both.
+//! Stores the result of `twinadm qualify`, and loads it for `--last`.
+//!
+//! Each host keeps the results of the runs that were started on it, so `--last` asks both and merges them. A failure or
+//! warning of an earlier run stays in the result until its stage has run again.
 
 use std::{fs, io};
 
 use twinblk_api::Code;
 
-use super::hosts::Hosts;
+use super::hosts::ClusterUnderTest;
 use super::outcome::Qualification;
 use super::probe::Probe;
 use super::run::describe;
@@ -34,7 +36,10 @@ pub(super) fn stored_here(context: &Context) -> Result<Option<Qualification>, Fa
     }
 }
 
-pub(super) fn newest(context: &Context, hosts: &Hosts) -> Result<Qualification, Failure> {
+pub(super) fn newest(
+    context: &Context,
+    hosts: &ClusterUnderTest,
+) -> Result<Qualification, Failure> {
     let own = stored_here(context)?;
     let (theirs, why) = match hosts.ask::<Option<Qualification>>(&hosts.peer, Probe::LastResult) {
         Ok(theirs) => (

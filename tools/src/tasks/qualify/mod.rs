@@ -1,12 +1,13 @@
-//! `qualify`: proves a cluster on its own hardware, with a scratch resource and a tiny guest (docs/qualifying.md).
+//! `twinadm qualify`: the acceptance test of a cluster on its own hardware (docs/qualifying.md). It works on a
+//! temporary "scratch" resource with a tiny test guest.
 //!
 //! ```text
 //! plan ─▶ confirmation ─▶ readiness ─▶ scratch resource ─▶ speed ─▶ guest ─▶ failures ─▶ cleanup ─▶ result
 //! ```
 //!
-//! The run is one task. It excludes only another run, so the verbs that it starts are tasks of their own. Before it
-//! creates anything, its record gets an undo: if the process dies, the daemon repeats [`recover`] until both hosts are
-//! clean.
+//! The run is one task, that is, a command with a durable record in the daemons. It excludes only another run, so the
+//! commands that it starts are tasks of their own. Before it creates anything, it registers an undo action in its
+//! record: if the process dies, the daemon repeats [`recover`] until both hosts are clean.
 
 mod child;
 mod cleanup;
@@ -34,7 +35,7 @@ mod text;
 use twinblk_api::{Code, ErrorReport, TaskKind, exit};
 
 pub(crate) use self::cleanup::recover;
-use self::hosts::Hosts;
+use self::hosts::ClusterUnderTest;
 use self::html::ReportFile;
 use self::outcome::{Qualification, Verdict};
 use self::plan::Plan;
@@ -48,7 +49,7 @@ use crate::context::{Context, Failure, Output, interrupt};
 use crate::tasks::task::{self, Intent};
 
 pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8, Failure> {
-    let hosts = Hosts::of(context)?;
+    let hosts = ClusterUnderTest::of(context)?;
     if !arguments.last {
         hosts.check_meant(context)?;
     }
@@ -82,7 +83,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
     })
 }
 
-fn tell_earlier_findings(context: &Context, hosts: &Hosts) {
+fn tell_earlier_findings(context: &Context, hosts: &ClusterUnderTest) {
     let open = last::newest(context, hosts).map_or(Vec::new(), |all| earlier::names(&all));
     if !open.is_empty() {
         context.tell(&format!(

@@ -1,10 +1,12 @@
-//! The states of a cluster in which a stage is skipped, such as a drained host. Pure.
+//! The states of a cluster in which `twinadm qualify` skips a stage: a host is drained, in maintenance or has its
+//! automation frozen, or the test load would endanger real guests. No I/O.
 //!
-//! The plan asks, so that it announces no stage that will not run. The run asks again before each stage.
+//! They are checked when the run is planned, so that it announces no stage that will not run, and again before each
+//! stage.
 
 use twinblk_api::{ClusterStatus, Status};
 
-use super::hosts::Hosts;
+use super::hosts::ClusterUnderTest;
 use super::outcome::{Check, StageName};
 use super::scratch::NAME;
 
@@ -12,10 +14,10 @@ use super::scratch::NAME;
 pub(super) const STAGE: &str = "stage";
 
 /// A skipped check for each obstacle, so that one round of advice removes them all. `statuses` are those of
-/// [`Hosts::both`].
+/// [`ClusterUnderTest::both`].
 pub(super) fn of(
     stage: StageName,
-    hosts: &Hosts,
+    hosts: &ClusterUnderTest,
     statuses: &[Status],
     may_disturb: bool,
 ) -> Vec<Check> {
@@ -24,7 +26,12 @@ pub(super) fn of(
         return found;
     }
     for (node, status) in hosts.both().into_iter().zip(statuses) {
-        found.extend(ordered(stage, node, node == hosts.node, &status.cluster));
+        found.extend(operator_states(
+            stage,
+            node,
+            node == hosts.node,
+            &status.cluster,
+        ));
     }
     let risk = statuses
         .iter()
@@ -34,7 +41,7 @@ pub(super) fn of(
 }
 
 /// The states that an operator has ordered for `node`, and in which `stage` cannot run.
-fn ordered(
+fn operator_states(
     stage: StageName,
     node: &str,
     is_this_host: bool,
@@ -89,7 +96,7 @@ mod tests {
             let mut cluster = healthy().cluster;
             change(&mut cluster);
             let mut all = vec![Speed, Guest, Failures, PowerCut];
-            all.retain(|it| !ordered(*it, "kvm-b", is_this_host, &cluster).is_empty());
+            all.retain(|it| !operator_states(*it, "kvm-b", is_this_host, &cluster).is_empty());
             all
         };
         assert!(skipped(true, |_| {}).is_empty());

@@ -1,7 +1,8 @@
-//! One host's part of `guest delete`: finds what is provably the guest's, and deletes that.
+//! One host's part of `twinadm guest delete`: finds the domain, files and disks that provably belong to the guest, and
+//! deletes them. Each host's daemon runs this in a twinadm worker, first as a dry run for the confirmation.
 //!
 //! A name proves nothing: the peer may have an unrelated domain with it, and a path may lead to another disk by now. So
-//! a domain must have the resource's volumes, and the resource's metadata must know the identity of a disk.
+//! a domain must have the resource's volumes as disks, and the resource's metadata must contain the identity of a disk.
 //!
 //! Invariant: the metadata are deleted last, so a repeated command has the same proof.
 
@@ -21,12 +22,12 @@ use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{disk_identity, files, lvm, overlay};
 use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk, sources, state_files};
 
-use crate::client::local;
 use crate::context::Context;
-use crate::tasks::config::edit::first_error;
 use crate::tasks::guest::defined::{is_export_of, local_export};
+use crate::tasks::hosts::worker_config;
 use crate::tasks::provision::part_report;
-use crate::tasks::replica::create_md::{check_no_user, failed, is_device, is_same};
+use crate::tasks::replica::create_md::{check_no_user, failed, is_device};
+use crate::tasks::resource::uses_path;
 
 /// Something of the guest on one host. The steps of this part's report are these, as JSON.
 #[derive(Serialize, Deserialize)]
@@ -93,12 +94,8 @@ pub(crate) fn delete_part(
     domain: &str,
     dry_run: bool,
 ) -> Result<PartReport, ErrorReport> {
-    let config = &context
-        .load_usable()
-        .map_err(|found| first_error(&found))?
-        .checked
-        .config;
-    let node = local::data_node(config, &context.local_node())?;
+    let (config, node) = worker_config(context)?;
+    let config = &config;
     let mut items = Vec::new();
     let Some(resource) = config.resource(name) else {
         return Ok(part_report(0, Vec::new()));
@@ -274,11 +271,7 @@ impl Host<'_> {
             }
         }
         let has_it = |other: &&ResourceConfig| {
-            let mut paths = other
-                .volumes
-                .iter()
-                .flat_map(|volume| volume.replica(self.node).all());
-            other.name != self.resource.name && paths.any(|other| is_same(other, path))
+            other.name != self.resource.name && uses_path(other, self.node, path)
         };
         let device = std::fs::metadata(path)
             .map_err(|error| failed(path, &error))?

@@ -1,7 +1,11 @@
-//! `guest delete`: `remove`, with the guest and its disks.
+//! `twinadm guest delete`: removes a resource as `remove` does, and also deletes its guest, snapshots and disks on both
+//! hosts.
+//!
+//! The user confirms by typing `RESOURCE@VIEW`. The view is the state of the resource that the voters have agreed on,
+//! and its number rises whenever the resource is served anew, so an old confirmation does not work.
 //!
 //! Invariant: no domain or disk is deleted before the voters have recorded the resource's end, and the resource leaves
-//! the files last. So nothing can start a half-deleted guest, and a repeated command finds what is left.
+//! the configuration files last. So nothing can start a half-deleted guest, and a repeated command finds what is left.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +18,7 @@ use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::definition::Inventory;
 
 use super::belongings::{Item, writes_to};
-use super::{Survey, There, end, newest, not_taken_over, statuses};
+use super::{NodeAnswer, Survey, end, newest, not_taken_over, statuses};
 use crate::cli::{GuestDelete, SnapshotName};
 use crate::client::orders::{give_one, missing, put_plan};
 use crate::context::{Context, Failure};
@@ -60,6 +64,7 @@ impl Consent {
     }
 }
 
+/// Hashes of the snapshots and items that these steps delete.
 fn losses(steps: &[(Step<'_>, String)]) -> BTreeSet<u64> {
     let names = steps.iter().flat_map(|(step, _)| match step {
         Step::RemoveSnapshot(snapshot) => vec![snapshot.name.clone()],
@@ -104,7 +109,7 @@ pub(crate) fn delete_guest(context: &Context, arguments: &GuestDelete) -> Result
         let mut found = Vec::new();
         for node in [&hosts.peer, &hosts.here] {
             let status = known(context, name, node)?;
-            found.extend(status.map(|status| (node.as_str(), There::Known(Box::new(status)))));
+            found.extend(status.map(|status| (node.as_str(), NodeAnswer::Known(Box::new(status)))));
         }
         if found.is_empty() && hosts.config.resource(name).is_some() {
             return Err(not_taken_over(name, &hosts.here).into());

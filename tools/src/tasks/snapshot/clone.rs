@@ -1,4 +1,9 @@
-//! `snapshot clone`: a new resource with the options of its source and the content of a snapshot.
+//! `twinadm snapshot clone`: creates a new resource with the options of its source and the content of a snapshot. With
+//! `--guest` it also defines a copy of the guest on it.
+//!
+//! It runs as two nested tasks (commands with a durable record, which exclude conflicting ones): one on the source, so
+//! that the snapshot stays, and one on the new resource. The data are written as in a restore, through the new
+//! resource's NBD export. A repeated command continues only with a resource that its record shows to be its own.
 
 use toml_edit::{DocumentMut, Item, Value};
 use twinblk_api::text::quoted;
@@ -10,14 +15,17 @@ use super::compare::bytes;
 use super::guest::{self, ClonedGuest, Original};
 use super::replace::{self, Replacement, Target};
 use super::source::unreadable;
-use super::{Listing, Nodes, Reservation, Source, command, guest_state, list_on, scrub, show};
+use super::{
+    Listing, ReplicaPair, Reservation, Source, command, guest_state, list_on, scrub, show,
+};
 use crate::cli::selector::Selector;
 use crate::cli::{self, Pool, SnapshotName};
-use crate::client::wait::{Goal, wait};
+use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply::apply_resource;
 use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::provision::{NewResource, check_thin_resource, ensure_thin_resource, pool_of};
+use crate::tasks::resource::await_goal;
 use crate::tasks::task::{self, Intent, Task};
 
 /// Key in the operation's record: the id of the snapshot for which the resource is being created.
@@ -62,7 +70,7 @@ struct Cloning<'a> {
     resource: &'a str,
     new: &'a str,
     info: &'a SnapshotInfo,
-    nodes: &'a Nodes,
+    nodes: &'a ReplicaPair,
     /// Without its flags.
     command: String,
 }
@@ -73,7 +81,7 @@ pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result
         context,
         Intent::new(TaskKind::Clone, resource).subject(name),
         |_| {
-            let nodes = &Nodes::of(context, resource)?;
+            let nodes = &ReplicaPair::of(context, resource)?;
             let listing = list_on(context, resource, nodes)?;
             let info = listing.usable(resource, name)?;
             if !arguments.decrypt.yes_decrypt {
@@ -286,9 +294,9 @@ impl Cloning<'_> {
     }
 
     fn stage(&self) -> Result<Stage, ErrorReport> {
-        let Nodes {
+        let ReplicaPair {
             status, primary, ..
-        } = match Nodes::of(self.context, self.new) {
+        } = match ReplicaPair::of(self.context, self.new) {
             Err(report) if report.id == Code::NoSuchResource => {
                 return Ok(Stage::LacksVolumes);
             }
@@ -353,7 +361,7 @@ impl Cloning<'_> {
             file.set(*table, key, value.clone())?;
         }
         file.check()?;
-        if let Some(primary) = Nodes::of(context, self.new)?.primary {
+        if let Some(primary) = ReplicaPair::of(context, self.new)?.primary {
             command(
                 context,
                 Some(&primary),
@@ -444,8 +452,7 @@ impl Cloning<'_> {
     }
 
     fn wait(&self, goal: Goal) -> Result<(), Failure> {
-        let selector = Selector::of(self.new);
-        wait(self.context, &cli::Selected { selector }, goal).map(drop)
+        await_goal(self.context, Selector::of(self.new), goal)
     }
 
     fn exists(&self) -> ErrorReport {

@@ -1,4 +1,7 @@
-//! The data nodes of a resource, and the state of their replicas as this host knows it.
+//! The two hosts of one resource and the state of their replicas, as the local daemon reports it at one moment.
+//!
+//! The snapshot commands decide by this which hosts get a copy, which host is Primary, and whether checksums have to be
+//! verified.
 
 use replicator::types::{DiskState, Role};
 use twinblk_api::{ErrorReport, PeerVolumeStatus, ResourceStatus};
@@ -7,7 +10,7 @@ use crate::client::orders;
 use crate::client::orders::only_resource;
 use crate::context::Context;
 
-pub(crate) struct Nodes {
+pub(crate) struct ReplicaPair {
     /// The one whose daemon answers here comes first.
     pub(super) names: Vec<String>,
     pub(super) primary: Option<String>,
@@ -16,7 +19,7 @@ pub(crate) struct Nodes {
     configures_checksums: bool,
 }
 
-impl Nodes {
+impl ReplicaPair {
     pub(super) fn of(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
         let here = context.here();
         let status = orders::snapshot(&here, Some(resource))?;

@@ -1,8 +1,9 @@
-//! Keeps corrupt blocks out of the snapshots of a resource with checksums.
+//! Keeps corrupt blocks out of the snapshots of a resource with checksums, and checks a snapshot before it is used.
 //!
-//! A snapshot is taken below the integrity map, which describes only the present data. So a new one is checked at once:
-//! its two copies vouch for each other, and a single copy is compared with what the Primary serves through the map. The
-//! digest of the checked content is recorded, and vouches for each copy from then on.
+//! The checksums (the integrity map) describe only the present data, and a snapshot copies the raw disk without them.
+//! So a new snapshot is checked at once. If both hosts have a copy, the copies are compared with each other. A single
+//! copy is compared with what the Primary serves, which passes through the checksums. The digest of the checked content
+//! is recorded, and each copy can be checked against it from then on.
 
 use twinblk_api::{
     Code, ContentCheck, ContentQuery, ErrorReport, LastVerify, SnapshotInfo, SnapshotVolume,
@@ -14,7 +15,7 @@ use twinblk_host::wait::{Timeout, Wait};
 
 use super::compare::{Chunks, NodeVolume, Remote, each_chunk};
 use super::source::{open_copy, unreadable};
-use super::{Listing, Nodes, ask, command};
+use super::{Listing, ReplicaPair, ask, command};
 use crate::client::{self, orders};
 use crate::context::Context;
 use crate::context::progress::CopyProgress;
@@ -110,7 +111,7 @@ pub(super) fn compare_copies(
 pub(super) fn check_sole_replica(
     context: &Context,
     resource: &str,
-    nodes: &Nodes,
+    nodes: &ReplicaPair,
     node: &str,
 ) -> Result<(), ErrorReport> {
     // Without a Primary, no snapshot is taken.
@@ -152,7 +153,7 @@ pub(super) fn check_single_copy(
     resource: &str,
     (node, info): &(String, SnapshotInfo),
 ) -> Result<ScrubOutcome, ErrorReport> {
-    let nodes = Nodes::of(context, resource)?;
+    let nodes = ReplicaPair::of(context, resource)?;
     let Some(primary) = &nodes.primary else {
         return Ok(ScrubOutcome::Unknown);
     };
@@ -343,7 +344,7 @@ fn local_digest(context: &Context, own: &SnapshotVolume) -> Result<String, Error
 pub(super) fn repair_replicas(
     context: &Context,
     resource: &str,
-    nodes: &Nodes,
+    nodes: &ReplicaPair,
 ) -> Result<(), ErrorReport> {
     context.tell(&format!(
         "{resource}: verifying both replicas against their checksums"

@@ -1,8 +1,10 @@
-//! Decides what is cut off, and has the daemon do it. A cut ends by itself, even if this process is killed.
+//! Simulates the loss of a node for `twinadm qualify`: decides how much is cut off from the network, and has that
+//! node's daemon drop the traffic. A cut ends by itself, even if this process is killed.
 //!
-//! `drill isolate` is closest to a real failure, but reboots the other guests of that host. So beside other resources
-//! only the scratch resource is cut off. Its lease expires, its guest is frozen and the voters elect the other host
-//! just the same; only the watchdog takes no part.
+//! Isolating the whole node, as `drill isolate` does, is closest to a real failure, but reboots the other guests of
+//! that host. So if the cluster has other resources, only the scratch resource (the temporary test resource) is cut
+//! off. Its lease expires, its guest is frozen and the voters elect the other host just the same; only the watchdog
+//! takes no part.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +16,7 @@ use crate::client::orders::missing;
 use crate::context::Failure;
 use crate::context::clock::now;
 use crate::tasks::qualify::guest;
-use crate::tasks::qualify::hosts::Hosts;
+use crate::tasks::qualify::hosts::ClusterUnderTest;
 use crate::tasks::qualify::outcome::Check;
 use crate::tasks::qualify::run::Run;
 use crate::tasks::qualify::scratch::NAME;
@@ -53,7 +55,7 @@ struct Stakes {
 
 impl Stakes {
     /// For a cut of `node`, without `would_harm`.
-    fn of(hosts: &Hosts, node: &str, may_disturb: bool) -> Result<Self, Failure> {
+    fn of(hosts: &ClusterUnderTest, node: &str, may_disturb: bool) -> Result<Self, Failure> {
         let mut stakes = Self {
             may_disturb,
             ..Self::default()
@@ -73,7 +75,7 @@ impl Stakes {
 
 /// What the stage will do. Whether a cut would harm another resource is known only just before it.
 pub(in crate::tasks::qualify) fn announcement(
-    hosts: &Hosts,
+    hosts: &ClusterUnderTest,
     may_disturb: bool,
 ) -> Result<String, Failure> {
     let Some(arbitrator) = &hosts.arbitrator else {
@@ -134,13 +136,13 @@ impl Scope {
 }
 
 /// What `what-if` predicts for the loss of a node, and what may be cut off there.
-struct Plan {
+struct CutForecast {
     scope: Scope,
     /// Of the scratch resource.
     fate: FateReport,
 }
 
-impl Plan {
+impl CutForecast {
     fn make(run: &Run<'_>, node: &str) -> Result<Self, Failure> {
         let mut stakes = Stakes::of(run, node, run.plan.may_disturb)?;
         let wanted = Scope::of(stakes);
@@ -213,7 +215,7 @@ impl Cut {
             run.record(check.about(node));
             Ok(None)
         };
-        let plan = Plan::make(run, node)?;
+        let plan = CutForecast::make(run, node)?;
         if !plan.survives() {
             return no_cut(plan.failure(id, node));
         }

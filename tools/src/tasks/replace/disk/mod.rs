@@ -1,8 +1,9 @@
-//! `replace-disk`: puts a new disk in the place of one that died or will soon, on the node where it runs.
+//! `twinadm replace-disk`: replaces a failed or failing disk of this node's replica. This file has the checks that no
+//! data are lost, and runs the steps.
 //!
-//! Each step could be done by hand, and may have been done already: the command is repeated after a failure.
-//!
-//! The resource stays where it is. Guests of a Primary use the peer's disk until everything is copied to the new one.
+//! The old replica is detached or taken down, new metadata are created, and the peer resyncs everything to the new
+//! disk. Each step could be done by hand, and may have been done already, since the command is repeated after a
+//! failure. The Primary does not move; its guests use the peer's disk until the resync has ended.
 //!
 //! Invariant: the metadata of the old replica are given up only while the peer reports that it has everything, or if
 //! they never held anything; and no disk is taken from guests for one that cannot be used.
@@ -34,10 +35,10 @@ use crate::tasks::advice::shell_path;
 use crate::tasks::clear_text::{cipher_of_replaced, cipher_of_replica};
 use crate::tasks::exposure::{Location, check_stays_encrypted};
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::new_replica::{ReplicaDisks, check_sizes, order_like};
+use crate::tasks::provision::new_replica::{NewReplicaDisks, check_sizes, order_like};
 use crate::tasks::replica::create_md;
 use crate::tasks::replica::create_md::Forget;
-use crate::tasks::replica::metadata::{Worth, worth};
+use crate::tasks::replica::metadata::{DataSummary, worth};
 use crate::tasks::resource::{is_primary, status_of};
 use crate::tasks::task::{self, Intent, Task};
 
@@ -108,7 +109,7 @@ impl<'a> Replacement<'a> {
         task: &Task,
         new: &cli::NodeDisk,
         wanted: &ResourceConfig,
-        created: Option<&ReplicaDisks>,
+        created: Option<&NewReplicaDisks>,
     ) -> Result<u8, Failure> {
         let (context, config, name) = (self.hosts.context, &self.hosts.config, &self.listed.name);
         let replica = (wanted, self.hosts.node);
@@ -140,7 +141,7 @@ impl<'a> Replacement<'a> {
                 Step::Down => Verb::Down { resource, force },
                 Step::CreateMetadata => {
                     switch.run()?;
-                    return Ok(created.map_or(Ok(()), ReplicaDisks::finish)?);
+                    return Ok(created.map_or(Ok(()), NewReplicaDisks::finish)?);
                 }
                 Step::Attach => Verb::Attach { resource, volume },
                 Step::Up => Verb::Up { resource },
@@ -199,7 +200,7 @@ impl<'a> Replacement<'a> {
         }
         // The view may count on a peer that is dead, so the peer itself is asked.
         let theirs = self.hosts.status_on(peer, name).ok();
-        let apart = is_apart(&known, theirs.as_ref(), &self.old);
+        let apart = have_diverged(&known, theirs.as_ref(), &self.old);
         check_peer_has_all(&known, here, peer, theirs.as_ref(), apart)?;
         if apart {
             check_discard(name, here, peer, &self.old)?;
@@ -257,7 +258,7 @@ fn check_files(
 }
 
 /// Whether `disk` is in use and up to date. Then the other node's failing disk may be meant. Pure.
-fn works(known: &ResourceStatus, disk: &cli::NodeDisk) -> bool {
+fn is_in_use_and_current(known: &ResourceStatus, disk: &cli::NodeDisk) -> bool {
     let mut volumes = known.volumes.iter();
     volumes.any(|it| {
         let path = it.disk_path.as_ref().map(PathBuf::from);
@@ -299,7 +300,7 @@ fn check_is_meant(
 ) -> Result<(), ErrorReport> {
     let (name, text) = (&known.name, disk.text());
     let question = format!("{text} works; give up its copy of {name}");
-    if !works(known, disk) || hosts.context.agrees(&question) {
+    if !is_in_use_and_current(known, disk) || hosts.context.agrees(&question) {
         return Ok(());
     }
     let peer = &hosts.peer;
@@ -322,7 +323,7 @@ fn check_is_meant(
 /// The replica that is given up.
 struct Old {
     /// What its metadata say about its data, if they can be read.
-    replica: Option<Worth>,
+    replica: Option<DataSummary>,
     /// How many bytes may be lost of what only this replica has.
     yes_discard: Option<u64>,
     /// The command, to be typed again.
@@ -331,7 +332,7 @@ struct Old {
 
 /// Whether both replicas were served separately: the peer then has all of its own history, but may never have had
 /// this one's.
-fn is_apart(known: &ResourceStatus, theirs: Option<&ResourceStatus>, old: &Old) -> bool {
+fn have_diverged(known: &ResourceStatus, theirs: Option<&ResourceStatus>, old: &Old) -> bool {
     let own = old
         .replica
         .as_ref()
@@ -487,10 +488,10 @@ mod tests {
             path: path.into(),
         };
         known.volumes[0].disk_path = Some("/dev/vg0/vm-web".to_owned());
-        assert!(works(&known, &disk("/dev/vg0/vm-web")));
-        assert!(!works(&known, &disk("/dev/vg0/new")));
+        assert!(is_in_use_and_current(&known, &disk("/dev/vg0/vm-web")));
+        assert!(!is_in_use_and_current(&known, &disk("/dev/vg0/new")));
         known.volumes[0].disk = Some(DiskState::Failed);
-        assert!(!works(&known, &disk("/dev/vg0/vm-web")));
+        assert!(!is_in_use_and_current(&known, &disk("/dev/vg0/vm-web")));
     }
 
     #[test]
@@ -529,7 +530,7 @@ mod tests {
     #[test]
     fn what_only_this_replica_has_is_given_up_only_by_its_size() {
         let mut old = Old {
-            replica: Some(Worth {
+            replica: Some(DataSummary {
                 data_generation: Some("1".to_owned()),
                 marked_bytes: 8 << 20,
             }),
@@ -538,11 +539,11 @@ mod tests {
         };
         let (known, mut theirs) = (down(), healthy().resources.remove(1));
         // An older daemon does not report its data generation.
-        assert!(!is_apart(&known, Some(&theirs), &old));
+        assert!(!have_diverged(&known, Some(&theirs), &old));
         theirs.data_generation = Some("1".to_owned());
-        assert!(!is_apart(&known, Some(&theirs), &old));
+        assert!(!have_diverged(&known, Some(&theirs), &old));
         theirs.data_generation = Some("2".to_owned());
-        assert!(is_apart(&known, Some(&theirs), &old));
+        assert!(have_diverged(&known, Some(&theirs), &old));
         for (said, is_enough) in [(None, false), (Some(8 << 19), false), (Some(8 << 20), true)] {
             old.yes_discard = said;
             let checked = check_discard("vm-web", "kvm-a", "kvm-b", &old);

@@ -1,6 +1,8 @@
-//! `node replace`: makes a new machine a full member in the place of a lost host or arbitrator.
+//! `twinadm node replace`: makes a new machine a full member of the cluster, in the place of a lost host or arbitrator.
 //!
-//! A resource that fails a step is reported and left out, so that all others get their second copy.
+//! The machine joins with a token, gets the configuration files, and is readmitted as a voter. A host also gets a
+//! replica of each resource, what its guests need, and a full resync. The command then reports whatever still prevents
+//! a failover. A resource that fails a step is reported and left out, so that all others get their second copy.
 //!
 //! Invariant: a replica is brought up only while the remaining host serves the resource from its own disk.
 
@@ -14,7 +16,7 @@ use serde_json::json;
 use twinblk_api::{Code, ErrorReport, Problem, TaskKind, Verb, exit};
 
 use self::invitation::Invitation;
-use self::nodes::Nodes;
+use self::nodes::NodeRoles;
 use self::plan::{Facts, Stage, Step, plan};
 use crate::cli;
 use crate::client::local;
@@ -28,7 +30,7 @@ use twinblk_host::rpc;
 
 pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> Result<u8, Failure> {
     let (here, config) = (answering(context)?, context.load_config()?.config);
-    let nodes = Nodes::new(context, &config, &here, &arguments.which)?;
+    let nodes = NodeRoles::new(context, &config, &here, &arguments.which)?;
     let pool = arguments
         .pool
         .as_ref()
@@ -47,7 +49,7 @@ pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> R
 }
 
 struct Replacement<'a> {
-    nodes: Nodes<'a>,
+    nodes: NodeRoles<'a>,
     task: &'a Task,
     pool: Option<NodePool>,
     arguments: &'a cli::NodeReplace,
@@ -126,7 +128,7 @@ impl Replacement<'_> {
     }
 
     fn describe(&self, facts: &Facts, step: &Step) -> Result<String, Failure> {
-        let Nodes { new, remaining, .. } = self.nodes;
+        let NodeRoles { new, remaining, .. } = self.nodes;
         Ok(match step {
             Step::Join => Invitation::survey(&self.nodes)?.describe(&self.nodes),
             Step::SendFiles => format!("{new}: take the configuration files of {remaining}"),
@@ -183,6 +185,7 @@ impl Replacement<'_> {
         Ok(())
     }
 
+    /// Has the new host create the disks and metadata of the resource `name`, and returns the steps of that.
     fn provide(&self, name: &str) -> Result<Vec<String>, Failure> {
         // Earlier steps may have taken long.
         let remaining = self.nodes.status(self.nodes.remaining)?;
@@ -194,7 +197,7 @@ impl Replacement<'_> {
     }
 
     fn without_source(&self, name: &str) -> ErrorReport {
-        let Nodes { new, remaining, .. } = self.nodes;
+        let NodeRoles { new, remaining, .. } = self.nodes;
         let why = format!(
             "{remaining} does not serve it from an up-to-date disk, so {new} may have its newest data"
         );
@@ -204,7 +207,7 @@ impl Replacement<'_> {
     }
 
     fn conclude(&self, failed: &[String]) -> Result<u8, Failure> {
-        let Nodes { context, new, .. } = self.nodes;
+        let NodeRoles { context, new, .. } = self.nodes;
         let mut gaps = readiness::gaps(&self.nodes, failed)?;
         if !failed.is_empty() {
             let what = format!("it is not set up for {}", failed.join(", "));

@@ -1,4 +1,7 @@
-//! The nodes of a replacement, and requests to them.
+//! The role of each node in `twinadm node replace`, and requests to their daemons.
+//!
+//! The command runs on either data host, which may be the new machine itself. The replaced node may be a host or the
+//! arbitrator.
 
 use replicator::types::NodeId;
 use twinblk_api::{Code, ErrorReport, ReplaceStep, Status, Verb};
@@ -9,7 +12,7 @@ use crate::client::orders::snapshot;
 use crate::client::{self, local};
 use crate::context::Context;
 
-pub(super) struct Nodes<'a> {
+pub(super) struct NodeRoles<'a> {
     pub(super) context: &'a Context,
     /// On the new host it may lack the resources.
     pub(super) config: &'a Config,
@@ -23,7 +26,7 @@ pub(super) struct Nodes<'a> {
     pub(super) third: Option<&'a str>,
 }
 
-impl<'a> Nodes<'a> {
+impl<'a> NodeRoles<'a> {
     pub(super) fn new(
         context: &'a Context,
         config: &'a Config,

@@ -1,11 +1,14 @@
-//! Which replica `create-md --force` forgets, and whether another node has its data.
+//! Identifies the replica whose metadata `twinadm create-md --force` is about to overwrite ("forget"), and refuses if
+//! that replica has the only up-to-date copy of its data, unless `--yes-lose` accepts the loss.
+//!
+//! The old metadata may belong to another resource or node than the new ones, for example after a mistake in `meta`.
 
 use replicator::types::ReplicaId;
 use twinblk_api::ErrorReport;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::replica_ids_in;
 
-use super::To;
+use super::ReplicaToCreate;
 use super::decide::{Content, MetaFacts};
 use crate::cli;
 use crate::client::standing::KnownStanding;
@@ -25,7 +28,7 @@ pub(super) struct Forgotten<'c> {
 
 impl<'c> Forgotten<'c> {
     /// The replica whose metadata were `found` in the area of `to`.
-    pub(super) fn of(to: &To<'c>, found: &MetaFacts) -> Self {
+    pub(super) fn of(to: &ReplicaToCreate<'c>, found: &MetaFacts) -> Self {
         let (config, wanted, node) = (to.config, to.resource, to.wanted.node);
         let Content::Ours {
             resource,
@@ -55,7 +58,7 @@ impl<'c> Forgotten<'c> {
     pub(super) fn check(
         &self,
         context: &Context,
-        to: &To<'_>,
+        to: &ReplicaToCreate<'_>,
         arguments: &cli::CreateMd,
     ) -> Result<(), ErrorReport> {
         let (config, wanted, node) = (to.config, &to.resource.name, to.wanted.node);

@@ -1,6 +1,10 @@
-//! `repair-md`: repairs damaged metadata, as far as that is safe. A lost superblock copy is written again from the
-//! other one, and every block that a damaged page or ring may have listed is marked. An attach does the same; this
-//! verb does it at once, and says what it did.
+//! `twinadm repair-md`: repairs a replica's damaged metadata, as far as that is safe.
+//!
+//! A lost superblock copy is written again from the other one. Every block that a damaged bitmap page or activity log
+//! may have listed is marked dirty. An attach does the same; this command does it at once, and says what it did.
+//!
+//! With `--yes` it also accepts three cases that only the administrator can judge: another disk than the metadata name,
+//! metadata that were restored from a backup ("put back"), and an area whose first page was zeroed.
 
 use std::io;
 use std::os::unix::fs::{FileExt, FileTypeExt};
@@ -24,7 +28,7 @@ use super::area;
 use super::report::{self, Wanted};
 use super::wipe::check_copies;
 use crate::context::clock;
-use crate::tasks::replica::whose::{Heir, check_resources};
+use crate::tasks::replica::whose::{NewOwner, check_resources};
 use twinblk_api::text::size;
 
 /// The repairs that are needed, in words; empty if everything is whole.
@@ -69,7 +73,7 @@ pub(crate) fn check_confirmed(
         return Err(Code::NeedsYes.error(what, why));
     }
     if let Some(other) = other_disk(wanted, seen) {
-        let heir = Heir {
+        let heir = NewOwner {
             config,
             node: wanted.node,
             resource: config.resource(&wanted.resource_name),
@@ -109,8 +113,9 @@ fn is_put_back(seen: &Inspection) -> bool {
     contents.is_some_and(|it| it.superblock.put_back)
 }
 
-/// Raises the sequence number to the time of day in milliseconds. The node remembers the highest number that it
-/// wrote, and it never writes 1000 times a second: so metadata that people have restored on purpose count as newer.
+/// Raises the superblock's sequence number to the Unix time in milliseconds. The node remembers the highest number that
+/// it wrote, to detect metadata that have gone back in time. It never writes 1000 times a second, so after this the
+/// metadata count as the newest.
 pub(crate) fn count_on(superblock: &mut Superblock) {
     superblock.sequence = superblock.sequence.max(clock::unix_millis());
 }
