@@ -58,9 +58,9 @@ pub struct NotifyDigest {
     pub findings: Vec<(Topic, Urgency)>,
     /// The topics whose beginning it has reported, and whose end it will report.
     pub reported: Vec<Topic>,
-    /// The topics whose message it still tries to deliver. `None`: it is an older version, whose `reported` includes
-    /// these.
-    pub queued: Option<Vec<Topic>>,
+    /// The topics whose message it still tries to deliver.
+    #[serde(default)]
+    pub queued: Vec<Topic>,
 }
 
 /// The result of one test message.

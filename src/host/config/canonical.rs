@@ -181,7 +181,9 @@ impl Config {
 fn toml_of(tables: Vec<Table>, show_defaults: bool) -> String {
     let mut out = String::new();
     for table in tables {
-        let shown = |entry: &&Entry| show_defaults || !entry.is_default;
+        // A list must not be empty; the key is left out instead.
+        let is_empty = |entry: &Entry| entry.value == Value::List(Vec::new());
+        let shown = |entry: &&Entry| !entry.is_default || show_defaults && !is_empty(entry);
         let entries: Vec<&Entry> = table.entries.iter().filter(shown).collect();
         if entries.is_empty() && !table.is_named() {
             continue;

@@ -51,8 +51,6 @@ pub struct Observation {
     pub intent: NodeIntent,
     /// The peer's findings and incidents; `None` if it has not answered just now.
     pub peer: Option<NotifyDigest>,
-    /// Whether the peer's status says that it cannot deliver to some receiver.
-    pub is_peer_mute: bool,
     /// `[notify] delay`: how long a problem must last, or be gone, before that is reported.
     pub delay: Duration,
     /// `[notify] downtime`: how long planned work stays unreported.
@@ -182,7 +180,7 @@ impl Incidents {
         digest.findings.clone_from(&self.findings);
         let open = self.ledger.open.iter().map(|it| it.topic.clone());
         let (undelivered, delivered) = open.partition(|topic| queued.contains(topic));
-        (digest.queued, digest.reported) = (Some(undelivered), delivered);
+        (digest.queued, digest.reported) = (undelivered, delivered);
         digest
     }
 
@@ -258,12 +256,8 @@ impl Incidents {
         }
         self.peer_queued.clear();
         if let Some(peer) = &observation.peer {
-            self.peer_queued
-                .extend(peer.queued.iter().flatten().cloned());
-            // An older version calls a topic reported as soon as it is queued, and asks no other node to deliver it.
-            let is_delivered = peer.queued.is_some() || !observation.is_peer_mute;
-            let reported = peer.reported.iter().filter(|_| is_delivered);
-            self.ledger.peer_reported = reported.cloned().collect();
+            self.peer_queued.extend(peer.queued.iter().cloned());
+            self.ledger.peer_reported = peer.reported.iter().cloned().collect();
         } else if now.since(self.started_at) >= REDISCOVERY {
             // If such a topic comes back while the peer is away, this host must report it.
             self.ledger

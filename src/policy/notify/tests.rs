@@ -358,22 +358,11 @@ fn host_beside_a_reporting_peer(is_queued: bool) -> (LoneHost, NotifyDigest) {
 fn a_host_reports_what_its_failed_peer_had_only_queued() {
     for is_queued in [false, true] {
         let (mut host, digest) = host_beside_a_reporting_peer(is_queued);
-        // An older version reads only this list, and so reports the fault by itself.
         assert_eq!(digest.reported.is_empty(), is_queued);
-        (host.seen.peer, host.seen.is_peer_mute) = (Some(digest), true);
+        host.seen.peer = Some(digest);
         assert_eq!(host.run(DOWNTIME), [], "the peer still tries");
         host.seen.peer = None;
         assert_eq!(host.run(DOWNTIME).len(), usize::from(is_queued));
-    }
-}
-
-#[test]
-fn a_host_reports_in_place_of_an_older_peer_that_cannot_deliver() {
-    for is_peer_mute in [false, true] {
-        let (mut host, mut digest) = host_beside_a_reporting_peer(false);
-        digest.queued = None;
-        (host.seen.peer, host.seen.is_peer_mute) = (Some(digest), is_peer_mute);
-        assert_eq!(host.run(DOWNTIME).len(), usize::from(is_peer_mute));
     }
 }
 

@@ -359,7 +359,7 @@ pub(crate) enum Command {
     /// Test the notifications by mail and webhook
     #[command(subcommand)]
     Notify(NotifySubcommand),
-    /// List running, interrupted and recent operations of both hosts, or start one in the background
+    /// List running, interrupted and recent tasks of both hosts, or start one in the background
     Tasks(Tasks),
     /// Carry out one job of the daemon
     #[command(hide = true)]

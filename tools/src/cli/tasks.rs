@@ -5,16 +5,16 @@ use clap::Args;
 /// `tasks`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Tasks {
-    /// Only the operations on this resource
+    /// Only the tasks on this resource
     #[arg(value_name = "RES", group = "subject")]
     pub(crate) resource: Option<String>,
-    /// Run the command of an interrupted operation again
+    /// Run the command of an interrupted task again
     #[arg(long, value_name = "ID", group = "subject")]
     pub(crate) resume: Option<String>,
     /// Pass this confirmation on to the resumed command
     #[arg(long, value_name = "WHAT", requires = "resume")]
     pub(crate) yes_lose: Option<String>,
-    /// Forget an interrupted operation; what it has changed stays
+    /// Forget an interrupted task; what it has changed stays
     #[arg(long, value_name = "ID", group = "subject")]
     pub(crate) abandon: Option<String>,
     /// Have the daemon run COMMAND in the background, on this host or that of --node, and print the task's id

@@ -379,11 +379,9 @@ mod tests {
     use crate::run;
 
     #[test]
-    fn the_commands_of_earlier_releases_work_and_no_verb_hides_another() {
+    fn the_commands_of_the_manual_work_and_no_verb_hides_another() {
         let summary = |line: &str| find(&synopsis::words(line)).map(|(verb, _)| verb.summary);
-        let released = "demo test ci tidy fix sim pure clippy zoo evidence explore bench-peers bench-drbd \
-            bench-sizes bench-backup failover lvm drbd database map watchdog hosts chaos scenarios \
-            verbs conditions mixed release build deb arm64 image console nbd-conformance packages";
+        let released = "demo test bench-drbd hosts image transients";
         for name in released.split(' ') {
             assert!(summary(name).is_some(), "{name}");
         }

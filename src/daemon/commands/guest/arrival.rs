@@ -59,7 +59,7 @@ pub(crate) struct FailedArrival {
 /// The awaited guests that do not run on the other node.
 #[derive(Default)]
 pub(crate) struct AbsentGuests {
-    pub(crate) astray: Vec<FailedArrival>,
+    pub(crate) not_running: Vec<FailedArrival>,
     /// How many are off because a `stop` or `cluster stop` came meanwhile. Their moves have not failed.
     pub(crate) stopped: usize,
 }
@@ -284,7 +284,7 @@ pub(crate) fn see_guests_start(
                 Arrival::Pending(why) => Fate::Unseen(why),
                 Arrival::Failed(fate) => fate,
             };
-            absent.astray.push(FailedArrival {
+            absent.not_running.push(FailedArrival {
                 resource: Arc::clone(&it.resource),
                 is_back: matches!(fate, Fate::Back | Fate::Nowhere(_)),
                 report: it.report(&fate),

@@ -251,7 +251,7 @@ impl Drain<'_> {
             }
         }
         let absent = see_guests_start(self.mover, awaited, progress);
-        for failure in absent.astray {
+        for failure in absent.not_running {
             let (name, report) = (failure.resource.name.clone(), failure.report);
             progress.tell(format!("{}: {}", report.what, report.why));
             match failure.is_back {

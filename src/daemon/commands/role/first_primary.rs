@@ -319,10 +319,10 @@ mod tests {
             Code::Permission,
             Code::NodeUnreachable,
             Code::DaemonGone,
+            Code::BadRequest,
         ] {
             assert!(unclear(error(id)).contains("its disk hangs"), "{id:?}");
         }
-        assert!(unclear(error(Code::BadRequest)).contains("another version"));
         assert!(unclear(Err(RpcError::garbled("half a line"))).contains("half a line"));
 
         // Its disk is not used for the resource yet, and `create-md` will find what is on it.

@@ -4,9 +4,9 @@
 //! The command may be given on any node, and is passed on, once, to the current Primary. That node
 //! 1. runs every check that can refuse while the workload (guest or service) still runs (`prepare`),
 //! 2. migrates the guest live, or stops the workload and sends its definition, UEFI variables and TPM state to the
-//! peer,
+//!    peer,
 //! 3. has the controller (the quorum thread) step down, so that the voters commit a view, their agreed record, that
-//! names the peer as Primary (`hand_over`),
+//!    names the peer as Primary (`hand_over`),
 //! 4. waits until the peer serves and the workload runs there.
 //!
 //! State is read from the board, the daemon's shared state. A peer's claim is what its last heartbeat (beacon) says
@@ -157,8 +157,8 @@ impl Mover {
         {
             let domain = awaited.domain().to_owned();
             let mut absent = see_guests_start(self, vec![awaited], progress);
-            if let Some(astray) = absent.astray.pop() {
-                return name_kill(Err(astray.report), resource, kill);
+            if let Some(not_running) = absent.not_running.pop() {
+                return name_kill(Err(not_running.report), resource, kill);
             }
             *message += &match absent.stopped {
                 0 => format!("; {domain} runs there"),

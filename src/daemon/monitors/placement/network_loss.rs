@@ -4,9 +4,9 @@
 //! The placement monitor calls `look_at_network` once a second. While an address is lost, each resource goes through
 //! these steps:
 //! 1. [`Placement::may_leave`] says that it may move automatically now, and the peer's status shows that the peer
-//! reaches more addresses and can receive it.
+//!    reaches more addresses and can receive it.
 //! 2. The checks of an ordinary `twinadm move` pass, and its guest is asked to shut down. From here on it is an
-//! `Evacuation`.
+//!    `Evacuation`.
 //! 3. Once the guest is off, the resource is moved, and the peer starts the guest.
 //!
 //! Guests shut down in parallel, since that may take a minute; the resources then move one after the other. An

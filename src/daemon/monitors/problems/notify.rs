@@ -127,16 +127,11 @@ impl NotifyMonitor {
             finding.urgency = Urgency::Transient;
         }
         exits.retain(|_| !status.cluster.cut_off);
-        let is_peer_mute = node.daemon.read(|board| {
-            let probed = &board.probed[node.daemon.peer().index()];
-            !probed.notify_failures.is_empty()
-        });
         Observation {
             findings,
             failovers,
             exits,
             peer,
-            is_peer_mute,
             ..Observation::default()
         }
     }

@@ -59,7 +59,7 @@ use twinblk_policy::guests::definition::Build;
 use twinblk_policy::guests::footprint::Footprint;
 use twinblk_policy::guests::{
     Arrival, Bound, ExitMemo, Fault, Guest, GuestAction, GuestTiming, Memo, OrderId, ProcessId,
-    ResourceRole, Seen, State, Stop,
+    ResourceRole, State, Stop,
 };
 
 /// A guest or service under supervision: its state machine, its driver, and a handle on its process.

@@ -120,7 +120,7 @@ tables! {
         /// An arbitrator votes, but holds no data.
         ROLE "role": NodeRole = Words(&[("data", NodeRole::Data), ("arbitrator", NodeRole::Arbitrator)]),
             default(|| NodeRole::Data) => node.role;
-        /// IP:PORT, the backplane first, then other paths.
+        /// IP:PORT, the direct link first, then other paths.
         ADDRESS "address": Vec<String> =
             Described(List::Any, || json!({ "type": "array", "minItems": 1, "items": STRING.schema() })),
             required("[\"10.9.0.1:7790\"]")

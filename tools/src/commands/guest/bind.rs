@@ -3,7 +3,7 @@
 //!
 //! No data are copied, unlike with `guest migrate-in` and `migrate-out`: the new storage must already hold the disk's
 //! contents. So most of this file checks that the new storage is not in use by another guest, and is not the target of
-//! an interrupted copy. `Found` is the guest's disk as libvirt defines it now, and a `Backing` is the XML that replaces
+//! an interrupted copy. `LibvirtDisk` is the guest's disk as libvirt defines it now, and a `Backing` is the XML that replaces
 //! its source.
 
 use std::fs::File;
@@ -19,7 +19,7 @@ use crate::client::local;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::tasks::guest::defined::defined_with_export;
-use crate::tasks::guest::disk::{DomainWords, Found};
+use crate::tasks::guest::disk::{DomainWords, LibvirtDisk};
 use crate::tasks::guest::format::{NewSource, format_of};
 use crate::tasks::guest::{Endpoint, QemuVersions, backing_of_path, driver, vhost_user};
 use crate::tasks::migrate::check_no_partial_copy;
@@ -41,7 +41,7 @@ pub(crate) fn bind(
     let named = VolumeName::parse(&arguments.resource)?;
     let (name, export) = (named.resource, &named.export());
     let resource = local::resource(&config, name)?;
-    let found = Found::here(context, &config, &arguments.disk)?;
+    let found = LibvirtDisk::here(context, &config, &arguments.disk)?;
     found.must_be_off(&DomainWords::of(&found, &arguments.resource).migrate_in)?;
     let node = local::data_node(&config, &local::node_name(context, "guest")?)?;
     check_heir(context, (resource, node), &found)?;
@@ -95,7 +95,7 @@ pub(crate) fn bind(
 /// If the guest runs, or has no such disk, or the place does not exist.
 pub(crate) fn unbind(context: &Context, arguments: &ToPath) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
-    let found = Found::here(context, &config, &arguments.disk)?;
+    let found = LibvirtDisk::here(context, &config, &arguments.disk)?;
     let path = arguments.path.display().to_string();
     found.must_be_off(&DomainWords::of(&found, &path).migrate_out)?;
     must_be_free(context, &config, &found, &arguments.path)?;
@@ -123,7 +123,7 @@ pub(crate) fn unbind(context: &Context, arguments: &ToPath) -> Result<u8, Failur
 /// Gives the disk the new `backing` in libvirt's persistent definition. `place` names that storage in the message.
 fn redefine(
     context: &Context,
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
     backing: &Backing,
     place: &str,
 ) -> Result<u8, Failure> {

@@ -27,7 +27,7 @@ use crate::context::Context;
 use crate::context::interrupt::{left_to_child, spawn_interruptible};
 
 /// One disk of a guest, with the domain's XML as it was at the lookup.
-pub(crate) struct Found<'a> {
+pub(crate) struct LibvirtDisk<'a> {
     config: Config,
     pub(crate) node: NodeId,
     pub(crate) libvirt: Libvirt,
@@ -41,7 +41,7 @@ pub(crate) struct Found<'a> {
     pub(crate) running: Option<String>,
 }
 
-impl<'a> Found<'a> {
+impl<'a> LibvirtDisk<'a> {
     /// Reads the disk from the libvirt of `node`. First waits for a guest that is shutting down, and reconnects a guest
     /// that has lost its volume.
     pub(crate) fn look(
@@ -273,7 +273,7 @@ pub(crate) struct DomainWords {
 }
 
 impl DomainWords {
-    pub(crate) fn of(found: &Found<'_>, place: &str) -> Self {
+    pub(crate) fn of(found: &LibvirtDisk<'_>, place: &str) -> Self {
         let GuestDisk { domain, target } = found.disk;
         let (domain, target, place) = (quoted(domain), quoted(target), quoted(place));
         let order =

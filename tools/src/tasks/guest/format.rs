@@ -12,7 +12,7 @@ use twinblk_host::disk_users::is_same;
 use twinblk_host::overlay::{lies_on, open_image};
 
 use super::defined::is_export_of;
-use super::disk::{Found, unfit};
+use super::disk::{LibvirtDisk, unfit};
 use crate::context::Context;
 
 /// The first bytes of images, with libvirt's names of their formats.
@@ -44,7 +44,7 @@ pub(crate) struct NewSource<'a> {
 /// If `new` holds another format, or the old source has settings that a new one would lack.
 pub(crate) fn format_of(
     context: &Context,
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
     new: NewSource<'_>,
 ) -> Result<String, ErrorReport> {
     let what = format!("{} stays as it is", found.name());

@@ -12,7 +12,7 @@ use twinblk_policy::guests::definition::{
     VhostUse, disk_of, is_virtio, shares_memory, vhost_user_obstacle,
 };
 
-use super::disk::{Found, unfit};
+use super::disk::{LibvirtDisk, unfit};
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::tasks::resource::{find, status_of};
@@ -83,7 +83,7 @@ pub(crate) fn is_defined(
 }
 
 /// Refuses to bind a disk that the guest could not use over vhost-user. `format`: that of its data.
-pub(crate) fn check_bind(found: &Found<'_>, format: &str) -> Result<(), ErrorReport> {
+pub(crate) fn check_bind(found: &LibvirtDisk<'_>, format: &str) -> Result<(), ErrorReport> {
     check_disk(&found.definition, &found.disk.target, Some(format))
         .map_err(|why| why.report(&found.disk.domain))?;
     let what = format!("{} stays as it is", found.name());
@@ -98,7 +98,7 @@ pub(crate) fn check_bind(found: &Found<'_>, format: &str) -> Result<(), ErrorRep
 }
 
 /// Refuses to copy a disk that uses vhost-user.
-pub(crate) fn check_copy(found: &Found<'_>) -> Result<(), ErrorReport> {
+pub(crate) fn check_copy(found: &LibvirtDisk<'_>) -> Result<(), ErrorReport> {
     if !found.defined.is_vhost_user {
         return Ok(());
     }

@@ -25,7 +25,7 @@ use crate::cli::{CopyTo, GuestDisk};
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::tasks::advice::shell_path;
-use crate::tasks::guest::disk::{DomainWords, Found, unfit};
+use crate::tasks::guest::disk::{DomainWords, LibvirtDisk, unfit};
 use crate::tasks::guest::is_blank;
 use crate::tasks::replica::create_md::{
     check_no_writer, failed as path_failed, first_byte, is_device, is_same,
@@ -62,7 +62,7 @@ pub(crate) fn starter(
 pub(crate) fn must_be_free(
     context: &Context,
     config: &Config,
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
     path: &Path,
 ) -> Result<(), ErrorReport> {
     let what = format!("{} stays as it is", found.name());
@@ -101,7 +101,7 @@ pub(crate) fn must_be_free(
 /// Refuses a `place` that an `other` guest of this host is defined with, running or not: both would write to it.
 pub(crate) fn check_no_other_guest(
     context: &Context,
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
     place: &str,
     other: Option<String>,
 ) -> Result<(), ErrorReport> {
@@ -120,7 +120,7 @@ pub(crate) fn check_no_other_guest(
 
 /// Refuses a volume that is another disk of the same guest.
 pub(crate) fn check_export_unused(
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
     volume: VolumeName<'_>,
 ) -> Result<(), ErrorReport> {
     let (resource, export) = (volume.resource, volume.export());
@@ -139,14 +139,14 @@ pub(crate) fn check_export_unused(
 }
 
 /// Refuses a device or file that is another disk of the same guest.
-pub(crate) fn check_path_unused(found: &Found<'_>, path: &Path) -> Result<(), ErrorReport> {
+pub(crate) fn check_path_unused(found: &LibvirtDisk<'_>, path: &Path) -> Result<(), ErrorReport> {
     match uses(&found.libvirt, &found.other_disks(), path)? {
         true => Err(used_twice(found, &path.to_string_lossy())),
         false => Ok(()),
     }
 }
 
-fn used_twice(found: &Found<'_>, place: &str) -> ErrorReport {
+fn used_twice(found: &LibvirtDisk<'_>, place: &str) -> ErrorReport {
     let what = format!("{} stays as it is", found.name());
     let why = format!("{place} is another disk of the same guest, which this one would overwrite");
     let list = format!(
@@ -161,7 +161,7 @@ pub(crate) fn check_resource(
     context: &Context,
     resource: &ResourceStatus,
     named: VolumeName<'_>,
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
     socket: &Path,
     yes_lose: Option<&str>,
 ) -> Result<(), ErrorReport> {
@@ -222,7 +222,7 @@ fn bypass_error(
     what: &str,
     resource: &ResourceStatus,
     export: &str,
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
 ) -> ErrorReport {
     let name = &resource.name;
     let why = format!(
@@ -269,7 +269,7 @@ fn size_mismatch_error(
 pub(crate) fn check_heir(
     context: &Context,
     (resource, node): (&ResourceConfig, NodeId),
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
 ) -> Result<(), ErrorReport> {
     let (name, domain) = (&resource.name, &found.disk.domain);
     let what = format!("{} does not become {name}", found.name());
@@ -306,7 +306,7 @@ pub(crate) fn check_heir(
 /// accepted only with `--yes-overwrite`.
 pub(super) fn look_at_place(
     config: &Config,
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
     order: &CopyTo,
     len: u64,
 ) -> Result<Destination, ErrorReport> {

@@ -26,7 +26,7 @@ use crate::context::{Context, Failure};
 use crate::tasks::clear_text::{cipher_of_disk, replicas_of};
 use crate::tasks::exposure::{Location, check_stays_encrypted};
 use crate::tasks::guest::defined::{defined_with_export, is_export_of, local_export};
-use crate::tasks::guest::disk::{DomainWords, Found, unfit};
+use crate::tasks::guest::disk::{DomainWords, LibvirtDisk, unfit};
 use crate::tasks::guest::{
     EXPORT_TUNING, Endpoint, TUNING, backing_of_path, driver, socket_of, vhost_user,
 };
@@ -95,7 +95,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     let (name, export) = (named.resource, &named.export());
     let status = snapshot(context, Some(name))?;
     let resource = only_resource(&status)?;
-    let found = Found::look(context, &config, &status.node, &arguments.disk)?;
+    let found = LibvirtDisk::look(context, &config, &status.node, &arguments.disk)?;
     vhost_user::check_copy(&found)?;
     let path = socket_of(context, &config, name)?;
     let backing = |format: &str| Endpoint::nbd(&path, export).backing(format, EXPORT_TUNING);
@@ -168,7 +168,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
         let copy = Endpoint::nbd_for_pivot(&path, export).backing("raw", EXPORT_TUNING);
         found.copy_to(&copy, next).map_err(|report| {
             // A record with data would count as interrupted, although nothing is left to finish.
-            let now = Found::look(context, &config, &status.node, &arguments.disk);
+            let now = LibvirtDisk::look(context, &config, &status.node, &arguments.disk);
             if now.is_ok_and(|now| !now.is_export(export, &path)) {
                 old_disks::forget(task).ok();
             }
@@ -191,7 +191,10 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
 pub(crate) fn migrate_out(context: &Context, order: &CopyTo) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
     let (disk, subject) = (&order.to.disk, subject(&order.to.disk));
-    let source = Found::here(context, &config, disk)?.defined.top.source;
+    let source = LibvirtDisk::here(context, &config, disk)?
+        .defined
+        .top
+        .source;
     let mut names = config.resources.iter().map(|it| it.name.clone());
     let name = names.find(|name| source.as_ref().is_some_and(|it| is_export_of(it, name)));
     // After the pivot only the record knows the resource. A disk that is on none stands for itself.
@@ -218,7 +221,7 @@ fn copy_out(
 ) -> Result<u8, Failure> {
     let arguments = &order.to;
     let path = arguments.path.to_string_lossy();
-    let found = Found::here(context, config, &arguments.disk)?;
+    let found = LibvirtDisk::here(context, config, &arguments.disk)?;
     vhost_user::check_copy(&found)?;
     let backing = |format: &str| backing_of_path(&arguments.path, driver(format, TUNING));
     if task.previous().is_some() && found.path().is_some_and(|it| is_same(&it, &arguments.path)) {
@@ -263,7 +266,7 @@ fn copy_out(
 }
 
 /// The plan with its text. `place` has a preposition.
-fn steps(destination: Destination, found: &Found<'_>, place: &str) -> Vec<(Step, String)> {
+fn steps(destination: Destination, found: &LibvirtDisk<'_>, place: &str) -> Vec<(Step, String)> {
     let text = |step| match step {
         Step::CopyAndPivot => format!("{}: copied {place} while it runs", found.name()),
         Step::CreateFile | Step::Define => String::new(),
@@ -278,7 +281,7 @@ fn steps(destination: Destination, found: &Found<'_>, place: &str) -> Vec<(Step,
 fn finish(
     context: &Context,
     task: &Task,
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
     backing: impl Fn(&str) -> Backing,
     place: &str,
 ) -> Result<u8, Failure> {
@@ -292,7 +295,7 @@ fn finish(
 /// Refuses to copy an encrypted disk of a running guest into clear text.
 fn check_encryption(
     hosts: &Hosts<'_>,
-    found: &Found<'_>,
+    found: &LibvirtDisk<'_>,
     targets: impl IntoIterator<Item = Location>,
 ) -> Result<(), ErrorReport> {
     let live = found.running.as_deref().unwrap_or_default();

@@ -10,11 +10,10 @@
 use twinblk_api::StatePart;
 
 use super::{
-    DEFINITIONS, GuestState, InstallLock, STATE_LEN_MAX, Stamp, StateError, decode, digests, files,
+    DEFINITIONS, GuestState, InstallLock, STATE_LEN_MAX, Stamp, StateError, decode, files,
 };
 use twinblk_host::libvirt::{Xml, if_defined};
 use twinblk_policy::guest_generation::CopyKind;
-use twinblk_policy::guest_state::Parts;
 use twinblk_policy::guests::definition::{StateFiles, escaped, state_files, with_name};
 
 /// Compares the name in the guest's table with those in libvirt and in the record.
