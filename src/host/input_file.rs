@@ -1,8 +1,8 @@
 //! Reads files that people name or edit, in bounded time and memory, and decodes their text.
 //!
 //! Anything may be at such a path: a disk image, a directory, a FIFO, `/dev/zero`. Each caller gives the most bytes
-//! that a right file can have, and nothing is parsed before that is checked. Text is UTF-8, unless a byte order mark
-//! says that it is UTF-16.
+//! that a right file can have, and nothing is parsed before that is checked. Text is accepted as editors save it: with
+//! a byte order mark, as UTF-16, or with Latin-1 characters.
 
 use std::fmt;
 use std::fs::{self, File, FileType};
@@ -44,7 +44,7 @@ pub enum Cause {
         /// The limit in bytes.
         limit: u64,
     },
-    /// It contains NUL.
+    /// It contains NUL, or broken UTF-16.
     NotText,
 }
 
@@ -62,7 +62,7 @@ impl fmt::Display for Cause {
                 let limit = crate::config::size_text(*limit);
                 write!(f, "it is too large: such a file has at most {limit}")
             }
-            Self::NotText => f.write_str("it contains binary data, not text in UTF-8"),
+            Self::NotText => f.write_str("it contains binary data, not text"),
         }
     }
 }
@@ -197,25 +197,54 @@ pub(crate) fn read_stream(from: impl Read, limit: u64) -> Result<Vec<u8>, Cause>
 pub struct Text {
     /// Without a byte order mark. Lines end with LF or CRLF, as in the file.
     pub text: String,
-    /// Some bytes were not valid, and each became U+FFFD. That is harmless in a comment, but a path with that
-    /// character names another file.
-    pub is_lossy: bool,
+    /// Offsets in `text` of the characters that were not UTF-8 in the file, and are read as Latin-1. That is harmless
+    /// in a comment, but a path with such a character names another file.
+    pub latin1: Vec<usize>,
 }
 
-/// Decodes the bytes of a file. If all lines end with a bare CR, that becomes LF.
+/// Decodes UTF-8, UTF-16 of either byte order, and Latin-1. If all lines end with a bare CR, that becomes LF.
 ///
 /// # Errors
 /// [`Cause::NotText`].
 pub fn decode(bytes: Vec<u8>) -> Result<Text, Cause> {
-    let (text, _, is_lossy) = encoding_rs::UTF_8.decode(&bytes);
-    if text.contains('\0') {
-        return Err(Cause::NotText);
-    }
-    let text = match text.contains('\n') {
-        true => text.into_owned(),
-        false => text.replace('\r', "\n"),
+    let mut decoded = match bytes.as_slice() {
+        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes)?,
+        // Without a mark, UTF-16 shows in the zero halves of its first two characters.
+        [1..0x80, 0, 1..0x80, 0, ..] => from_utf16(&bytes, u16::from_le_bytes)?,
+        [0, 1..0x80, 0, 1..0x80, ..] => from_utf16(&bytes, u16::from_be_bytes)?,
+        all if all.contains(&0) => return Err(Cause::NotText),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => from_utf8_or_latin1(rest),
     };
-    Ok(Text { text, is_lossy })
+    if !decoded.text.contains('\n') {
+        decoded.text = decoded.text.replace('\r', "\n");
+    }
+    Ok(decoded)
+}
+
+fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Text, Cause> {
+    let (pairs, odd) = bytes.as_chunks::<2>();
+    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+    match text {
+        Ok(text) if odd.is_empty() && !text.contains('\0') => Ok(Text {
+            text,
+            latin1: Vec::new(),
+        }),
+        _ => Err(Cause::NotText),
+    }
+}
+
+fn from_utf8_or_latin1(bytes: &[u8]) -> Text {
+    let mut text = String::with_capacity(bytes.len());
+    let mut latin1 = Vec::new();
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        for byte in chunk.invalid() {
+            latin1.push(text.len());
+            text.push(char::from(*byte));
+        }
+    }
+    Text { text, latin1 }
 }
 
 #[cfg(test)]
@@ -238,16 +267,15 @@ mod tests {
             text.replace('\n', "\r").into_bytes(),
             utf16(&marked, u16::to_le_bytes),
             utf16(&marked, u16::to_be_bytes),
+            utf16(text, u16::to_le_bytes),
+            utf16(text, u16::to_be_bytes),
         ] {
             let decoded = decode(saved).unwrap();
-            assert_eq!((decoded.text.as_str(), decoded.is_lossy), (text, false));
+            assert_eq!((decoded.text.as_str(), decoded.latin1.len()), (text, 0));
         }
         let decoded = decode(b"# Gr\xfc\xdfe\nname = 1\n".to_vec()).unwrap();
-        assert_eq!(
-            (decoded.text.as_str(), decoded.is_lossy),
-            ("# Gr\u{fffd}\u{fffd}e\nname = 1\n", true)
-        );
-        for binary in [&b"\x7fELF\x02\0\0"[..], b"a\0b\0"] {
+        assert_eq!((decoded.text.as_str(), decoded.latin1), (text, vec![4, 6]));
+        for binary in [&b"\x7fELF\x02\0\0"[..], b"\xff\xfea", b"a\0b\0\0\0"] {
             assert!(matches!(decode(binary.to_vec()), Err(Cause::NotText)));
         }
     }

@@ -53,25 +53,19 @@ fn write_like(path: &Path, text: &str, old: Option<File>) -> io::Result<File> {
         file.set_permissions(was.permissions())?;
         old.take(SAMPLE_LEN).read_to_end(&mut sample)?;
     }
-    let (_, _, was_lossy) = encoding_rs::UTF_8.decode(&sample);
-    if was_lossy && text.contains(char::REPLACEMENT_CHARACTER) {
-        let why =
-            "it has a comment that is not UTF-8, which an edit would damage: save it as UTF-8";
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
-    }
     file.write_all(&encode_like(&sample, text))?;
     Ok(file)
 }
 
-/// `text` in the encoding of a file that begins with `sample`.
+/// `text` in the encoding of a file that begins with `sample`. Latin-1 becomes UTF-8, which values have to be in.
 fn encode_like(sample: &[u8], text: &str) -> Vec<u8> {
     let is_crlf = sample.contains(&b'\r') && sample.contains(&b'\n');
     let text = text.replace('\n', if is_crlf { "\r\n" } else { "\n" });
     let marked = format!("\u{feff}{text}");
     let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
     match sample {
-        [0xff, 0xfe, ..] => utf16(u16::to_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::to_be_bytes),
+        [0xff, 0xfe, ..] | [1..0x80, 0, ..] => utf16(u16::to_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..0x80, ..] => utf16(u16::to_be_bytes),
         [0xef, 0xbb, 0xbf, ..] => marked.into_bytes(),
         _ => text.into_bytes(),
     }
@@ -107,9 +101,6 @@ mod tests {
         assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o640);
         assert!(link.is_symlink());
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 2);
-        fs::write(&file, b"# B\xfcro\n").unwrap();
-        assert!(replace_text(&file, "# B\u{fffd}ro\nb\n").is_err());
-        assert_eq!(fs::read(&file).unwrap(), b"# B\xfcro\n");
         assert!(replace_text(&dir, "b\n").is_err(), "it is a directory");
     }
 }

@@ -375,7 +375,6 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "src/host/Cargo.toml",
         &[
-            "encoding_rs",
             "hex",
             "strsim",
             "toml_parser",

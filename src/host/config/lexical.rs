@@ -20,10 +20,13 @@ pub(super) fn is_too_complex(text: &str) -> bool {
     })
 }
 
-/// The offset of the first `wanted` that is not within a comment.
-pub(super) fn first_outside_comments(text: &str, wanted: char) -> Option<usize> {
+/// The first of the sorted `offsets` that is not within a comment.
+pub(super) fn first_outside_comments(text: &str, offsets: &[usize]) -> Option<usize> {
     let mut code = tokens(text).filter(|token| !text[token.start..].starts_with('#'));
-    code.find_map(|token| Some(token.start + text[token].find(wanted)?))
+    code.find_map(|token| {
+        let next = offsets.get(offsets.partition_point(|at| *at < token.start))?;
+        token.contains(next).then_some(*next)
+    })
 }
 
 /// Names a character in the line of offset `at` that only looks like one of TOML, as in text from a web page.
@@ -55,7 +58,10 @@ mod tests {
 
     #[test]
     fn a_hash_within_a_string_begins_no_comment() {
-        let outside = |text: &str| first_outside_comments(text, 'ü');
+        let outside = |text: &str| {
+            let offsets = text.match_indices('ü').map(|(at, _)| at);
+            first_outside_comments(text, &Vec::from_iter(offsets))
+        };
         assert_eq!(outside("# ü\na = \"x\" # ü \" ü\n"), None);
         assert_eq!(outside("# ü\na = \"#ü\""), Some(11));
         assert_eq!(outside("a = \"\\\"#ü\""), Some(8));

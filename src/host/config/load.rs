@@ -86,8 +86,10 @@ pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> 
     }
     let is_unknown = |it: &Diagnostic| it.id == Code::UnknownGuest;
     match load_files(&paths) {
-        // All files were read, so no other one can define the guest.
-        Ok(Checked { mut warnings, .. }) if warnings.iter().any(is_unknown) => {
+        // Only if all files were read can no other one define the guest.
+        Ok(Checked { mut warnings, .. })
+            if scope == Scope::All && warnings.iter().any(is_unknown) =>
+        {
             for unknown in warnings.iter_mut().filter(|it| is_unknown(it)) {
                 unknown.id = Code::BadValue;
             }
@@ -271,11 +273,9 @@ fn ignored_warning(path: &str) -> Diagnostic {
 /// If it cannot be read, or is no text.
 pub fn read_source(kind: FileKind, path: &Path) -> Result<SourceFile, Box<Diagnostic>> {
     let read = input_file::read_text(path, FILE_LEN_MAX);
-    let Text { text, is_lossy } = read.map_err(|error| unreadable(kind, &error))?;
+    let Text { text, latin1 } = read.map_err(|error| unreadable(kind, &error))?;
     let path = path.display().to_string();
-    if is_lossy
-        && let Some(at) = lexical::first_outside_comments(&text, char::REPLACEMENT_CHARACTER)
-    {
+    if let Some(at) = lexical::first_outside_comments(&text, &latin1) {
         let line = text[..at].matches('\n').count() + 1;
         let message = format!("{path}: line {line} is not UTF-8 text");
         return Err(Box::new(Diagnostic {

@@ -574,3 +574,16 @@ fn an_invalid_key_is_reported_without_its_consequences() {
         .replace("disk = '/d1'", "disc = '/d1'");
     assert_eq!(errors(two).len(), 2);
 }
+
+#[test]
+fn an_arbitrator_accepts_a_rule_about_a_guest_in_a_file_that_it_does_not_read() {
+    let dir = test_common::TestDir::new("cluster-scope");
+    let web = WEB.replace(
+        "[resource.vm-web.guest]",
+        "[resource.vm-web.guest]\nafter = ['elsewhere']",
+    );
+    assert_ne!(web, WEB);
+    std::fs::write(dir.join("twinblk.toml"), format!("{CLUSTER}\n{web}")).unwrap();
+    assert!(super::load(&dir, super::Scope::Cluster).is_ok());
+    assert!(super::load(&dir, super::Scope::All).is_err());
+}

@@ -45,7 +45,9 @@ impl Side {
             (said.volumes.iter()).any(|volume| volume.disk_fault == Some(DiskFault::OutsideWrites))
         };
         self.said.as_ref().is_ok_and(|said| {
-            has_outside_writes(said) || said.peers.iter().any(|peer| peer.diverged)
+            said.problem == Some(Code::Diverged)
+                || has_outside_writes(said)
+                || said.peers.iter().any(|peer| peer.diverged)
         })
     }
 }

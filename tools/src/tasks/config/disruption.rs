@@ -40,12 +40,17 @@ impl Disruption {
     /// Adds the guests that have lost their process on a node that still serves their resources. A guest that was shut
     /// down meanwhile does not count, since the restart did not cause that.
     pub(super) fn add_guests(&mut self, before: &Status, after: &Status) {
+        let is_stopped = |name: &str| {
+            let mut workloads = after.workloads.iter();
+            workloads.any(|workload| workload.resource == name && workload.stopped)
+        };
         let is_lost = |(was, is): &(&ResourceStatus, &ResourceStatus)| {
             is.guest.as_ref().is_some_and(|guest| {
                 let has_ended = guest.pid != process(was) || guest.phase() == GuestPhase::Killing;
                 has_ended
                     && !guest.is_unknown()
                     && guest.obstacle != Some(GuestObstacle::SwitchedOff)
+                    && !is_stopped(&is.name)
             })
         };
         let lost = kept_guests(before, after).filter(is_lost);
@@ -210,6 +215,18 @@ mod tests {
         });
         let before = with_web(|_| ());
         assert!(are_guests_known(&before, &after));
+        assert_eq!(harm(&before, &after), None);
+    }
+
+    #[test]
+    fn a_guest_that_is_meant_to_stay_off_is_no_loss() {
+        let (before, mut after) = (with_web(|_| ()), with_guest("off", None));
+        assert!(harm(&before, &after).is_some());
+        after.workloads.push(twinblk_api::WorkloadStatus {
+            resource: "vm-web".to_owned(),
+            stopped: true,
+            ..Default::default()
+        });
         assert_eq!(harm(&before, &after), None);
     }
 

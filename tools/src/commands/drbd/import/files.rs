@@ -78,7 +78,7 @@ impl Files {
         path: &Path,
         read: Result<Text, ReadError>,
     ) -> Result<Vec<Statement>, Refusal> {
-        let Text { text, is_lossy } = read.map_err(|error| {
+        let Text { text, latin1 } = read.map_err(|error| {
             Box::new(Diagnostic {
                 next: Some("name a file of DRBD's configuration that you may read".to_owned()),
                 ..Diagnostic::nowhere(Code::ConfigUnreadable, error.to_string())
@@ -91,14 +91,18 @@ impl Files {
             path: path.display().to_string(),
             text,
         });
-        let parsed = self.check_and_parse(file, is_lossy);
+        let parsed = self.check_and_parse(file, &latin1);
         let statements = parsed.map_err(|mistake| self.refusal(mistake))?;
         let chunks = self.sources[file].text.as_bytes().chunks(CHUNK_LEN);
         self.line_ends.push(chunks.map(line_ends).collect());
         Ok(statements)
     }
 
-    fn check_and_parse(&mut self, file: usize, is_lossy: bool) -> Result<Vec<Statement>, Mistake> {
+    fn check_and_parse(
+        &mut self,
+        file: usize,
+        latin1: &[usize],
+    ) -> Result<Vec<Statement>, Mistake> {
         let (start, end) = (0, 0);
         let begin = Spot { file, start, end };
         if self.len > LEN_MAX {
@@ -110,7 +114,7 @@ impl Files {
         if self.words > WORDS_MAX {
             return Err(Mistake::too_many(begin, WORDS_MAX, "words in all files"));
         }
-        if is_lossy {
+        if !latin1.is_empty() {
             check_disks_are_ascii(&statements)?;
         }
         Ok(statements)
