@@ -34,8 +34,10 @@ pub(crate) fn build_product() -> Command {
 /// crates below the host layer are shared with that build.
 pub(crate) fn build_optimised_daemon() -> Command {
     let mut command = cargo("build", &["twinblk"], "--bins");
-    command.args(["--config", "profile.dev.package.twinblk.opt-level=1"]);
-    command.args(["--config", "profile.dev.package.twinblk-host.opt-level=1"]);
+    for layer in ["bridge", "host", "os", "net", "datapath", "daemon"] {
+let setting = format!("profile.dev.package.twinblk-{layer}.opt-level=1");
+command.args(["--config", &setting]);
+}
     command
 }
 
