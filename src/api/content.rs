@@ -3,6 +3,9 @@
 //!
 //! Two types keep such commands from mixing up data after a name or number was reused. [`ResourceIdentity`] tells a
 //! resource from others of the same name, and [`Generations`] a volume from earlier ones with the same number.
+//!
+//! A resource's *view* is the cluster's agreed record of it. It holds random ids of the *lineage* (the history of the
+//! data), of both replicas, and of the three *voters*: both hosts and the arbitrator.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -61,6 +64,7 @@ pub enum ContentQuery {
 impl ContentQuery {
     /// The time that the node may need for this query, from which the caller derives its timeout.
     pub(crate) fn work_time(&self) -> Duration {
+        // `Brief`, `Cluster` and `Storage` are named timeouts, for the kinds of work that a query involves.
         match self {
             Self::UnixMillis | Self::SnapshotNumber | Self::Generations(Some(_)) => Brief.get(),
             Self::CheckUnused => Cluster.get(),
@@ -170,7 +174,8 @@ pub struct PoolSpace {
     pub unallocated_bytes: u64,
 }
 
-/// Tells a volume from earlier ones with its number: for each number, when a volume last gave it up.
+/// Tells a volume from earlier ones with the same number: for each number, the time when such a volume was last
+/// removed.
 ///
 /// The times are a Lamport clock in milliseconds since 1970-01-01 UTC, which also dates the resource's snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! `events2`: the status as a stream. Events are the differences between two snapshots, so that a client that
+//! `events2`, as in DRBD: the status as a stream. Events are the differences between two snapshots, so that a client that
 //! applies all of them always arrives at what `status` says.
 
 use std::collections::BTreeMap;
@@ -53,7 +53,8 @@ pub struct Event {
     pub statistics: Vec<(String, String)>,
 }
 
-/// Identifies an object. Sorted as in the stream: a resource comes before its parts.
+/// Identifies an object. Sorted as in the stream: a resource comes before its parts. For kinds without a peer or a
+/// volume, these fields are empty and 0.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ObjectKey {
     resource: String,
@@ -73,6 +74,7 @@ enum ObjectKind {
 
 type Fields = Vec<(&'static str, String)>;
 
+/// The values of one object. Only a change of `states` causes an event.
 #[derive(Default)]
 struct Object {
     states: Fields,

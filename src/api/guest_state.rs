@@ -2,10 +2,10 @@
 //!
 //! Block replication does not cover these files, but the peer needs them to start the guest after a failover. So the
 //! Primary sends them separately ([`GuestStateStep`]). A host keeps the states that were replaced, and an operator can
-//! list, restore or reset them ([`GenerationStep`]). [`GuestPart`] is one host's share of renaming or deleting a guest.
+//! list, restore or reset them ([`GenerationStep`]); a restore or reset begins a new *generation* of the state. [`GuestPart`] is one host's share of renaming or deleting a guest.
 //!
 //! For each request, `access` says who may send it, and `work_time` how long the daemon may need, from which the caller
-//! derives its timeout.
+//! derives its timeout. It is a sum of named timeouts such as `Peer` and `Disk`, one for each step of the work.
 
 use crate::Access;
 use crate::timeout::Timeout::{Change, Cluster, Disk, Peer, Query};
@@ -60,7 +60,7 @@ impl GuestStateStep {
 /// A guest's state on the Primary at one instant. It names no file: the receiver derives those from the definition.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestStateReport {
-    /// Number of the view in which the sender is Primary.
+    /// Number of the view (the cluster's agreed record of roles) in which the sender is Primary.
     pub view: u64,
     /// The definition for the next start, with its secrets.
     pub definition: String,
@@ -97,7 +97,7 @@ pub struct GuestStateStatus {
     pub current: bool,
     /// Why not, if that is known.
     pub why: Option<String>,
-    /// That has lasted for ten seconds, although the peer is heard.
+    /// The state has been out of date for ten seconds, although the peer's heartbeats arrive.
     pub overdue: bool,
     /// Directory with the definition that was changed on this node, and replaced by the Primary's.
     pub replaced: Option<String>,

@@ -37,11 +37,12 @@ pub enum PowerRequest {
     ClusterStart { dry_run: bool },
     /// Between hosts: asks for a [`PowerReport`].
     Report,
-    /// The same, after the asked host has fetched and stored that of its peer.
+    /// Like `Report`, but the asked host first fetches and stores its peer's report.
     Refresh,
 }
 
 impl PowerRequest {
+    /// The permission that the sender needs.
     pub(crate) fn access(&self) -> Access {
         match self {
             Self::Report | Self::Refresh => Access::Read,
@@ -52,6 +53,8 @@ impl PowerRequest {
         }
     }
 
+    /// How long the daemon may need, from which the caller derives its timeout. `Peer`, `Brief` and `Change` are named
+    /// timeouts.
     pub(crate) fn work_time(&self) -> Duration {
         match self {
             Self::Report => AT_ONCE,
@@ -95,6 +98,7 @@ pub struct WorkloadStatus {
 /// An operator's last `start` or `stop` of a workload. Of two, the greater one counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RunIntent {
+    /// Orders the intents: wall-clock milliseconds, but always greater than the previous intent's stamp.
     stamp: u64,
     /// The workload stays off.
     pub stopped: bool,
@@ -111,7 +115,8 @@ impl RunIntent {
         is_switched_off: false,
     };
 
-    /// Its successor. The clock orders only those that were made without knowledge of each other.
+    /// The intent that supersedes this one. The wall clock matters only if both hosts make one without knowing the
+    /// other's.
     #[must_use]
     pub fn next(self, stopped: bool, unix_millis: u64) -> Self {
         let stamp = self.stamp.saturating_add(1).max(unix_millis);
@@ -127,12 +132,12 @@ impl RunIntent {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StopPhase {
-    /// There is none.
+    /// No cluster stop is in progress.
     #[default]
     Running,
     /// Its workloads are being stopped.
     Stopping,
-    /// They are off, and it takes nothing over.
+    /// Its workloads are off, and it takes over no resource.
     Idle,
     /// It has done all that it can.
     Stopped,
@@ -184,14 +189,14 @@ pub struct PowerReport {
     pub version: (u64, u64),
     /// By resource; all are durable.
     pub intents: BTreeMap<String, RunIntent>,
-    /// Newer ones, which the host follows but could not store.
+    /// Intents newer than those in `intents`, which the host follows but could not store.
     pub unsaved_intents: BTreeMap<String, RunIntent>,
     /// The resources whose intents the host has lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unknown_intents: Vec<String>,
     /// The files of its state directory that the host cannot write, each with the error.
     pub unsaved_files: BTreeMap<String, String>,
-    /// Their states on this host.
+    /// The states of the workloads on this host.
     pub workloads: Vec<WorkloadStatus>,
     /// By resource, how many bytes of memory the guests use that run on the host.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -201,6 +206,6 @@ pub struct PowerReport {
     pub saved_guests: Vec<String>,
     /// Its part in a cluster stop.
     pub stop: StopReport,
-    /// What that has left.
+    /// What the cluster stop could not shut down cleanly on this host.
     pub leftovers: StopLeftovers,
 }

@@ -55,7 +55,7 @@ struct Queues {
     /// the lane exists.
     lanes: BTreeMap<RawFd, Lane>,
     /// The lane that was served last; the one after it is next.
-    served: RawFd,
+    last_served: RawFd,
     done: Vec<Completion>,
     threads: usize,
     /// Threads that are carrying out an operation.
@@ -87,7 +87,7 @@ impl Pool {
         let mut queues = self.shared.lock();
         let lane = queues.lanes.entry(file).or_default();
         lane.work.push_back((token, op));
-        self.start_missing(&mut queues);
+        self.spawn_needed_threads(&mut queues);
         drop(queues);
         self.shared.work_added.notify_one();
     }
@@ -97,10 +97,11 @@ impl Pool {
         let mut queues = self.shared.lock();
         done.append(&mut queues.done);
         // Tries again in case a thread could not be created before.
-        self.start_missing(&mut queues);
+        self.spawn_needed_threads(&mut queues);
     }
 
-    fn start_missing(&self, queues: &mut Queues) {
+    /// Spawns threads until every operation that may start has an idle thread, or the thread limit is reached.
+    fn spawn_needed_threads(&self, queues: &mut Queues) {
         // A thread that was started but has not taken an operation yet does not count as busy. Without the
         // second condition, a burst over many files would start one thread for each operation.
         while queues.runnable() > queues.threads - queues.busy
@@ -146,7 +147,7 @@ impl Drop for Pool {
 
 impl Queues {
     /// How many more threads may work on a file on which `under_way` are working.
-    fn room(&self, under_way: usize) -> usize {
+    fn free_thread_slots(&self, under_way: usize) -> usize {
         let most = if self.busy < THREADS_SHARED {
             THREADS_PER_FILE
         } else {
@@ -157,24 +158,24 @@ impl Queues {
 
     /// Number of operations that could begin at once if there were threads.
     fn runnable(&self) -> usize {
-        let of_lane = |lane: &Lane| lane.work.len().min(self.room(lane.under_way));
+        let of_lane = |lane: &Lane| lane.work.len().min(self.free_thread_slots(lane.under_way));
         self.lanes.values().map(of_lane).sum()
     }
 
     /// The next operation to carry out, of the file after the one that was served last.
     fn begin_next(&mut self) -> Option<(RawFd, Token, Op)> {
-        let after = (Bound::Excluded(self.served), Bound::Unbounded);
+        let after = (Bound::Excluded(self.last_served), Bound::Unbounded);
         let in_turn = self
             .lanes
             .range(after)
-            .chain(self.lanes.range(..=self.served));
+            .chain(self.lanes.range(..=self.last_served));
         let (&file, _) = in_turn
             .filter(|(_, lane)| !lane.work.is_empty())
-            .find(|(_, lane)| self.room(lane.under_way) > 0)?;
+            .find(|(_, lane)| self.free_thread_slots(lane.under_way) > 0)?;
         let lane = self.lanes.get_mut(&file)?;
         let (token, op) = lane.work.pop_front()?;
         lane.under_way += 1;
-        self.served = file;
+        self.last_served = file;
         self.busy += 1;
         Some((file, token, op))
     }
@@ -193,9 +194,9 @@ impl Queues {
 }
 
 /// Counts a thread as ended when dropped, also after a panic.
-struct Leaving<'a>(&'a Shared);
+struct ThreadExitGuard<'a>(&'a Shared);
 
-impl Drop for Leaving<'_> {
+impl Drop for ThreadExitGuard<'_> {
     fn drop(&mut self) {
         self.0.lock().threads -= 1;
         self.0.thread_ended.notify_all();
@@ -208,7 +209,7 @@ impl Shared {
     }
 
     fn serve(&self) {
-        let _leaving = Leaving(self);
+        let _leaving = ThreadExitGuard(self);
         while let Some((file, token, op)) = self.next_work() {
             let completion = (self.execute)(token, op);
             self.lock().end(file, completion);
@@ -216,6 +217,7 @@ impl Shared {
         }
     }
 
+    /// Waits for an operation. `None` ends the thread: the pool is stopping, or the thread was idle for [`IDLE_TIME`].
     fn next_work(&self) -> Option<(RawFd, Token, Op)> {
         let mut queues = self.lock();
         loop {

@@ -22,8 +22,11 @@ use super::{sys, thin};
 pub(super) struct FileWork {
     waker: Waker,
     inline: Vec<(Token, Op)>,
+    /// Total length of the operations in `inline`.
     inline_bytes: usize,
+    /// Created when the first operation needs a thread.
     pool: Option<Pool>,
+    /// Operations in the pool whose completions have not been collected.
     in_pool: usize,
 }
 

@@ -24,6 +24,7 @@ pub struct MetaQueue {
     /// Where the area begins on the device.
     origin: ByteOffset,
     pool: BufferPool,
+    /// The token of every operation that this queue submits, by which the caller routes completions back here.
     base: Token,
     waiting: VecDeque<(OpId, MetaRequest)>,
     current: Option<Current>,
@@ -97,7 +98,8 @@ impl MetaQueue {
         let is_write = !matches!(current.stage, Stage::Read { .. });
         let mut ended = vec![(current.op, result.clone())];
         if let (Err(error), true) = (result, is_write) {
-            // Waiting requests may depend on the failed one: marks are written before the log page that forgets them.
+            // Waiting requests may depend on the failed one: an extent's dirty bits must be on disk before the
+            // activity log page that evicts the extent.
             ended.extend(self.waiting.drain(..).map(|(op, _)| (op, Err(error))));
         }
         self.start_next(backend);
@@ -123,7 +125,7 @@ impl MetaQueue {
                 then_sync,
             } => {
                 let wanted = completion.op.wanted();
-                let written = count.and_then(|count| complete(count, wanted));
+                let written = count.and_then(|count| check_full_length(count, wanted));
                 *error = error.or(written.err());
                 *left -= 1;
                 match *error {
@@ -171,6 +173,7 @@ impl MetaQueue {
         }
     }
 
+    /// Submits the pages as runs. A request without pages is just a flush.
     fn start_write(&self, backend: &mut dyn Backend, pages: Vec<MetaPage>) -> Stage {
         let runs = runs(&self.pool, pages);
         if runs.is_empty() {
@@ -204,7 +207,7 @@ impl MetaQueue {
     }
 }
 
-fn complete(count: usize, wanted: usize) -> Result<(), DiskError> {
+fn check_full_length(count: usize, wanted: usize) -> Result<(), DiskError> {
     if count == wanted {
         Ok(())
     } else {

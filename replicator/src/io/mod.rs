@@ -96,6 +96,7 @@ pub struct Wait {
 }
 
 impl Wait {
+    /// This wait, or no wait at all if the caller already has work.
     fn unless(self, has_work: bool) -> Self {
         match has_work {
             true => Self::at_most(Duration::ZERO),

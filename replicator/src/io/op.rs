@@ -51,7 +51,9 @@ pub struct IoFile {
 #[derive(Debug)]
 pub(super) struct OpenFile {
     pub(super) fd: OwnedFd,
+    /// The latency meter and the lock that the file shares with its health probes.
     pub(super) probes: Arc<super::probe::Shared>,
+    /// Whether reads and writes may be tried with `RWF_NOWAIT`.
     nowait: Nowait,
     fua: FuaSupport,
 }
@@ -144,6 +146,7 @@ impl Socket {
         sys::unsent_len(self).unwrap_or(0) + sys::queued_packets_len(self).unwrap_or(0)
     }
 
+    /// Whether the socket has any of the poll `events` now.
     fn is_any(&self, events: PollFlags) -> bool {
         let mut fds = [PollFd::new(self.as_fd(), events)];
         // `poll` also reports hang-ups and errors that were not asked for; they count as the end, too.
@@ -305,7 +308,7 @@ impl Op {
         }
     }
 
-    /// For a durable write that a ring would make with FUA: what is known about that.
+    /// The file's FUA support, if this is a durable write that goes through io_uring. `None` for any other operation.
     pub(super) fn fua(&self) -> Option<&FuaSupport> {
         match self {
             Self::Write {
@@ -329,7 +332,7 @@ impl Op {
             Self::Zero { file, .. } if matches!(file.open.nowait, Nowait::Never) => {
                 Some(FileRoute::Threads)
             }
-            // A thread follows the write with `fdatasync`.
+            // FUA cannot be trusted on this disk, so a thread writes and then calls `fdatasync`.
             _ if self.fua().is_some_and(|fua| !fua.is_trusted()) => Some(FileRoute::Threads),
             _ => self.file().map(|file| file.route),
         }

@@ -28,12 +28,14 @@ pub struct Portable {
     blocked: Vec<Key>,
 }
 
+/// A socket operation in flight.
 struct Pending {
     token: Token,
     op: Op,
+    /// Bytes sent or received so far.
     moved: usize,
     /// For `Connect`: the connection was begun. Its result is known once the socket is writable.
-    begun: bool,
+    is_connecting: bool,
     cancelled: bool,
 }
 
@@ -71,6 +73,7 @@ impl Portable {
         }
     }
 
+    /// Polls the waker and the sockets of all blocked operations. Returns the operations whose sockets are ready.
     fn wait(&mut self, timeout: Option<Duration>) -> Result<Vec<Key>, Errno> {
         let mut fds = vec![PollFd::new(self.waker.fd(), PollFlags::POLLIN)];
         let mut keys = Vec::with_capacity(self.blocked.len());
@@ -122,7 +125,7 @@ impl Backend for Portable {
             token,
             op,
             moved: 0,
-            begun: false,
+            is_connecting: false,
             cancelled: false,
         });
         self.fresh.push(key);
@@ -205,6 +208,7 @@ impl Pending {
         }
     }
 
+    /// Makes one non-blocking system call for the operation.
     fn step(&mut self) -> Result<Done, Errno> {
         let moved = self.moved;
         match &mut self.op {
@@ -226,14 +230,14 @@ impl Pending {
             Op::Accept { listener } => {
                 sys::accept(listener.as_fd(), true).map(|fd| Done::Accepted(Socket::new(fd)))
             }
-            Op::Connect { socket, .. } if self.begun => {
+            Op::Connect { socket, .. } if self.is_connecting => {
                 match getsockopt(socket, sockopt::SocketError)? {
                     0 => Ok(Done::Count(0)),
                     error => Err(Errno::from_raw(error)),
                 }
             }
             Op::Connect { socket, address } => {
-                self.begun = true;
+                self.is_connecting = true;
                 connect(socket.raw(), address.as_ref()).map(|()| Done::Count(0))
             }
             Op::Readable { fd } => {

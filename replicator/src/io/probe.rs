@@ -2,8 +2,8 @@
 //!
 //! A hole of a sparse file or a thin volume reads as zeroes even if the disk is dead, so a probe avoids holes.
 //!
-//! Invariant: a probe neither writes nor flushes. A disk reports a lost cache only once, and the engine must get that
-//! report (promise 6).
+//! Invariant: a probe neither writes nor flushes. A disk reports a lost write cache only once, and the replication
+//! engine must get that error, or it would take the lost writes for durable.
 
 use std::fs::{self, File};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -101,7 +101,7 @@ impl DiskProbe {
         self.shared.probing.try_lock().is_err()
     }
 
-    /// The requests since the last call.
+    /// Returns the statistics of the requests since the last call, and resets them.
     pub fn take_window(&self, now: Instant) -> Window {
         lock(&self.shared.meter).take(now)
     }
@@ -139,6 +139,8 @@ fn open(path: &Path) -> Result<File, Errno> {
     opened.map_err(|error| error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
 }
 
+/// Reads a random page of `file`. If that may be a hole, reads a page that needs the hardware: the file's next data, or
+/// a page of the device beneath it (for a thin volume, the pool's data device).
 fn read(file: BorrowedFd<'_>) -> Result<(), Errno> {
     let offset = random_offset(file)?;
     if reaches_disk(file, offset)? {
@@ -157,6 +159,7 @@ fn read(file: BorrowedFd<'_>) -> Result<(), Errno> {
         match lseek(file, offset, Whence::SeekData).or_else(|_| lseek(file, 0, Whence::SeekData)) {
             Ok(data) if data == offset => return Ok(()),
             Ok(data) => return reaches_disk(file, data).map(drop),
+            // The whole file is a hole: probe the device of its filesystem.
             Err(Errno::ENXIO) => Some(thin::data_device(stat.st_dev).unwrap_or(stat.st_dev)),
             Err(errno) => return Err(errno),
         }
@@ -168,7 +171,7 @@ fn read(file: BorrowedFd<'_>) -> Result<(), Errno> {
     }
 }
 
-/// A drive would answer a repeated read from its cache.
+/// A random page of `file`, since a drive would answer a repeated read from its cache.
 fn random_offset(file: BorrowedFd<'_>) -> Result<i64, Errno> {
     let pages = lseek(file, 0, Whence::SeekEnd)? / PAGE_LEN;
     let random = clock::now().0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
@@ -193,7 +196,8 @@ fn open_device(number: u64) -> Option<File> {
     (device.metadata().ok()?.rdev() == number).then_some(device)
 }
 
-/// A backend that starts the time of each disk operation. [`note_completion`] has to follow.
+/// Wraps a backend, and records the start of each disk operation in that disk's latency meter. The caller must pass
+/// each completion to [`note_completion`].
 pub struct Metered<'a> {
     now: Instant,
     backend: &'a mut dyn Backend,
@@ -215,6 +219,7 @@ pub fn note_completion(now: Instant, op: &Op) {
     }
 }
 
+/// The meter, kind and length under which `op` is timed. A durable write counts as a flush. `None` if it is not timed.
 fn request_of(op: &Op) -> Option<(&Mutex<DiskMeter>, RequestKind, usize)> {
     let (file, kind, len) = match op {
         Op::Write {

@@ -80,7 +80,7 @@ const USER_DATA_WAKER: u64 = 1;
 pub struct Ring {
     ring: IoUring,
     ops: Slab<Pending>,
-    /// Completions taken before their turn, to make room for others: user data and result.
+    /// Completions taken early from a full completion queue, for the next turn to handle: user data and result.
     aside: VecDeque<(u64, i32)>,
     /// Spare message headers: stable addresses for what the kernel reads at submission.
     #[allow(
@@ -104,7 +104,9 @@ pub struct Ring {
     file_ops: usize,
     /// Short sends submitted by this turn and not completed yet.
     prompt_sends: usize,
+    /// Whether short sends have recently completed during submission, as guessed.
     sends_are_prompt: Trust,
+    /// Whether waiting for further completions has recently yielded them in time.
     gathering_pays: Trust,
     polling: Polling,
     load: Load,
@@ -139,6 +141,7 @@ impl Goal {
     }
 }
 
+/// An operation in flight on the ring. It owns all memory that the kernel may access for it.
 struct Pending {
     token: Token,
     op: Op,
@@ -294,7 +297,7 @@ impl Ring {
             self.fetch()?;
         }
         if queues.poll() || self.ring.completion().len() > sends {
-            // That says nothing about polling.
+            // Work was ready before polling began, so this counts as neither a successful nor a failed poll.
             return Ok(true);
         }
         let (begin, time) = (super::clock::now(), self.load.poll_time());
@@ -378,6 +381,8 @@ impl Ring {
         }
     }
 
+    /// Handles one completion entry. Resubmits the operation after a short transfer or a transient error, passes it to
+    /// the thread pool if the ring could not run it safely, and otherwise appends its completion to `done`.
     fn complete(&mut self, key: Key, result: i32, done: &mut Vec<Completion>) {
         let Some(pending) = self.ops.get_mut(key) else {
             tracing::error!(key = key.to_u64(), "completion of an unknown operation");
@@ -508,6 +513,7 @@ impl Backend for Ring {
         }
         self.fresh_file_ops += usize::from(op.file().is_some());
         let key = self.submit_to_ring(token, op);
+        // While the loop busy-polls, submit in small batches, so that the disk starts before the turn ends.
         if self.fresh_file_ops >= POLL_FILE_OPS && self.polling.pays(Awaited::with(self.file_ops)) {
             self.fresh_file_ops = 0;
             // If that fails, the next `turn` reports it.
@@ -560,7 +566,7 @@ impl Backend for Ring {
         if has_time && self.polling.pays(awaited) && self.poll(queues)? {
             self.reap(Goal::FIRST, done);
         } else {
-            // A poll that has lost its core must not delay a deadline any further.
+            // Time spent polling counts towards the timeout, since the thread may have been preempted meanwhile.
             let polled = super::clock::now().since(begin);
             let timeout = wait.timeout.map(|timeout| timeout.saturating_sub(polled));
             let wait = Wait { timeout, ..wait }.unless(queues.arm());
@@ -636,7 +642,7 @@ impl MessageHeader {
 
 impl Pending {
     /// Leaves a read or write to a worker if `errno` only refuses its NOWAIT; returns whether it did. The block layer
-    /// refuses before the disk sees the request, so no failed write is repeated (promise 6). The same error from a
+    /// refuses before the disk sees the request, so no failed write is repeated, which could hide its error. The same error from a
     /// worker is the disk's own.
     fn reroute(&mut self, errno: Errno) -> bool {
         let Some(nowait) = self.op.nowait().filter(|_| !self.by_worker) else {

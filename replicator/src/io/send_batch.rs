@@ -20,7 +20,7 @@ const SPARE_BATCHES: usize = 2;
 /// Bytes to send, in order: short ones copied together, long ones by handle.
 #[derive(Debug, Default)]
 pub struct SendBatch {
-    /// It keeps its length for the next use, so that room in it need not be zeroed again.
+    /// Buffer for the short pieces. It keeps its length when the batch is reused, so that it need not be zeroed again.
     copied: Vec<u8>,
     /// Bytes of `copied` that are in use.
     copied_len: usize,
@@ -49,6 +49,7 @@ impl SendBatch {
         self.len == 0
     }
 
+    /// Whether the next message needs a new batch. A message may take two pieces: its header and its payload.
     fn is_full(&self) -> bool {
         self.len >= BATCH_BYTES_MAX || self.pieces.len() + 2 > BATCH_PIECES_MAX
     }
@@ -100,7 +101,7 @@ impl SendBatch {
 }
 
 /// What waits to be sent on one socket while a batch is in flight, so that everything queued goes out in the
-/// next single send. The queue itself has no limit: its users have a window.
+/// next single send. The queue itself has no limit: its callers limit how much they have outstanding.
 #[derive(Debug, Default)]
 pub struct SendQueue {
     waiting: VecDeque<SendBatch>,

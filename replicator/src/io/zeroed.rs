@@ -76,18 +76,19 @@ impl Zeroed {
         self.changed = Some(BitSet::default());
     }
 
-    /// Ends the survey, with the holes that the pool has named, if it has.
+    /// Ends the survey. `holes` is the pool's answer, or `None` if the query failed. Holes that have not changed since
+    /// the survey began count as zero and unmapped from now on.
     pub(super) fn end_survey(&mut self, holes: Option<&Holes>) {
         if let (Some(changed), Some(Holes(holes))) = (self.changed.take(), holes) {
             let mut holes = holes.clone();
-            changed.for_each_run(BitSet::ALL, |run| holes.remove(run));
+            changed.for_each_run(BitSet::ALL, |leading_run| holes.remove(leading_run));
             holes.clone().move_to(BitSet::ALL, &mut self.zero);
             holes.move_to(BitSet::ALL, &mut self.unmapped);
         }
     }
 
-    /// Forgets bytes that a write may have changed. Called when it has ended, too: one that began before a survey may
-    /// be mapped after the pool was asked.
+    /// Forgets bytes that a write may change. Call this when the write ends, too: the pool may map the chunks of a
+    /// write that began before a survey only after it has answered the survey.
     pub(super) fn forget_bytes(&mut self, offset: u64, len: usize) {
         if self.zero.is_empty() && self.changed.is_none() {
             return;
@@ -136,8 +137,8 @@ impl Zeroed {
         let mut extents = Vec::new();
         while at < end && extents.len() < count_max {
             let chunks = at / CHUNK_LEN..end.div_ceil(CHUNK_LEN);
-            let (is_zero, zero_end) = run(&self.zero, chunks.clone());
-            let (is_unmapped, unmapped_end) = run(&self.unmapped, chunks);
+            let (is_zero, zero_end) = leading_run(&self.zero, chunks.clone());
+            let (is_unmapped, unmapped_end) = leading_run(&self.unmapped, chunks);
             let next = zero_end
                 .min(unmapped_end)
                 .saturating_mul(CHUNK_LEN)
@@ -160,7 +161,7 @@ fn touched_chunks(range: BlockRange) -> (u64, u64) {
 }
 
 /// Whether `chunks.start` is in `set`, and the first of `chunks` for which that differs, else their end.
-fn run(set: &BitSet, chunks: Range<u64>) -> (bool, u64) {
+fn leading_run(set: &BitSet, chunks: Range<u64>) -> (bool, u64) {
     match set.first_in(chunks.clone()) {
         Some(first) if first == chunks.start => (
             true,

@@ -11,7 +11,7 @@
 //! Busy clones of one template may match each other's samples. So the metadata also record where a disk was plugged
 //! in, and where doubt remains, the replica is compared with the peer's.
 //!
-//! The executor gathers the [`Evidence`] before an attach, on a thread that may block, and gives it to
+//! The daemon gathers the [`Evidence`] before an attach, on a thread that may block, and gives it to
 //! `Engine::set_evidence`. From then on the engine keeps the samples true.
 
 #[cfg(test)]
@@ -108,7 +108,8 @@ fn is_trusted(identity: Identity, content: Comparison, is_moved: bool) -> bool {
         Unsampled, UnsampledBlank, Waived,
     };
     match (identity, content) {
-        // The identity outlasts a rollback, and a copied partition table or `vgcfgrestore` gives it to a new disk.
+        // Differing content overrules an equal identity, which survives a snapshot rollback, and which a copied
+        // partition table or `vgcfgrestore` gives to a new disk.
         (Identity::Other, _) | (_, Differs) => false,
         (_, Waived | Matches) | (Identity::Same, Empty) => true,
         _ if is_moved => false,
@@ -130,6 +131,7 @@ fn has_equal_checksum(&(sample, found): &Reading) -> bool {
     matches!(sample.content, Content::Data(_)) && found == Some(sample.content)
 }
 
+/// Summarises the readings of one disk. `is_blank` searches the disk for data, and is called only if needed.
 fn compare(readings: &[Reading], is_blank: impl Fn() -> Option<bool>) -> Comparison {
     let differs =
         |(sample, found): &Reading| found.is_some_and(|found| !sample.content.admits(found));
@@ -228,8 +230,10 @@ impl Evidence {
         let Some(slot) = slot.filter(|_| !is_identified) else {
             return false;
         };
+        // A recorded location of 0 means unknown.
         let is_relocated = ![0, disk.location()].contains(&slot.location);
-        // Names do not change under a restart of the daemon, which must not cost the Primary its role.
+        // Device names do not change when only the daemon restarts, and such a restart must not cost the Primary its
+        // role. Without a recorded location, this is assumed only after a clean stop.
         let is_restart = is_same_boot && !is_relocated && (slot.location != 0 || !superblock.open);
         if is_restart || (!slot.has_data() && disk.is_blank(blocks) == Some(true)) {
             return false;
@@ -249,6 +253,8 @@ impl Evidence {
         let blocks = row.mapped_blocks(place, superblock.size);
         let recorded = superblock.devices.get(place).cloned().unwrap_or_default();
         let identity = Identity::of(&recorded, &disk.identity());
+        // The content is not checked if the replica has no data yet, or its samples are known to be out of date. Stale
+        // samples are still good enough to expose a disk that has been erased.
         let is_waived = superblock.is_new()
             || blocks.0 == 0
             || match superblock.sampling() {
@@ -265,6 +271,7 @@ impl Evidence {
             .map_or_else(Vec::new, |slot| read_samples(&slot.samples, blocks, disk));
 
         let path = crc32c::crc32c(disk.path());
+        // The configured path has changed. A recorded checksum of 0 means unknown.
         let is_moved = slot
             .as_ref()
             .is_some_and(|slot| ![0, path].contains(&slot.path));
@@ -299,6 +306,8 @@ impl Evidence {
             true => 0,
             false => disk.location(),
         };
+        // Device names were swapped: the same path now leads to a disk that is plugged in elsewhere, while a disk that
+        // fits the samples is still at the recorded location.
         let is_exchanged = slot.is_some_and(|slot| {
             let has_its_samples = |rival| could_be(&recorded, &slot, blocks, rival);
             identity != Identity::Same
@@ -314,7 +323,7 @@ impl Evidence {
             );
         }
         let verdict = match is_trusted(identity, content, is_moved) {
-            // Not even as a copy: it may be the only replica of another resource.
+            // A swapped disk must not be overwritten as a related copy: it may be the only replica of another resource.
             _ if is_exchanged => DiskTrust::Foreign,
             true => DiskTrust::Trusted,
             false if is_related => DiskTrust::Related,

@@ -15,6 +15,8 @@
 //! 512 KiB
 //! | 32 bitmap pages | 1,024 pages of the map | 32 bitmap pages | 1,024 pages of the map | …
 //! ```
+//!
+//! The *integrity map* is the optional table of block checksums.
 
 use super::activity_log::{CONTEXT_SLOTS, SLOTS_MAX};
 use super::bitmap::{BITS_PER_PAGE, BitmapPageNr};
@@ -174,6 +176,7 @@ impl Layout {
     }
 }
 
+/// Offset of page number `place` within `stripe`. Without an integrity map, the whole bitmap is stripe 0.
 fn in_stripe(stripe: u32, place: u32) -> ByteOffset {
     ByteOffset(BITMAP_OFFSET.0 + (u64::from(stripe) * STRIPE_PAGES + u64::from(place)) * PAGE)
 }

@@ -157,6 +157,7 @@ impl Conversion {
     /// its superblock is written again.
     pub fn finish(self, found: &mut Recovered) {
         let superblock = found.superblock.current();
+        // Zero the longer of the old and the new ring, so that no old transaction survives.
         let longer_ring = [superblock.layout(), Some(self.layout)]
             .into_iter()
             .flatten()

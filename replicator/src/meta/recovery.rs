@@ -96,12 +96,12 @@ pub fn choose_with_care(
         superblock.forget_boot();
     }
     if is_one_lost(first, second) || first == second {
-        // The other copy may have said that a peer was to be added. Both are the same after `repair-md` has replaced a
-        // lost one and was interrupted.
+        // Withdraw the claim to be the only current replica: the lost copy may have recorded that a peer was joining.
+        // Equal copies count too, since an interrupted `repair-md` leaves them after it has replaced a lost one.
         superblock.only_copy_in = None;
     }
     if is_one_lost(first, second) {
-        // The other copy may have had a newer era of the integrity map.
+        // The lost copy may have invalidated the block checksums, so they cannot be trusted.
         superblock.forget_checksums();
     }
     Ok((superblock, copy))
@@ -201,10 +201,12 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// If the disk has lost bitmap pages: the superblock page to make durable before any bitmap page is written. It
-    /// says that all of them were. Otherwise those that are written now would make up for the lost ones, and if a crash
-    /// interrupted that, the next opening would take the marks of a lost page for cleared. `change`: what else to
-    /// record.
+    /// If the disk has lost bitmap pages, returns a superblock page to make durable before any bitmap page is written.
+    /// `change` applies further changes to it.
+    ///
+    /// Lost pages are detected by counting the written ones, so this superblock records that all pages were written.
+    /// Otherwise newly written pages could make up the count, and after a crash a lost page would pass for one without
+    /// marks.
     pub fn expect_all_pages(&mut self, change: impl FnOnce(&mut Superblock)) -> Option<MetaPage> {
         if !core::mem::take(&mut self.pages_lost) {
             return None;
@@ -229,7 +231,7 @@ impl Recovered {
 #[derive(Clone, Debug)]
 pub struct Loader {
     area: ByteLen,
-    /// The replica of which others know that its disk lost its cache.
+    /// A replica whose disk is known to have lost its write cache, from a record outside this metadata area.
     lost_cache: Option<(ReplicaId, CacheLoss)>,
     stage: Stage,
     /// Set after a read of a range has failed: the pages of the range that were read since, one by one.
@@ -250,6 +252,7 @@ enum Stage {
     Refused(MetaError),
 }
 
+/// The state that is being rebuilt, once a superblock has been chosen.
 #[derive(Clone, Debug)]
 struct Opening {
     layout: Layout,
@@ -499,6 +502,7 @@ impl Opening {
             recovered.copy_unreadable || pages_lost || recovered.activity_log_repair.is_some();
         let everything = counts_as_all_marked(superblock, lost);
         recovered.pages_lost = pages_lost;
+        // A coarse bit on disk marks several blocks, of which some may be equal on both replicas.
         let is_rounded =
             layout.options().granularity != Granularity::BLOCK && !recovered.bitmap.is_empty();
         if everything {

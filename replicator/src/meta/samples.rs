@@ -78,7 +78,7 @@ impl Slot {
     }
 }
 
-/// The slots by place; `None` for one that was never written.
+/// One slot for each volume, by its position in the resource; `None` for a slot that was never written.
 pub(crate) type Slots = Vec<Option<Slot>>;
 
 #[derive(FromBytes, IntoBytes, Immutable)]
@@ -102,6 +102,7 @@ impl RawSlot {
     }
 }
 
+/// Both copies of the sample page. A lost slot is filled with 0xff, so that it decodes as lost again.
 pub(crate) fn encode(slots: &Slots, replica: ReplicaId) -> [MetaPage; 2] {
     let mut page = ZERO_PAGE;
     for (bytes, slot) in page.chunks_exact_mut(SLOT_LEN).zip(slots) {
@@ -128,7 +129,8 @@ pub(crate) fn encode(slots: &Slots, replica: ReplicaId) -> [MetaPage; 2] {
     SAMPLES_OFFSETS.map(|offset| MetaPage::new(offset, &page))
 }
 
-/// A copy is `None` if it cannot be read.
+/// Decodes each slot from the first copy in which it is intact. A copy is `None` if it cannot be read. A slot that is
+/// intact in no copy is lost, unless a copy has zeroes there: then it was never written.
 pub(crate) fn decode(copies: &[Option<PageBytes>; 2], replica: ReplicaId) -> Slots {
     let sample = |(sector, content): (&U64, U32)| Sample {
         sector: sector.get(),

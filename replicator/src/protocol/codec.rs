@@ -115,6 +115,7 @@ fn parts_of(message: &Message) -> (Fields, Option<Payload>) {
         ..Fields::default()
     };
     match message {
+        // `id` carries a bit for each volume on which the sender can unmap blocks.
         Message::Hello(hello) => {
             let defers = if hello.defers_resync {
                 flag::DEFERS_RESYNC
@@ -154,6 +155,7 @@ fn parts_of(message: &Message) -> (Fields, Option<Payload>) {
             waits,
             rate,
         } => {
+            // `id` carries the requested rate, and `detail` the serial number of that request; 0 without one.
             let fields = Fields {
                 id: rate.map_or(0, |order| rate_number(order.rate)),
                 detail: rate.map_or(0, |order| order.number),
@@ -422,7 +424,7 @@ impl Message {
 /// Number that stands for [`ResyncRate::Auto`].
 const RATE_AUTO: NonZeroU64 = NonZeroU64::new(u64::MAX - 1).expect("not 0");
 
-/// The number of a rate in a message. 0 is left for "no order", and the greatest number means "no limit".
+/// Encodes a resync rate. 0 is reserved for "no rate was requested", and the greatest number means "no limit".
 fn rate_number(rate: ResyncRate) -> u64 {
     match rate {
         ResyncRate::Unlimited => u64::MAX,
@@ -480,6 +482,7 @@ fn data_kind(fields: &Fields, payload: Payload) -> Option<DataKind> {
     }
 }
 
+/// `None` if the flags name more than one kind of reply.
 fn resync_reply(fields: &Fields, payload: Payload) -> Option<ResyncReply> {
     match fields.flags & !flag::LAST {
         0 => Some(ResyncReply::Data(payload)),

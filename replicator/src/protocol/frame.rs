@@ -2,6 +2,9 @@
 //!
 //! A header is checked completely (its own checksum, the kind, the payload's length by the rules of
 //! that kind) before a byte of the payload is received or allocated for.
+//!
+//! A *session* is one connection between the two data nodes. The sender's *view* is the number of the cluster's agreed
+//! record of who is Primary, as that node knows it.
 
 use thiserror::Error;
 use zerocopy::little_endian::{U16, U32, U64};
@@ -269,6 +272,7 @@ impl Header {
         Ok((header, raw.flags.get() & flag != 0))
     }
 
+    /// Validates the view number, flags, block range and payload length against the [`Rules`] of the message's kind.
     fn check(&self) -> Result<(), FrameError> {
         let kind = self.kind;
         let rules = Rules::of(kind, &self.fields);
@@ -285,8 +289,8 @@ impl Header {
             let field = "range";
             return Err(FrameError::Value { kind, field });
         }
-        let no_checksum = self.payload_len == 0 && self.payload_crc != 0;
-        if no_checksum || !rules.payload.allows(self.payload_len) {
+        let has_stray_checksum = self.payload_len == 0 && self.payload_crc != 0;
+        if has_stray_checksum || !rules.payload.allows(self.payload_len) {
             let len = self.payload_len;
             return Err(FrameError::PayloadLength { kind, len });
         }
@@ -321,6 +325,7 @@ fn checksum(payload: &[u8]) -> u32 {
 /// What a kind of message allows in its header.
 struct Rules {
     flags: u16,
+    /// `start` and `count` name blocks, so `count` must not be 0.
     has_range: bool,
     payload: PayloadRule,
 }
@@ -364,6 +369,7 @@ impl Rules {
                 P::PerBlock(BLOCK_LEN, count)
             }
         };
+        // Each arm gives the allowed flags, whether a block range is required, and the rule for the payload.
         let (flags, has_range, payload) = match kind {
             MessageKind::Hello => {
                 let payload = P::Units {
@@ -388,6 +394,7 @@ impl Rules {
             }
             MessageKind::Grown => (flag::ERROR, true, P::None),
             MessageKind::ReadReply => (flag::ERROR, true, data_or(flag::ERROR)),
+            // `detail` is the length of a digest, or 0 for a request without digests.
             MessageKind::ResyncRequest if fields.detail == 0 => (0, true, P::None),
             MessageKind::ResyncRequest => (0, true, P::PerBlock(DIGEST_LEN as u64, count)),
             MessageKind::ResyncData => {

@@ -47,8 +47,8 @@ pub struct Hello {
     pub resource: ResourceId,
     /// Number of the resource's first volume.
     pub volume: VolumeId,
-    /// State of the sender's replica; `None` when Diskless. That of a Primary whose view leaves it out is still being
-    /// copied to.
+    /// State of the sender's replica; `None` when Diskless. If the sender is Primary but not in `in_sync`, its replica
+    /// is still the target of a resync.
     pub replica: Option<ReplicaClaim>,
     /// The newest view the sender knows (committed or learned); `NONE` before founding.
     pub view: ViewNumber,
@@ -65,7 +65,7 @@ pub struct Hello {
     /// Protocol that the sender is configured with; the stricter of both nodes' counts.
     pub protocol: ReplicationProtocol,
     /// No resync begins yet. From a Primary: the receiver could not keep up, and is left behind for now. From a
-    /// Secondary: its replica is old but whole, and other resyncs go first.
+    /// Secondary: its replica is outdated but consistent, and other resources resync first.
     pub defers_resync: bool,
     /// Volumes whose disks free unmapped space and then read zeroes there. Older versions send none. The highest
     /// byte is 1 if no disk of the sender has a volatile cache.
@@ -117,8 +117,8 @@ pub enum SessionRefusal {
     /// The replica is not the one that the view recorded for its node, and this node may not replace that
     /// record by itself.
     UnknownReplica,
-    /// The Secondary's replica is new and was declared to hold what the Primary's held
-    /// (`create-md --assume-clean`), but it does not.
+    /// The Secondary's replica is new and was declared equal to the Primary's (`create-md --assume-clean`), but the
+    /// digests of their contents differ.
     NotAsSaid,
 }
 

@@ -124,17 +124,20 @@ const _: () = assert!(size_of::<RawCall>() == PREAMBLE_LEN);
 
 const CRC_AT: usize = core::mem::offset_of!(RawCall, crc);
 
-/// What the three kinds of call have in common.
+/// The fields that the three preambles of this file have in common.
 struct Call {
     versions: VersionRange,
     cluster: u64,
     from: NodeId,
     to: NodeId,
+    /// Whether the preamble's only flag is set. Only [`RelayPreamble`] has one.
     flag: bool,
+    /// The user id, the resource id or the number of the [`Purpose`], depending on the kind of preamble.
     subject: u64,
 }
 
 impl Call {
+    /// `magic` selects the kind of preamble. `flag` is the bit that stands for `self.flag`, or 0 if the kind has none.
     fn encode(&self, magic: [u8; 8], flag: u8) -> [u8; PREAMBLE_LEN] {
         let raw = RawCall {
             magic,
@@ -155,6 +158,7 @@ impl Call {
         bytes
     }
 
+    /// `magic` is that of the expected kind. `flag` is the only bit allowed in the flags, or 0 if none is.
     fn parse(bytes: &[u8; PREAMBLE_LEN], magic: [u8; 8], flag: u8) -> Result<Self, PreambleError> {
         let raw: RawCall = zerocopy::transmute!(*bytes);
         if raw.magic != magic {

@@ -111,7 +111,7 @@ fn clipped(range: Range<u64>) -> Option<Range<u64>> {
     Some(range.start..range.end.min(BitSet::END)).filter(|range| !range.is_empty())
 }
 
-/// A set of numbers below `SPAN`. Ranges are not empty, and end there at the latest.
+/// A node of the tree: a set of numbers below `SPAN`. Ranges passed to it are never empty, and end at `SPAN` or before.
 trait Node: Clone + Default {
     const SPAN: u64;
 
@@ -122,6 +122,7 @@ trait Node: Clone + Default {
     fn remove(&mut self, range: Range<u64>);
     fn move_to(&mut self, range: Range<u64>, other: &mut Self);
     fn count_in(&self, range: Range<u64>) -> u64;
+    /// The smallest number in `range` that is a member, or with `is_member` false, that is not.
     fn find(&self, range: Range<u64>, is_member: bool) -> Option<u64>;
     /// `base` is added to what is reported.
     fn for_each_run(&self, range: Range<u64>, base: u64, visit: &mut impl FnMut(Range<u64>));
@@ -188,8 +189,9 @@ pub(crate) fn runs_of(mut word: u64) -> impl Iterator<Item = Range<u64>> {
 /// [`FANOUT`] nodes, of which only those that are not empty are stored. A full branch stores none.
 #[derive(Clone, Default)]
 struct Branch<T> {
+    /// Number of members in the whole subtree.
     count: u64,
-    /// The place of each of `children`, in ascending order.
+    /// For each of `children`, its position among the [`FANOUT`] possible ones; ascending.
     slots: Vec<u16>,
     children: Vec<T>,
 }

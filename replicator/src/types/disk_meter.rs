@@ -55,6 +55,7 @@ pub struct Speed {
 struct Sums {
     in_flight: u64,
     completed: u64,
+    /// Total time that the requests have been in flight, in nanoseconds.
     nanos: u64,
     /// The work that was completed while each was in flight, with its own.
     work: u64,
@@ -64,8 +65,10 @@ struct Sums {
 #[derive(Clone, Debug, Default)]
 pub struct DiskMeter {
     sums: [Sums; 4],
+    /// The time up to which `sums` are current.
     updated: Instant,
     work: u64,
+    /// Units of work written since the last flush.
     unflushed: u64,
 }
 
@@ -99,6 +102,7 @@ impl DiskMeter {
         self.advance(now, work);
     }
 
+    /// Charges every request in flight with the time since the last event, and with the `work` that has just completed.
     fn advance(&mut self, now: Instant, work: u64) {
         // Several threads read the clock, so `now` may go back a little.
         let passed = now.0.saturating_sub(self.updated.0);

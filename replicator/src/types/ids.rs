@@ -83,7 +83,7 @@ id!(
     SessionId(u64)
 );
 id!(
-    /// Identity of one effect that the engine asked for. Its completion carries the same id, exactly once.
+    /// Identity of one I/O operation that the replication engine requested. Its completion carries the same id, exactly once.
     OpId(u64)
 );
 id!(
@@ -96,7 +96,7 @@ id!(
     WriteEpoch(u64)
 );
 id!(
-    /// Number of one order to quiesce an engine. A later order has a greater number.
+    /// Number of one request to quiesce (stop admitting I/O to) an engine. A later request has a greater number.
     QuiesceId(u64)
 );
 id!(
@@ -129,7 +129,7 @@ impl ResourceId {
 }
 
 impl QuiesceId {
-    /// The order of a process that stops: the last one.
+    /// The request of a process that is stopping. No other request supersedes it.
     pub const LAST: Self = Self(u64::MAX);
 }
 
@@ -146,11 +146,11 @@ impl ViewNumber {
         Some(Self(raw)).filter(|number| *number <= Self::MAX)
     }
 
-    /// View numbers in one era. Each view that a node decided alone begins a new era. The voters that it could not
-    /// reach may have agreed on a few more views meanwhile; the forced view and its successors outrank all of them.
+    /// View numbers in one *era*. A view that a node forces without a majority jumps to the start of the next era. The
+    /// voters that it could not reach may have agreed on a few more views meanwhile, and the jump outranks all of them.
     pub const ERA_LEN: u64 = 1_000_000;
 
-    /// The era of this number. Of two views, the one of the later era is newer, even if its ballot is lower: it
+    /// The era of this number. Of two views, the one of the later era is newer, even if its Paxos ballot is lower: it
     /// was decided by a node alone, without the voters that agreed on the other one.
     pub fn era(self) -> u64 {
         self.0 / Self::ERA_LEN

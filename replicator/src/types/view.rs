@@ -56,7 +56,7 @@ impl InSync {
 pub enum ViewCause {
     /// The first `primary` of a new resource.
     Founded,
-    /// The Primary of record serves again.
+    /// The node that the previous view names as Primary serves again, for example after a restart.
     Recovered,
     /// The peer took over after the Primary's lease was certainly over.
     TookOver,
@@ -92,7 +92,7 @@ pub struct View {
     pub primary: NodeId,
     /// The replicas that hold every acknowledged write.
     pub in_sync: InSync,
-    /// Lineage of the data.
+    /// Random id of the data's history. A forced promotion changes it, so that diverged replicas never resync silently.
     pub data_generation: DataGeneration,
     /// Identity of each data node's replica, recorded when it founded the resource, was added or was forced;
     /// `None`: never.
@@ -103,7 +103,8 @@ pub struct View {
     pub size_blocks: u64,
     /// An operator stopped the resource: no node promotes itself until `primary`, `move` or `up`.
     pub held: bool,
-    /// The data served in this view may lack acknowledged writes (R17).
+    /// The data served in this view may lack acknowledged writes, because a replica that may have lost some was
+    /// promoted (R17).
     pub lossy: bool,
     /// The data generation began with `--force`, and no replica has been added since: a replica of the old
     /// generation may exist and hold data that this one lacks.

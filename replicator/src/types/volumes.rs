@@ -17,7 +17,7 @@ use super::ids::{ResourceId, VolumeId};
 use super::places::Places;
 use super::units::{BlockCount, BlockIndex, BlockRange, ByteOffset};
 
-/// A volume's position among all that its row ever had. Engine, shard and metadata count like this.
+/// A volume's position among all that its row ever had. The engine, its I/O thread and the metadata use it.
 ///
 /// Of the volumes 0, 1 and 5, after 1 was removed, the last has the [`VolumeId`] 5, the place 2 and the [`DiskIndex`] 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +65,8 @@ pub struct VolumeRow {
     /// The first block of each volume, by place. Never empty. The first volume starts at 0; numbers and starts ascend.
     volumes: Vec<(VolumeId, BlockIndex)>,
     segments: Vec<MappedSegment>,
-    /// The volumes without a disk. That is valid only once a view includes their tombstones: see [`Self::up_to`].
+    /// The volumes whose disks have left the configuration. A volume may lack its disk only once a view includes its
+    /// tombstone: see [`Self::up_to`].
     released: Places,
 }
 
@@ -112,6 +113,9 @@ impl VolumeRow {
         });
     }
 
+    /// Whether `next` is a valid further segment. It must start after the last one, exactly at its end if that is a
+    /// tombstone. A new volume needs the highest number so far. A known volume must not be removed already, and the
+    /// first volume can never be removed.
     fn may_append(&self, next: Segment) -> bool {
         let Some(last) = self.segments.last().map(|it| it.segment) else {
             return next.start == BlockIndex(0) && !next.is_tombstone;
@@ -218,6 +222,8 @@ impl VolumeRow {
         self.first_segments(count.max(1))
     }
 
+    /// The row with only its first `count` segments. A missing disk stays recorded only if these do not remove its
+    /// volume.
     fn first_segments(&self, count: usize) -> Self {
         let mut row = Self::empty();
         self.segments().take(count).for_each(|it| row.push(it));
@@ -411,6 +417,7 @@ impl VolumeRow {
         })
     }
 
+    /// The end of segment `nr`. The last segment is open-ended, so its end is `u64::MAX`.
     fn end_of(&self, nr: usize) -> BlockIndex {
         let next = self.segments.get(nr + 1);
         next.map_or(BlockIndex(u64::MAX), |it| it.segment.start)
@@ -486,7 +493,7 @@ impl VolumeRow {
         if !self.is_several() {
             return resource;
         }
-        // No resource has such a name.
+        // The table is spelled out as a string and hashed like a resource's name. No real name has this form.
         let mut name = format!("{:016x}", resource.0);
         for it in &self.segments {
             let lacks_disk = self.released.has(it.place) && self.tombstone(it.place).is_none();

@@ -109,6 +109,7 @@ pub(super) struct Match {
 }
 
 impl Match {
+    /// A match with an error id is at least a warning. One without is only a note.
     pub(super) fn severity(&self) -> Severity {
         (self.cause).map_or(Severity::Note, |cause| {
             Severity::of(cause).max(Severity::Warning)
@@ -122,7 +123,7 @@ impl Match {
             | (Some(Code::Held | Code::Unserved), Guest | Paths)
             | (Some(Code::PeerAway | Code::LinkStalled), Paths)
             | (Some(Code::Diverged), Replicas)
-            // The resync may be the repair.
+            // A resync may be about to repair the differences.
             | (Some(Code::Resyncing | Code::StandsStill | Code::SyncPaused), Content) => true,
             // Only two working replicas can be compared.
             _ if later.cause == Some(Code::EqualityAssumed) => self.subject != Guest,
@@ -144,6 +145,7 @@ pub(super) fn of_resource(
     let is_inactive = !resource.up || resource.removed;
     let mut found: Vec<Match> = Vec::new();
     for &(subject, cause, rule) in OF_RESOURCE {
+        // An inactive resource gets only the `Inactive` rules, and an active one all others.
         if (subject == Inactive) == is_inactive
             && let Some(text) = rule(facts)
         {

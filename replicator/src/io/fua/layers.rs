@@ -31,6 +31,7 @@ const XFS_MAGIC: i64 = 0x5846_5342;
 /// A device whose layers all honour FUA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stack {
+    /// A plain disk or a partition of one, with no layer that could be replaced.
     Fixed,
     /// Device-mapper or md, whose layers can be exchanged while it is open.
     Exchangeable,
@@ -84,6 +85,8 @@ pub(super) fn inspect(number: u64) -> Result<Stack, FlushReason> {
     walk(Path::new(&sysfs), &targets, 0)
 }
 
+/// Checks that the sysfs directory `device` and, recursively, all devices beneath it are on the allowlists.
+///
 /// `targets` gives the types in the table of a mapped device, which sysfs does not show.
 fn walk(
     device: &Path,

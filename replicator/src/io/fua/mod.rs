@@ -55,6 +55,7 @@ struct State {
     trust: Trust,
 }
 
+/// For how long the result of the last inspection permits FUA.
 #[derive(Debug, PartialEq, Eq)]
 enum Trust {
     Never(FlushReason),
@@ -141,7 +142,7 @@ impl FuaSupport {
         false
     }
 
-    /// Takes the file for one on a trusted stack that has changed since its inspection.
+    /// Simulates a change of the stack since its inspection, by storing a uevent count that the kernel never reaches.
     #[cfg(test)]
     pub(super) fn pretend_change(&self) {
         self.state().trust = Trust::Until(u64::MAX);

@@ -91,6 +91,7 @@ pub(super) struct Polling {
 }
 
 impl Polling {
+    /// Whether the loop should busy-poll before it sleeps for `awaited`.
     pub(super) fn pays(&self, awaited: Awaited) -> bool {
         matches!(self.records[awaited as usize].state, State::Polling { .. })
     }
@@ -101,6 +102,7 @@ impl Polling {
         }
     }
 
+    /// Records the result of a poll. A poll that was preempted (*displaced*) stops polling for both kinds of wait.
     pub(super) fn note_poll(
         &mut self,
         awaited: Awaited,
@@ -127,6 +129,7 @@ struct Record {
     pause: u32,
 }
 
+/// Short sleeps are counted up to an attempt at polling. Polling then earns credit by hits, and loses it by misses.
 enum State {
     Sleeping { short_sleeps: u32 },
     Polling { credit: u32 },
@@ -183,6 +186,7 @@ impl Record {
 /// Keeps the loop from polling on a core that others need, for longer each time that a displacement comes too soon.
 #[derive(Default)]
 struct Crowding {
+    /// Sleeps do not count towards the next attempt at polling before this time.
     until: Instant,
     backoff: Duration,
     /// Successful polls that are still needed to make up for the last displacement.

@@ -54,7 +54,7 @@ pub const SLOTS_ELASTIC: u16 = 18 * CONTEXT_SLOTS;
 /// Most slots: a slot number and "none" must fit in 16 bits.
 pub const SLOTS_MAX: u16 = 65_534;
 /// Fewest slots a configuration may ask for, other than 0: DRBD's minimum, and enough for the
-/// largest request while every slot of the one before is still pinned (interleavings F19).
+/// largest request while every slot of the one before is still pinned (F19 in docs/dev/rules.md).
 pub const SLOTS_MIN: u16 = 67;
 
 /// Answer to [`ActivityLog::acquire`].
@@ -76,7 +76,7 @@ pub enum Begin {
     /// A transaction is under way; call again after its `commit_done`.
     InFlight,
     /// No slot can be freed: all are referenced or belong to epochs not retired. Close the write
-    /// epoch (F19) and call again after [`ActivityLog::retire`].
+    /// epoch with a barrier, and call again after [`ActivityLog::retire`].
     Starved,
 }
 
@@ -110,6 +110,7 @@ pub struct ActivityLog {
     /// Extents that the durable ring lists and the table does not: from before a crash, or about
     /// to go with a reset under way. They leave with the next transaction.
     stale: Vec<ExtentNr>,
+    /// Recent writes to cold extents, from which streams are told from scattered writes.
     misses: MissHistory,
 }
 
@@ -218,12 +219,19 @@ impl ActivityLog {
             .peek()
             .and_then(|range| range.extents().find(|it| !self.table.is_hot(*it)))
             .map(|extent| self.misses.classify(now, extent, self.slots()));
+        // Scattered writes will return to their extents, so the log grows instead of evicting them early.
         match miss.is_some_and(Miss::is_scattered) {
             true => self.begin_ageing(waiting, ageing.growing(), miss),
             false => self.begin_ageing(waiting, ageing, miss),
         }
     }
 
+    /// Builds the next transaction in three steps: slots for the `waiting` requests, prefetched extents if `miss` is
+    /// given, and eviction of idle extents.
+    ///
+    /// `ageing` says how many extents stay however old they are (`resident`). Beyond that number, an extent that was
+    /// last used before `replace_until` is replaced in preference to a free slot. One last used before `overdue_until`
+    /// makes the log shrink, which evicts those last used before `vacate_until`.
     fn begin_ageing(
         &mut self,
         waiting: impl IntoIterator<Item = BlockRange>,
@@ -322,6 +330,7 @@ impl ActivityLog {
         self.table.used() >= count && self.table.oldest_is(self.evictable(used_until))
     }
 
+    /// The eviction criteria for the next transaction: epoch retired, and no use after `used_until`.
     fn evictable(&self, used_until: Instant) -> Evictable {
         Evictable {
             retired: self.retired,
@@ -348,6 +357,7 @@ impl ActivityLog {
         Begin::Transaction(self.write_changes(Vec::new()))
     }
 
+    /// Encodes `changes` and the next context window as a transaction, and records it as in flight.
     fn write_changes(&mut self, changes: Vec<Change>) -> Transaction {
         self.sequence += 1;
         let context_first = self.next_context;

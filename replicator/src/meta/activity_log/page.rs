@@ -70,6 +70,7 @@ pub(crate) fn has_magic(page: &PageBytes) -> bool {
     page.starts_with(&MAGIC.to_le_bytes())
 }
 
+/// Encodes transaction number `sequence` of `replica`, whose table has `slots` slots.
 pub(super) fn encode(
     sequence: u64,
     replica: ReplicaId,

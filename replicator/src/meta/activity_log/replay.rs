@@ -89,6 +89,8 @@ pub fn replay(
     Ok((log, listed))
 }
 
+/// Classifies each page of the ring. A valid transaction at the wrong position, or with a sequence that is 0 or could
+/// overflow, counts as unreadable.
 fn read_pages(layout: Layout, al_slots: u16, replica: ReplicaId, ring: &[u8]) -> Vec<RingPage<'_>> {
     let (pages, _) = ring.as_chunks::<PAGE_LEN>();
     let read = |(position, page)| {
@@ -140,6 +142,7 @@ fn chain_to<'a>(
 /// each extent at most once and inside the volume.
 fn apply(log: &ActivityLog, chain: &[&Decoded<'_>]) -> Result<Vec<Option<ExtentNr>>, ReplayError> {
     let mut table: Vec<Option<ExtentNr>> = vec![None; usize::from(log.slots())];
+    // A slot is `stated` once its content is known. A chain from transaction 1 starts with a known, empty table.
     let mut stated = vec![chain.first().is_none_or(|first| first.sequence() == 1); table.len()];
     for transaction in chain {
         let sequence = transaction.sequence();

@@ -26,11 +26,14 @@ impl SlotNr {
 #[derive(Clone, Debug, Default)]
 struct Slot {
     extent: Option<ExtentNr>,
+    /// Writes in flight to the extent.
     refs: u32,
+    /// Newest epoch that wrote to the extent.
     last_epoch: WriteEpoch,
     last_used: Instant,
     /// Sequence of the last transaction for which a waiting request needs this slot to stay.
     protected_for: u64,
+    /// Neighbours in the LRU list, while `refs` is 0.
     older: Option<SlotNr>,
     newer: Option<SlotNr>,
 }
@@ -38,8 +41,10 @@ struct Slot {
 /// Which extents without references may leave the table with transaction `sequence`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Evictable {
+    /// The extent's last write must be in this epoch or an earlier one.
     pub(super) retired: WriteEpoch,
     pub(super) sequence: u64,
+    /// The extent must not have been used after this time.
     pub(super) used_until: Instant,
 }
 
@@ -62,6 +67,7 @@ pub(super) struct SlotTable {
     /// Ends of the list of hot slots without references.
     oldest: Option<SlotNr>,
     newest: Option<SlotNr>,
+    /// The time with which slots are stamped when they are used.
     now: Instant,
 }
 

@@ -1,7 +1,7 @@
 //! The bitmap: which blocks may differ from the peer's replica. One bit for each 4 KiB block.
 //!
 //! A set bit is a *mark*. A mark may leave the *disk* only after both replicas hold the block durably, or a power loss
-//! could hide a difference (promise 4). So a cleared mark must first *settle*, by a flush of both replicas, and three
+//! could hide a difference. So a cleared mark must first *settle*, by a flush of both replicas, and three
 //! sets of blocks are kept:
 //!
 //! ```text
@@ -41,7 +41,7 @@ type Words = [u64; WORDS_PER_PAGE];
 
 /// A chunk ends before this many zero words: the header of another message is shorter.
 const CHUNK_GAP_WORDS: usize = 16;
-/// [`Bitmap::set`] looks at this many unmarked runs of a range. Beyond them it takes every page for changed.
+/// [`Bitmap::set`] examines at most this many unmarked runs of a range. Beyond them it treats every page as changed.
 const GAPS_MAX: usize = 64;
 
 /// Whole little-endian 64-bit words of marks, as `Message::BitmapChunk` carries them.
@@ -180,6 +180,7 @@ impl Bitmap {
         }
     }
 
+    /// Records that `pages` have marks that are not on disk yet.
     fn note_grown(&mut self, pages: Range<u64>) {
         self.grown.insert(pages.clone());
         self.dirty.insert(pages);
@@ -482,6 +483,7 @@ fn page_nr(nr: u64) -> BitmapPageNr {
     BitmapPageNr(u32::try_from(nr).expect("the layout's size limit"))
 }
 
+/// The range that holds just `page`.
 fn only(page: BitmapPageNr) -> Range<u64> {
     page.0.into()..u64::from(page.0) + 1
 }

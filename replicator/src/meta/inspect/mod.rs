@@ -3,6 +3,9 @@
 //!
 //! It only reads: it never marks, repairs or refuses, and its memory does not grow with the volume. The one invariant:
 //! if [`Loader`](super::Loader) can open the area, the marks counted here are those of the opened bitmap.
+//!
+//! The area holds two copies of the superblock, the activity log and the dirty bitmap. A *mark* is a set bit of the
+//! bitmap. A page is *whole* if its checksum and values are valid.
 
 #[cfg(test)]
 mod tests;
@@ -178,7 +181,7 @@ impl Inspector {
             },
         };
         if area.0 < PAGE {
-            inspector.settle_copies();
+            inspector.choose_superblock();
         }
         inspector
     }
@@ -214,12 +217,12 @@ impl Inspector {
                 self.pages[0] = Some(Box::new(pages[0]));
                 self.step = Step::SecondCopy;
                 if self.inspection.area < ByteLen(BITMAP_OFFSET.0) {
-                    self.settle_copies();
+                    self.choose_superblock();
                 }
             }
             Step::SecondCopy => {
                 self.pages[1] = Some(Box::new(pages[0]));
-                self.settle_copies();
+                self.choose_superblock();
             }
             Step::ActivityLog => {
                 self.note_activity_log(bytes);
@@ -251,7 +254,8 @@ impl Inspector {
 
     // --- Superblocks ------------------------------------------------------------------------
 
-    fn settle_copies(&mut self) {
+    /// Decodes the superblock copies that were read, chooses the valid one as an attach would, and sets the next step.
+    fn choose_superblock(&mut self) {
         let copy = |page: &Option<Box<PageBytes>>| match page.as_deref().map(Superblock::decode) {
             None => CopyContent::Beyond,
             Some(Ok(superblock)) => CopyContent::Whole(Box::new(superblock)),
@@ -341,6 +345,7 @@ impl Inspector {
         };
     }
 
+    /// Starts on the bitmap. Pages beyond the end of the area are not read, and all their blocks count as marked.
     fn begin_bitmap(&mut self) {
         let area = self.inspection.area.0;
         let Some(contents) = &mut self.inspection.contents else {
@@ -365,6 +370,7 @@ impl Inspector {
         self.end_bitmap();
     }
 
+    /// Finishes the inspection if the last bitmap page has been read.
     fn end_bitmap(&mut self) {
         if !matches!(self.step, Step::Bitmap { next_page, end } if next_page == end) {
             return;
@@ -378,6 +384,7 @@ impl Inspector {
         }
     }
 
+    /// Counts the marks of one page, first as they are on disk and then with the activity log's extents added.
     fn note_bitmap_page(&mut self, page: BitmapPageNr, bytes: &PageBytes) {
         let Some(contents) = &mut self.inspection.contents else {
             return;
@@ -420,7 +427,7 @@ impl Inspector {
     }
 }
 
-fn cut(range: BlockRange, by: BlockRange) -> BlockRange {
+fn intersection(range: BlockRange, by: BlockRange) -> BlockRange {
     let end = range.end().min(by.end());
     BlockRange::between(range.start().max(by.start()).min(end), end)
 }
@@ -434,7 +441,7 @@ fn overlapping(
     let first = listed.partition_point(|extent| extent.blocks(size).end() <= blocks.start());
     listed[first..]
         .iter()
-        .map(move |extent| cut(extent.blocks(size), blocks))
+        .map(move |extent| intersection(extent.blocks(size), blocks))
         .take_while(|range| !range.is_empty())
 }
 

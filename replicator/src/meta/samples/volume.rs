@@ -90,6 +90,7 @@ enum DiskAcceptance {
 #[derive(Clone, Debug)]
 pub(crate) struct VolumeSamples {
     acceptance: DiskAcceptance,
+    /// Checksums of the disk's configured path, and of where it is plugged in; 0 if unknown.
     path: u32,
     location: u32,
     tracked: Vec<TrackedSector>,
@@ -105,7 +106,7 @@ impl VolumeSamples {
         }
     }
 
-    /// The entry for `place`, which is added if the volume is new.
+    /// The entry of the volume at position `place` in the resource, which is added if the volume is new.
     pub(crate) fn at(volumes: &mut Vec<Self>, place: usize) -> &mut Self {
         if volumes.len() <= place {
             volumes.resize_with(place + 1, || Self::unexamined(None));
@@ -197,6 +198,7 @@ impl VolumeSamples {
         *self = Self::unexamined(self.slot());
     }
 
+    /// Tracks a new sector. A full table first drops a sample of zeroes, or else the oldest one after the cold samples.
     fn add(&mut self, new: TrackedSector) {
         if self
             .tracked
@@ -216,7 +218,7 @@ impl VolumeSamples {
     /// Weakens the claims that `write` would make false, and may take a new sample from it.
     pub(crate) fn begin_write(&mut self, op: Key, write: &Write<'_>) {
         let stage = Stage::Writing(op);
-        // One new sample for each flush is enough, once there is no room.
+        // With a full table, take a new sample only once the newest has settled: about one for each flush.
         let wants_sample = self.tracked.len() < SAMPLES_MAX
             || self.tracked[SAMPLES_MAX - 1].stage == Stage::Settled;
         for nr in (0..self.tracked.len()).rev() {
@@ -226,6 +228,7 @@ impl VolumeSamples {
                 continue;
             };
             self.tracked.remove(nr);
+            // Until the write is durable, the sector holds old or new content. If neither is zero, "any data" is true.
             if content != Content::Zero {
                 let had_data = claim.is_some_and(|claim| claim != Content::Zero);
                 self.tracked.push(TrackedSector {
@@ -271,7 +274,8 @@ impl VolumeSamples {
         self.advance(Stage::Flushing, TrackedSector::note_durable)
     }
 
-    /// The disk may have lost whatever is not durable yet, and a later flush would not tell (promise 6).
+    /// Handles a disk error. The disk may have lost whatever is not durable yet, and a later flush would still succeed.
+    /// So no claim is strengthened any more, and samples without a claim are dropped.
     pub(crate) fn note_error(&mut self) {
         self.tracked.retain_mut(|tracked| {
             tracked.stage = Stage::Settled;
@@ -279,6 +283,7 @@ impl VolumeSamples {
         });
     }
 
+    /// Applies `step` to every sector in stage `from`. Returns whether there was one.
     fn advance(&mut self, from: Stage, step: impl Fn(&mut TrackedSector)) -> bool {
         let mut has_advanced = false;
         for tracked in self

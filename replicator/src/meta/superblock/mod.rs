@@ -56,9 +56,9 @@ pub enum ReplicaState {
         /// The first view that named it.
         since: ViewNumber,
     },
-    /// Whole but left behind.
+    /// Consistent, but it lacks newer writes.
     Outdated,
-    /// A resync was going on: part old, part new (promise 8).
+    /// A resync was going on: the data are part old and part new, and must not be served.
     SyncTarget,
     /// A write, flush or metadata write failed; only a full resync makes it a replica again.
     Failed,
@@ -107,7 +107,7 @@ pub struct Superblock {
     pub size: BlockCount,
     /// What the rest of the area holds.
     pub options: MetaOptions,
-    /// Only pages of the integrity map with this number count; 0: none does yet.
+    /// Generation of the integrity map (the block checksums). Only map pages of this generation are valid; 0: none is.
     pub map_era: u128,
     /// State of the replica.
     pub state: ReplicaState,
@@ -144,8 +144,8 @@ pub struct Superblock {
     pub may_be_behind: bool,
     /// An operator said that it holds the same data as the other replica, and the two have not been compared yet.
     pub assumed_equal: bool,
-    /// It is older than what this node remembers of it, so its disks were restored from a backup, too. Nothing in it
-    /// is believed until everything has been copied to the disks, or an operator says that this state is intended.
+    /// The metadata are older than this node's own record of them, so they and the disks were restored from a backup.
+    /// Nothing in them is trusted until a full resync, or until an operator accepts this state.
     pub put_back: bool,
     /// In state Failed: it was new when its disk failed, so it [still is](Self::is_new).
     pub failed_new: bool,
@@ -250,6 +250,7 @@ impl Superblock {
             self.set_sampling(Sampling::Stale);
         }
         if self.is_new() {
+            // A base that no other replica has protects the disk from being overwritten as an empty one.
             self.bitmap_base = Some(self.replica);
             self.zero_proven = false;
             self.assumed_equal = false;
@@ -617,6 +618,7 @@ fn lost_its_first_sector(page: &PageBytes) -> bool {
         // Another program may have written only a partition table.
         return false;
     }
+    // Counts the sectors that look like a superblock's, that are all zero, and that are neither.
     let (mut ours, mut zero, mut others) = (0, 0, 0);
     for sector in rest.chunks_exact(SECTOR_LEN) {
         let (body, mark) = sector.split_at(MARK_AT);
@@ -627,6 +629,7 @@ fn lost_its_first_sector(page: &PageBytes) -> bool {
             () => others += 1,
         }
     }
+    // At most one further sector is torn, or this was the first write into a zeroed area.
     zero + others <= 1 || (others == 0 && ours > 0)
 }
 

@@ -64,10 +64,10 @@ impl Packer {
         Self::with_piece_len(version, PIECE_LEN_MAX)
     }
 
-    /// With shorter pieces, so that the short payloads of a simulation have several.
+    /// Like [`Self::new`], with shorter pieces, so that the short payloads of a simulation have several.
     ///
     /// # Panics
-    /// Unless a piece can have that length.
+    /// Unless `piece_len` is a multiple of the block size, and at most the longest piece.
     pub fn with_piece_len(version: u16, piece_len: usize) -> Self {
         assert!((1..=PIECE_LEN_MAX).contains(&piece_len));
         assert!((piece_len as u64).is_multiple_of(BLOCK_LEN));
@@ -146,6 +146,7 @@ impl Packer {
             if piece::is_zero(&plain) {
                 self.send_zeroes(plain.len(), outlet);
             } else if is_link_busy && self.backoff.begin_piece() {
+                // Compress only while the link is the bottleneck, and recent pieces have been worth compressing.
                 self.send_compressed(plain, outlet);
                 round = Round::Compressed;
             } else {
@@ -191,6 +192,7 @@ impl Packer {
         }
     }
 
+    /// Sends a piece compressed, or raw if compression does not shorten it enough.
     fn send_compressed(&mut self, plain: Payload, outlet: &mut impl Outlet) {
         let block = piece::compress(&plain);
         self.backoff.end_piece(block.is_some());

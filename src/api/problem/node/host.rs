@@ -17,10 +17,12 @@ impl ClusterStatus {
 
 /// The problems that the daemon's periodic checks have found. They arrive ready-made, with their advice as plain text.
 pub(crate) fn self_check(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
+    // `with_places` parses the advice, to find the node on which each command is to be run.
     let read = |problem: Problem| problem.with_places(node, &cluster.other_nodes);
     cluster.self_check.iter().cloned().map(read).collect()
 }
 
+/// The voter store cannot be written at all, or has no room for votes on new resources.
 pub(crate) fn voter_store(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     let free = "free space on the disk of its state directory";
     let failed = cluster.store_error.iter().map(|why| {
@@ -65,6 +67,7 @@ pub(crate) fn missing_files(node: &str, cluster: &ClusterStatus) -> Vec<Problem>
     cluster.without_file.iter().map(describe).collect()
 }
 
+/// The modes that switch off automatic failover: maintenance, frozen automation and standby.
 pub(crate) fn automation(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     let maintenance = cluster.maintenance.then(|| {
         Problem::new(Code::Maintenance, format!("maintenance is on at {node}"))

@@ -26,6 +26,7 @@ impl ClusterStatus {
     }
 }
 
+/// For each other node that runs, the problem that keeps it from working with `node`, if any.
 pub(crate) fn blocked(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     Vec::from_iter((cluster.other_nodes.iter()).filter_map(|other| to(node, cluster, other)))
 }
@@ -35,7 +36,7 @@ pub(crate) fn to(node: &str, cluster: &ClusterStatus, other: &NodeStatus) -> Opt
     let name = other.node.as_str();
     let is_arbitrator = cluster.arbitrator.iter().any(|voter| voter.node == name);
     if other.from_copy {
-        // An arbitrator that was copied has an id of its own.
+        // `other` runs from a restored copy. For an arbitrator, that is reported under a separate error id.
         return (!is_arbitrator).then(|| restored(name, node));
     }
     if other.ignores_this_node {
@@ -62,6 +63,7 @@ pub(crate) fn to(node: &str, cluster: &ClusterStatus, other: &NodeStatus) -> Opt
     })
 }
 
+/// The node `copy` runs from a restored state directory, so `other` ignores it.
 fn restored(copy: &str, other: &str) -> Problem {
     let what = format!(
         "{other} ignores {copy}, which runs from an older copy of its state directory or machine"
@@ -89,6 +91,7 @@ fn udp_blocked(node: &str, other: &NodeStatus) -> Problem {
         )])
 }
 
+/// Nodes that cannot connect because their TLS keys or their versions do not match.
 pub(crate) fn mismatches(_node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     let keys = cluster.tls_mismatch.iter().map(|what| {
         Problem::new(Code::KeysUnusable, what).steps([
@@ -121,6 +124,7 @@ pub(crate) fn arbitrator_lost(_node: &str, cluster: &ClusterStatus) -> Vec<Probl
     }))
 }
 
+/// Addresses of `[quorum] ping`, which test the guests' network, do not answer this node.
 pub(crate) fn guest_network(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
     let lost = cluster.not_reached().join(", ");
     Vec::from_iter((!lost.is_empty()).then(|| {

@@ -12,6 +12,7 @@ use replicator::types::DiskState::{
 };
 use replicator::types::{Ailment, Role};
 
+/// This node's replica has failed or is not attached. The advice depends on the cause.
 pub(crate) fn detached(facts: Facts<'_>) -> Option<Text> {
     let ((name, node, _), volumes) = (facts.names(), &facts.resource.volumes);
     let is_away =
@@ -32,7 +33,7 @@ pub(crate) fn detached(facts: Facts<'_>) -> Option<Text> {
             advice!("fix that; it is then attached automatically. On a new disk: "
             ["twinadm create-md {name}"] "; to create one: " replace)
         }
-        // `attach` is refused until it is up again.
+        // The resource is being taken down, and `attach` is refused until it is up again.
         (_, Some(DiskFault::StillLeaving)) => {
             advice!("fix the disk; to use {name} again after that: "["twinadm up {name}"])
         }
@@ -69,6 +70,7 @@ pub(crate) fn written_directly(facts: Facts<'_>) -> Option<Text> {
     })
 }
 
+/// The replica is attached, but an error keeps it from being used.
 pub(crate) fn unusable(facts: Facts<'_>) -> Option<Text> {
     let (_, why) = attached_with_error(facts)?;
     Some(Text::new(
@@ -83,6 +85,7 @@ pub(crate) fn outdated(facts: Facts<'_>) -> Option<Text> {
     let ((name, node, peer), resource) = (facts.names(), facts.resource);
     let mut states = resource.volumes.iter().filter_map(|volume| volume.disk);
     let state = states.find(|state| *state != UpToDate)?;
+    // This is normal during a brief reconnect, and for a resource that has never had a Primary.
     if facts.reconnects() || facts.is_new() {
         return None;
     }
@@ -106,6 +109,7 @@ pub(crate) fn of_peer(facts: Facts<'_>) -> Option<Text> {
     {
         return None;
     }
+    // The volume is in the configuration, but `volume add` has not made it part of the resource yet.
     if state == Attaching && facts.resource.waiting_volume() == Some(number) {
         return Some(Text::new(
             format!("{name}/{number} is configured, but not served until it has been added"),
@@ -118,7 +122,7 @@ pub(crate) fn of_peer(facts: Facts<'_>) -> Option<Text> {
         None => format!("the replica on {peer} is {state}"),
     };
     Some(match state {
-        // A new disk may take days, and guests need not wait for it.
+        // A new disk may take days. If the resource was demoted, also say that it can be promoted here meanwhile.
         Diskless | Failed if facts.resource.may_promote => {
             presence::mention_demotion(facts, Text::new(what, repair_on_peer(facts)))
         }
@@ -128,6 +132,7 @@ pub(crate) fn of_peer(facts: Facts<'_>) -> Option<Text> {
     })
 }
 
+/// Advice to repair the peer's disk and attach it again.
 pub(super) fn repair_on_peer(facts: Facts<'_>) -> Advice {
     let (name, _, peer) = facts.names();
     let repair = match facts.peer.disk_ailment {

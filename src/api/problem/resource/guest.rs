@@ -19,7 +19,7 @@ fn service(facts: Facts<'_>) -> Option<&GuestStatus> {
     facts.resource.guest.as_ref().filter(|guest| guest.service)
 }
 
-fn in_state(facts: Facts<'_>, guest: &GuestStatus, advice: Advice) -> Text {
+fn describe_state(facts: Facts<'_>, guest: &GuestStatus, advice: Advice) -> Text {
     let (noun, domain, node, state) = (guest.noun(), &guest.domain, facts.node, &guest.state);
     let why = guest.why.as_deref().unwrap_or("the log says why");
     let what = format!("the {noun} {domain} on {node} is {state}: {why}");
@@ -31,7 +31,7 @@ pub(crate) fn fails(facts: Facts<'_>) -> Option<Text> {
     let ((name, node, _), guest) = (facts.names(), guest(facts)?);
     let (domain, word) = (&guest.domain, quoted(&guest.domain));
     let usual = match guest.phase() {
-        GuestPhase::Blocked => start_again(facts),
+        GuestPhase::Blocked => advice_to_start(facts),
         GuestPhase::WaitingToRetry => advice!("none; twinblk tries again automatically"),
         GuestPhase::Unguarded => advice!(
             "see the log of {node}; until this is fixed, {domain} keeps running if the daemon hangs"
@@ -49,6 +49,7 @@ pub(crate) fn fails(facts: Facts<'_>) -> Option<Text> {
             advice!(repair "; or, to pass the error on to {domain}: {setting}, then: "
                 ["twinadm restart {name} --force"])
         }
+        // The guest writes to a local overlay file, for example after an external snapshot, and not to its volume.
         GuestPhase::Unmirrored => advice!("find the DISK: " ["virsh domblklist {word}"]
             "; then bring its data back into the volume: " ["virsh blockcommit {word} DISK --active --pivot"]),
         GuestPhase::StopFailed => {
@@ -58,11 +59,12 @@ pub(crate) fn fails(facts: Facts<'_>) -> Option<Text> {
     };
     let overcommit =
         |room: Advice| advice!(room "; to start it all the same: " [node => "virsh start {word}"]);
-    let special =
-        advice_for_obstacle(facts, guest).or_else(|| make_room(guest, node).map(overcommit));
-    Some(in_state(facts, guest, special.unwrap_or(usual)))
+    let special = advice_for_obstacle(facts, guest)
+        .or_else(|| advice_to_free_memory(guest, node).map(overcommit));
+    Some(describe_state(facts, guest, special.unwrap_or(usual)))
 }
 
+/// The resource's service is blocked, cannot be stopped, is not covered by the watchdog, or takes too long to start.
 pub(crate) fn service_fails(facts: Facts<'_>) -> Option<Text> {
     let (name, node, _) = facts.names();
     let service = service(facts).filter(|service| service.why.is_some())?;
@@ -70,7 +72,7 @@ pub(crate) fn service_fails(facts: Facts<'_>) -> Option<Text> {
         GuestPhase::Blocked if service.obstacle == Some(GuestObstacle::NotFenced) => {
             advice_for_obstacle(facts, service)?
         }
-        GuestPhase::Blocked => start_again(facts),
+        GuestPhase::Blocked => advice_to_start(facts),
         GuestPhase::WaitingToRetry => advice!("none; twinblk tries again automatically"),
         GuestPhase::StopFailed => advice!("run the command with --force"),
         GuestPhase::Unguarded => advice!(
@@ -80,11 +82,11 @@ pub(crate) fn service_fails(facts: Facts<'_>) -> Option<Text> {
             [node => "systemctl status 'twinblk-service-{name}-*'"] "; " [node => "systemctl list-jobs"]),
         _ => return None,
     };
-    Some(in_state(facts, service, advice))
+    Some(describe_state(facts, service, advice))
 }
 
-/// The guest should run, and has not for minutes. Each guest is in these phases for a moment; it has a reason only if
-/// that lasts.
+/// The guest should run, but has been paused or starting for minutes. Every guest passes these phases briefly, so the
+/// daemon sets `why` only if one lasts.
 pub(crate) fn idles(facts: Facts<'_>) -> Option<Text> {
     let (name, node, _) = facts.names();
     let guest = facts.resource.guest.as_ref();
@@ -99,9 +101,10 @@ pub(crate) fn idles(facts: Facts<'_>) -> Option<Text> {
         },
         _ => return None,
     };
-    Some(in_state(facts, guest, advice))
+    Some(describe_state(facts, guest, advice))
 }
 
+/// Whether this node is the Secondary of a resource that should be served.
 fn is_failover_target(facts: Facts<'_>) -> bool {
     facts.resource.role == Some(Role::Secondary) && facts.is_wanted()
 }
@@ -114,7 +117,7 @@ pub(crate) fn would_not_start(facts: Facts<'_>) -> Option<Text> {
         (Some(false), ..) => Some(cannot_start(facts, guest)),
         (_, Some(why), _) => Some(Text::new(
             format!("the guest {domain} did not start on {node} at the last attempt: {why}"),
-            try_again(facts),
+            advice_to_clear_failure(facts),
         )),
         (Some(true), _, Some(why)) if guest.phase() == GuestPhase::Unknown => Some(Text::new(
             format!("the guest {domain} may not start on {node}: {why}"),
@@ -126,6 +129,7 @@ pub(crate) fn would_not_start(facts: Facts<'_>) -> Option<Text> {
     }
 }
 
+/// Describes why the readiness check says that a failover could not start the guest here.
 fn cannot_start(facts: Facts<'_>, guest: &GuestStatus) -> Text {
     let (node, domain, word) = (facts.node, &guest.domain, quoted(&guest.domain));
     if guest.obstacle == Some(GuestObstacle::LibvirtSilent) {
@@ -149,7 +153,7 @@ fn cannot_start(facts: Facts<'_>, guest: &GuestStatus) -> Text {
         (None, None) => advice!("on {node}: " [node => "virsh domstate {word}"]
             "; to define it there, run on its Primary: " [Place::Chosen => "twinadm guest protect {word}"]),
     };
-    let special = advice_for_obstacle(facts, guest).or_else(|| make_room(guest, node));
+    let special = advice_for_obstacle(facts, guest).or_else(|| advice_to_free_memory(guest, node));
     let what = format!("a failover could not start the guest {domain} on {node}: {why}");
     Text::new(what, special.unwrap_or(usual))
 }
@@ -164,15 +168,15 @@ pub(crate) fn service_would_not_start(facts: Facts<'_>) -> Option<Text> {
     }
     let why = service.failed.as_ref()?;
     let what = format!("the service {name} failed on {node} at the last attempt: {why}");
-    Some(Text::new(what, try_again(facts)))
+    Some(Text::new(what, advice_to_clear_failure(facts)))
 }
 
-fn start_again(facts: Facts<'_>) -> Advice {
+fn advice_to_start(facts: Facts<'_>) -> Advice {
     let (name, node, _) = facts.names();
     advice!("fix that on {node}, then: " [node => "twinadm start {name}"])
 }
 
-fn try_again(facts: Facts<'_>) -> Advice {
+fn advice_to_clear_failure(facts: Facts<'_>) -> Advice {
     let (name, node, _) = facts.names();
     advice!("fix that on {node}, then run there: " [node => "twinadm up {name}"] "; or try again now: "
         [node => "twinadm move {name} {node}"])
@@ -183,6 +187,7 @@ fn try_again(facts: Facts<'_>) -> Advice {
 fn advice_for_obstacle(facts: Facts<'_>, guest: &GuestStatus) -> Option<Advice> {
     let ((_, node, peer), word) = (facts.names(), quoted(&guest.domain));
     Some(match guest.obstacle? {
+        // The record of whether the guest wrote to a local file on the peer, bypassing replication, is lost.
         GuestObstacle::NewerDataPlaceLost if facts.is_primary() => {
             advice!("check that its disks on {peer} are no local files, with this command there: "
                 [peer => "virsh domblklist {word}"] "; then, on {node}: "
@@ -208,7 +213,8 @@ fn advice_for_obstacle(facts: Facts<'_>, guest: &GuestStatus) -> Option<Advice> 
     })
 }
 
-fn make_room(guest: &GuestStatus, node: &str) -> Option<Advice> {
+/// `None` unless the guest needs more memory than `node` has left for guests.
+fn advice_to_free_memory(guest: &GuestStatus, node: &str) -> Option<Advice> {
     let (lacks, domain) = (size(guest.lacks_memory_bytes?), &guest.domain);
     Some(
         advice!("free {lacks} on {node}: shut another guest down or move it, or give {domain} less memory; or raise \
@@ -219,6 +225,6 @@ fn make_room(guest: &GuestStatus, node: &str) -> Option<Advice> {
 impl GuestStatus {
     /// How to make room for the guest on `node`, whose status this is. `None` if it fits there.
     pub fn step_to_room(&self, node: &str) -> Option<String> {
-        Some(make_room(self, node)?.to_string())
+        Some(advice_to_free_memory(self, node)?.to_string())
     }
 }

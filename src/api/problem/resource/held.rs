@@ -41,7 +41,7 @@ pub(crate) fn by_fault(facts: Facts<'_>) -> Option<Text> {
     })
 }
 
-/// `effect`: what the node does to requests meanwhile.
+/// The Primary sees too few voters (both hosts and the arbitrator). `effect`: what it does to requests meanwhile.
 fn no_quorum(facts: Facts<'_>, effect: &str) -> Text {
     let (name, node, peer) = facts.names();
     let (seen, voters) = (facts.cluster.voters_seen, facts.cluster.voters);
@@ -72,6 +72,7 @@ fn no_quorum(facts: Facts<'_>, effect: &str) -> Text {
     }
 }
 
+/// The local disk has failed, and no other up-to-date replica is reachable.
 fn no_copy(facts: Facts<'_>) -> Text {
     let (name, node, peer) = facts.names();
     let what = "no up-to-date copy is reachable, so all reads and writes are held";
@@ -97,11 +98,11 @@ fn no_disk(facts: Facts<'_>) -> Option<Text> {
     let there = |state| {
         facts.is_connected() && facts.peer.volumes.iter().any(|volume| volume.disk == state)
     };
-    // A peer that was about to be added may be missed, too. It helps only if it still has everything.
+    // The Primary also waits for a peer that was about to rejoin `in_sync`. But the view's only copy has failed.
     if facts.has_only_copy(node) && here(Failed) {
         return Some(no_copy(facts));
     }
-    // Two disks of the same size run full at the same write. The one here stays in use until the other one is back.
+    // Both disks may fail together: if they have the same size, they run full at the same write.
     if (here(Failed) || here(Diskless)) && (there(Failed) || there(Diskless)) {
         return Some(Text::new(
             "neither disk accepts writes, so reads and writes are held",
@@ -132,6 +133,7 @@ fn no_disk(facts: Facts<'_>) -> Option<Text> {
     ))
 }
 
+/// The Primary waits for a silent peer. That ends by itself if enough voters are left to mark the peer outdated.
 fn peer_silent(facts: Facts<'_>) -> Text {
     let (name, _, peer) = facts.names();
     let what = format!("reads and writes are held until {peer} answers or is marked outdated");

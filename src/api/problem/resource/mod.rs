@@ -60,7 +60,7 @@ impl Text {
     }
 }
 
-/// One node's knowledge of one resource.
+/// One node's knowledge of one resource: the name of the reporting `node`, and the relevant parts of its status.
 #[derive(Clone, Copy)]
 pub(crate) struct Facts<'a> {
     node: &'a str,
@@ -139,7 +139,7 @@ impl<'a> Facts<'a> {
         is_below(self.peer.last_seen_seconds, HEARD_SECONDS.min(since))
     }
 
-    /// `None` if that is not known.
+    /// Whether the arbitrator receives the peer's beacons; `None` if this node cannot know.
     fn arbitrator_hears_peer(self) -> Option<bool> {
         let arbitrator = self.cluster.arbitrator.as_ref()?;
         arbitrator.hears_peer.filter(|_| arbitrator.seen)
@@ -198,6 +198,7 @@ impl<'a> Facts<'a> {
         }
     }
 
+    /// Describes `what` as making no progress. `further` is advice to follow the general one.
     fn stalled(self, what: &str, further: Advice) -> Text {
         let (name, _, peer) = self.names();
         Text::new(

@@ -13,6 +13,7 @@ use replicator::types::{PathFault, ReplicationProtocol};
 const ONE_COPY: &str = "so there is at most one up-to-date copy";
 const SAME_MTU: &str = "check that both hosts and every switch between them have the same MTU";
 
+/// The resource is not connected: the session was refused, the peer is unreachable, or it was disconnected on purpose.
 pub(crate) fn disconnected(facts: Facts<'_>) -> Option<Text> {
     let (name, _, peer) = facts.names();
     let text = match &facts.peer.refused {
@@ -34,9 +35,11 @@ pub(crate) fn disconnected(facts: Facts<'_>) -> Option<Text> {
             Text::new(what, advice!(["twinadm connect {name}"]))
         }
     };
+    // If an operator has demoted the resource, the text says so, too.
     Some(presence::mention_demotion(facts, text))
 }
 
+/// Tells apart a peer that runs but does not connect, a cut link, and a peer that may be down.
 fn unreachable(facts: Facts<'_>) -> Text {
     let (name, node, peer) = facts.names();
     let up = advice!("on {peer}: " [peer => "twinadm up {name}"]);

@@ -43,12 +43,12 @@ pub(crate) fn paused(facts: Facts<'_>) -> Option<Text> {
     Some(Text::new(what, advice))
 }
 
-/// What a running resync means for the data.
+/// The sentence on the reduced redundancy during a resync; `None` if none is running.
 fn exposure(facts: Facts<'_>) -> Option<String> {
     let (_, node, peer) = facts.names();
     resyncs(facts).next()?;
     Some(match serves_from_peer(facts) {
-        // Nobody should restart the other host for the disk's sake.
+        // Name the peer, so that the operator does not restart it in the belief that it is only a Secondary.
         true => format!(
             "guests are served from the disk of {peer}, the only up-to-date copy, until the resync to {node} ends"
         ),
@@ -60,6 +60,7 @@ pub(crate) fn running(facts: Facts<'_>) -> Option<Text> {
     Some(facts.transient(exposure(facts)?))
 }
 
+/// A resync makes no progress, and no blocked link explains that.
 pub(crate) fn stalled(facts: Facts<'_>) -> Option<Text> {
     let (name, what) = (&facts.resource.name, exposure(facts)?);
     let reconnect =
@@ -68,6 +69,7 @@ pub(crate) fn stalled(facts: Facts<'_>) -> Option<Text> {
     is_unexplained.then(|| facts.stalled(&what, reconnect))
 }
 
+/// This Secondary has the only up-to-date copy, which is being resynced to the Primary's disk.
 pub(crate) fn to_primary(facts: Facts<'_>) -> Option<Text> {
     let (name, node, peer) = facts.names();
     if !is_copied_to_primary(facts) {
@@ -87,6 +89,7 @@ fn unreadable(facts: Facts<'_>) -> Option<(u16, &str)> {
     resyncs(facts).find_map(|(volume, resync)| Some((volume, resync.unreadable_byte()?)))
 }
 
+/// A resync cannot end, because its source has a bad block.
 pub(crate) fn source_unreadable(facts: Facts<'_>) -> Option<Text> {
     let name = &facts.resource.name;
     let place = match unreadable(facts)? {
@@ -110,7 +113,7 @@ pub(super) fn for_read_error(facts: Facts<'_>) -> Advice {
     match unreadable(facts) {
         // A paused guest cannot be shut down.
         Some(_) => promote_target(facts, " --force"),
-        // The other disk may lack only other places.
+        // The peer is being resynced, and may already hold the unreadable block.
         None => advice!("wait until {peer} is in sync: it may have what cannot be read here"),
     }
 }

@@ -24,8 +24,8 @@ fn peer_serves(facts: Facts<'_>) -> Option<bool> {
     // cannot serve if this node is the Primary, or if the peer needs a lease from this node and nobody hears it.
     let is_unheard = !facts.hears_peer() && facts.arbitrator_hears_peer() != Some(true);
     let lacks_lease = facts.is_in_sync(facts.node) && is_unheard;
-    let cannot = facts.cluster.quorum && (facts.is_view_primary(facts.node) || lacks_lease);
-    facts.peer.serves.or(cannot.then_some(false))
+    let cannot_serve = facts.cluster.quorum && (facts.is_view_primary(facts.node) || lacks_lease);
+    facts.peer.serves.or(cannot_serve.then_some(false))
 }
 
 /// Says as much about an outage as this node knows.
@@ -58,28 +58,31 @@ pub(crate) fn awaits_disk(facts: Facts<'_>) -> Option<Text> {
 
 /// This node would take over, but its hook `pre-promote` refuses.
 pub(crate) fn hook_refuses(facts: Facts<'_>) -> Option<Text> {
-    let ((name, node, _), said) = (facts.names(), facts.resource.hook_refusal.as_ref()?);
+    let ((name, node, _), refusal) = (facts.names(), facts.resource.hook_refusal.as_ref()?);
     Some(Text::new(
-        format!("no node serves it: the hook pre-promote on {node} refuses: {said}"),
+        format!("no node serves it: the hook pre-promote on {node} refuses: {refusal}"),
         advice!("fix that; the hook is asked again every few seconds. To serve it without asking, on {node}: "
             [node => "twinadm primary {name} --force"]),
     ))
 }
 
+/// Whether the view names the peer as Primary, and the connection has been lost for longer than a normal reconnect.
 fn is_primary_away(facts: Facts<'_>) -> bool {
     let is_away = facts.is_connecting() && !facts.reconnects();
     is_away && facts.is_view_primary(&facts.peer.node) && !facts.resource.held
 }
 
+/// The Primary is away, and this node could take over, but failover is configured as manual.
 pub(crate) fn failover_is_manual(facts: Facts<'_>) -> Option<Text> {
     let (name, node, peer) = facts.names();
-    let could = facts.resource.failover == Failover::Manual && facts.is_in_sync(node);
+    let is_manual_and_in_sync =
+        facts.resource.failover == Failover::Manual && facts.is_in_sync(node);
     let is_served = facts.hears_peer() && facts.peer.serves == Some(true);
     let lost = match facts.resource.protocol {
         ReplicationProtocol::A => "; writes that were not sent here yet are then lost",
         ReplicationProtocol::B | ReplicationProtocol::C => "",
     };
-    (could && is_primary_away(facts) && !is_served).then(|| Text::new(
+    (is_manual_and_in_sync && is_primary_away(facts) && !is_served).then(|| Text::new(
         format!("{peer} is away, and failover is manual: {}", outage(facts)),
         advice!("bring {peer} back; or, to serve it here: " ["twinadm primary {name}"] "{lost}"),
     ))
@@ -110,6 +113,7 @@ fn automation_off(facts: Facts<'_>) -> Option<(&'static str, Advice)> {
     }
 }
 
+/// Whether the Primary is away, and its heartbeats do not arrive either.
 fn is_primary_silent(facts: Facts<'_>) -> bool {
     is_primary_away(facts) && !facts.hears_peer() && !facts.is_primary()
 }
@@ -125,6 +129,7 @@ pub(crate) fn no_takeover(facts: Facts<'_>) -> Option<Text> {
     if !is_primary_silent(facts) || continued_alone(facts) {
         return None;
     }
+    // A usable snapshot from before an interrupted resync lets this node return to a consistent, older state.
     let snapshot = facts.resource.resync_snapshot.as_ref();
     let last_resort = match snapshot
         .and_then(|kept| kept.taken.as_ref().filter(|_| kept.why.is_none()))
@@ -197,7 +202,8 @@ pub(crate) fn cannot_serve_again(facts: Facts<'_>) -> Option<Text> {
 }
 
 /// The disk of the Primary has failed after it had left this node out. It is still Primary and connected, but neither
-/// serves nor resyncs this replica. Only its beacons say so: the session knows the disk's state from its beginning.
+/// serves nor resyncs this replica. Only its heartbeats say so: the connection carries the disk's state just
+/// once, in the handshake.
 pub(crate) fn only_copy_fails(facts: Facts<'_>) -> Option<Text> {
     let ((name, node, peer), ailment) = (facts.names(), facts.peer.disk_ailment?);
     if !facts.has_only_copy(peer) || facts.is_primary() || facts.resource.held {

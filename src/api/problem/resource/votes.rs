@@ -22,7 +22,7 @@ pub(super) fn too_few(facts: Facts<'_>) -> Option<String> {
     })
 }
 
-/// If the voter is a data node, its replica does not count either until it has a vote again.
+/// A voter has lost its store. If it is a data node, its replica does not count either until it has a vote again.
 pub(crate) fn store_is_new(facts: Facts<'_>) -> Option<Text> {
     let (name, voter) = (&facts.resource.name, facts.resource.without_vote.first()?);
     let what = format!("the voter store of {voter} is new, so {voter} has no vote");
@@ -59,6 +59,7 @@ pub(crate) fn survivor_has_none(facts: Facts<'_>) -> Option<Text> {
     })
 }
 
+/// The same deadlock as in [`survivor_has_none`], after an operator has demoted the Primary of record.
 pub(crate) fn survivor_has_none_while_held(facts: Facts<'_>) -> Option<Text> {
     let (_, survivor) = deadlocked(facts.resource).filter(|_| facts.resource.held)?;
     let what = format!("demoted by hand; {survivor} has all data, but lost its voter store");
@@ -74,8 +75,10 @@ impl ResourceStatus {
     }
 }
 
-/// Once the Primary of record is held, the other node needs no vote of its own to be promoted. Force would do, too, but
-/// it begins another history, and the disk of the old Primary would be refused when it returns.
+/// Advice that resolves the deadlock; `None` if the survivor may lack writes, under protocol A.
+///
+/// Once the Primary of record is demoted, the other node needs no vote of its own to be promoted. Force would work,
+/// too, but it begins another history, and the disk of the old Primary would be refused when it returns.
 fn promote_without_loss(resource: &ResourceStatus) -> Option<Advice> {
     let (name, (primary, survivor)) = (&resource.name, deadlocked(resource)?);
     let may_lack_writes = resource.in_sync.len() > 1 && resource.protocol == ReplicationProtocol::A;
