@@ -29,7 +29,7 @@ use super::scopes;
 use super::security::Security;
 use super::wire::Wire;
 
-/// Time for one address of the other node. The data links give a path the same time.
+/// Timeout for connecting to one address of the other node. Replication connections use the same.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Range from which privileged ports are taken. Lower ones belong to services (bindresvport(3)).
@@ -40,7 +40,7 @@ pub const PRIVILEGED_PORTS: Range<u16> = 600..PRIVILEGED_PORTS_END;
 const SERVICE_PORTS: [u16; 9] = [631, 636, 853, 873, 989, 990, 992, 993, 995];
 
 /// An idle connection is probed after `PROBE_AFTER_SECS`, then every `PROBE_EVERY_SECS`. After `PROBES` probes
-/// without an answer the other host counts as dead. `events2` may be idle for days.
+/// without an answer the other host counts as dead. A relayed `events2` command may be idle for days.
 const PROBE_AFTER_SECS: u32 = 5;
 
 const PROBE_EVERY_SECS: u32 = 2;
@@ -99,6 +99,7 @@ pub(super) fn negotiate_call(
             purpose: Purpose::Call,
         };
         introduce(&mut wire, &opening.encode(), call)?;
+        // A TLS client that accepts only the key of node `to`.
         let client = security.peers(to).call(to.index());
         let client = Connection::Client(client.map_err(io::Error::other)?);
         wire = wire.secure(client, call.deadline)?;
@@ -123,7 +124,7 @@ pub(super) fn introduce(
     }
 }
 
-/// Describes an error, without its number.
+/// Describes a connection error for an operator, without the errno number.
 pub fn words(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "nothing listens there".to_owned(),
@@ -156,6 +157,7 @@ pub fn dial(
         SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
         SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
     };
+    // A link-local IPv6 address needs its interface's current index, which changes if the interface is recreated.
     let mut from = from.map_or(SocketAddr::new(any, 0), scopes::current);
     let to = scopes::current(to);
     if !(privileged && bind_privileged(&stream, from)?) {

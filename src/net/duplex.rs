@@ -43,6 +43,8 @@ pub enum Broken {
     Remote(io::Error),
 }
 
+/// The result of one attempt to copy in one direction: progress, an empty source, a full destination, or the end of the
+/// stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Moved,
@@ -51,6 +53,7 @@ enum Step {
     Ended,
 }
 
+/// Both sockets, and the buffer of each direction.
 struct Duplex {
     local: UnixStream,
     /// rustls asks for 4 KiB at a time.
@@ -79,6 +82,7 @@ pub fn copy(local: UnixStream, wire: Wire, stop: BorrowedFd<'_>) -> Result<(), B
         let mut deadline = None;
         for (step, from, to) in [(sent, local, remote), (received, remote, local)] {
             match step {
+                // More data may be ready, so only check `stop`, and do not block.
                 Step::Moved => deadline = Some(Instant::ZERO),
                 Step::AwaitsInput => fds.push(PollFd::new(from, PollFlags::POLLIN)),
                 Step::AwaitsRoom => fds.push(PollFd::new(to, PollFlags::POLLOUT)),
@@ -117,12 +121,13 @@ impl Duplex {
         })
     }
 
+    /// Encrypts one chunk from the local socket, unless the previous one is still unsent, and writes to the connection.
     fn send(&mut self) -> Result<Step, Broken> {
         if !self.tls.wants_write() {
             if self.has_local_ended {
                 return Ok(Step::Ended);
             }
-            match ready(self.local.read(&mut self.outgoing)).map_err(Broken::Local)? {
+            match unless_blocked(self.local.read(&mut self.outgoing)).map_err(Broken::Local)? {
                 None => return Ok(Step::AwaitsInput),
                 Some(0) => {
                     self.has_local_ended = true;
@@ -134,13 +139,15 @@ impl Duplex {
                 }
             }
         }
-        let written = ready(self.tls.write_tls(self.remote.get_mut())).map_err(Broken::Remote)?;
+        let written =
+            unless_blocked(self.tls.write_tls(self.remote.get_mut())).map_err(Broken::Remote)?;
         Ok(written.map_or(Step::AwaitsRoom, |_| Step::Moved))
     }
 
+    /// Decrypts one chunk, unless the previous one is still undelivered, and writes to the local socket.
     fn receive(&mut self) -> Result<Step, Broken> {
         if self.undelivered.is_empty() {
-            match ready(self.decrypt()).map_err(Broken::Remote)? {
+            match unless_blocked(self.decrypt()).map_err(Broken::Remote)? {
                 None => return Ok(Step::AwaitsInput),
                 Some(0) => {
                     self.local
@@ -152,7 +159,7 @@ impl Duplex {
             }
         }
         let bytes = &self.incoming[self.undelivered.clone()];
-        let Some(len) = ready(self.local.write(bytes)).map_err(Broken::Local)? else {
+        let Some(len) = unless_blocked(self.local.write(bytes)).map_err(Broken::Local)? else {
             return Ok(Step::AwaitsRoom);
         };
         self.undelivered.start += len;
@@ -163,7 +170,7 @@ impl Duplex {
     fn decrypt(&mut self) -> io::Result<usize> {
         let mut filled = 0;
         while filled < CHUNK_LEN {
-            match ready(self.tls.reader().read(&mut self.incoming[filled..]))? {
+            match unless_blocked(self.tls.reader().read(&mut self.incoming[filled..]))? {
                 Some(0) => break,
                 Some(len) => filled += len,
                 None if filled > 0 && self.remote.buffer().is_empty() => break,
@@ -178,7 +185,7 @@ impl Duplex {
 }
 
 /// `None` if the call would have blocked.
-fn ready(result: io::Result<usize>) -> io::Result<Option<usize>> {
+fn unless_blocked(result: io::Result<usize>) -> io::Result<Option<usize>> {
     match result {
         Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
         result => result.map(Some),

@@ -90,6 +90,7 @@ impl Caller {
             return Err("the other node has no such address".to_owned());
         };
         let call = OutgoingCall {
+            // Without TLS the source address identifies this node, so it must be a configured one.
             from: source_for(&self.own, path, to, self.security.is_none()),
             to,
             privileged: true,
@@ -116,6 +117,7 @@ impl Caller {
 /// A client that does not read for a long time may be a stopped guest and not a dead host. A dead host is noticed by
 /// the data link, and these connections end with it.
 pub fn set_long_timeouts(stream: &TcpStream) -> io::Result<()> {
+    // Zero turns the user timeout off.
     Ok(setsockopt(stream, sockopt::TcpUserTimeout, &0)?)
 }
 
@@ -129,7 +131,7 @@ pub fn forget_at_the_end(stream: &TcpStream) -> io::Result<()> {
     Ok(setsockopt(stream, sockopt::Linger, &linger)?)
 }
 
-/// Explains, for an error message, why the peer has answered a call with `status`.
+/// Explains, for an error message, why the peer has refused a call with `status`.
 fn refusal(status: PreambleStatus) -> &'static str {
     match status {
         PreambleStatus::Version => "the daemon there has another version",

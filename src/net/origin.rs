@@ -4,7 +4,7 @@
 //! place: for a connection from this machine, the user that owns the other socket; from another machine, a source
 //! port that only privileged programs can use.
 //!
-//! Invariant: what cannot be found out counts against the caller.
+//! Invariant: a caller whose origin cannot be determined is not trusted.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -47,6 +47,7 @@ impl Origin {
         if let Some(uid) = look_up_owner(theirs, ours) {
             return Ok(Self::Here { uid });
         }
+        // sock_diag can miss a local socket, so search the slower tables before treating the caller as remote.
         for table in TABLES {
             match File::open(table).map(BufReader::new) {
                 Ok(table) => {

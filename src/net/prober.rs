@@ -71,7 +71,7 @@ pub struct Prober {
     echoes_left: u8,
 }
 
-/// When one node gets spare ports.
+/// Schedules spare ports for one node: `due` is the next opening while it does not answer, and `opened` the last.
 #[derive(Clone, Copy, Default)]
 struct SpareTimer {
     due: Option<Instant>,
@@ -122,6 +122,7 @@ impl Prober {
         let sealed = datagram.get(..usize::from(Probe::SMALL_LEN))?;
         let probe =
             Probe::decode(keys.map_or(Some(sealed), |keys| keys.open(sealed, now).1)?).ok()?;
+        // Probes are padded to test the path's MTU, so a truncated one must not count.
         let is_whole = datagram.len() == usize::from(probe.len).min(DATAGRAM_LEN_MAX);
         (is_whole
             && (probe.cluster, probe.to) == (self.cluster, self.node)
@@ -144,6 +145,7 @@ impl Prober {
             .find(|(node, _)| *node == other)
             .map(|(_, meter)| meter);
         if probe.is_echo {
+            // An echo to a probe that left only from the configured port shows that the spare port is no longer needed.
             if meter.is_some_and(|meter| meter.note_echo(now, probe))
                 && spare.probed_port(probe) == Port::Configured
             {
@@ -159,6 +161,7 @@ impl Prober {
             return;
         };
         self.echoes_left = left;
+        // Echo on the path that the sender names, or on all paths if it names no valid one.
         let only = probe
             .return_path
             .map(usize::from)
@@ -166,6 +169,7 @@ impl Prober {
         let grade = meter
             .zip(only)
             .map_or(Grade::Good, |(meter, index)| meter.own_grade(index, now));
+        // Tells the sender that this host's own traffic may have delayed the echo.
         let is_busy = self.node.is_data() && !self.traffic.is_quiet(now);
         for (index, path) in carrier.paths(other).iter().enumerate() {
             if only.is_none_or(|only| only == index) {
@@ -213,7 +217,7 @@ impl Prober {
                 carrier.open_spares(*other);
             }
             let paths = carrier.paths(*other);
-            // The arbitrator may lie behind a site's uplink, whose queue others fill.
+            // The path to the arbitrator never counts as idle: it may cross a site's uplink, whose queue others fill.
             let is_quiet = || other.is_data() && self.traffic.is_quiet(now);
             for (index, len) in meter.begin_round(now, |index| paths[index].len_max, is_quiet) {
                 let probe = Probe {

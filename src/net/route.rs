@@ -47,8 +47,10 @@ impl Route {
     ) -> Option<usize> {
         let site_bits = if to.is_ipv4() { 16 } else { 64 };
         let paired = paired_address(own, index, to);
+        // Ranks a candidate by its common prefix length. On a tie, the address that is paired with `to` wins.
         let fit = |(candidate, address): (usize, &SocketAddr)| {
-            let (same_scope, bits) = likeness(*address, self.source)?.max(likeness(*address, to)?);
+            let (same_scope, bits) =
+                prefix_similarity(*address, self.source)?.max(prefix_similarity(*address, to)?);
             (same_scope && bits >= site_bits).then_some((
                 bits,
                 Some(candidate) == paired,
@@ -93,9 +95,9 @@ pub fn source_for(
 pub fn paired_address(own: &[SocketAddr], index: usize, to: SocketAddr) -> Option<usize> {
     let best = own
         .iter()
-        .filter_map(|address| likeness(*address, to))
+        .filter_map(|address| prefix_similarity(*address, to))
         .max()?;
-    let is_best = |address: &SocketAddr| likeness(*address, to) == Some(best);
+    let is_best = |address: &SocketAddr| prefix_similarity(*address, to) == Some(best);
     match own.get(index).is_some_and(is_best) {
         true => Some(index),
         false => own.iter().position(is_best),
@@ -110,17 +112,18 @@ pub fn address_of_path(
     theirs: &[SocketAddr],
     path: usize,
 ) -> usize {
-    let leads = |(nr, to): &(usize, &SocketAddr)| paired_address(own, *nr, **to) == Some(path);
-    let called = || theirs.iter().enumerate().find(leads);
+    let is_paired_with_path =
+        |(nr, to): &(usize, &SocketAddr)| paired_address(own, *nr, **to) == Some(path);
+    let find_peer_address = || theirs.iter().enumerate().find(is_paired_with_path);
     match node {
-        NodeId::A => called().map_or(path, |(nr, _)| nr),
+        NodeId::A => find_peer_address().map_or(path, |(nr, _)| nr),
         _ => path,
     }
 }
 
 /// Whether two addresses have the same scope, which alone tells link-local ones apart, and how many leading bits they
 /// share. `None` across address families.
-fn likeness(one: SocketAddr, other: SocketAddr) -> Option<(bool, u32)> {
+fn prefix_similarity(one: SocketAddr, other: SocketAddr) -> Option<(bool, u32)> {
     match (one, other) {
         (SocketAddr::V4(one), SocketAddr::V4(other)) => Some((
             true,

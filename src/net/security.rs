@@ -78,6 +78,7 @@ impl Security {
         let names = NodeId::ALL.map(|id| config.node_name(id).to_owned());
         let keys = read(&config.cluster, node, &names, state_dir);
         let (cluster_id, in_force) = keys.map_err(|mut report| {
+            // If another node of the cluster is alive, the operator must join it, and not create a new cluster.
             if report.id == Code::TlsKeysMissing && living_node(config, node).is_some() {
                 report.next = steps_to_join(config.node_name(node)).into();
             }
@@ -130,6 +131,7 @@ impl Security {
     pub fn is_outdated(&self) -> bool {
         let known = self.in_force.lock().stamp;
         let now = KeysStamp::of(&self.state_dir);
+        // A rotation begins when next keys appear beside the present ones, and ends when they become the present ones.
         let follows = now.present == known.present || now.present == known.next;
         now != known && now.present.is_some() && follows
     }
@@ -158,12 +160,12 @@ fn read(
     names: &[String; 3],
     state_dir: &Path,
 ) -> Result<(u128, InForce), ErrorReport> {
-    // Before the files: if they change meanwhile, they are read again.
+    // Take the stamp before reading, so that a change during the read causes another reload.
     let stamp = KeysStamp::of(state_dir);
     let keys = NodeKeys::open(state_dir).map_err(|error| refusal(cluster, &error))?;
     let next = NodeKeys::open_next(state_dir).map_err(|error| refusal(cluster, &error))?;
     if next.is_some() {
-        // Once this node has used them, the others delete the old ones. So no crash may take them away from now on,
+        // Once this node has used the next keys, the others delete the old ones. So the next keys must be durable now,
         // even if `join` was killed, or still waits for the disk.
         files::sync_dir(state_dir).map_err(|error| refusal(cluster, &error))?;
     }
@@ -254,34 +256,34 @@ impl LogRateLimiter {
     }
 }
 
-/// Shortest time between two messages of a kind about connections that lead to nothing: the log must have room for
-/// takeovers.
+/// Shortest time between two log messages of one kind about rejected connections, so that they cannot crowd out
+/// important messages.
 const UNKNOWN_CALLERS_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
 /// Shortest time between two messages about rejected datagrams, for each node and kind.
-const MISMATCH_TOLD_EVERY: Duration = Duration::from_secs(60);
+const MISMATCH_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Shortest time between two looks at rejected datagrams that name the same sender.
-const MISMATCH_LOOKED_EVERY: Duration = Duration::from_millis(200);
+const MISMATCH_EXAMINE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// When rejected datagrams were last examined and logged.
 #[derive(Debug, Default)]
 pub struct Mismatches {
     /// One limit for each sender. With a shared limit, two nodes that send at the same pace could hide each other for
     /// long.
-    looked: [LogRateLimiter; 3],
+    examined: [LogRateLimiter; 3],
     /// One limit for each sender and each kind of [`Mismatch`].
-    told: [[LogRateLimiter; 4]; 3],
+    logged: [[LogRateLimiter; 4]; 3],
 }
 
 impl Mismatches {
     /// Whether a rejected datagram that names this sender may be examined now.
     pub fn may_look(&self, now: Instant, from: NodeId) -> bool {
-        self.looked[from.index()].is_due(now, MISMATCH_LOOKED_EVERY)
+        self.examined[from.index()].is_due(now, MISMATCH_EXAMINE_INTERVAL)
     }
 
     /// Whether this mismatch may be logged now.
     pub fn may_tell(&self, now: Instant, from: NodeId, what: Mismatch) -> bool {
-        self.told[from.index()][what.certainty()].is_due(now, MISMATCH_TOLD_EVERY)
+        self.logged[from.index()][what.certainty()].is_due(now, MISMATCH_LOG_INTERVAL)
     }
 }
 
@@ -310,16 +312,16 @@ impl Mismatch {
         }
     }
 
-    /// Explains a datagram that was rejected, and returns its header. `None` unless it looks like one of this cluster,
-    /// from another node to this one. Anybody can make one that does, so it only causes a message, and an answer of
-    /// the arbitrator that says nothing.
+    /// Explains a rejected datagram, and returns its header. `None` unless it looks like a datagram of this cluster,
+    /// from another node to this one. Anybody can forge such a header, so the result may only cause a log message, or a
+    /// reply from the arbitrator that carries no state.
     pub fn of(
         bytes: &[u8],
         keys: Option<&DatagramKeys>,
         cluster: u64,
         node: NodeId,
     ) -> Option<(Header, Self)> {
-        let ours = |bytes: &[u8]| {
+        let header_for_this_node = |bytes: &[u8]| {
             let of_cluster =
                 |it: &Header| it.cluster == cluster && it.to == node && it.from != node;
             Header::decode(bytes).ok().filter(of_cluster)
@@ -328,18 +330,18 @@ impl Mismatch {
             None => Some(bytes),
             Some(keys) => keys.open(bytes),
         };
-        if let Some(header) = opened.and_then(ours) {
-            // This was one of several attempts: to a node that does not answer, the sender repeats everything in
-            // all its versions.
-            let tries = !Versions::OURS.contains(header.version)
+        if let Some(header) = opened.and_then(header_for_this_node) {
+            // A sender that gets no answer repeats each datagram in all of its versions. If one of them is common to
+            // both nodes, this rejected copy shows no mismatch.
+            let is_version_probe = !Versions::OURS.contains(header.version)
                 && Versions::OURS.newest_common(header.speaks).is_some();
             let what = Self::Version(header.speaks);
-            return (!tries).then_some((header, what));
+            return (!is_version_probe).then_some((header, what));
         }
-        let sealed = || split(bytes).and_then(|(inside, _)| ours(inside));
+        let sealed = || split(bytes).and_then(|(inside, _)| header_for_this_node(inside));
         let (header, what) = match keys {
             None => (sealed()?, Self::Sealed),
-            Some(_) => match ours(bytes) {
+            Some(_) => match header_for_this_node(bytes) {
                 Some(header) => (header, Self::Bare),
                 None => (sealed()?, Self::Foreign),
             },

@@ -40,6 +40,7 @@ pub(super) struct Path {
     paired: Option<u8>,
     /// The longest datagram that fits into one packet.
     pub(super) len_max: u16,
+    /// A socket with another source port, open while the other node does not answer.
     spare: Option<UdpSocket>,
 }
 
@@ -92,6 +93,7 @@ impl Carrier {
 
     /// Looks up the source and the MTU of each path.
     pub(super) fn follow_routes(&mut self) {
+        // First refresh the interface indexes of link-local IPv6 addresses.
         scopes::follow();
         let own: io::Result<Vec<_>> = self
             .sockets
@@ -110,6 +112,7 @@ impl Carrier {
             path.routed = route
                 .own_address(&own, index, path.to)
                 .and_then(|socket| socket.try_into().ok());
+            // The IP header and the UDP header.
             let headers_len = if path.to.is_ipv4() { 28 } else { 48 };
             let len = route
                 .mtu
@@ -118,7 +121,7 @@ impl Carrier {
         }
     }
 
-    /// In the order of the node's addresses.
+    /// The paths to `node`, in the order of its addresses.
     pub(super) fn paths(&self, node: NodeId) -> &[Path] {
         &self.paths[node.index()]
     }
@@ -139,8 +142,8 @@ impl Carrier {
         }
     }
 
-    /// Returns whether the kernel took the datagram. Any error counts as a loss, also an ICMP error that an earlier
-    /// datagram caused.
+    /// Sends on one path, and returns whether the kernel took the datagram. Any error counts as a loss, also an ICMP
+    /// error that an earlier datagram caused.
     pub(super) fn send_on(&self, path: &Path, port: Port, bytes: &[u8]) -> bool {
         let socket = path
             .routed
@@ -162,7 +165,7 @@ impl Carrier {
             .count()
     }
 
-    /// Hands over what arrived, with the index of the local socket; returns whether more may be
+    /// Passes each waiting datagram to `handle`, with the index of the local socket. Returns whether more may be
     /// waiting.
     pub fn receive(&self, buffer: &mut [u8], mut handle: impl FnMut(usize, &[u8])) -> bool {
         let mut more = false;

@@ -8,6 +8,10 @@
 //!
 //! Invariant: a Unix socket is reused only if its path still leads to it. This is tested by connecting; the name of
 //! one of ours also says which file it was.
+//!
+//! [`InheritedSockets`] holds the sockets that this process has received, until the resources claim them.
+//! [`KeptListeners`] holds duplicates of those in use, for the next run. A socket is *own* if a twinblk daemon created
+//! it, and *given* if a socket unit did.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -134,6 +138,7 @@ impl InheritedSockets {
         std::mem::take(&mut self.disk_locks)
     }
 
+    /// Adds an inherited descriptor, unless it is no listening stream socket, or its path now leads to another socket.
     fn add(&mut self, fd: OwnedFd, name: &str) {
         let listens = getsockopt(&fd, sockopt::AcceptConn) == Ok(true)
             && getsockopt(&fd, sockopt::SockType) == Ok(SockType::Stream);
@@ -317,6 +322,8 @@ fn is_own_unix(name: &str) -> bool {
         .is_some_and(|(device, file)| is_number(device) && is_number(file))
 }
 
+/// Parses [`VARIABLE`] into descriptors and their names. The result is empty unless the variable is meant for process
+/// `me`.
 fn parse_own(text: &str, me: u32) -> Vec<(RawFd, String)> {
     let mut parts = text.split(';');
     if parts.next().and_then(|pid| pid.parse().ok()) != Some(me) {
@@ -330,6 +337,8 @@ fn parse_own(text: &str, me: u32) -> Vec<(RawFd, String)> {
         .collect()
 }
 
+/// Parses the variables of sd_listen_fds(3) into descriptors and their names. The result is empty unless they are meant
+/// for process `me`.
 fn parse_managers(pid: &str, count: &str, names: &str, me: u32) -> Vec<(RawFd, String)> {
     let count = count.parse().unwrap_or(0_usize).min(INHERITED_MAX);
     if pid.parse() != Ok(me) {
@@ -356,7 +365,7 @@ pub struct KeptListeners {
 struct Kept {
     /// Name and descriptor of each socket. The key is its use: `/RESOURCE` or `tcp`.
     sockets: BTreeMap<String, (String, OwnedFd)>,
-    /// No socket is forgotten any more: the next run gets all that are kept.
+    /// The daemon is shutting down. Stopping a resource no longer drops its socket, since the next run needs it.
     closed: bool,
     /// Whether a socket was sent to the service manager.
     sent: bool,
@@ -366,15 +375,18 @@ impl KeptListeners {
     /// Holds no socket yet. Sockets are also sent to the service manager, if there is one. `kept_some`: the manager
     /// has returned kept sockets at this start.
     pub fn of_this_process(kept_some: bool) -> Self {
-        let places = std::env::var(MANAGER_STORE).unwrap_or_default();
+        let store_limit = std::env::var(MANAGER_STORE).unwrap_or_default();
         Self {
             manager: std::env::var_os(sd_notify::VARIABLE),
-            manager_keeps: kept_some || places.parse().is_ok_and(|places: u64| places > 0),
+            manager_keeps: kept_some
+                || store_limit
+                    .parse()
+                    .is_ok_and(|store_limit: u64| store_limit > 0),
             kept: Guarded::default(),
         }
     }
 
-    /// Keeps the NBD socket of a resource.
+    /// Keeps the NBD socket of a resource. `own` says that a twinblk daemon created it.
     pub fn keep_unix(&self, resource: &str, path: &Path, fd: OwnedFd, own: bool) {
         let name = match own {
             true => own_name(path),
@@ -398,7 +410,7 @@ impl KeptListeners {
         }
     }
 
-    fn keep(&self, what: String, name: String, fd: OwnedFd) {
+    fn keep(&self, key: String, name: String, fd: OwnedFd) {
         let mut kept = self.kept.lock();
         // The service manager has the sockets of its own units anyway.
         if let Some(manager) = self.manager.as_ref().filter(|_| name != GIVEN) {
@@ -407,7 +419,7 @@ impl KeptListeners {
                 Err(error) => tracing::info!(%error, "the service manager does not keep sockets"),
             }
         }
-        kept.sockets.insert(what, (name, fd));
+        kept.sockets.insert(key, (name, fd));
     }
 
     /// Stops keeping the NBD socket of a resource. One that we did not create is still kept.
@@ -416,15 +428,11 @@ impl KeptListeners {
         if kept.closed {
             return;
         }
-        let what = format!("/{resource}");
-        if kept
-            .sockets
-            .get(&what)
-            .is_none_or(|(name, _)| name == GIVEN)
-        {
+        let key = format!("/{resource}");
+        if kept.sockets.get(&key).is_none_or(|(name, _)| name == GIVEN) {
             return;
         }
-        if let Some((name, _)) = kept.sockets.remove(&what) {
+        if let Some((name, _)) = kept.sockets.remove(&key) {
             drop(kept);
             self.tell_manager_to_forget(&name);
         }
@@ -455,11 +463,11 @@ impl KeptListeners {
 }
 
 /// Replaces this process with `program`, which gets the same arguments and the sockets. If that fails, reports the
-/// error to `complain` and starts the present program again. Returns only if both fail.
+/// error to `report_error` and starts the present program again. Returns only if both fail.
 pub fn become_again(
     program: &Path,
     sockets: &[(String, OwnedFd)],
-    complain: impl Fn(&io::Error),
+    report_error: impl Fn(&io::Error),
 ) -> io::Error {
     let mut text = std::process::id().to_string();
     for (name, fd) in sockets {
@@ -480,7 +488,7 @@ pub fn become_again(
             .env_remove(MANAGER_NAMES)
             .exec()
     };
-    complain(&start(program));
+    report_error(&start(program));
     start(Path::new(THIS_PROGRAM))
 }
 

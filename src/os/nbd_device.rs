@@ -118,6 +118,8 @@ impl Device {
         Ok(device)
     }
 
+    /// Parses the backend identifier of `/dev/nbd{index}`. `None` if the device is not one of the daemon with this run
+    /// directory.
     fn parse(run_dir: &Path, index: u32, backend: &str) -> Option<Self> {
         let (name, marker) = backend.strip_prefix("twinblk ")?.split_once(' ')?;
         let (resource, volume) = name.split_once('/')?;
@@ -140,7 +142,7 @@ impl Device {
         self.marker.exists()
     }
 
-    /// Whether the kernel still has it. Afterwards its number may be given to anybody.
+    /// Whether the kernel still has this device. Once it is gone, its number may belong to another program's device.
     pub fn exists(&self) -> bool {
         fs::read_to_string(self.attribute("backend")).is_ok_and(|it| it.trim_end() == self.backend)
     }
@@ -166,6 +168,7 @@ impl Device {
         sectors.trim().parse::<u64>().unwrap_or(0) * 512
     }
 
+    /// Gives the device a new socket to the daemon, after the old one has died.
     pub fn reconnect(&self, socket: BorrowedFd<'_>) -> io::Result<()> {
         Driver::open()?.reconnect(self.index, &self.backend, socket)
     }
@@ -196,7 +199,7 @@ impl Device {
             remove_link(&path);
         }
         Driver::open()?.disconnect(self.index)?;
-        // Only now: since Linux 6.11 this waits for all requests.
+        // Restore the timeout only after the disconnect: since Linux 6.11 this write waits for all pending requests.
         fs::write(self.attribute("queue/io_timeout"), DEFAULT_TIMER_MS).ok();
         Ok(())
     }

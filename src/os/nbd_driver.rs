@@ -65,7 +65,8 @@ impl Driver {
 
     /// Gives a free device a socket that is past its handshake. The device is empty until [`Self::resize`].
     ///
-    /// It gets no request timeout: with one, the driver closes the socket of a request that waits for a quorum.
+    /// The device gets no request timeout. With one, the driver would close the socket while the daemon suspends I/O,
+    /// as it does without a quorum.
     pub fn connect(
         &self,
         backend: &str,
@@ -74,31 +75,39 @@ impl Driver {
         reconnect_timeout: Duration,
     ) -> io::Result<()> {
         let attributes = vec![
-            number(SIZE_BYTES, 0),
-            number(BLOCK_SIZE_BYTES, SECTOR_LEN),
-            number(SERVER_FLAGS, transmission_flags.into()),
-            number(DEAD_CONN_TIMEOUT, reconnect_timeout.as_secs()),
-            identifier(backend),
-            sockets(socket),
+            u64_attribute(SIZE_BYTES, 0),
+            u64_attribute(BLOCK_SIZE_BYTES, SECTOR_LEN),
+            u64_attribute(SERVER_FLAGS, transmission_flags.into()),
+            u64_attribute(DEAD_CONN_TIMEOUT, reconnect_timeout.as_secs()),
+            backend_attribute(backend),
+            sockets_attribute(socket),
         ];
         self.send(CONNECT, attributes)
     }
 
     /// Replaces a dead socket. If the old one is not dead, this succeeds, and the new one is not used.
     pub fn reconnect(&self, index: u32, backend: &str, socket: BorrowedFd<'_>) -> io::Result<()> {
-        let attributes = vec![device(index), identifier(backend), sockets(socket)];
+        let attributes = vec![
+            index_attribute(index),
+            backend_attribute(backend),
+            sockets_attribute(socket),
+        ];
         self.send(RECONFIGURE, attributes)
     }
 
-    /// Newer kernels first wait for the requests in flight, so the device must be connected and served.
+    /// Sets the size of a device. Newer kernels first wait for the requests in flight, so the device must be connected
+    /// and served.
     pub fn resize(&self, index: u32, backend: &str, bytes: u64) -> io::Result<()> {
-        let size = number(SIZE_BYTES, bytes);
-        self.send(RECONFIGURE, vec![device(index), identifier(backend), size])
+        let size = u64_attribute(SIZE_BYTES, bytes);
+        self.send(
+            RECONFIGURE,
+            vec![index_attribute(index), backend_attribute(backend), size],
+        )
     }
 
     /// Fails all present and future requests. Waits while the server leaves its socket full.
     pub fn disconnect(&self, index: u32) -> io::Result<()> {
-        self.send(DISCONNECT, vec![device(index)])
+        self.send(DISCONNECT, vec![index_attribute(index)])
     }
 
     fn send(&self, command: u8, attributes: Vec<DefaultNla>) -> io::Result<()> {
@@ -111,19 +120,19 @@ impl Driver {
     }
 }
 
-fn number(kind: u16, value: u64) -> DefaultNla {
+fn u64_attribute(kind: u16, value: u64) -> DefaultNla {
     DefaultNla::new(kind, value.to_ne_bytes().into())
 }
 
-fn device(index: u32) -> DefaultNla {
+fn index_attribute(index: u32) -> DefaultNla {
     DefaultNla::new(INDEX, index.to_ne_bytes().into())
 }
 
-fn identifier(backend: &str) -> DefaultNla {
+fn backend_attribute(backend: &str) -> DefaultNla {
     DefaultNla::new(BACKEND_IDENTIFIER, format!("{backend}\0").into())
 }
 
-fn sockets(socket: BorrowedFd<'_>) -> DefaultNla {
+fn sockets_attribute(socket: BorrowedFd<'_>) -> DefaultNla {
     let nested = |kind: u16, inner: DefaultNla| {
         let mut bytes = vec![0; inner.buffer_len()];
         inner.emit(&mut bytes);

@@ -139,7 +139,7 @@ impl<T> Kind<T> {
     }
 }
 
-/// One file. Its owner keeps writers apart, or leaves that to [`Stored`](super::stored::Stored).
+/// One file. Its owner must serialize writes, or leave that to [`Stored`](super::stored::Stored).
 #[derive(Debug)]
 pub struct StateFile<T> {
     pub(super) kind: Kind<T>,
@@ -200,6 +200,8 @@ impl<T> StateFile<T> {
         value
     }
 
+    /// Replaces the file atomically. If the old content is unreadable, [`OnDamage`] applies first.
+    ///
     /// # Errors
     /// If the new content may not be durable; the old one may still be there.
     pub fn write(&self, value: &T) -> io::Result<()> {
@@ -233,7 +235,7 @@ impl<T> StateFile<T> {
         }
         match (self.kind.storage, self.kind.on_full) {
             (Storage::Private, _) => files::replace_private(&path, text),
-            // The replaced file becomes the next spare, and is overwritten then.
+            // The replaced file becomes the next spare and is overwritten later, so it must not be a preserved one.
             (_, OnFull::UseSpare) if !self.is_set_aside() => {
                 files::replace_with_spare(&path, text.as_bytes())
             }
@@ -259,24 +261,26 @@ impl<T> StateFile<T> {
     fn prepare_replacement(&self) -> io::Result<()> {
         match self.kind.on_damage {
             OnDamage::Preserve => Err(io::Error::other("it is unreadable, and is not replaced")),
-            // After a rename, a crash would leave no file, which means that there are no records.
+            // Use a hard link. After a rename, a crash would leave no file, which would read as "no records".
             OnDamage::SetAside if !self.is_set_aside() => {
-                files::remove(&self.aside())?;
-                fs::hard_link(self.path(), self.aside())?;
-                files::sync_parent(&self.aside())
+                files::remove(&self.set_aside_path())?;
+                fs::hard_link(self.path(), self.set_aside_path())?;
+                files::sync_parent(&self.set_aside_path())
             }
             OnDamage::SetAside | OnDamage::Replace => Ok(()),
         }
     }
 
-    fn aside(&self) -> PathBuf {
+    fn set_aside_path(&self) -> PathBuf {
         let name = self.name.replace('/', ".");
         self.dir.join(format!("{SET_ASIDE_PREFIX}{name}"))
     }
 
+    /// Whether the present file is already preserved by its `unreadable.` hard link.
     fn is_set_aside(&self) -> bool {
         let inode = |path| fs::symlink_metadata(path).ok().map(|file| file.ino());
-        inode(self.aside()).is_some_and(|aside| inode(self.path()) == Some(aside))
+        inode(self.set_aside_path())
+            .is_some_and(|set_aside_path| inode(self.path()) == Some(set_aside_path))
     }
 }
 

@@ -48,24 +48,24 @@ pub fn failure_in(line: &str) -> Option<&str> {
 
 /// A command that starts `program` with the signal mask and OOM score that a service manager would give it.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
-    started_by(LAUNCH, program.as_ref())
+    launcher_command(LAUNCH, program.as_ref())
 }
 
 /// Like [`command`], but the kernel kills the program when the thread that spawns it ends, even if the daemon was
 /// killed.
 pub fn tied_command(program: impl AsRef<OsStr>) -> Command {
-    started_by(LAUNCH_TIED, program.as_ref())
+    launcher_command(LAUNCH_TIED, program.as_ref())
 }
 
 /// Like [`command`], but the program and all its children are in a new session, and in the cgroup that has this
 /// `cgroup.procs`, unless the path is empty. The caller must not set a process group.
-pub fn command_in(entrance: &Path, program: impl AsRef<OsStr>) -> Command {
-    let mut command = started_by(LAUNCH_IN, entrance.as_os_str());
+pub fn command_in(cgroup_procs: &Path, program: impl AsRef<OsStr>) -> Command {
+    let mut command = launcher_command(LAUNCH_IN, cgroup_procs.as_os_str());
     command.arg(program);
     command
 }
 
-fn started_by(task: &str, program: &OsStr) -> Command {
+fn launcher_command(task: &str, program: &OsStr) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("twinblk-launch").arg(task).arg(program);
     command
@@ -94,14 +94,14 @@ pub fn main_tied(arguments: &[OsString]) -> ExitCode {
 
 /// What `main` does in a process started with [`LAUNCH_IN`].
 pub fn main_in(arguments: &[OsString]) -> ExitCode {
-    let Some((entrance, arguments)) = arguments.split_first() else {
+    let Some((cgroup_procs, arguments)) = arguments.split_first() else {
         return main(arguments);
     };
     // A process group of the daemon's session is orphaned when the daemon ends. If the guest is stopped then, the
     // kernel sends it SIGHUP, at which QEMU exits.
     nix::unistd::setsid().ok();
-    // The program runs without its cgroup, too.
-    fs::write(entrance, "0").ok();
+    // Writing 0 moves the calling process into the cgroup. If that fails, the program runs anyway.
+    fs::write(cgroup_procs, "0").ok();
     main(arguments)
 }
 
@@ -111,7 +111,7 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
         emergency_log::say("error: no program to become\n");
         return ExitCode::from(CANNOT_RUN);
     };
-    // All are optional: the program runs without them, too.
+    // Reset the I/O flusher flag, the signal mask, the OOM score and the nice value. The program runs even if that fails.
     rustix::process::configure_io_flusher_behavior(false).ok();
     SigSet::empty().thread_set_mask().ok();
     fs::write("/proc/self/oom_score_adj", "0").ok();

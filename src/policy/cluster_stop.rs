@@ -10,6 +10,9 @@
 //! an *epoch* number tells one stop from the next. Nothing is stored, so a daemon starts without a stop. It joins one
 //! that is under way on its peer. It ends one that is complete only if it has started since that began, as after a
 //! boot. Otherwise it was merely cut off, and joins late.
+//!
+//! The phases are `Running` (no stop), `Stopping` (workloads shut down), `Idle` (they are off, and the host takes
+//! nothing over) and `Stopped` (complete).
 
 use core::time::Duration;
 
@@ -70,11 +73,13 @@ impl ClusterStop {
         resume_after: Duration,
     ) {
         if !self.is_under_way() {
+            // The wall clock keeps epochs rising across restarts of the daemon, which stores none.
             self.epoch = self.epoch.saturating_add(1).max(unix_millis);
         }
         self.join(now, within, resume_after);
     }
 
+    /// Enters a stop. If one is already under way, the earlier deadline and the longer `resume_after` apply.
     fn join(&mut self, now: Instant, within: Duration, resume_after: Duration) {
         if self.is_under_way() {
             self.deadline = self.deadline.min(now.plus(within));
@@ -112,6 +117,7 @@ impl ClusterStop {
     /// if the peer has ended it. This daemon has run for `uptime`.
     pub fn merge(&mut self, now: Instant, uptime: Duration, theirs: &StopReport) {
         let is_new = theirs.epoch > self.epoch;
+        // The peer has completed a stop that began while this daemon was running, so this host was cut off from it.
         let missed = theirs.began.filter(|began| {
             is_new
                 && theirs.phase == StopPhase::Stopped
@@ -142,7 +148,7 @@ impl ClusterStop {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let mut report = StopReport::default();
         (report.epoch, report.phase) = (self.epoch, self.phase);
-        // Rounded up, or each exchange would shorten it.
+        // Round up. Otherwise each exchange of reports would move the deadline forward.
         report.within_ms = millis(self.deadline.since(now)).saturating_add(1);
         report.resume_after_ms = millis(self.resume_after);
         // A host that joined just before this one resumes would only reboot its guests.
@@ -187,6 +193,7 @@ impl ClusterStop {
         let intervals = u32::try_from(ranks.len().saturating_sub(1)).unwrap_or(u32::MAX);
         let interval = self.kill_at().since(self.began) / 2 / intervals.max(1);
         let timed = ranks.into_iter().rev().zip(0_u32..);
+        // From the highest rank down, one more rank becomes due after each `interval`.
         let (by_time, _) = timed
             .take_while(|(_, place)| now.since(self.began) >= interval * *place)
             .last()?;

@@ -153,7 +153,7 @@ impl Attempts {
         !self.is_running && now >= self.not_before
     }
 
-    /// Even a success is followed by a pause: it may have released no guest.
+    /// Ends an attempt, and sets the backoff. Even a success is followed by a pause: it may have released no guest.
     fn end(&mut self, now: Instant, has_failed: bool) {
         let failures = if has_failed { self.failures } else { 0 };
         let pause = PAUSE.saturating_mul(2_u32.saturating_pow(failures));
@@ -175,6 +175,8 @@ impl Fencing {
         has_hook: bool,
         now: Instant,
     ) -> Fence {
+        // The previous Primary has handed over (`Ended`), has not cooperated (`Silent`), or was this node, with a peer
+        // that is in sync (`None`) or outdated and perhaps unheard since a takeover (`LeftOut`).
         let may_run_on_peer = match predecessor {
             Predecessor::Ended => return Fence::Proved,
             Predecessor::None => earlier.is_some_and(Fence::is_owed),
@@ -249,6 +251,7 @@ impl Fencing {
         is_same_process.then_some(witness)
     }
 
+    /// Who has reported the peer dead, if that report is still valid.
     fn witness(&self, now: Instant) -> Option<Witness> {
         let (witness, _) = self.dead?;
         (now < self.valid_until).then_some(witness)

@@ -109,6 +109,7 @@ pub fn decide<'d>(
     if let Some(refusal) = compare(here, there, force) {
         return Err(refusal);
     }
+    // `content` describes the data found on a disk, and is `None` for an empty one.
     let has_data = |disk: &NewDisk| disk.content.is_some();
     match !here.is_empty() && there.is_some_and(|there| there.iter().any(has_data)) {
         true => Ok(Approval::OverwritesPeer),
@@ -128,6 +129,7 @@ fn compare<'d>(
     }
     let there = there.unwrap_or_default();
     let mut all = here.iter().chain(there);
+    // `still_zeroes` is set for a disk whose metadata declare it zeroed, and says whether it still reads as zeroes.
     if all.all(|disk| disk.still_zeroes.is_some()) {
         let written =
             |disks: &'d [NewDisk]| disks.iter().find(|disk| disk.still_zeroes == Some(false));
@@ -163,6 +165,7 @@ fn shorter<'d>(here: &'d [NewDisk], there: &'d [NewDisk]) -> Option<FirstPromoti
     Some(FirstPromotionRefusal::Shorter { here, there })
 }
 
+/// Whether each pair of disks seems to hold the same data, by the fingerprints (`likeness`) of their content.
 fn are_alike(here: &[NewDisk], there: &[NewDisk]) -> bool {
     let mut pairs = here.iter().zip(there);
     pairs.all(|(here, there)| here.likeness.is_some() && here.likeness == there.likeness)

@@ -114,15 +114,19 @@ impl Plan {
     pub fn of(versions: Versions<'_>) -> Self {
         let step = |part: fn(&Parts) -> &Option<String>, is_local_newer: bool| {
             let (local, incoming) = (part(versions.local), part(versions.incoming));
-            let is_copy = local == part(versions.installed);
+            let is_unchanged_copy = local == part(versions.installed);
             match local {
                 // A sender that lacks a part deletes nothing.
                 _ if incoming.is_none() || incoming == local => Step::Keep,
                 None => Step::Install,
-                Some(_) if is_local_newer || is_copy && incoming == part(versions.received) => {
+                // Keep local files that are newer, and an unchanged copy of the version that has arrived again.
+                Some(_)
+                    if is_local_newer
+                        || is_unchanged_copy && incoming == part(versions.received) =>
+                {
                     Step::Keep
                 }
-                Some(_) if is_copy => Step::Install,
+                Some(_) if is_unchanged_copy => Step::Install,
                 Some(_) => Step::BackUpAndInstall,
             }
         };
@@ -145,7 +149,7 @@ pub struct Schedule<T> {
     /// The view of the last attempt. A host that returns or changes its role causes a new view, and so a new transfer.
     view: Option<ViewNumber>,
     /// The files before the last attempt, if that succeeded.
-    done: Option<T>,
+    transferred: Option<T>,
     /// After a failure: when to try again, and the pause until then.
     retry: Option<(Instant, Duration)>,
 }
@@ -154,19 +158,20 @@ impl<T: PartialEq> Schedule<T> {
     /// Whether to transfer now: the view is new, or `files` are not transferred yet and any backoff has passed.
     pub fn is_due(&self, now: Instant, view: ViewNumber, files: &T) -> bool {
         let may_retry = self.retry.is_none_or(|(at, _)| now >= at);
-        self.view != Some(view) || may_retry && self.done.as_ref() != Some(files)
+        self.view != Some(view) || may_retry && self.transferred.as_ref() != Some(files)
     }
 
     /// Records a successful transfer. `files` is `None` if a later change might not alter the fingerprint.
     pub fn succeeded(&mut self, view: ViewNumber, files: Option<T>) {
-        (self.view, self.done, self.retry) = (Some(view), files, None);
+        (self.view, self.transferred, self.retry) = (Some(view), files, None);
     }
 
     /// Records a failed transfer, and schedules a retry with exponential backoff.
     pub fn failed(&mut self, now: Instant, view: ViewNumber) {
         let last = self.retry.filter(|_| self.view == Some(view));
         let pause = last.map_or(RETRY_MIN, |(_, pause)| RETRY_MAX.min(pause * 2));
-        (self.view, self.done, self.retry) = (Some(view), None, Some((now.plus(pause), pause)));
+        (self.view, self.transferred, self.retry) =
+            (Some(view), None, Some((now.plus(pause), pause)));
     }
 }
 

@@ -126,6 +126,7 @@ pub struct Ownership {
     claims: Vec<Claim>,
     /// Places of the volumes that a device has.
     mapped: Vec<usize>,
+    /// The view by which this node last began to serve.
     served_since: ViewNumber,
     generation: Option<DataGeneration>,
 }
@@ -139,8 +140,7 @@ impl Ownership {
         generation: Option<DataGeneration>,
     ) -> Self {
         for claim in &mut claims {
-            // The process is older than this daemon, so it is not forwarded any more. Another one may have taken its
-            // place meanwhile and have written.
+            // The restart has ended the forwarding. Meanwhile another process may have written to the volume on the peer.
             if claim.state == ClaimState::Forwarded {
                 claim.state = ClaimState::Stale(Staleness::ServedElsewhere);
             }
@@ -291,6 +291,7 @@ impl Ownership {
         self.make_stale(ClaimState::Forwarded, Staleness::LostWrites)
     }
 
+    /// Turns all claims in `state` into stale ones. Returns whether there were any.
     fn make_stale(&mut self, state: ClaimState, staleness: Staleness) -> bool {
         let mut has_changed = false;
         for claim in self.claims.iter_mut().filter(|claim| claim.state == state) {
@@ -355,6 +356,7 @@ impl LossDetector {
             return None;
         }
         let before = core::mem::replace(&mut self.lossy_view, view.number);
+        // A lossy view only repeats an earlier loss if it directly follows that view, and no node begins to serve by it.
         let begins_to_serve = matches!(view.cause, Recovered | TookOver | Claimed | Forced);
         match !is_other_generation && view.number == before.next() && !begins_to_serve {
             true => Some(Loss::Inherited),

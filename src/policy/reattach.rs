@@ -154,6 +154,7 @@ impl Reattach {
                 outage.retry_at =
                     now.plus(doubled(RETRY_PAUSE_MIN, outage.attempts, RETRY_PAUSE_MAX));
                 outage.attempts = outage.attempts.saturating_add(1);
+                // Any other failure resets the count of consecutive refusals.
                 outage.refusals = (outage.refusals + 1) * u32::from(outcome == Outcome::Refused);
             }
         }
@@ -196,6 +197,7 @@ impl Reattach {
             }
             Replica::Hanging => {
                 self.outage.get_or_insert_default().is_failure = true;
+                // A disk that hangs for the first time may rejoin by itself. After a relapse it is closed, and gets a probation.
                 (self.returns > 0).then_some(Step::Release)
             }
             Replica::Failed(stake) => self.next_attempt(now, Some(stake), is_full),
@@ -203,14 +205,17 @@ impl Reattach {
         }
     }
 
-    /// `stake` is `None` if the devices are closed. An attach is then its own probe.
+    /// The next step for a replica that is out of use: probe it, attach it after its probation, or give up. `stake` is
+    /// `None` if the devices are closed; an attach is then its own probe.
     fn next_attempt(&mut self, now: Instant, stake: Option<Stake>, is_full: bool) -> Option<Step> {
         let outage = self.outage.get_or_insert_default();
         outage.is_failure |= stake.is_some();
-        // A replica that was closed for an attach may be the only one.
+        // Only a replica that the resource can do without is left out. One that was closed for an attach which then
+        // failed may be the only copy.
         let is_spare = stake.map_or(outage.attempts == 0, |stake| stake == Stake::Spare);
         let has_relapsed = is_spare && self.returns >= RETURNS_MAX;
         outage.is_left_out = has_relapsed && !is_full;
+        // At the start of the daemon, the first refusal is final.
         if outage.refusals >= if outage.is_failure { REFUSALS_MAX } else { 1 } {
             return Some(Step::GiveUp);
         }
@@ -230,8 +235,9 @@ impl Reattach {
                 let since = *outage.works_since.get_or_insert(now);
                 return (now.since(since) >= probation).then_some(Step::Attach);
             }
-            // A device that is held open cannot return under its old name. But a Primary that closes a replica of the
-            // view stops serving, although its peer may still come to its aid.
+            // A vanished device is normally closed and attached anew, since it cannot return under its old name while it
+            // is open. But a Primary that closes an in-sync replica stops serving, although its peer may still take
+            // over the I/O. So keep probing.
             (Some(Stake::Stranded | Stake::StrandedWithLoss), Some(Outcome::Gone)) => {
                 outage.works_since = None
             }

@@ -154,6 +154,9 @@ pub fn may_receive(reason: Reason, load: Load, facts: &PeerFacts) -> Result<(), 
     })
 }
 
+/// The table of how strictly `requirement` applies. A row is a requirement and a load. The columns are the reasons:
+/// move, drain, evacuation, failback, relocation (return or separation), network loss, repeated network loss, and
+/// failed start.
 fn rule(requirement: Requirement, reason: Reason, load: Load) -> Rule {
     use Load::{Live, Restart, Volume};
     use Requirement as R;

@@ -9,6 +9,8 @@
 //! the peer kept to the stop in its file, a failover would leave the guest off. So a host follows the newest intent
 //! that it has heard of, whether or not it could store that, and an intent is agreed only once the peer reports it as
 //! stored.
+//!
+//! The report separates `intents`, which the sender has stored, from `unsaved_intents`, which it has only in memory.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +66,7 @@ impl RunIntents {
     /// Records that the workload was shut down without a command.
     pub fn set_switched_off(&mut self, resource: &str, unix_millis: u64) {
         let intent = self.current.entry(resource.to_owned()).or_default();
+        // `true`: the new intent is a stop.
         *intent = intent.next(true, unix_millis);
         intent.is_switched_off = true;
     }
@@ -113,7 +116,7 @@ impl RunIntents {
     /// Adds the intents to a report for the peer.
     pub fn report_in(&self, report: &mut PowerReport) {
         report.intents.clone_from(&self.stored);
-        // An older peer would take them for stops, and fail no guest over.
+        // Unknown intents go into a list of their own. An older peer would read them as stops, and fail no guest over.
         (report.intents).retain(|_, intent| *intent != RunIntent::UNKNOWN);
         let unknown = self.current.keys().filter(|name| self.is_unknown(name));
         report.unknown_intents = unknown.cloned().collect();

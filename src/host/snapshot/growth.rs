@@ -2,6 +2,9 @@
 //!
 //! A thick snapshot becomes invalid when its space is used up, even beside a volume group with gigabytes free. LVM's own
 //! extension is off by default, and depends on `dmeventd`, which looks only every ten seconds.
+//!
+//! A `Listing` is the output of `lvs` for one volume group, and a `Row` is one logical volume in it. *Headroom* is a
+//! snapshot's unused space. *Announced* bytes are writes that the caller knows to be coming.
 
 use twinblk_api::{GrowthRequest, SnapshotRoom};
 
@@ -31,17 +34,20 @@ pub fn grow(request: &GrowthRequest) -> SnapshotRoom {
     room.unwrap_or_else(|error| SnapshotRoom::Unknown(error.to_string()))
 }
 
+/// Decides from `listing` whether `snapshot` needs more space, and calls `extend` with the new size if so.
 fn grow_in(
     listing: &Listing,
     snapshot: &Volume,
     request: &GrowthRequest,
     extend: impl FnOnce(u64) -> Result<(), LvmError>,
 ) -> Result<SnapshotRoom, LvmError> {
+    // A request without an id is about the automatic snapshot from before a resync.
     let (tag, chunk_kib) = match &request.id {
         Some(id) => (named::tag(id), named::CHUNK_KIB),
         None => (resync::TAG.to_owned(), resync::CHUNK_KIB),
     };
     let row = named::own_row(listing, snapshot, &tag);
+    // Only a valid thick snapshot that is smaller than its origin can overflow. Any other puts no limit on writes.
     let row = row.filter(|row| row.thin_pool().is_none() && !row.lv_snapshot_invalid);
     let Some(row) = row.filter(|row| !is_full_size(listing, row, chunk_kib)) else {
         return Ok(SnapshotRoom::Unlimited);
@@ -82,7 +88,7 @@ pub(super) fn is_full_size(listing: &Listing, snapshot: &Row, chunk_kib: u32) ->
     full_size(listing, snapshot, chunk_kib).is_some_and(|size| snapshot.lv_size >= size)
 }
 
-/// Every chunk of the origin, their records, and a header.
+/// The size at which a snapshot cannot overflow: every chunk of the origin, the kernel's exception table, and a header.
 fn full_size(listing: &Listing, snapshot: &Row, chunk_kib: u32) -> Option<u64> {
     let chunk_len = u64::from(chunk_kib) << 10;
     let chunks = listing.find(&snapshot.origin)?.lv_size.div_ceil(chunk_len);

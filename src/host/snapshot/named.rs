@@ -76,7 +76,7 @@ impl Groups {
     fn listing(&mut self, group: &str) -> Result<&Listing, LvmError> {
         if !self.0.contains_key(group) {
             let listing = match Listing::of(group) {
-                // Its disk has failed, or was replaced.
+                // The group no longer exists, because its disk has failed or was replaced. So it has no snapshots.
                 Err(_) if !lvm::groups()?.iter().any(|it| it == group) => Listing::default(),
                 listing => listing?,
             };
@@ -86,7 +86,8 @@ impl Groups {
     }
 }
 
-/// The row of a snapshot that was created here. One that an administrator merges by hand is gone.
+/// Finds `snapshot` in the output of `lvs`, if it carries twinblk's `tag`. A snapshot that an administrator is merging
+/// by hand counts as gone.
 pub(super) fn own_row<'a>(listing: &'a Listing, snapshot: &Volume, tag: &str) -> Option<&'a Row> {
     listing
         .find(&snapshot.name)
@@ -172,12 +173,14 @@ fn check_free_space(volume: &SnapshotVolume) -> Result<(), SnapshotBlocker> {
     }
 }
 
+/// The size of a thick snapshot in whole MiB: as requested, or a fifth of the volume. It needs no upper limit, since
 /// LVM reduces a snapshot that is larger than its origin can fill.
 fn thick_size(volume: &SnapshotVolume, requested: Option<u64>) -> u64 {
     let size = requested.unwrap_or((volume.size_bytes / 5).max(THICK_SIZE_MIN));
     size.clamp(1, u64::MAX / 2).next_multiple_of(1 << 20)
 }
 
+/// Checks that each volume group has space for all of its thick snapshots together. `size` is the operator's choice.
 fn check_room(volumes: &[SnapshotVolume], size: Option<u64>) -> Result<(), LvmError> {
     let mut needs: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for volume in volumes.iter().filter(|it| it.kind == SnapshotKind::Thick) {
@@ -223,9 +226,11 @@ fn take(volume: &SnapshotVolume, tag: &str, size: Option<u64>) -> Result<(), Sna
             chunk_kib: None,
         },
     };
-    Ok(origin.snapshot(&snapshot.name, tag, space, true)?)
+    let is_read_only = true;
+    Ok(origin.snapshot(&snapshot.name, tag, space, is_read_only)?)
 }
 
+/// Returns the state of one volume's snapshot, and updates its `used_percent`.
 fn inspect(
     volume: &mut SnapshotVolume,
     tag: &str,

@@ -92,7 +92,7 @@ pub enum OpenStoreError {
     },
 }
 
-fn system(path: &Path) -> impl FnOnce(io::Error) -> OpenStoreError + use<> {
+fn system_error(path: &Path) -> impl FnOnce(io::Error) -> OpenStoreError + use<> {
     let path = path.to_owned();
     move |error| OpenStoreError::System { path, error }
 }
@@ -153,8 +153,10 @@ fn read_all(file: &impl StoreFile) -> io::Result<Vec<u8>> {
     let len_max = (RESOURCES_MAX + 1) * ENTRY_LEN;
     let len = usize::try_from(file.length()?).unwrap_or(usize::MAX);
     let mut bytes = vec![0; len.min(len_max)];
+    // `read_by` retries a failed read in smaller parts, and fills each unreadable sector with this pattern.
     let lost = unreadable_page();
     let is_lost = |entry: &[u8], at: usize| entry.get(at..at + SECTOR_LEN) == Some(&lost[..]);
+    // The offsets of both copies, for even and for odd generations.
     let copies = [0, 1].map(layout::copies_of);
     let has_lost_both = |entry: &[u8]| {
         let mut copies = copies.iter();
@@ -203,7 +205,7 @@ pub(super) struct Entries<F> {
     /// Boxed: a map takes room for eleven values at once, and an arbitrator has hundreds of stores.
     slots: BTreeMap<ResourceId, Box<Slot>>,
     /// Entries that have space in the file. Those beyond `node.entries` are still empty.
-    room: u32,
+    allocated_entries: u32,
     trust: Trust,
     /// Copies whose checksum was wrong when the store was read.
     damaged_copies: usize,
@@ -227,7 +229,7 @@ fn first_incarnation(fresh_voter: VoterId) -> u32 {
     u32::from_le_bytes([a, b, c, d]) & (u32::MAX >> 1)
 }
 
-/// The file of a new store, which has no resources yet.
+/// The file of a new store: generation 1 of the node's own record in entry 0, and no resources.
 pub(super) fn fresh_bytes(identity: &StoreIdentity) -> Vec<u8> {
     let node = NodeRecord {
         cluster: identity.cluster.clone(),
@@ -302,7 +304,7 @@ impl<F: StoreFile> Entries<F> {
         let node_sequence = node_entry.sequence;
         Ok(Self {
             file,
-            room: node.entries,
+            allocated_entries: node.entries,
             node,
             node_sequence,
             node_payload: node_entry.payload,
@@ -312,6 +314,7 @@ impl<F: StoreFile> Entries<F> {
         })
     }
 
+    /// Writes both copies of generation `sequence` of an entry, without a sync.
     fn write_entry(&self, entry: u32, sequence: u64, payload: &[u8]) -> io::Result<()> {
         let sector = layout::encode(entry, sequence, payload);
         for at in layout::copies_of(sequence) {
@@ -324,7 +327,7 @@ impl<F: StoreFile> Entries<F> {
     /// Makes `node` the node's record, durably.
     fn write_node(&mut self, node: NodeRecord) -> io::Result<()> {
         debug_assert!(
-            node.entries <= self.room,
+            node.entries <= self.allocated_entries,
             "the node's record counts an entry that has no space in the file"
         );
         let payload = node.encode();
@@ -342,7 +345,7 @@ impl<F: StoreFile> Entries<F> {
     /// These are also the only sectors that a failed write has left in doubt, so a success ends that failure.
     pub(super) fn try_out(&mut self) -> io::Result<()> {
         if self.trust != Trust::Failed {
-            self.may_write()?;
+            self.check_writable()?;
         }
         for slot in self.slots.values() {
             self.write_entry(slot.entry, slot.sequence + 1, &slot.payload)?;
@@ -367,15 +370,15 @@ impl<F: StoreFile> Entries<F> {
         }
         let new = u32::try_from(new).expect("at most RESOURCES_MAX");
         let wanted = self.node.entries + new;
-        if wanted <= self.room {
+        if wanted <= self.allocated_entries {
             return Ok(());
         }
-        for entry in self.room + 1..=wanted {
+        for entry in self.allocated_entries + 1..=wanted {
             let start = u64::from(entry) * ENTRY_LEN as u64;
             self.file.write_at(&[0; ENTRY_LEN], start)?;
         }
         self.file.sync()?;
-        self.room = wanted;
+        self.allocated_entries = wanted;
         Ok(())
     }
 
@@ -390,7 +393,10 @@ impl<F: StoreFile> Entries<F> {
                 (slot.entry, slot.sequence + 1)
             } else {
                 entries += 1;
-                assert!(entries <= self.room, "no room for entry {entries}");
+                assert!(
+                    entries <= self.allocated_entries,
+                    "no room for entry {entries}"
+                );
                 (entries, 1)
             };
             let payload = encode_resource(resource, &record);
@@ -448,7 +454,7 @@ impl<F: StoreFile> Entries<F> {
         Ok(())
     }
 
-    fn may_write(&self) -> io::Result<()> {
+    fn check_writable(&self) -> io::Result<()> {
         match self.trust {
             Trust::Durable => Ok(()),
             Trust::Read => Err(io::Error::other("no life was begun")),
@@ -460,7 +466,7 @@ impl<F: StoreFile> Entries<F> {
     /// resources was missing ([`Self::make_room`]). Each resource may have only one record in a batch: a second
     /// generation would overwrite the last durable one before the sync.
     pub(super) fn write(&mut self, records: BTreeMap<ResourceId, VoterRecord>) -> io::Result<()> {
-        self.may_write()?;
+        self.check_writable()?;
         self.make_room(records.keys().copied())?;
         let written = self.write_records(records);
         if written.is_err() {
@@ -504,22 +510,23 @@ impl VoterStore {
             .recursive(true)
             .mode(0o700)
             .create(dir)
-            .map_err(system(dir))?;
+            .map_err(system_error(dir))?;
         let lock = lock_dir(dir)?;
         let path = dir.join(STORE_FILE);
-        let created = !path.try_exists().map_err(system(&path))?;
+        let created = !path.try_exists().map_err(system_error(&path))?;
         if created {
-            replace_private(&path, fresh_bytes(identity)).map_err(system(&path))?;
+            replace_private(&path, fresh_bytes(identity)).map_err(system_error(&path))?;
         }
         let file = OpenOptions::new()
             .read(true)
             .write(true)
             .open(&path)
-            .map_err(system(&path))?;
+            .map_err(system_error(&path))?;
         let mut entries = load_own(file, dir, identity)?;
         // The name of a file, like its pages, can be visible before it is on the disk.
-        sync_names(dir).map_err(system(dir))?;
-        entries.begin_life().map_err(system(&path))?;
+        sync_names(dir).map_err(system_error(dir))?;
+        entries.begin_life().map_err(system_error(&path))?;
+        // Remember which file this is, so that the next start notices a copy that was restored from a backup.
         origin::record(dir, &entries.file, entries.node.voter);
         Ok(Self {
             entries,
@@ -536,7 +543,7 @@ impl VoterStore {
         let path = dir.join(STORE_FILE);
         let file = match OpenOptions::new().read(true).write(true).open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            opened => opened.map_err(system(&path))?,
+            opened => opened.map_err(system_error(&path))?,
         };
         load_own(file, dir, identity).map(drop)
     }
@@ -554,7 +561,7 @@ impl VoterStore {
         let path = dir.join(STORE_FILE);
         let file = match input_file::open(&path).map_err(io::Error::from) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(system(&path))?,
+            opened => opened.map_err(system_error(&path))?,
         };
         let entries = Entries::load(file).map_err(|error| error.at(&path))?;
         let whose = entries.node();
@@ -628,6 +635,7 @@ pub fn store_exists(dir: &Path) -> bool {
     dir.join(STORE_FILE).exists()
 }
 
+/// Loads the store. Fails if it belongs to another node or cluster, or is a copy that may lack later votes.
 fn load_own(
     file: File,
     dir: &Path,
@@ -635,14 +643,18 @@ fn load_own(
 ) -> Result<Entries<File>, OpenStoreError> {
     let path = dir.join(STORE_FILE);
     let entries = Entries::load(file).map_err(|error| error.at(&path))?;
-    is_of(entries.node(), dir, identity)?;
+    check_identity(entries.node(), dir, identity)?;
     match origin::is_copy(dir, &entries.file, entries.node.voter) {
         true => Err(OpenStoreError::Copied { path }),
         false => Ok(entries),
     }
 }
 
-fn is_of(node: &NodeRecord, dir: &Path, identity: &StoreIdentity) -> Result<(), OpenStoreError> {
+fn check_identity(
+    node: &NodeRecord,
+    dir: &Path,
+    identity: &StoreIdentity,
+) -> Result<(), OpenStoreError> {
     if node.cluster == identity.cluster && node.node == identity.node {
         return Ok(());
     }
@@ -663,12 +675,12 @@ fn lock_dir(dir: &Path) -> Result<Flock<File>, OpenStoreError> {
         .truncate(false)
         .mode(0o600)
         .open(&path)
-        .map_err(system(&path))?;
+        .map_err(system_error(&path))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
         nix::errno::Errno::EWOULDBLOCK => OpenStoreError::Locked {
             dir: dir.to_owned(),
         },
-        other => system(&path)(other.into()),
+        other => system_error(&path)(other.into()),
     })
 }
 

@@ -82,7 +82,7 @@ pub(super) fn encode(entry: u32, sequence: u64, payload: &[u8]) -> Vec<u8> {
     sector
 }
 
-/// What one sector holds.
+/// The result of decoding one sector.
 #[derive(Debug, PartialEq, Eq)]
 enum Sector<'a> {
     Blank,
@@ -119,6 +119,8 @@ pub(super) fn decode(entry: u32, bytes: &[u8]) -> Result<Option<Generation>, Ent
     }
 }
 
+/// Decodes sector number `nr` of an entry. A sector with a correct checksum still counts as damaged if it belongs to
+/// another entry or position.
 fn decode_sector(entry: u32, nr: usize, bytes: &[u8]) -> Sector<'_> {
     if bytes.iter().all(|byte| *byte == 0) {
         return Sector::Blank;

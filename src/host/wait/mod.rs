@@ -1,8 +1,10 @@
 //! The one way in which the management layer waits: for a thread, the peer, a disk, libvirt or a guest.
 //!
-//! `move` asks the peer, which asks its libvirt. With a number of its own at each level, the caller gives up before
-//! the callee can answer, and nobody can adapt the numbers to a slow host. So a wait names a [`Timeout`] class, and a
-//! caller adds the classes of its callee. A caller that has less time passes its [`Deadline`] down with [`within`].
+//! Waits nest: `twinadm move` asks the peer, which asks its libvirt. If each level had its own hard-coded timeout, a
+//! caller could give up before its callee can answer, and the timeouts could not be scaled for a slow host. So a wait
+//! names a [`Timeout`] class, and a caller adds the classes of its callee. A caller that has less time passes its
+//! [`Deadline`] down with [`within`], which shortens every wait on that thread. A wait ends in an [`Answer`]: the
+//! result, or the reason why it is [`Unknown`].
 //!
 //! Leases, the fencing of guests, the watchdog and the data path keep their own times, since safety depends on them.
 
@@ -42,7 +44,7 @@ pub struct Wait<'a> {
     /// The last value given to [`Self::progress`].
     position: Option<u64>,
     /// Checks that are still made even after the deadline.
-    repeats_owed: usize,
+    forced_checks_left: usize,
     is_cancelled: Option<Box<dyn FnMut() -> bool + 'a>>,
 }
 
@@ -62,7 +64,7 @@ impl<'a> Wait<'a> {
             interval: INTERVAL_MIN,
             interval_max: INTERVAL_MAX,
             position: None,
-            repeats_owed: 0,
+            forced_checks_left: 0,
             is_cancelled: None,
         }
     }
@@ -81,7 +83,7 @@ impl<'a> Wait<'a> {
 
     /// Repeats the first check `count` times even past the limit, because the checks themselves bring the result about.
     pub fn repeating(mut self, count: usize) -> Self {
-        self.repeats_owed = count;
+        self.forced_checks_left = count;
         self
     }
 
@@ -202,8 +204,8 @@ impl<'a> Wait<'a> {
         }
         let interval = self.interval.min(self.deadline.left());
         self.interval = self.interval_max.min(self.interval.saturating_mul(2));
-        let is_over = interval.is_zero() && self.repeats_owed == 0;
-        self.repeats_owed = self.repeats_owed.saturating_sub(1);
+        let is_over = interval.is_zero() && self.forced_checks_left == 0;
+        self.forced_checks_left = self.forced_checks_left.saturating_sub(1);
         match (is_over, self.position) {
             (false, _) => Ok(interval),
             (true, None) => Err(Unknown::TimedOut(self.limit)),

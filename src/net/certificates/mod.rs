@@ -91,7 +91,7 @@ impl Certificates {
     /// Has no set until [`Self::reload`] finds one in `dir`. Until then every handshake fails, since the server has no
     /// certificate to show.
     pub fn unread(dir: &Path) -> Self {
-        let config = ServerConfig::builder_with_provider(Arc::new(endless_ciphers()))
+        let config = ServerConfig::builder_with_provider(Arc::new(long_lived_ciphers()))
             .with_protocol_versions(&[&version::TLS13])
             .expect("the provider has ciphers for TLS 1.3")
             .with_no_client_auth()
@@ -119,6 +119,7 @@ impl Certificates {
         &self.dir
     }
 
+    /// Whether no set has been loaded yet.
     pub fn is_unread(&self) -> bool {
         self.current.lock().chain.is_empty()
     }
@@ -180,6 +181,7 @@ impl Certificates {
     }
 }
 
+/// The set that new connections get.
 struct InForce {
     config: Arc<ServerConfig>,
     /// The server's certificate, and those between it and the authority.
@@ -190,6 +192,7 @@ struct InForce {
     doubt: Option<String>,
 }
 
+/// A set as read from the directory, before it is accepted.
 struct Set {
     config: ServerConfig,
     chain: Vec<CertificateDer<'static>>,
@@ -198,6 +201,7 @@ struct Set {
     valid: Option<Range<u64>>,
 }
 
+/// Reads the files in `dir`, and builds a server configuration that requires client certificates.
 fn read(dir: &Path) -> Result<Set, CertificateError> {
     let unusable = |why: String| CertificateError::Unusable {
         dir: dir.to_owned(),
@@ -211,12 +215,12 @@ fn read(dir: &Path) -> Result<Set, CertificateError> {
     }
     let chain = certificates(&dir.join(SERVER_CERTIFICATE))?;
     let key = server_key(&dir.join(SERVER_KEY))?;
-    warn_of_readers(&dir.join(SERVER_KEY));
+    warn_if_world_readable(&dir.join(SERVER_KEY));
     let revoked = revocations(&dir.join(CA_REVOCATIONS))?;
-    let doubt = doubt_of(&chain, &roots).map(unusable);
+    let doubt = rejection_reason(&chain, &roots).map(unusable);
     let valid = validity_of(&chain, &roots);
 
-    let provider = Arc::new(endless_ciphers());
+    let provider = Arc::new(long_lived_ciphers());
     let mut clients =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
     if !revoked.is_empty() {
@@ -248,7 +252,7 @@ fn read(dir: &Path) -> Result<Set, CertificateError> {
 
 /// Ciphers that a connection may use for months. In TLS 1.2 AES-GCM must end after 2^24 records, a few hours of a
 /// busy disk, because its key cannot be changed; in TLS 1.3 it can.
-fn endless_ciphers() -> crypto::CryptoProvider {
+fn long_lived_ciphers() -> crypto::CryptoProvider {
     let mut provider = crypto::ring::default_provider();
     provider.cipher_suites.retain(|cipher| {
         let name = cipher.suite().as_str().unwrap_or_default();
@@ -258,7 +262,7 @@ fn endless_ciphers() -> crypto::CryptoProvider {
 }
 
 /// Why a client that trusts the same authority would not take the server's certificate.
-fn doubt_of(chain: &[CertificateDer<'_>], roots: &RootCertStore) -> Option<String> {
+fn rejection_reason(chain: &[CertificateDer<'_>], roots: &RootCertStore) -> Option<String> {
     let now = Duration::from_millis(clock::unix_millis());
     let error = check(chain, roots, now).err()?;
     Some(format!(
@@ -268,7 +272,8 @@ fn doubt_of(chain: &[CertificateDer<'_>], roots: &RootCertStore) -> Option<Strin
 
 /// When all certificates of the chain are valid, in seconds since 1970-01-01 UTC; `None` if the chain never is.
 fn validity_of(chain: &[CertificateDer<'_>], roots: &RootCertStore) -> Option<Range<u64>> {
-    // Begins long before or after that time. Each round finds a certificate whose limit is nearer.
+    // webpki reveals a validity limit only in an error. So verify at a time far in the past (0) or the future
+    // (`u64::MAX`), and move to the limit that each error names, until the whole chain is valid.
     let limit_from = |mut time: u64| {
         for _ in 0..=chain.len() {
             time = match check(chain, roots, Duration::from_secs(time)) {
@@ -345,7 +350,7 @@ fn server_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
 }
 
 /// Warns if every user of this machine can read the key: each could pretend to be this node.
-fn warn_of_readers(key: &Path) {
+fn warn_if_world_readable(key: &Path) {
     let mode = std::fs::metadata(key).map_or(0, |it| it.permissions().mode());
     if mode & 0o007 != 0 {
         let mode = mode & 0o777;

@@ -1,5 +1,5 @@
 //! The log: lines go into a bounded queue and one thread writes them, so that a full pipe or a
-//! slow journal never holds up a beacon or a write.
+//! slow journal never delays a heartbeat or a guest's write.
 //!
 //! Events carry fields (`resource`, `peer`, `old`, `new`, `view`, `id` of an error, `message_id`): stderr gets a
 //! sentence, journald the fields, too.
@@ -186,11 +186,11 @@ pub fn start(program: &'static str, level: &str, target: LogTarget) -> Result<Lo
 impl Log {
     fn start(queue: LogQueue, sink: Sink) -> io::Result<Self> {
         let stopping = Arc::new(AtomicBool::new(false));
-        let (writer, told) = (queue.clone(), Arc::clone(&stopping));
+        let (writer, stop_flag) = (queue.clone(), Arc::clone(&stopping));
         let (alive, ended) = mpsc::channel();
         spawn_named("log", STACK_LEN, move || {
             let _alive = alive;
-            write_lines(&writer, &sink, &told);
+            write_lines(&writer, &sink, &stop_flag);
         })?;
         Ok(Self {
             queue,
@@ -210,18 +210,18 @@ struct Sink {
 
 impl Sink {
     fn write(&self, lines: impl IntoIterator<Item = Line>) {
-        let is_taken = |line: &Line| {
+        let send_to_journal = |line: &Line| {
             let journal = self.journal.as_ref();
             journal.is_some_and(|journal| journal.send(&line.record).is_ok())
         };
         // Lines that the journal does not accept go to stderr.
-        let rest = lines.into_iter().filter(|line| !is_taken(line));
+        let rest = lines.into_iter().filter(|line| !send_to_journal(line));
         let text: Vec<u8> = rest.flat_map(|line| line.text).collect();
         // If stderr is gone, there is no place left to report that.
         io::stderr().write_all(&text).ok();
     }
 
-    fn note_dropped(&self, dropped: u64) -> Line {
+    fn dropped_lines_warning(&self, dropped: u64) -> Line {
         let event = Event::saying(format!("{dropped} log lines were dropped"));
         let line = journal::record(&event, self.program, Level::WARN);
         match self.journal {
@@ -234,11 +234,12 @@ impl Sink {
     }
 }
 
+/// The loop of the writing thread. It returns after `stopping` is set and the queue is drained.
 fn write_lines(queue: &LogQueue, sink: &Sink, stopping: &AtomicBool) {
     loop {
         write_waiting(queue, sink);
-        // Checked after the queue took its wake-up: one that comes later ends the `poll`. In the other order the
-        // end could be announced in between, and its wake-up be lost.
+        // Draining consumes the queue's wake-up, so check the flag afterwards. In the other order, a stop request in
+        // between would lose its wake-up, and the `poll` would block for ever.
         if stopping.load(Ordering::Acquire) {
             write_waiting(queue, sink);
             return;
@@ -251,7 +252,7 @@ fn write_lines(queue: &LogQueue, sink: &Sink, stopping: &AtomicBool) {
 fn write_waiting(queue: &LogQueue, sink: &Sink) {
     let waiting = queue.lines.drain();
     let dropped = queue.dropped.swap(0, Ordering::Relaxed);
-    let dropped = (dropped > 0).then(|| sink.note_dropped(dropped));
+    let dropped = (dropped > 0).then(|| sink.dropped_lines_warning(dropped));
     sink.write(waiting.into_iter().chain(dropped));
 }
 
@@ -288,8 +289,8 @@ mod tests {
         for _ in 0..2_000 {
             let queue = queue();
             let stopping = Arc::new(AtomicBool::new(false));
-            let (writer, told) = (queue.clone(), Arc::clone(&stopping));
-            let thread = thread::spawn(move || write_lines(&writer, &STDERR, &told));
+            let (writer, stop_flag) = (queue.clone(), Arc::clone(&stopping));
+            let thread = thread::spawn(move || write_lines(&writer, &STDERR, &stop_flag));
             let (_, ended) = mpsc::channel();
             drop(Log {
                 queue,

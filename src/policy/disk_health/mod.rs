@@ -89,6 +89,7 @@ impl Past {
             .max()
     }
 
+    /// Adds a measurement to the running mean, capped at [`USUAL_MAX`].
     fn learn(&mut self, kind: RequestKind, service: Duration) {
         let (mean, count) = &mut self.0[kind as usize];
         *count = (*count).min(PAST_WINDOWS) + 1;
@@ -124,8 +125,10 @@ pub struct DiskHealth {
     /// The last speed of each kind, with its age in windows.
     recent: [Option<(Speed, u32)>; 4],
     slow: Score<SLOW_WINDOWS>,
+    /// The figures of the last slow window.
     slowness: Option<Slowness>,
     failing: Score<FAILED_PROBES>,
+    /// The error of the last failed probe.
     errno: i32,
     silent_windows: u32,
 }
@@ -170,6 +173,7 @@ impl DiskHealth {
             let Some(speed) = speed else { continue };
             let usual = self.past.usual(kind);
             if !self.is_unusual(speed, usual) {
+                // Learn only while the disk is under no suspicion.
                 if self.slow.level == 0 {
                     self.past.learn(kind, speed.service);
                 }
@@ -191,6 +195,7 @@ impl DiskHealth {
         self.score(slowest);
     }
 
+    /// Whether `speed` is slow both in absolute terms and against the disk's `usual` service time.
     fn is_unusual(&self, speed: Speed, usual: Option<Duration>) -> bool {
         // Hysteresis: the warning ends only at half of the limits.
         let margin = 1 + u32::from(self.slow.is_raised);
@@ -206,7 +211,8 @@ impl DiskHealth {
             self.slow.rise(1 + u32::from(found.speed.latency > WINDOW));
             self.slowness = slowest;
         } else if let Some(earlier) = self.slowness {
-            // Fast reads say nothing about slow flushes.
+            // Only the kind that was slow can clear the score: fast reads say nothing about slow flushes. Age 0 means
+            // that this window has measured that kind, and `None` that its last measurement is stale.
             match self.recent[earlier.kind as usize] {
                 Some((_, 0)) => self.slow.fall(),
                 Some(_) => {}

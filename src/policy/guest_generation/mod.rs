@@ -7,6 +7,9 @@
 //! A *generation* is a unit with all its routine changes. It ends with another UUID, a new or cleared TPM, reset
 //! variables, or a removed part. It is read from the content ([`continues`]), so it needs no help from the peer's
 //! version or from the program that has changed the files.
+//!
+//! A [`Fact`] is yes, no or unknown. `is_whole` checks a file against the length in its header, and is unknown for an
+//! unrecognized format.
 
 mod formats;
 #[cfg(test)]
@@ -90,12 +93,14 @@ pub fn examine<'a>(
     if now.path(part).is_none() {
         return Ok(FileCondition::Sound);
     }
-    // The path of a TPM tells its version.
+    // The path of the TPM state includes the TPM version. A record of another version is of no use.
     let known = known.filter(|_| part != StatePart::Tpm || now.tpm == then.tpm);
     let Some(known) = known else {
         return Ok(file.map_or(FileCondition::Absent, |_| FileCondition::Sound));
     };
     let templates = now.template.as_ref().zip(then.template.as_ref());
+    // The firmware has changed, so the recorded variables cannot be restored. The present file is accepted unless its
+    // size shows that it was made for another firmware.
     if part == StatePart::Nvram && templates.is_some_and(|(now, then)| now != then) {
         let fits = |file: &&[u8]| {
             is_whole(part, file) != Fact::Yes
@@ -112,6 +117,7 @@ pub fn examine<'a>(
             is_whole(part, known) == Fact::Yes && is_whole(part, file) != Fact::Yes;
         is_truncated || has_lost_header && now.path(part) == then.path(part)
     };
+    // The platform seed is random, and survives even a clearing of the TPM, so it identifies the TPM.
     let is_other_tpm = |file| {
         let both = seeds(file).zip(seeds(known));
         both.is_some_and(|(now, then)| now.platform != then.platform)

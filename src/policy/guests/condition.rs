@@ -116,7 +116,7 @@ pub fn treatment(condition: Condition, action: Action) -> Treatment {
         AsIs, AwaitOff, Kill, Nothing, Offline, Proceed, Reconnect, Refuse, Resume, Wake,
     };
 
-    // A guest that is shutting down cannot be told from a deaf one until it has ended, so both count as running.
+    // A guest that is shutting down looks like one that ignores the request (`Deaf`), so both use the first column.
     #[rustfmt::skip]
     let [running, disconnected, paused, io_error, suspended, crashed, exiting, off] = match action {
         //   running  disconnected paused  I/O error suspended crashed exiting   off
@@ -141,7 +141,7 @@ pub fn treatment(condition: Condition, action: Action) -> Treatment {
             [Offline, Offline,     Offline, Offline, Offline, Offline, Offline,  Offline],
     };
     match condition {
-        // Its agent, and any copy that its QEMU makes, are about to end. If its time runs out, it is deaf.
+        // The guest agent and any block job are about to end, so wait. After its timeout the guest counts as `Deaf`.
         Condition::ShuttingDown if action.works_on_disks() => AwaitOff,
         // It would power off in the middle of its migration, so it moves without one.
         Condition::ShuttingDown
@@ -242,8 +242,8 @@ impl Action {
     ];
 }
 
-/// What the hypervisor reports about a domain. It succeeds [`DomainState`], which is released, and has one value for
-/// paused, suspended and crashed.
+/// What the hypervisor reports about a domain. It is more precise than [`DomainState`], which has one value for paused,
+/// suspended and crashed, and cannot change because released versions depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DomainStatus {
     /// The guest's condition, as far as the hypervisor knows it.
@@ -320,8 +320,9 @@ impl DomainStatus {
         Some(state.into())
     }
 
-    /// Whether [`Self::of_codes`] only guesses an I/O error. QEMU has stopped the guest, and has told libvirt why too
-    /// late or never; the cause may also be an error of KVM. The disks' errors decide.
+    /// Whether [`Self::of_codes`] only guesses an I/O error. libvirt reports a pause without a reason if QEMU has told
+    /// it the reason too late or never. The cause may also be an error of KVM, so the caller must query the disks'
+    /// errors.
     pub fn is_guess(state: u32, reason: u32) -> bool {
         (state, reason) == (libvirt::PAUSED, libvirt::paused::UNKNOWN)
     }

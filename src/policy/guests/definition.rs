@@ -105,6 +105,8 @@ pub enum Source {
 }
 
 impl Source {
+    /// Reads a `<source>` element. `None` for an empty drive, and for protocols other than NBD and twinblk's
+    /// vhost-user.
     fn of(source: Node<'_, '_>) -> Option<Self> {
         let value = |name| source.attribute(name).map(str::to_owned);
         if let Some(path) = value("dev").or_else(|| value("file")) {
@@ -276,6 +278,7 @@ pub fn names_export(domain: &str, name: &str) -> bool {
     let is_in = |text: &str| {
         text.match_indices(name).any(|(at, _)| {
             let (before, after) = (&text[..at], &text[at + name.len()..]);
+            // Do not match a prefix of a longer volume number or of a file name.
             let continues = after.starts_with(|next: char| next.is_ascii_digit() || next == '.');
             !continues && (before.is_empty() || may_precede_export(before))
         })
@@ -394,14 +397,15 @@ pub fn check_disk(domain: &str, socket: &str) -> Result<(), Fault> {
     }
     let names_socket = |element: Node<'_, '_>| has_value(element, |value| value.contains(socket));
     let check = |tree: &Tree<'_>| {
-        let (mut is_there, mut disk_end) = (false, 0);
+        let (mut uses_socket, mut disk_end) = (false, 0);
         for element in tree.all_elements() {
+            // Skip the descendants of a disk that has been examined as a whole.
             if element.range().start < disk_end {
                 continue;
             }
             if !is(element, "disk") {
                 // Arguments for QEMU itself (`qemu:commandline`) may name it, too.
-                is_there |= names_socket(element);
+                uses_socket |= names_socket(element);
                 continue;
             }
             disk_end = element.range().end;
@@ -409,7 +413,7 @@ pub fn check_disk(domain: &str, socket: &str) -> Result<(), Fault> {
                 child(element, name).is_some_and(|node| node.descendants().any(names_socket))
             };
             if is_in("source") {
-                is_there = true;
+                uses_socket = true;
             } else if is_in("backingStore") {
                 return Err(Fault::PastMirror {
                     target: target_of(element).unwrap_or_default().to_owned(),
@@ -417,7 +421,7 @@ pub fn check_disk(domain: &str, socket: &str) -> Result<(), Fault> {
                 });
             }
         }
-        is_there.then_some(()).ok_or(Fault::OtherDisk)
+        uses_socket.then_some(()).ok_or(Fault::OtherDisk)
     };
     let unreadable = |error| Fault::Said(format!("its definition cannot be read: {error}"));
     read(domain, check).map_err(unreadable)?
@@ -430,7 +434,7 @@ fn place_in(source: Option<Node<'_, '_>>) -> String {
     place.unwrap_or("another source").to_owned()
 }
 
-/// The value of an attribute in the beginning of a tag, in single or double quotes.
+/// The value of the attribute `name` in `head`, the text of a start tag. Single and double quotes are accepted.
 pub fn attribute<'a>(head: &'a str, name: &str) -> Option<&'a str> {
     let mut places = head.match_indices(name);
     let rest = places.find_map(|(at, _)| {

@@ -15,6 +15,8 @@
 //!   *start delay* (1 s by default), so a node that takes over waits that long.
 //! - A *guardian* is a separate process that kills the guest after the lease has expired, even if the daemon hangs.
 //! - A *domain* is the hypervisor's record of a guest.
+//!
+//! An *order* is one [`GuestAction`] that the machine gives the daemon, and a *probe* is a query of the guest's state.
 
 use core::time::Duration;
 

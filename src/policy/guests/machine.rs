@@ -21,6 +21,11 @@
 //!   emptied of resources, for example before a reboot.
 //!
 //! Each part of [`Guest`] has its own submodule. This file has the inputs and the decisions; `status` has the queries.
+//!
+//! An input whose comment says that it takes effect with a handler only records a fact. A *hold* keeps a guest off on
+//! purpose, and a *demand* is a command's pending request to resume or replace the process. A process is *fresh* while
+//! it has never run, *incoming* while it is the unreleased target of a live migration, and *foreign* if somebody else
+//! started it while this node was not Primary.
 
 mod authority;
 mod downtime;
@@ -126,13 +131,20 @@ pub struct Guest {
     pub(super) settings: GuestSettings,
     now: Instant,
     conditions: Conditions,
+    /// This node's role and lease, and the deadlines for freezing and killing the guest.
     authority: Authority,
     process: Option<Process>,
+    /// The results and the schedule of probes.
     probe: Probe,
+    /// The numbering of orders, and the one that is in flight.
     orders: Orders,
+    /// Failed starts, crashes and their backoff.
     starts: Starts,
+    /// The stop request, and its progress.
     stopping: Stopping,
+    /// Why the guest is off, which decides whether it is restarted.
     downtime: Downtime,
+    /// How its processes have ended, for reports.
     exits: Exits,
     migration: Migration,
     /// Since when the guest has been paused, starting or waiting for its disk on the Primary.
@@ -202,8 +214,10 @@ impl Guest {
         self.conditions.probe_after.take_if(|last| order > *last);
         self.note_seen(seen, finished);
         let runs = self.probe.has_seen_domain() && self.process.as_ref().is_some_and(Process::runs);
-        let stays = runs && self.stopping.has_probed() && self.stopping.stop() != Stop::Migrates;
-        self.migration.note_probe(order, stays);
+        let runs_here_without_migration =
+            runs && self.stopping.has_probed() && self.stopping.stop() != Stop::Migrates;
+        self.migration
+            .note_probe(order, runs_here_without_migration);
         if finished == GuestAction::Create && result == Err(Fault::TimedOut) {
             self.starts.note_create_timeout(self.process.is_some());
         }
@@ -447,6 +461,8 @@ impl Guest {
     ) {
         let created_in = self.starts.note_process(after == GuestAction::Create);
         let is_fresh = after == GuestAction::Create || created_in.is_some();
+        // `None` marks a foreign process, which is left alone: the guest was only just added to the configuration, or
+        // does its I/O through the peer. `Some(0)` marks one that is older than this daemon process.
         let started_in = match self.authority.activation() {
             _ if is_fresh => created_in,
             None if is_first_probe && self.conditions.added_elsewhere => None,
@@ -482,24 +498,31 @@ impl Guest {
         if self.starts.has_late_failure() {
             self.exits.note_failed_start();
         }
+        // An apparent crash just after a missed kill deadline was the guardian's kill.
         let gone_since = self.exits.gone_since();
         let is_fenced = gone_since.is_some_and(|at| self.authority.may_have_been_fenced_at(at));
         let has_vanished = matches!(domain, Ok(DomainState::Off(Ended::Crashed)));
         let kill = (is_fenced && has_vanished).then_some(Kill::LeaseOver);
         self.exits.note_gone(self.now, kill);
         self.exits.explain(self.now, domain);
+        // The first answer may show that somebody switched the guest off before this daemon started.
         if let Ok(DomainState::Off(how)) = *domain
             && is_first_answer
             && how.is_meant()
             && !self.migration.caused_exit(how)
         {
-            let stays = self
+            let has_stayed_on_this_node = self
                 .authority
                 .activation()
                 .is_none_or(|activation| activation.change == PrimaryChange::None);
-            self.downtime
-                .note_earlier_end(self.now, how, stays, self.conditions.standby);
+            self.downtime.note_earlier_end(
+                self.now,
+                how,
+                has_stayed_on_this_node,
+                self.conditions.standby,
+            );
         }
+        // Classify a recent exit by the hypervisor's answer. A crash counts towards the restart limit.
         if self
             .downtime
             .explain(self.now, domain, &self.migration, &self.authority)
@@ -521,6 +544,7 @@ impl Guest {
             return;
         }
         let kill = self.authority.lease_kill(self.now);
+        // A process that was frozen, or was past its kill deadline, was killed for its expired lease and has not crashed.
         let is_fenced =
             self.authority.end_freeze() || self.authority.is_past_kill_deadline(self.now);
         self.exits.note_gone(self.now, is_fenced.then_some(kill));
@@ -542,6 +566,7 @@ impl Guest {
             .note_exit(self.now, exit, self.conditions.standby);
     }
 
+    /// Applies the result of a finished order to the part of the machine that it concerns.
     fn note_result(&mut self, order: GuestAction, result: Result<(), Fault>) {
         let now = self.now;
         match (order, result, &mut self.process) {
@@ -549,6 +574,7 @@ impl Guest {
             (GuestAction::Inspect, Err(_), Some(_)) if self.probe.has_seen_domain() => {
                 self.stopping.note_failed_inspection()
             }
+            // No process uses the resource after the start. If the hypervisor reported success, the guest has another disk.
             (GuestAction::Create, result, None) => {
                 let fault = result.err().unwrap_or(Fault::OtherDisk);
                 self.starts.fail(now, fault, self.probe.is_unresponsive());
@@ -615,7 +641,7 @@ impl Guest {
         } else if self.orders.is_idle() {
             match self.stopping.stop() {
                 Stop::No => self.drive_run(out),
-                // It needs its guardian for as long as it runs here.
+                // A guest that is migrating away needs its guardian for as long as it runs here.
                 Stop::Migrates if self.process.is_some() => self.drive_run(out),
                 _ => self.drive_stop(out),
             }
@@ -649,6 +675,7 @@ impl Guest {
                 .process
                 .as_ref()
                 .is_some_and(|it| it.killed().is_none());
+            // The process has survived a `Destroy`, and no stop is pending, so a later exit has another cause.
             if is_unsignalled && self.orders.is_idle() && !self.stopping.awaits_end() {
                 self.exits.withdraw_kill();
             }
@@ -659,8 +686,8 @@ impl Guest {
         }
     }
 
-    /// With `restart = "always"`, makes a crash of an exit that would otherwise keep the guest off. So the limit for
-    /// crashes bounds these restarts, too.
+    /// With `restart = "always"`, treats an exit that would keep the guest off as a crash. The guest is then restarted,
+    /// and the crash limit bounds these restarts, too.
     fn drive_restart(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         if !exit_facts::must_restart(self) {
             return;
@@ -694,10 +721,12 @@ impl Guest {
         }
     }
 
-    /// Stands in for the orders to a frozen guest, whose QEMU answers nothing.
+    /// Replaces the normal orders while the guest is frozen, since its QEMU answers nothing. A stop request can still
+    /// time out, and then kills the guest.
     fn drive_frozen(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         self.conditions.probe_after = None;
-        // A warden that is started meanwhile takes no guest without a lease, so the guest is guarded anew.
+        // The warden, the process that feeds the host's watchdog, may restart meanwhile, and then accepts no guest
+        // without a lease. So mark the guest as unguarded (`Some(false)`), which registers it again after the thaw.
         if let Some(process) = &mut self.process {
             process.note_probe(self.now, None, Some(false));
         }
@@ -717,7 +746,7 @@ impl Guest {
             return None;
         }
         if process.is_incoming() {
-            // If it runs, somebody has started or resumed it by hand.
+            // An unreleased migration target must stay paused. If it runs, somebody has started or resumed it by hand.
             let is_abandoned =
                 !self.migration.is_awaited() || process.runs() || process.killed().is_some();
             return is_abandoned.then_some(KillReason::Abandoned);
@@ -743,8 +772,8 @@ impl Guest {
     /// Records that the process is about to be ended by force, by a signal or by the hypervisor.
     fn note_kill(&mut self, why: KillReason) {
         // A process that is exiting was killed before, or its guest has ended in another way.
-        let lives = |it: &&Process| it.condition(self.now) != Some(Condition::Exiting);
-        let Some(process) = self.process.as_ref().filter(lives) else {
+        let is_not_exiting = |it: &&Process| it.condition(self.now) != Some(Condition::Exiting);
+        let Some(process) = self.process.as_ref().filter(is_not_exiting) else {
             return;
         };
         let kill = exit_facts::kill_cause(self, process, why);
@@ -765,8 +794,8 @@ impl Guest {
         let may_create = may_run || self.conditions.is_service && self.authority.is_serving(now);
         let is_stopped = self.conditions.hold == Hold::Stopped && !self.conditions.is_service;
         match &self.process {
-            // A start that hung has outlasted `stop --force`. Only the hypervisor can confirm that the guest has never
-            // run.
+            // A hung start has produced a paused process after `stop --force`. Kill it, but only once the hypervisor has
+            // confirmed that the guest has never run.
             Some(process) if is_stopped && process.is_unbooted() && process.is_guarded() => {
                 let has_never_run = self.probe.has_seen_domain();
                 if has_never_run {
@@ -807,6 +836,8 @@ impl Guest {
     /// Starts a guest that is off on the Primary and may be created, if that is due.
     fn drive_start(&mut self, activation: ActivationFacts, out: &mut Vec<(OrderId, GuestAction)>) {
         let waits = self.starts.is_backing_off(self.now) || self.downtime.delays_start(self.now);
+        // Start only if no operator, migration, fence or other guest has to come first. A guest whose start has been
+        // given up is started only if its failure is of a kind that is retried.
         let wanted = self.is_started_here()
             && !self.needs_manual_start()
             && !self.may_have_incoming()
@@ -815,8 +846,9 @@ impl Guest {
             && !self.conditions.waits_for_dependencies
             && (self.starts.blocked().is_none() || self.is_tried_on());
         // Somebody may have switched it off before this daemon started, which only the hypervisor knows.
-        let known = self.probe.has_answer() || activation.change != PrimaryChange::None;
-        if known && self.probe.has_probed() && wanted && !waits {
+        let is_last_exit_known =
+            self.probe.has_answer() || activation.change != PrimaryChange::None;
+        if is_last_exit_known && self.probe.has_probed() && wanted && !waits {
             self.downtime.note_start();
             self.starts.begin(activation.number);
             self.orders.submit(GuestAction::Create, out);
@@ -834,6 +866,7 @@ impl Guest {
         let hold = self.conditions.hold;
         // Writes that bypassed replication matter only if the resource moves to the peer.
         let has_disk_mismatch = self.probe.disk_mismatch().is_some() && hold == Hold::None;
+        // `twinadm stop` and `restart` set a hold, and never use the force that `on-demote` may list.
         let steps = match hold != Hold::None && self.stopping.stop() == Stop::Graceful {
             true => &SHUTDOWN_ONLY[..],
             false => &self.settings.on_demote[..],
@@ -870,6 +903,7 @@ impl Guest {
 
     /// What the guest's condition calls for in the stop that is in force.
     fn stop_treatment(&self) -> Treatment {
+        // A graceful stop without a hold is an automatic move, which must not override an operator's pause.
         let action = match (self.stopping.stop(), self.conditions.hold) {
             (Stop::Graceful, Hold::None) => condition::Action::Failback(Transfer::Reboot),
             _ => condition::Action::Stop,
@@ -897,6 +931,7 @@ impl Guest {
         }
     }
 
+    /// Orders a probe if one is due. The cheaper `Glance` is enough while no decision depends on the answer.
     fn drive_probes(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         if self.probe.take_extra_probe() {
             self.orders.submit(GuestAction::Look, out);
@@ -919,8 +954,8 @@ impl Guest {
         if let Some(process) = &self.process {
             process.check_invariants();
             assert!(self.probe.has_answer());
-            let is_spared = self.kill_reason(process).is_some() && process.killed().is_none();
-            assert!(!is_spared, "a guest may run on two hosts");
+            let is_kill_overdue = self.kill_reason(process).is_some() && process.killed().is_none();
+            assert!(!is_kill_overdue, "a guest may run on two hosts");
         }
     }
 }

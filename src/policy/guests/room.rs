@@ -8,6 +8,9 @@
 //!
 //! Invariant: twinblk starts a guest only if it fits beside the existing shares. A running guest never loses its share,
 //! whoever started it.
+//!
+//! A [`Footprint`] estimates how much more memory a guest will take (`growth_bytes`), and says whether the guest is
+//! *arriving* from the peer. Without `guest-memory`, only an arriving guest is ever refused.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +75,8 @@ impl Room {
         })
     }
 
-    /// Guests with a share may still be booting, so what they have yet to take is not available.
+    /// The shortage without a configured limit, judged by the host's available memory. Guests with a share may still be
+    /// booting, so their expected growth is subtracted first.
     fn measured_shortage(&self, resource: ResourceId) -> Option<Shortage> {
         let own = self.footprints.get(&resource)?;
         if !own.is_arriving || self.shares.contains_key(&resource) {
@@ -111,7 +115,7 @@ impl Room {
         self.footprints = footprints.collect();
         for tenant in tenants.iter() {
             let share = match tenant.guest.need() {
-                // It starts in any case, so the guests that arrive get what it leaves.
+                // Without a limit, a guest that is not arriving is never refused. Reserve its memory before that of others.
                 MemoryNeed::Soon if self.limit_bytes.is_none() && !tenant.footprint.is_arriving => {
                     Some(tenant.memory_bytes)
                 }

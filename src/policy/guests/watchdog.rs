@@ -187,6 +187,7 @@ impl Feeder {
         Some(before(dead_by, self.timeout))
     }
 
+    /// The time between feeds. It is short just before `last`, the latest time at which a feed is allowed.
     fn feed_interval(&self, now: Instant, last: Instant) -> Duration {
         match last.since(now) > self.final_period() {
             true => self.timeout / FEEDS_PER_TIMEOUT,

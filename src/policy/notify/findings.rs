@@ -61,7 +61,8 @@ pub fn of_host(
         };
         findings.insert(Topic::Node(*other), urgency.into());
     }
-    // A resource shows only its worst problem, which may hide that it is degraded.
+    // A resource shows only its worst problem, which may hide that it is degraded. So check the in-sync replicas of
+    // each resource that is up, has had a Primary (`view`), and was not stopped by an operator (`held`).
     for resource in status
         .resources
         .iter()
@@ -107,6 +108,7 @@ pub fn of_host(
     findings
 }
 
+/// The topic under which `problem` is reported. All problems of a resource's replication share one.
 fn topic_of(problem: &Problem) -> Topic {
     let is_of_replica = matches!(
         problem.id,
@@ -152,6 +154,7 @@ fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&TaskKind>) -> Opt
         Code::ArbitratorLost | Code::NoFailover | Code::PeerProblem => return None,
         // Neither the setup of a receiver, node by node, nor its short outage is worth a message.
         Code::NotificationFailed | Code::OtherNodeCannotNotify => Urgency::Planned,
+        // `next` lists the steps for an operator. Without any, the problem heals by itself.
         Code::Resyncing | Code::LocalDiskAway | Code::PeerDiskAway if problem.next.is_empty() => {
             Urgency::Transient
         }
@@ -159,7 +162,7 @@ fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&TaskKind>) -> Opt
         Code::BeingReplaced | Code::DiskNotReplicated if has_task => Urgency::Transient,
         Code::WritesSuspended => Urgency::Planned,
         Code::TaskStalled => Urgency::Fault,
-        // No task explains that clients wait for longer than `delay`.
+        // A critical problem stalls clients. No task excuses that, unless it creates or removes the resource.
         _ if problem.severity == Severity::Critical && has_clients => Urgency::Fault,
         Code::SyncPaused | Code::OldKeysAccepted => Urgency::Planned,
         _ if has_task => Urgency::Planned,

@@ -15,6 +15,9 @@
 //!
 //! For the peer, a topic counts as reported once its message is delivered. While that is only queued, the peer keeps
 //! quiet for as long as the owner answers, since the owner also tries to deliver through the other nodes.
+//!
+//! A finding's [`Urgency`] is `Transient` (never reported), `Planned` (reported after `downtime`), `Symptom` (reported
+//! unless a host's outage explains it) or `Fault`. A host is *alone* while its peer is silent.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -108,6 +111,7 @@ impl Notice {
 pub struct Ledger {
     /// The incidents that this node has reported.
     open: Vec<Incident>,
+    /// The topics whose message the peer has delivered.
     peer_reported: BTreeSet<Topic>,
     /// Resources whose failover is not reported yet.
     failovers: BTreeSet<String>,
@@ -235,6 +239,7 @@ impl Incidents {
         notices.into_iter().flatten().collect()
     }
 
+    /// Updates what this host knows about the peer and the arbitrator, and records new failovers.
     fn observe_others(&mut self, now: Instant, observation: &Observation) {
         let outage = Topic::Node(self.node.peer());
         let is_alone = observation.findings.contains_key(&outage);
@@ -243,7 +248,8 @@ impl Incidents {
         }
         self.is_alone = is_alone;
         self.ledger.has_peer_returned |= !is_alone;
-        if self.is_new(&outage) && !self.is_resuming() {
+        // Failovers are listed in the message about the peer's outage. Takeovers after a cluster stop are expected.
+        if self.needs_report(&outage) && !self.is_resuming() {
             self.ledger
                 .failovers
                 .extend(observation.failovers.iter().cloned());
@@ -283,8 +289,8 @@ impl Incidents {
 
     /// Whether `topic` is still to be reported: neither host has done so, or it is another outage of a peer that was
     /// back.
-    fn is_new(&self, topic: &Topic) -> bool {
-        !self.is_reported(topic) || is_outage(topic) && self.ledger.has_peer_returned
+    fn needs_report(&self, topic: &Topic) -> bool {
+        !self.is_reported(topic) || is_host_outage(topic) && self.ledger.has_peer_returned
     }
 
     /// The urgency of a finding, given the intents of the nodes and the outages.
@@ -315,8 +321,9 @@ impl Incidents {
         }
     }
 
+    /// Whether `topic` is a host's outage, and failovers still wait to be reported with it.
     fn has_failovers(&self, topic: &Topic) -> bool {
-        is_outage(topic) && !self.ledger.failovers.is_empty()
+        is_host_outage(topic) && !self.ledger.failovers.is_empty()
     }
 
     /// Tracks how long each unreported topic has lasted, and opens incidents for those that are due.
@@ -329,11 +336,12 @@ impl Incidents {
         let mut batch = Batch::default();
         for (topic, urgency) in found {
             let urgency = self.urgency(&topic, urgency);
-            if urgency == Urgency::Transient || !self.is_new(&topic) {
+            if urgency == Urgency::Transient || !self.needs_report(&topic) {
                 continue;
             }
             let is_planned = urgency == Urgency::Planned;
             let mut peer_findings = observation.peer.iter().flat_map(|peer| &peer.findings);
+            // If both hosts find the topic, B leaves the report to A for a while.
             let is_deferred = self.node == NodeId::B
                 && peer_findings.any(|finding| finding.0 == topic && finding.1 >= urgency);
             let mut threshold = match now.since(self.joined_at) < startup {
@@ -351,9 +359,11 @@ impl Incidents {
                     ..Candidate::default()
                 };
             }
+            // Count only the time between two consecutive observations that both found the topic.
             if candidate.found_at.replace(now) == Some(self.observed_at) {
                 candidate.duration += now.since(self.observed_at);
             }
+            // A fault that is not due yet makes the batch wait for it. A planned or deferred topic does not.
             if candidate.duration >= threshold || !(is_planned || is_deferred) {
                 batch.add(topic, candidate.duration, threshold);
             }
@@ -365,7 +375,7 @@ impl Incidents {
         });
         let topics = batch.due(observation.delay)?;
         let mut failovers = BTreeSet::new();
-        if topics.iter().any(is_outage) {
+        if topics.iter().any(is_host_outage) {
             failovers = std::mem::take(&mut self.ledger.failovers);
             self.ledger.has_peer_returned = !self.is_alone;
         }
@@ -417,7 +427,7 @@ impl Incidents {
             matches!(topic, Topic::Degraded(_))
                 && (*urgency == Urgency::Transient || !self.is_reported(topic))
         });
-        let is_hidden = |name: &String| {
+        let is_masked_by_worse_problem = |name: &String| {
             [
                 Topic::Degraded(name.clone()),
                 Topic::Unavailable(name.clone()),
@@ -425,6 +435,7 @@ impl Incidents {
             .iter()
             .any(|topic| found.contains_key(topic))
         };
+        // Whether the problem may still exist, even if nobody finds it just now.
         let may_persist = |incident: &Incident| match &incident.topic {
             topic if found.contains_key(topic) || self.has_failovers(topic) => true,
             Topic::Hosts | Topic::Node(NodeId::ARBITRATOR) => false,
@@ -432,7 +443,8 @@ impl Incidents {
             // The problem may persist on the silent peer.
             _ if self.is_alone => !incident.began_alone,
             Topic::Problem(_, resource) if !incident.began_alone => {
-                now.since(self.joined_at) < REDISCOVERY || resource.as_ref().is_some_and(is_hidden)
+                now.since(self.joined_at) < REDISCOVERY
+                    || resource.as_ref().is_some_and(is_masked_by_worse_problem)
             }
             _ => is_resyncing,
         };
@@ -457,7 +469,7 @@ impl Incidents {
     }
 }
 
-fn is_outage(topic: &Topic) -> bool {
+fn is_host_outage(topic: &Topic) -> bool {
     matches!(topic, Topic::Node(node) if node.is_data())
 }
 

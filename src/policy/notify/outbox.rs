@@ -8,6 +8,9 @@
 //! A failure does not end the round, so a message that the receiver rejects blocks no later one. Both the queue and the
 //! retries are bounded, and dropped messages are counted. The caller does the sending, and can store the queue across
 //! restarts.
+//!
+//! A message is *overtaken* once a newer one was delivered. Wherever a sender is an `Option<NodeId>`, `None` is this
+//! node.
 
 use core::time::Duration;
 use std::collections::{BTreeSet, VecDeque};
@@ -166,6 +169,8 @@ impl<M: Clone> Outbox<M> {
         })
     }
 
+    /// Whether `relay` may try the message at `index` now: once in a round, and in the quick rounds not again while an
+    /// older message waits.
     fn is_due(&self, index: usize, relay: Option<NodeId>) -> bool {
         let entry = &self.queue[index];
         let keeps_order = self.rounds < QUICK_ROUNDS
@@ -197,6 +202,8 @@ impl<M: Clone> Outbox<M> {
         }
     }
 
+    /// Removes a delivered message, marks the older ones as overtaken, and clears the error if the receiver works
+    /// again.
     fn on_delivered(&mut self, index: usize, relay: Option<NodeId>) {
         self.queue.remove(index);
         let older = self.queue.iter_mut().take(index);
@@ -213,20 +220,20 @@ impl<M: Clone> Outbox<M> {
 
     /// Gives up the messages that are too old, or that the receiver rejects although it has accepted a newer one.
     fn end_round(&mut self, now: Instant) {
-        let mut is_acknowledged = self.dropped == 0;
+        let mut may_clear_error = self.dropped == 0;
         self.queue.retain_mut(|entry| {
             let round = core::mem::take(&mut entry.round);
-            // An operator has repaired what can be repaired, so this loss needs no further warning.
+            // The receiver has just accepted an operator's test, and still rejects this message. Drop it without a warning.
             if round.is_rejected && round.follows_test {
                 return false;
             }
-            is_acknowledged = false;
+            may_clear_error = false;
             let is_hopeless = round.is_rejected && entry.is_overtaken
                 || (entry.failing_since).is_some_and(|since| now.since(since) >= RETRY_TIME_MAX);
             self.dropped = self.dropped.saturating_add(is_hopeless.into());
             !is_hopeless
         });
-        if is_acknowledged {
+        if may_clear_error {
             self.clear_error();
         }
         let backoff = Duration::from_secs(1 << self.rounds.min(DOUBLINGS_MAX));

@@ -269,6 +269,8 @@ pub fn assess_clock(
     })
 }
 
+/// The finding for one store: a volume that is not in the persistent definition or belongs to another resource, or
+/// storage that is not replicated.
 fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<GuestFinding> {
     let is_defined = (guest.defined.stores.iter()).any(|defined| {
         defined.target == store.target || defined.export.is_some() && defined.export == store.export
@@ -285,12 +287,14 @@ fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<GuestFindin
         };
     }
     let facts = host.facts_behind(store.backing.as_slice());
-    let is = |supply| facts.iter().any(|fact| fact.supply == supply);
+    let has_supply = |supply| facts.iter().any(|fact| fact.supply == supply);
+    // A mounted file server has the guest's data, unless the peer is known to keep them on a disk of its own.
     let is_on_server =
-        is(Supply::Remote) && guest.owners.get(&store.place) != Some(&Owner::PeersDisk);
+        has_supply(Supply::Remote) && guest.owners.get(&store.place) != Some(&Owner::PeersDisk);
     let is_local = !store.is_shared && !is_on_server && !guest.is_allowed(&store.place);
     let is_foreign = is_local && guest.is_foreign(&store.place);
-    let is_missing = is(Supply::Lacking(Lack::Missing)) && !host.has_start_hook;
+    let is_missing = has_supply(Supply::Lacking(Lack::Missing)) && !host.has_start_hook;
+    // A directory that both hosts reach is fine. An unreplicated disk is reported in any case.
     (is_local || store.kind != StoreKind::Directory).then(|| GuestFinding::NotReplicated {
         store: store.clone(),
         is_local,
@@ -299,9 +303,10 @@ fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<GuestFindin
     })
 }
 
+/// How `fact` falls short of its need; `None` if the need is met. Huge pages must suffice for `all` guests together.
 fn lack(fact: &Fact, guest: &Guest, all: &[Guest]) -> Option<Lack> {
     match (&fact.need, &fact.supply) {
-        // The running guest itself is the user.
+        // The guest runs on this host, so it is the one that uses the port or name.
         (_, Supply::Lacking(Lack::InUse)) if guest.live.is_some() => None,
         (_, Supply::Lacking(lack)) => Some(lack.clone()),
         (Need::Cpus(wanted) | Need::NumaNodes(wanted), Supply::Ids(online)) => {
@@ -336,6 +341,7 @@ fn lack(fact: &Fact, guest: &Guest, all: &[Guest]) -> Option<Lack> {
     }
 }
 
+/// Whether `lack` makes a start fail now. It does not if the administrator's start hook may still provide the need.
 fn prevents_start(need: &Need, lack: &Lack, host: &Host) -> bool {
     let hook_may_provide = matches!(
         need,

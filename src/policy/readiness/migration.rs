@@ -108,7 +108,7 @@ impl<'a> Migration<'a> {
     /// A guest with the needs for which the target must be probed before [`Self::blockers`] is called. `defined` is the
     /// target's own definition, whose needs are reported as those of a start.
     pub fn further_needs(&self, defined: &Footprint) -> Guest {
-        let counts = |need: &&Need| match need {
+        let must_be_probed = |need: &&Need| match need {
             Need::Machine(_) | Need::Memory { .. } | Need::HugePages { .. } => true,
             // A running guest lists every feature that QEMU gave it, including some that libvirt cannot find on a host.
             Need::CpuModel { .. } => !self.lost_features(&[]).is_empty(),
@@ -120,7 +120,7 @@ impl<'a> Migration<'a> {
             // The definition of a running guest also names what libvirt has chosen on the source, and chooses anew.
             _ => false,
         };
-        let needs = self.footprint.needs.iter().filter(counts);
+        let needs = self.footprint.needs.iter().filter(must_be_probed);
         let mut guest = Guest::default();
         guest.defined.needs = needs
             .filter(|it| !defined.needs.contains(it))
@@ -131,10 +131,10 @@ impl<'a> Migration<'a> {
 
     /// Why the guest cannot migrate now. `host` has the target's facts, and `defined` is its definition of the guest.
     pub fn blockers(&self, defined: &Footprint, host: &Host) -> Vec<Blocker> {
-        let mut blockers = self.of_guest(host);
+        let mut blockers = self.guest_blockers(host);
         let is_other = !defined.uuid.is_empty() && defined.uuid != self.footprint.uuid;
         blockers.extend(is_other.then_some(Blocker::OtherUuid));
-        blockers.extend(self.of_hosts());
+        blockers.extend(self.host_blockers());
         for finding in assess(&self.further_needs(defined), &[], host) {
             if let GuestFinding::Unmet {
                 need,
@@ -153,10 +153,11 @@ impl<'a> Migration<'a> {
     /// get the same setting.
     pub fn objections(&self, defined: &Footprint, host: &Host) -> [Vec<Blocker>; 2] {
         let mut forth = self.blockers(defined, host);
-        // A medium in the drive, for example, says nothing about later migrations.
+        // Ignore unmet needs other than the CPU model. They may be temporary, like a medium in the CD drive.
         forth.retain(
             |it| !matches!(it, Blocker::Unmet(need, _) if !matches!(need, Need::CpuModel { .. })),
         );
+        // QEMU could not be asked for its blockers, so a device that may block migration counts as one.
         if forth.is_empty() && self.guest.qemu_blockers.is_none() {
             forth.extend(self.profile.doubt.map(Blocker::Doubt));
         }
@@ -165,13 +166,13 @@ impl<'a> Migration<'a> {
             target: self.source,
             ..self.clone()
         };
-        let mut back = reversed.of_hosts();
+        let mut back = reversed.host_blockers();
         back.retain(|it| !forth.contains(it));
         [forth, back]
     }
 
     /// The blockers that lie in the guest's own devices and state.
-    fn of_guest(&self, host: &Host) -> Vec<Blocker> {
+    fn guest_blockers(&self, host: &Host) -> Vec<Blocker> {
         let Self { guest, profile, .. } = self;
         let mut blockers: Vec<_> = profile
             .anchors
@@ -207,14 +208,14 @@ impl<'a> Migration<'a> {
     }
 
     /// The blockers that lie in the pair of hosts: their processors, identities and security drivers.
-    fn of_hosts(&self) -> Vec<Blocker> {
+    fn host_blockers(&self) -> Vec<Blocker> {
         let Self {
             source,
             target,
             route,
             ..
         } = self;
-        let mut blockers = Vec::from_iter(self.of_processors());
+        let mut blockers = Vec::from_iter(self.processor_blocker());
         if !source.uuid.is_empty() && source.uuid == target.uuid {
             blockers.push(Blocker::SameHostUuid(source.uuid.clone()));
         }
@@ -229,7 +230,8 @@ impl<'a> Migration<'a> {
         blockers
     }
 
-    fn of_processors(&self) -> Option<Blocker> {
+    /// For a guest that sees the host's processor: the first way in which the target's processor falls short.
+    fn processor_blocker(&self) -> Option<Blocker> {
         let cpu = self.profile.host_cpu.as_ref()?;
         let (source, target) = (&self.source.processor, &self.target.processor);
         if source.vendor != target.vendor && !source.vendor.is_empty() && !target.vendor.is_empty()

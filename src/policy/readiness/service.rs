@@ -186,6 +186,7 @@ pub fn judge(facts: &Facts) -> Vec<ServiceFinding> {
 }
 
 impl UnitFacts {
+    /// The faults of this unit. `is_here` says that the service is on this host, so the unit may run.
     fn faults(&self, is_here: bool) -> impl Iterator<Item = UnitFault> {
         let state = match self.load.clone() {
             Load::Masked { is_runtime } => Some(UnitFault::Masked { is_runtime }),
@@ -201,6 +202,7 @@ impl UnitFacts {
 }
 
 impl MountFacts {
+    /// The faults of this mount point. `is_here` says that the service is on this host, so its volume may be mounted.
     fn faults(&self, is_here: bool) -> impl Iterator<Item = MountFault> {
         let faults = [
             self.mounted

@@ -9,6 +9,10 @@
 //!
 //! The record is updated after each transfer of the definition, and after each *probe*, in which the daemon checks what
 //! this host has at those places.
+//!
+//! A probe yields a [`Supply`] for each place: `Present` on a local disk, `Remote` on a file server, or `Lacking`,
+//! where `Silent` means that the filesystem hangs. A *start hook* is an administrator's libvirt hook that runs before
+//! the guest starts.
 
 use std::collections::BTreeMap;
 
@@ -100,7 +104,8 @@ pub fn owners_after_transfer(
     kept.chain(owned).collect()
 }
 
-/// The places of the stores that `host` has on storage of its own. A hook may yet mount a server anywhere.
+/// The places of the stores that `host` has on storage of its own. Empty if it has a start hook, which might mount a
+/// file server over any of them.
 pub fn local_stores(guest: &Guest, host: &Host) -> Vec<String> {
     let is_local = |store: &&Store| {
         let facts = host.facts_behind(store.backing.as_slice());
@@ -149,6 +154,7 @@ pub fn owners_after_probe(
             (guest.live.iter().flat_map(|live| &live.stores)).any(|open| open.place == store.place);
         let may_run_on_peer = residence == Residence::RunsOnPeer
             || residence == Residence::OnPeer && guest.is_allowed(&store.place);
+        // The first rule that applies wins. `is_open`: the guest runs on this host, and has the store open.
         let owner = match before.get(&store.place) {
             Some(Owner::PeersDisk) if !is_open => Some(Owner::PeersDisk),
             _ if is(Supply::Remote) => Some(Owner::Server),
@@ -156,6 +162,7 @@ pub fn owners_after_probe(
             _ if is_open => Some(Owner::Here),
             // The administrator's hook may mount the server only while the guest runs.
             Some(Owner::Server) if host.has_start_hook => Some(Owner::Server),
+            // This host's data become stale once the guest may write to the peer's copy.
             Some(Owner::Here) if !may_run_on_peer => Some(Owner::Here),
             // This includes the empty mount point of a server that is not mounted.
             Some(_) => Some(Owner::Elsewhere),

@@ -54,10 +54,12 @@ fn excludes(one: &TaskKind, other: &TaskKind) -> bool {
     if pair == [&TaskKind::Set; 2] || pair == [&TaskKind::ReplaceNode; 2] {
         return true;
     }
-    // There is one scratch resource.
+    // `qualify` tests the cluster on a scratch resource, of which there is only one.
     if pair == [&TaskKind::Qualify; 2] {
         return true;
     }
+    // The pair is sorted in the order of `Access`. `Layout` and `Write` exclude every class but `None`, except that
+    // a write may run beside `Files`. The remaining classes do not conflict.
     let (one, other) = (access(one), access(other));
     match (one.min(other), one.max(other)) {
         (_, None) | (Write, Files) => false,
@@ -83,12 +85,12 @@ pub(crate) fn conflicts(one: &TaskRecord, other: &TaskRecord) -> bool {
         && !one.subject.is_empty()
         && one.subject == other.subject;
     // The recovery of a guest that was left paused does not wait for a backup to end.
-    let unpauses = |operation: &TaskRecord, beside: &TaskRecord| {
+    let is_recovery_beside_reader = |operation: &TaskRecord, beside: &TaskRecord| {
         operation.is_recovery && is_of_guest(operation) && access(&beside.kind) == Access::Read
     };
     !is_same_process
-        && !unpauses(one, other)
-        && !unpauses(other, one)
+        && !is_recovery_beside_reader(one, other)
+        && !is_recovery_beside_reader(other, one)
         && (one.concerns(&other.resource) || is_same_guest)
         && excludes(&one.kind, &other.kind)
 }
@@ -101,7 +103,8 @@ pub fn is_freezing(operation: &TaskRecord) -> bool {
         .any(|undo| undo.action == UndoAction::Thaw)
 }
 
-/// The scratch resource that a `qualify` on either host has yet to remove. A user's resource with that name is none.
+/// The scratch resource that a `qualify` on either host has yet to remove. It is found by the task's pending clean-up,
+/// so that a user's resource of the same name is not mistaken for it.
 pub fn scratch_resource(records: &[TaskRecord]) -> Option<&str> {
     let owes_removal = |it: &&TaskRecord| it.kind == TaskKind::Qualify && !it.undo.is_empty();
     (records.iter().find(owes_removal)).map(|record| record.resource.as_str())
@@ -121,6 +124,7 @@ pub fn is_half_done(operation: &TaskRecord) -> bool {
 pub fn is_midway(operation: &TaskRecord) -> bool {
     // A restore may have created its resource, but not yet marked the volumes as incomplete.
     let may_leave_blank = operation.kind == TaskKind::Restore && operation.incomplete.is_empty();
+    // An operation that has recorded neither a step nor data has changed nothing yet.
     (operation.is_running() || operation.is_interrupted())
         && (access(&operation.kind) == Access::Layout || may_leave_blank)
         && (operation.step.is_some() || !operation.data.is_empty())

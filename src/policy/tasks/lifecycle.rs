@@ -7,6 +7,9 @@
 //! clean-up, such as thawing a guest. Records without such state are only history, which is bounded.
 //!
 //! The list has the records of both nodes, in the order in which this node learned of them.
+//!
+//! A record's `data` is what the command has saved in order to resume. A task *resumes* an earlier one if it repeats
+//! the same work, and *needs recovery* while clean-up or incomplete volumes are pending.
 
 use twinblk_api::{TaskChange, TaskKind, TaskRecord, TaskState, UndoAction};
 
@@ -43,7 +46,7 @@ pub fn apply(records: &mut Vec<TaskRecord>, id: &str, change: &TaskChange, unix_
             .iter_mut()
             .for_each(|earlier| take_over(&mut own, earlier)),
         TaskChange::Step(step) => (own.step, own.progress) = (Some(step.clone()), None),
-        // A copy that has stopped gets no new mean rate.
+        // Ignore a report without new bytes, which would only change the mean rate.
         TaskChange::Progress(new)
             if own.progress.is_some_and(|old| {
                 (old.done_bytes, old.total_bytes) == (new.done_bytes, new.total_bytes)
@@ -52,6 +55,7 @@ pub fn apply(records: &mut Vec<TaskRecord>, id: &str, change: &TaskChange, unix_
         TaskChange::Data(data) => own.data.clone_from(data),
         TaskChange::Undo(undo) => own.undo.clone_from(undo),
         TaskChange::Incomplete(volumes) => {
+            // This record takes over the lock on the volumes from all earlier ones.
             complete(records, &own.resource);
             own.incomplete.clone_from(volumes);
         }
@@ -123,9 +127,9 @@ pub fn finish(record: &mut TaskRecord, unix_millis: Option<u64>) {
     // An operator who has not seen `volume add --size` end repeats it, and must not get a second volume. So the record
     // keeps its data for the repetition. A failed `--attach` is the exception: its error has already told the
     // operator to continue with a command that names the volume.
-    let was_told =
+    let has_error_named_volume =
         record.error.take().is_some() && record.command.iter().any(|word| word == "--attach");
-    if was_told || !matches!(record.kind, VolumeAdd | ReplaceDisk | Remove) {
+    if has_error_named_volume || !matches!(record.kind, VolumeAdd | ReplaceDisk | Remove) {
         record.data.clear();
     }
     (record.state, record.ended_unix_millis) = (TaskState::Done, unix_millis);

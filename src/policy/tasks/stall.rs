@@ -110,6 +110,7 @@ impl StallTimer {
     }
 }
 
+/// Whether the task has shown a sign of life between two samples: a report, a working child, or an active main thread.
 fn makes_progress(old: &Signs, new: &Signs, elapsed: Duration) -> bool {
     let grows = |old: u64, new: u64, per_second: u64| {
         new.saturating_sub(old) >= per_second * elapsed.as_secs()

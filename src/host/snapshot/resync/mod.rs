@@ -1,6 +1,9 @@
-//! Snapshots of a replica's logical volumes from before a resync: the way back if its source is lost.
+//! Takes, inspects and removes LVM snapshots of a resync target's volumes, like DRBD's `before-resync-target` handler.
 //!
-//! The daemon knows whether they are of a consistent replica: it records that before the first block is copied.
+//! A replica is inconsistent during a resync. If the source is lost, merging the snapshots restores the earlier data.
+//! The daemon knows whether that data is consistent: it records this before the first block is copied. An `Origin` is
+//! what `lvs` says about one volume and its snapshot. A volume's *merge tag* is an LVM tag which shows that a merge was
+//! requested, since the snapshot disappears when the merge ends.
 
 pub mod merge;
 mod origin;
@@ -56,7 +59,7 @@ pub fn health(volumes: &[Volume]) -> Result<Health, SnapshotError> {
         let origin = Origin::read(volume)?;
         match origin.snapshot {
             State::Valid | State::Merging => {}
-            // The other volumes may still have to be merged.
+            // This volume is merged already, which has consumed its snapshot. The others may still have to be merged.
             State::Absent if origin.is_merge_tagged => {}
             State::Overflowed => return Ok(Health::Overflowed),
             State::Absent | State::Foreign => return Ok(Health::Missing),
@@ -98,12 +101,14 @@ pub fn remove_all(volumes: &[Volume]) -> Result<(), SnapshotError> {
     Ok(())
 }
 
-fn space_for(volume: &Volume, found: &Origin, copied: u64) -> Result<SnapshotSpace, SnapshotError> {
-    let (origin, needed, free) = (volume.clone(), copied.min(found.size), found.free);
-    match found.pool {
+/// Chooses a thin or a thick snapshot of `volume` for a resync of `copied` bytes. Fails if its pool or group is too
+/// small.
+fn space_for(volume: &Volume, state: &Origin, copied: u64) -> Result<SnapshotSpace, SnapshotError> {
+    let (origin, needed, free) = (volume.clone(), copied.min(state.size), state.free);
+    match state.pool {
         Some(pool) if fits_in(pool, needed) => Ok(SnapshotSpace::ThinPool),
         Some(Pool { free, .. }) => Err(SnapshotError::PoolTooSmall { origin, free }),
-        None => match room_for(found.size, copied, free, found.extent) {
+        None => match room_for(state.size, copied, free, state.extent) {
             Some(bytes) => Ok(SnapshotSpace::Thick {
                 bytes,
                 chunk_kib: Some(CHUNK_KIB),

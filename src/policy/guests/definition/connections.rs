@@ -104,6 +104,7 @@ impl VhostUse {
     }
 }
 
+/// Describes a `<source>` element, if it belongs to a disk and names an NBD export or a vhost-user socket of twinblk.
 fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {
     let disk = source.ancestors().find(|node| is(*node, "disk"))?;
     let Source::Export { name, socket } = Source::of(source)? else {
@@ -121,7 +122,7 @@ fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {
             pauses: [writes, policy("rerror_policy").or(writes)] == [Some("stop"); 2],
         },
     };
-    // That of a backing image is in its `<backingStore>`.
+    // A backing image has its index on the enclosing `<backingStore>`.
     let index = (source.attribute("index")).or_else(|| source.parent()?.attribute("index"));
     Some(Connection {
         index: index.and_then(|index| index.parse().ok()),

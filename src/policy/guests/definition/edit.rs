@@ -81,15 +81,15 @@ pub fn with_volume_path(domain: &str, target: &str, path: &str, is_device: bool)
 
 /// The domain without the `<encryption>` of the disk `target`; `None` if it has no such disk.
 pub fn without_encryption(domain: &str, target: &str) -> Option<String> {
-    without(domain, target, "encryption")
+    without_disk_element(domain, target, "encryption")
 }
 
 /// The domain without the `<address>` of the disk `target`, so that libvirt assigns one; `None` if it has no such disk.
 pub fn without_address(domain: &str, target: &str) -> Option<String> {
-    without(domain, target, "address")
+    without_disk_element(domain, target, "address")
 }
 
-fn without(domain: &str, target: &str, element: &str) -> Option<String> {
+fn without_disk_element(domain: &str, target: &str, element: &str) -> Option<String> {
     edited(domain, |tree| {
         let elements = tree
             .disk(target)?
@@ -176,15 +176,16 @@ pub(super) fn edited(
 ) -> Option<String> {
     let mut edits = read(domain, find).ok()??;
     edits.sort_by_key(|(range, _)| (range.start, range.end));
-    let (mut text, mut done) = (String::new(), 0);
+    let (mut text, mut copied_to) = (String::new(), 0);
     for (range, new) in edits {
-        text += domain.get(done..range.start)?;
+        text += domain.get(copied_to..range.start)?;
         text += &new;
-        done = range.end;
+        copied_to = range.end;
     }
-    Some(text + domain.get(done..)?)
+    Some(text + domain.get(copied_to..)?)
 }
 
+/// The edits that give `disk` the type, driver and source of `backing`, and remove what belonged to its old source.
 fn backing_edits<'a>(tree: &Tree<'a>, disk: Node<'a, 'a>, backing: &Backing) -> Option<Vec<Edit>> {
     let mut edits = vec![set_attribute(tree, disk, "type", backing.kind)];
     let first = tree.locate(disk.first_element_child()?.range()).start;

@@ -106,6 +106,7 @@ impl Inventory {
         self.requirements.extend(new);
     }
 
+    /// Records the machine type, firmware and CPU model that a host must offer.
     fn add_platform(&mut self, domain: Node<'_, '_>) {
         let platform = Platform {
             virt_type: value_at(domain, &[], "type"),
@@ -122,7 +123,7 @@ impl Inventory {
         };
         let mode = cpu.attribute("mode").unwrap_or("custom");
         self.passes_host_cpu = matches!(mode, "host-passthrough" | "maximum");
-        // libvirt starts such a guest without the features that the host lacks.
+        // With `check='none'`, libvirt starts the guest without the features that the host lacks.
         let is_checked = cpu.attribute("check") != Some("none");
         if mode == "custom" && is_checked && child(cpu, "model").is_some() {
             let element = cpu.document().input_text()[cpu.range()].to_owned();
@@ -130,6 +131,7 @@ impl Inventory {
         }
     }
 
+    /// Records one child of `<devices>` as a disk, a requirement or a host-bound device.
     fn add_device(&mut self, device: Node<'_, '_>) {
         let name = device.tag_name().name();
         let kind = device.attribute("type").unwrap_or_default();
@@ -167,6 +169,7 @@ impl Inventory {
         self.local_devices.push(device);
     }
 
+    /// Records a writable disk. A passed-through LUN counts as hardware, and read-only media are skipped.
     fn add_disk(&mut self, disk: Node<'_, '_>) {
         let has = |name| child(disk, name).is_some();
         let target = target_of(disk).unwrap_or_default().to_owned();

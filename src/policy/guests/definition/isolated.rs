@@ -109,6 +109,8 @@ impl Isolation {
     }
 }
 
+/// Builds the copy's XML. Each method returns the XML for one element of the original, or `None` to leave it out, and
+/// records the differences in `result`.
 struct Builder<'a> {
     isolation: &'a Isolation,
     locate: &'a dyn Fn(&Source) -> Option<(u16, String)>,
@@ -152,6 +154,8 @@ impl Builder<'_> {
         })
     }
 
+    /// Rebuilds `<os>` with read-only firmware and the copy's own UEFI variables, and records the host files that it
+    /// names.
     fn os(&mut self, os: Node<'_, '_>) -> String {
         let files =
             os.descendants()
@@ -221,6 +225,7 @@ impl Builder<'_> {
         format!(" machine='{}'", escaped(machine))
     }
 
+    /// Keeps the side of a device that the guest sees, and gives it a backend that the original does not share.
     fn device(&mut self, node: Node<'_, '_>) -> Option<String> {
         let (name, frontend) = (node.tag_name().name(), children(node, FRONTEND));
         let with = |backend: &str| {
@@ -249,6 +254,7 @@ impl Builder<'_> {
                 "<backend{}/>",
                 attributes(child(node, "backend")?, "persistent_state")
             )),
+            // Only the first display is kept, as VNC on a private socket.
             ("graphics", _)
                 if node
                     .prev_siblings()
@@ -263,6 +269,7 @@ impl Builder<'_> {
         })
     }
 
+    /// Points a disk at the copy's file. `None` if the disk is not a replicated volume.
     fn disk(&mut self, disk: Node<'_, '_>) -> Option<String> {
         let source = child(disk, "source")?;
         let (volume, file) = (self.locate)(&Source::of(source)?)?;
@@ -351,6 +358,7 @@ fn text(node: Node<'_, '_>) -> String {
     escaped(node.text().unwrap_or_default().trim())
 }
 
+/// Serializes `node` with its descendants. `depth` is the recursion depth, and 0 in the first call.
 fn copy(node: Node<'_, '_>, depth: usize) -> String {
     let name = node.tag_name().name();
     // libvirt refuses a UUID in SMBIOS that is not the domain's.

@@ -237,6 +237,7 @@ impl Footprint {
         read(domain, |tree| {
             footprint.is_active =
                 child(tree.top, "domain").is_some_and(|root| root.has_attribute("id"));
+            // Elements that begin before this offset are descendants of a skipped element.
             let mut skipped_end = 0;
             for element in tree.all_elements() {
                 if element.range().start >= skipped_end && !footprint.visit(element, memory_bytes) {
@@ -247,12 +248,13 @@ impl Footprint {
         Ok(footprint)
     }
 
+    /// Adds a need, unless it is listed already.
     fn need(&mut self, need: Option<Need>) {
         let new = need.filter(|need| !self.needs.contains(need));
         self.needs.extend(new);
     }
 
-    /// Equal amounts of huge pages add up, whereas one mount serves all.
+    /// Adds the needs for huge pages. Equal amounts are all kept, since they add up; a mount is listed once.
     fn add_pages(&mut self, needs: Vec<Need>) {
         for need in needs {
             match need {
@@ -424,7 +426,7 @@ impl Footprint {
             target: target_of(disk).unwrap_or_default().to_owned(),
             place: place_in(source),
             export,
-            // That is how a LUN of a SAN is declared. A shareable file may well be local.
+            // A SAN LUN is declared as a shareable block device. A shareable file may well be local.
             is_shared: is_remote || has("shareable") && disk.attribute("type") == Some("block"),
             backing: match source.and_then(Source::of) {
                 Some(Source::Path(path)) => Some(Need::Path(path)),
@@ -487,6 +489,7 @@ pub fn id_set(text: &str) -> Option<BTreeSet<u32>> {
 /// The host interfaces that a libvirt network requires, from the network's XML.
 pub fn network_needs(network: &str) -> Vec<Need> {
     let interfaces = read(network, |tree| {
+        // In bridge mode the host provides the bridge. In other modes libvirt creates it.
         let is_hosts = tree
             .elements("forward")
             .any(|forward| forward.attribute("mode") == Some("bridge"));

@@ -101,14 +101,16 @@ impl Device {
         }
     }
 
+    /// Classifies the queue settings of this device's `element`. A vhost-user disk counts as short only by its socket.
     fn queue<'a>(self, element: Node<'a, 'a>) -> Queue {
-        let ([(name, short), (other, ours)], _) = self.settings();
+        let ([(name, short), (other, short_value)], _) = self.settings();
         let socket = value_in(element, "source", "path").unwrap_or_default();
         match value_in(element, "driver", name) {
             _ if socket.ends_with(SHORT_SOCKET_SUFFIX) => Queue::Short,
             Some(length) if length == short && self != Self::VhostUser => Queue::Short,
             Some(MEDIUM_LEN)
-                if self == Self::Virtio && value_in(element, "driver", other) == Some(ours) =>
+                if self == Self::Virtio
+                    && value_in(element, "driver", other) == Some(short_value) =>
             {
                 Queue::Medium
             }
@@ -142,7 +144,7 @@ fn system_id<'a>(tree: &Tree<'a>) -> Option<&'a str> {
 /// virtio disk over NBD in a guest whose operating system is unknown and that has no such short queue yet. A fragment
 /// of disks without a `<domain>` gets the short queue, since the administrator tries it at once.
 pub fn safe_queue(domain: &str, target: &str) -> Queue {
-    let is_unproven = |tree: &Tree<'_>| {
+    let may_refuse_short_queue = |tree: &Tree<'_>| {
         let is_short = |disk| {
             Device::Virtio.queue(disk) == Queue::Short && value_in(disk, "source", "path").is_none()
         };
@@ -151,7 +153,7 @@ pub fn safe_queue(domain: &str, target: &str) -> Queue {
             && system_id(tree).is_none()
             && !tree.elements("disk").any(is_short)
     };
-    match read(domain, is_unproven) {
+    match read(domain, may_refuse_short_queue) {
         Ok(false) => Queue::Short,
         _ => Queue::Medium,
     }
@@ -179,6 +181,8 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
         let is_not_linux =
             system_id(tree).is_some_and(is_other) || tree.elements("hyperv").next().is_some();
         let socket = value_in(element, "source", "path").unwrap_or_default();
+        // A SCSI controller's limits apply to all of its devices. Find those that are not replicated, and would be
+        // slowed down for nothing.
         let disks = tree.elements("disk").filter(|disk| {
             let source = child(*disk, "source").and_then(Source::of);
             value_in(*disk, "target", "bus") == Some("scsi")
@@ -206,6 +210,7 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
 /// The domain with this queue for the disk `target`; `None` if its bus has no such setting. Only the length replaces a
 /// value of the administrator.
 pub fn with_queue(domain: &str, target: &str, queue: Queue) -> Option<String> {
+    // The first pass only makes sure that the device has a `<driver>` element.
     let domain = edited(domain, |tree| {
         let (_, element) = Device::of(tree, target)?;
         let first = tree.locate(element.first_element_child()?.range()).start;
@@ -216,7 +221,7 @@ pub fn with_queue(domain: &str, target: &str, queue: Queue) -> Option<String> {
     })?;
     edited(&domain, |tree| {
         let (device, element) = Device::of(tree, target)?;
-        let ([(length, short), (other, ours)], default) = device.settings();
+        let ([(length, short), (other, short_value)], default) = device.settings();
         let driver = child(element, "driver")?;
         let set = |name, value| Some(set_attribute(tree, driver, name, value));
         let remove = |name| {
@@ -231,9 +236,12 @@ pub fn with_queue(domain: &str, target: &str, queue: Queue) -> Option<String> {
         };
         let other = match (queue.is_shortened(), driver.attribute(other)) {
             // Each of several I/O threads needs a queue.
-            (true, None) if child(driver, "iothreads").is_none() => set(other, ours),
+            (true, None) if child(driver, "iothreads").is_none() => set(other, short_value),
             (true, _) => None,
-            (_, old) if old == Some(ours) && device.queue(element).is_shortened() => remove(other),
+            // When a short queue is undone, also remove the second attribute that came with it.
+            (_, old) if old == Some(short_value) && device.queue(element).is_shortened() => {
+                remove(other)
+            }
             _ => None,
         };
         let socket = child(element, "source").and_then(|source| {

@@ -126,6 +126,7 @@ pub fn nvram_template(domain: &str) -> Option<String> {
     read(domain, template).ok()?
 }
 
+/// The path of the UEFI variables of the domain `name`; `None` for BIOS and for stateless firmware.
 fn nvram_of(os: Node<'_, '_>, name: &str) -> Result<Option<String>, UnsupportedState> {
     if let Some(varstore) = child(os, "varstore") {
         let written = varstore.attribute("path").map(str::to_owned);
@@ -163,6 +164,7 @@ fn check_overwritable(path: String) -> Result<String, UnsupportedState> {
     }
 }
 
+/// The path of the state file of a TPM that libvirt emulates, in its default directory.
 fn tpm_of(device: Node<'_, '_>, uuid: &str) -> Result<String, UnsupportedState> {
     let backend =
         child(device, "backend").filter(|backend| backend.attribute("type") == Some("emulator"));

@@ -131,6 +131,7 @@ pub(super) fn read<T>(text: &str, reader: impl FnOnce(&Tree<'_>) -> T) -> Result
     }
 }
 
+/// Rejects a text that would cost the parser too much time or memory. It scans the raw text, so it may overestimate.
 fn check_size(text: &str) -> Result<(), XmlError> {
     if text.len() > LEN_MAX {
         return Err(XmlError::TooLong);

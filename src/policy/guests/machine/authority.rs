@@ -93,6 +93,8 @@ impl Authority {
         } else if self.is_past_kill_deadline(now) {
             self.missed_kill_deadline_at = Some(now);
         }
+        // Remember the first lease that expired during a freeze, so that later leases cannot extend the freeze limit
+        // unless the node serves again.
         self.frozen_since = match self.is_serving(now) {
             true => None,
             false => self.frozen_since.or(activation
@@ -128,15 +130,16 @@ impl Authority {
         self.frozen_since.take().is_some()
     }
 
-    /// Whether the guest may outlive its lease, because it cannot run.
+    /// Whether the kill at the end of the lease is postponed, because the guardian has confirmed the freeze and a
+    /// freeze limit is configured.
     pub(super) fn is_spared(&self) -> bool {
         self.is_freeze_confirmed && !self.freeze_limit.is_zero()
     }
 
-    /// Why a guest that is past its kill deadline ends.
+    /// The cause to report for a guest that is killed after its lease: the expired lease itself, or the freeze limit.
     pub(super) fn lease_kill(&self, now: Instant) -> Kill {
         let was_spared = self.is_spared() || self.frozen_since.is_some();
-        match was_spared && self.limit_at().is_some_and(|at| now >= at) {
+        match was_spared && self.freeze_limit_end().is_some_and(|at| now >= at) {
             true => Kill::FreezeLimit,
             false => Kill::LeaseOver,
         }
@@ -223,18 +226,21 @@ impl Authority {
             .is_some_and(|at| end.since(at) < KILL_DURATION_MAX)
     }
 
+    /// Whether the guest must be frozen now. After a confirmed freeze it stays so until this node serves I/O again.
     pub(super) fn must_freeze(&self, now: Instant) -> bool {
         self.freeze_at().is_some_and(|at| now >= at) || self.is_spared() && !self.is_serving(now)
     }
 
+    /// When the guest must be killed: shortly after its lease or, while it is safely frozen, at the freeze limit.
+    /// `None` without a lease.
     fn kill_at(&self) -> Option<Instant> {
         match self.is_spared() {
-            true => self.limit_at(),
+            true => self.freeze_limit_end(),
             false => self.lease_end.map(|at| at.plus(self.timing.kill_after)),
         }
     }
 
-    fn limit_at(&self) -> Option<Instant> {
+    fn freeze_limit_end(&self) -> Option<Instant> {
         let since = self.frozen_since.or(self.lease_end)?;
         Some(since.plus(self.freeze_limit.max(self.timing.kill_after)))
     }

@@ -103,6 +103,7 @@ pub(super) struct Downtime {
 }
 
 impl Downtime {
+    /// Restores the fields that the previous daemon process saved.
     pub(super) fn recall(&mut self, memo: &Memo) {
         self.switched_off = memo.by_hand;
         self.under_repair = memo.in_hand;
@@ -130,7 +131,7 @@ impl Downtime {
         has_stop: bool,
         was_given_up: bool,
     ) {
-        // A command had stopped the guest: one that then failed, or `twinadm secondary`. A guest whose start had been
+        // Whether a command has stopped the guest, such as a failed move or `twinadm secondary`. A guest whose start had been
         // given up was not running, so the command did not stop it.
         let was_stopped = (has_stop || self.stopped_on_request) && !self.ended && !was_given_up;
         if change != PrimaryChange::None {
@@ -213,7 +214,7 @@ impl Downtime {
         }
     }
 
-    /// Whether it was asked to shut down so recently that this is why it ends now.
+    /// Whether the guest was asked to shut down so recently that an exit now counts as its response.
     pub(super) fn was_asked(&self, now: Instant, standby: bool) -> bool {
         let within = match standby {
             true => LATE_SHUTDOWN_WINDOW_IN_STANDBY,
@@ -252,14 +253,16 @@ impl Downtime {
         authority: &Authority,
     ) -> bool {
         // A hypervisor that has not noticed yet is asked again, and so is one that does not answer.
-        let is_noticed = |since: &mut Instant| match domain {
+        let is_answer_final = |since: &mut Instant| match domain {
             Ok(state) => matches!(state, DomainState::Off(_)),
             Err(_) => now.since(*since) >= EXIT_REASON_TIMEOUT,
         };
-        let Some(since) = self.unexplained_since.take_if(is_noticed) else {
+        let Some(since) = self.unexplained_since.take_if(is_answer_final) else {
             return false;
         };
         let was_asked = self.late.take().is_some();
+        // An exit is no crash if twinblk's migration, a shutdown request, an operator, or a kill for an expired lease
+        // has caused it.
         match domain {
             Ok(DomainState::Off(how)) if migration.caused_exit(*how) => self.ended = false,
             Ok(DomainState::Off(Ended::ByHand)) if was_asked => {

@@ -75,15 +75,15 @@ impl Guest {
     pub fn stays_off(&self) -> Option<Exit> {
         // `Self::state` is of no use here: a backup changes the state for a while, which must not end the warning.
         let frozen = self.conditions.automation_frozen;
-        let waits = match (&self.process, self.downtime.manual_start_state(frozen)) {
+        let needs_operator = match (&self.process, self.downtime.manual_start_state(frozen)) {
             (Some(_), _) => self.is_preserved_after_crash(),
             (None, Some(state)) => matches!(state, State::OffByHand | State::Ended),
             (None, None) => !self.is_started_here(),
         };
-        let is_commanded = !matches!(self.conditions.hold, Hold::None | Hold::SwitchedOff);
-        let is_ours = self.authority.is_primary() && !is_commanded;
+        let is_held_by_command = !matches!(self.conditions.hold, Hold::None | Hold::SwitchedOff);
+        let is_ours = self.authority.is_primary() && !is_held_by_command;
         let exit = self.exits.unacknowledged();
-        exit.filter(|_| is_ours && waits && self.starts.blocked().is_none())
+        exit.filter(|_| is_ours && needs_operator && self.starts.blocked().is_none())
     }
 }
 
@@ -102,6 +102,8 @@ pub(super) fn alive(guest: &Guest) -> Option<Alive> {
         (guest.downtime.was_asked(now, conditions.standby)).then_some(Exit::Late)
     };
     let has_panicked = process.condition(now) == Some(Condition::Crashed);
+    // A paused process that twinblk did not create may be a tool's QEMU that only copies disks. One from before this
+    // daemon process (activation 0) is assumed to be the guest.
     let is_paused = matches!(process.domain_state(), DomainState::Paused(_));
     Some(Alive {
         id: process.id(),
@@ -138,12 +140,12 @@ pub(super) fn kill_cause(guest: &Guest, process: &Process, why: KillReason) -> K
 /// Whether `restart = "always"` calls for a start now. A node in standby may be shutting down, and all guests with it.
 pub(super) fn must_restart(guest: &Guest) -> bool {
     let conditions = &guest.conditions;
-    let is_free = conditions.hold == Hold::None && guest.stopping.stop() == Stop::No;
+    let is_not_kept_off = conditions.hold == Hold::None && guest.stopping.stop() == Stop::No;
     let is_automatic = !conditions.automation_frozen && !conditions.standby;
     conditions.restart == Restart::Always
         && guest.exits.unacknowledged().is_some()
         && guest.settings.starts
         && guest.authority.is_primary()
-        && is_free
+        && is_not_kept_off
         && is_automatic
 }

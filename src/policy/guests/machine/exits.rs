@@ -78,14 +78,15 @@ impl Exits {
         self.memo
     }
 
-    /// Follows the process while it exists.
+    /// Updates the record from a process that exists. A new process ends the watch of its predecessor. A kernel panic
+    /// of the guest is reported once.
     pub(super) fn note_alive(&mut self, alive: Alive) {
         let before = self.memo.watched.filter(|it| it.id() == alive.id);
         if before.is_none() {
-            self.conclude(self.presumed());
+            self.end_watch(self.presumed_exit());
             self.memo.last = None;
         }
-        // The source of a migration may outlast the command, while it frees its memory.
+        // Keep expecting `Migrated` while the source process frees its memory, which may outlast the move command.
         let migrated = before.and_then(|it| it.expected);
         let migrated = migrated.filter(|it| *it == Exit::Migrated && !alive.runs);
         let had_known_panic = before.is_some_and(|it| it.has_known_panic);
@@ -141,13 +142,14 @@ impl Exits {
         if let Some(kill) = kill {
             self.note_kill(kill);
         }
+        // The cause is known without the hypervisor: a recorded kill or panic, or else the pending stop request.
         if self.memo.last.is_some() || watched.expected == Some(Exit::Requested) {
-            self.conclude(Some(Exit::Requested));
+            self.end_watch(Some(Exit::Requested));
         }
     }
 
-    /// Takes the hypervisor's report on a guest without a process. One that has not noticed the exit yet is asked
-    /// again, and so is one that does not answer.
+    /// Determines the cause of an exit from the hypervisor's report. The watch continues if the hypervisor has not
+    /// noticed the exit yet, or is silent for less than [`EXIT_REASON_TIMEOUT`].
     pub(super) fn explain(&mut self, now: Instant, domain: &Result<DomainState, Fault>) {
         let (Some(watched), Some(since)) = (self.memo.watched, self.gone_since) else {
             return;
@@ -159,21 +161,21 @@ impl Exits {
                 Ended::ByOthers => watched.was_started.then_some(Exit::Destroyed),
                 Ended::Migrated => Some(Exit::Migrated),
                 Ended::Crashed => Some(Exit::Crashed),
-                Ended::Never => self.presumed(),
+                Ended::Never => self.presumed_exit(),
             },
-            Err(_) if now.since(since) >= EXIT_REASON_TIMEOUT => self.presumed(),
+            Err(_) if now.since(since) >= EXIT_REASON_TIMEOUT => self.presumed_exit(),
             Ok(_) | Err(_) => return,
         };
-        self.conclude(exit);
+        self.end_watch(exit);
     }
 
     /// Notes that the process was a start that failed, which is reported as such.
     pub(super) fn note_failed_start(&mut self) {
-        self.conclude(None);
+        self.end_watch(None);
     }
 
     /// How the watched process has ended if the hypervisor does not say.
-    fn presumed(&self) -> Option<Exit> {
+    fn presumed_exit(&self) -> Option<Exit> {
         let watched = self.memo.watched.filter(|it| it.was_started)?;
         Some(watched.expected.unwrap_or(Exit::Unknown))
     }
@@ -183,13 +185,15 @@ impl Exits {
     }
 
     /// Ends the watch. `exit` counts unless a panic or a kill has been recorded.
-    fn conclude(&mut self, exit: Option<Exit>) {
+    fn end_watch(&mut self, exit: Option<Exit>) {
         if let (Some(_), None, Some(exit)) = (self.memo.watched, self.memo.last, exit) {
             self.record(exit);
         }
         (self.memo.watched, self.gone_since) = (None, None);
     }
 
+    /// Stores `exit` as the newest one, and queues it for reporting. An unexpected exit becomes unacknowledged, unless
+    /// a stop was requested anyway.
     fn record(&mut self, exit: Exit) {
         self.memo.last = Some(exit);
         if self.expected() == Some(Exit::Requested) {

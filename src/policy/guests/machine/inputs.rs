@@ -38,6 +38,7 @@ impl Guest {
             hold => hold,
         };
         if hold == Hold::Stopped {
+            // Forget earlier failures. `false`: no start is requested.
             self.starts.reset(false);
         }
     }
@@ -47,10 +48,12 @@ impl Guest {
     pub fn request_start(&mut self) {
         let Some(process) = &self.process else {
             self.downtime.reset();
+            // Forget earlier failures. `true`: start the guest even if automatic starts are off.
             self.starts.reset(true);
             return;
         };
-        // It may still obey a `stop` that has timed out, and is then started again.
+        // The guest may still obey an earlier `stop` that has timed out. Record that request, so that such a late
+        // shutdown is followed by a restart.
         if let Some(asked_at) = process.asked_at() {
             self.downtime.note_shutdown_request(asked_at);
         }
@@ -64,7 +67,8 @@ impl Guest {
         }
     }
 
-    /// Has a paused guest resumed, or a suspended one woken, once. Takes effect with the next [`Guest::handle_role`].
+    /// Requests one attempt to resume a paused guest, or to wake a suspended one. Takes effect with the next
+    /// [`Guest::handle_role`].
     pub fn request_resume(&mut self) {
         let needs = self
             .condition()
@@ -74,7 +78,7 @@ impl Guest {
         }
     }
 
-    /// Has the guest probed at once. Takes effect with the next [`Guest::handle_role`].
+    /// Requests an immediate probe. Takes effect with the next [`Guest::handle_role`].
     pub fn request_probe(&mut self) {
         self.conditions.probe_after = Some(self.orders.last());
         self.probe.schedule_at(self.now);
@@ -133,7 +137,8 @@ impl Guest {
         }
     }
 
-    /// Sets whether the guest that is being migrated here stays paused. Call this before its release.
+    /// Sets whether the guest that is being migrated here stays paused. Call this before the source host permits the
+    /// guest to run here, since it is resumed at that moment.
     pub fn set_arrives_paused(&mut self, arrives_paused: bool) {
         self.migration.set_arrives_paused(arrives_paused);
     }
@@ -149,8 +154,8 @@ impl Guest {
         self.conditions.added_elsewhere = true;
     }
 
-    /// Sets for how long after its lease the guest may stay frozen. It is zero at first, which spares no guest. Takes
-    /// effect with the next [`Guest::handle_role`].
+    /// Sets for how long after its lease the guest may stay frozen instead of being killed. The initial value of zero
+    /// means that it is always killed. Takes effect with the next [`Guest::handle_role`].
     pub fn set_freeze_limit(&mut self, limit: Duration) {
         self.authority.set_freeze_limit(limit);
     }
@@ -161,7 +166,8 @@ impl Guest {
         self.authority.set_freeze_confirmed(is_confirmed);
     }
 
-    /// Whether the guardian may let the process run under the lease of the last [`Guest::handle_role`] (G3).
+    /// Whether the guardian may thaw the process: this node serves with a valid lease, and the process is not being
+    /// killed. Otherwise the peer may have replaced the guest (G3).
     pub fn may_continue(&self) -> bool {
         let is_current = |process: &Process| process.killed().is_none();
         self.authority.is_serving(self.now) && self.process.as_ref().is_some_and(is_current)

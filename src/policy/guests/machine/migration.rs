@@ -115,6 +115,7 @@ impl Migration {
         self.departs = false;
     }
 
+    /// Whether twinblk has begun to migrate the guest away, and has not seen it run here since.
     pub(super) fn departs(&self) -> bool {
         self.departs
     }
@@ -128,7 +129,8 @@ impl Migration {
         self.departs &= !stays;
     }
 
-    /// Whether twinblk's own migration has ended the guest here. It then boots again if its volume stays.
+    /// Whether twinblk's own migration has ended the guest here. If the volume then stays on this node, the guest is
+    /// booted again.
     pub(super) fn caused_exit(&self, how: Ended) -> bool {
         self.departs && how == Ended::Migrated
     }

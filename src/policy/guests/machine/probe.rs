@@ -125,6 +125,7 @@ impl Probe {
         !self.has_probed() || now >= self.next_at
     }
 
+    /// Schedules extra probes after the guest's disk has reconnected, since the guest may have paused on an I/O error.
     pub(super) fn note_reconnect(&mut self) {
         self.extra_probes = PROBES_AFTER_RECONNECT;
     }

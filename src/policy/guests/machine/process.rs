@@ -73,7 +73,7 @@ pub(super) struct Process {
     /// The kernel is ending it.
     is_exiting: bool,
     /// When it was first asked to shut down, and until when it had time for that.
-    asked: Option<(Instant, Instant)>,
+    shutdown_request: Option<(Instant, Instant)>,
     demand: Option<Demand>,
     /// It was created paused, or arrived so, and has never run here: nobody has paused it on purpose.
     fresh: bool,
@@ -113,11 +113,12 @@ impl Process {
             domain_state: assumed,
             probed: DomainStatus::from(assumed).condition,
             is_exiting: false,
-            asked: None,
+            shutdown_request: None,
             demand: None,
             fresh,
             origin,
             guard: Guard::Missing,
+            // A process from before this daemon (activation 0) may have been left frozen.
             frozen: (started_in != Some(0)).then_some(false),
             killed: None,
             pause_until: now,
@@ -184,7 +185,7 @@ impl Process {
     /// The guest's condition; `None` while a start or a migration keeps it paused.
     pub(super) fn condition(&self, now: Instant) -> Option<Condition> {
         use PauseReason::{Migration, Starting};
-        Some(match (self.probed, self.asked) {
+        Some(match (self.probed, self.shutdown_request) {
             _ if self.killed.is_some() || self.has_departed() => Condition::Exiting,
             (Condition::Paused, _) if self.is_incoming() => return None,
             (Condition::Paused, _)
@@ -219,14 +220,17 @@ impl Process {
 
     /// Notes that it is asked to shut down, and has time `until` then.
     pub(super) fn note_asked(&mut self, now: Instant, until: Instant) {
-        if self.asked.is_none_or(|(_, earlier)| earlier != until) {
-            self.asked = Some((now, until));
+        if self
+            .shutdown_request
+            .is_none_or(|(_, earlier)| earlier != until)
+        {
+            self.shutdown_request = Some((now, until));
         }
     }
 
     /// When it was asked to shut down by the latest request.
     pub(super) fn asked_at(&self) -> Option<Instant> {
-        self.asked.map(|(at, _)| at)
+        self.shutdown_request.map(|(at, _)| at)
     }
 
     pub(super) fn demand(&self) -> Option<Demand> {
@@ -263,6 +267,8 @@ impl Process {
         }
     }
 
+    /// Records the hypervisor's state. Any pause of a process that has never run counts as its initial pause, unless an
+    /// I/O error caused it.
     fn set_domain_state(&mut self, domain_state: DomainState) {
         self.fresh &= domain_state != DomainState::Running;
         self.domain_state = match domain_state {
@@ -328,7 +334,7 @@ impl Process {
             // The disk was unavailable, and is served again.
             DomainState::Paused(PauseReason::IoError) => {
                 let (tries, last) = self.io_tries;
-                let is_due = is_demanded || tries == 0 || now >= last.plus(self.io_pause());
+                let is_due = is_demanded || tries == 0 || now >= last.plus(self.io_retry_delay());
                 if is_due {
                     self.io_tries = (tries + 1, now);
                 }
@@ -338,8 +344,8 @@ impl Process {
         }
     }
 
-    /// Notes that the order to resume it has ended. One that `was_lost` on a silent hypervisor says nothing of the
-    /// disk.
+    /// Notes that the order to resume the guest has ended. `was_lost` says that the hypervisor did not answer, so the
+    /// attempt does not count towards the backoff for I/O errors.
     pub(super) fn note_resume(&mut self, now: Instant, was_lost: bool) {
         self.io_tries.0 = self.io_tries.0.saturating_sub(was_lost.into());
         self.demand.take_if(|demand| *demand == Demand::Resume);
@@ -392,7 +398,7 @@ impl Process {
                     fault,
                 },
             },
-            _ if self.fails_again(now) => State::DiskFails {
+            _ if self.has_persistent_io_error(now) => State::DiskFails {
                 astray: disk_mismatch.cloned(),
                 error: self.disk_error.clone(),
             },
@@ -405,13 +411,13 @@ impl Process {
     }
 
     /// How long it is left paused after another disk error.
-    fn io_pause(&self) -> Duration {
+    fn io_retry_delay(&self) -> Duration {
         let doublings = self.io_tries.0.saturating_sub(IO_TRIES);
         IO_PAUSE_MAX.min(RECHECK_INTERVAL * 2_u32.saturating_pow(doublings))
     }
 
     /// Whether its disk keeps returning errors although the resource is served.
-    fn fails_again(&self, now: Instant) -> bool {
+    fn has_persistent_io_error(&self, now: Instant) -> bool {
         let (tries, last) = self.io_tries;
         let has_stopped = self.domain_state == DomainState::Paused(PauseReason::IoError);
         tries >= IO_TRIES && (has_stopped || now.since(last) < IO_RECOVERY_TIME)

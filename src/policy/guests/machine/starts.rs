@@ -60,7 +60,7 @@ impl Starts {
         self.blocked = None;
     }
 
-    /// Forgets all failures, for an operator's command to start or to stop.
+    /// Forgets all failures, for an operator's command. `is_requested` is set for a start, and clear for a stop.
     pub(super) fn reset(&mut self, is_requested: bool) {
         self.begin_activation();
         self.crashes.clear();
@@ -141,6 +141,7 @@ impl Starts {
     /// Notes that the process has exited unexpectedly.
     pub(super) fn note_unexpected_end(&mut self, now: Instant) {
         match self.late_failure.take() {
+            // The process never ran, so this is a failed start. `false`: the hypervisor has answered.
             Some(fault) => self.fail(now, fault, false),
             None => self.note_crash(now),
         }

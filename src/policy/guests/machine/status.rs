@@ -104,8 +104,8 @@ impl Guest {
         }
     }
 
-    /// The state of a guest that only an operator starts, who should first learn if that loses newer data on the other
-    /// host.
+    /// Returns `otherwise` for a guest that only an operator starts, unless the other host has newer unreplicated data.
+    /// The guest is then shown as blocked, so that the operator learns this before starting it.
     fn state_without_newer_data(&self, otherwise: State) -> State {
         match self.probe.disk_mismatch() {
             Some(newer @ Fault::NewerThere(_)) => {
@@ -242,7 +242,7 @@ impl Guest {
     /// Until then, the resource can still move to the peer.
     pub fn went_late(&self) -> bool {
         let is_off = self.process.is_none() && self.settings.starts;
-        // Somebody who uses its volume wants it here.
+        // If a tool uses the volume, or an operator keeps the guest off, the resource must stay here.
         let is_free = !self.downtime.is_used() && !self.needs_manual_start();
         is_off && is_free && self.downtime.late_restart_at().is_some()
     }
@@ -252,7 +252,8 @@ impl Guest {
         let is_meant = match self.exits.last() {
             Some(Exit::Migrated) => false,
             Some(Exit::Destroyed) => true,
-            // It has obeyed a drain that had given up, and follows the next one.
+            // A late response to twinblk's own shutdown request is not deliberate. `false` selects the longer time
+            // window, that of a node which is not in standby.
             _ => !self.downtime.was_asked(self.now, false),
         };
         let would_start = self.settings.starts && self.conditions.hold == Hold::None;
@@ -269,6 +270,7 @@ impl Guest {
         self.process.as_ref().is_some_and(Process::runs)
     }
 
+    /// Whether the guest occupies host memory, is about to, or stays off.
     pub(in crate::guests) fn need(&self) -> MemoryNeed {
         if self.process.is_some() || self.may_have_incoming() {
             return MemoryNeed::Now;
@@ -291,7 +293,7 @@ impl Guest {
     /// Whether it would be started if there were memory for it.
     pub(in crate::guests) fn waits_for_room(&self) -> bool {
         let is_ours = self.authority.is_primary() && self.stopping.stop() == Stop::No;
-        // After any other failure, such as a hypervisor that does not answer, the pause has to be kept.
+        // Free memory ends the backoff only if the last start failed for lack of memory.
         let was_refused = matches!(self.starts.retry(), Some((_, Fault::NoRoom(_))));
         is_ours && was_refused && self.is_tried_on() && self.starts.is_backing_off(self.now)
     }
@@ -300,10 +302,11 @@ impl Guest {
     /// to wait.
     pub fn goes_first(&self) -> bool {
         let is_made = self.is_made();
-        let is_ours = self.authority.is_primary();
+        let is_primary_here = self.authority.is_primary();
         let is_wanted =
             self.settings.starts && !self.needs_manual_start() && self.stopping.stop() == Stop::No;
-        let is_due = is_ours && is_wanted && self.process.is_none() && self.starts.tries() == 0;
+        let is_due =
+            is_primary_here && is_wanted && self.process.is_none() && self.starts.tries() == 0;
         is_due && !self.conditions.waits_for_dependencies && self.now < self.turn_at()
             || (is_made || self.is_created_early()) && self.starts.tries() == 1
     }
@@ -357,7 +360,7 @@ impl Guest {
 
     /// Whether no change is expected, and no decision waits for the next probe.
     pub(super) fn is_settled(&self) -> bool {
-        let lasts = matches!(
+        let is_stable = matches!(
             self.state(),
             State::Running { .. }
                 | State::Paused(PauseReason::Other)
@@ -367,6 +370,6 @@ impl Guest {
                 | State::Left
         );
         let is_expected = self.downtime.is_unexplained() || self.migration.is_receiving();
-        lasts && self.stopping.stop() == Stop::No && !is_expected
+        is_stable && self.stopping.stop() == Stop::No && !is_expected
     }
 }

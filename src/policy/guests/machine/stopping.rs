@@ -65,11 +65,11 @@ pub(super) struct Stopping {
     /// When the guest is asked again within this step.
     repeat_at: Option<Instant>,
     /// How many requests are sent even if little of the step is left: its first one, and two after a resume.
-    owed: u8,
+    guaranteed_requests: u8,
     request: Request,
     failed: bool,
     /// The guest has not been asked yet, because the hypervisor failed to check its storage or to deliver the request.
-    is_obstructed: bool,
+    is_hypervisor_at_fault: bool,
     /// The last order before the stop request, until a later order has probed the guest. The probes of this order and
     /// of earlier ones may be stale.
     unchecked_since: Option<OrderId>,
@@ -82,16 +82,17 @@ impl Default for Stopping {
 }
 
 impl Stopping {
+    /// The initial state of a stop request that begins after the order `last`.
     fn after(last: OrderId) -> Self {
         Self {
             stop: Stop::No,
             step: 0,
             step_deadline: None,
             repeat_at: None,
-            owed: 0,
+            guaranteed_requests: 0,
             request: Request::Unchecked,
             failed: false,
-            is_obstructed: false,
+            is_hypervisor_at_fault: false,
             unchecked_since: Some(last),
         }
     }
@@ -124,7 +125,7 @@ impl Stopping {
     }
 
     pub(super) fn has_hypervisor_failed(&self) -> bool {
-        self.failed && self.is_obstructed
+        self.failed && self.is_hypervisor_at_fault
     }
 
     /// Whether the guest was probed since the last request began.
@@ -154,16 +155,16 @@ impl Stopping {
             true => Request::Delivered,
             false => Request::Unchecked,
         };
-        self.is_obstructed = self.request != Request::Delivered;
+        self.is_hypervisor_at_fault = self.request != Request::Delivered;
         self.repeat_at = Some(now.plus(match delivered {
-            true if self.owed > 0 => WAKE_UP_TIME,
+            true if self.guaranteed_requests > 0 => WAKE_UP_TIME,
             true => SHUTDOWN_REPEAT_INTERVAL,
             false => SHUTDOWN_RETRY_INTERVAL,
         }));
     }
 
     pub(super) fn note_failed_inspection(&mut self) {
-        (self.failed, self.is_obstructed) = (true, true);
+        (self.failed, self.is_hypervisor_at_fault) = (true, true);
     }
 
     pub(super) fn end_step(&mut self, now: Instant) {
@@ -218,10 +219,11 @@ impl Stopping {
         }
     }
 
-    /// Lets the steps pass for a frozen guest, which may still be thawed in time to shut down. Returns whether they
-    /// have come to force.
+    /// Lets the steps time out for a frozen guest, which may still be thawed in time to shut down. Returns whether a
+    /// step that uses force has been reached.
     pub(super) fn must_kill_frozen(&mut self, now: Instant, steps: &[StopStep]) -> bool {
         self.failed |= self.stop == Stop::KeptOff;
+        // A frozen guest counts as halted (`true`), so it gets no shutdown request.
         self.awaits_end()
             && matches!(
                 self.next_step(now, steps, true),
@@ -246,7 +248,8 @@ impl Stopping {
             }
             (Some(StopStep::Shutdown(timeout)), None) => {
                 let deadline = now.plus(*timeout);
-                (self.step_deadline, self.repeat_at, self.owed) = (Some(deadline), Some(now), 1);
+                (self.step_deadline, self.repeat_at, self.guaranteed_requests) =
+                    (Some(deadline), Some(now), 1);
                 self.request_shutdown(now, deadline, is_halted)
             }
             (Some(StopStep::Shutdown(_)), Some(deadline)) if now < deadline => {
@@ -269,6 +272,8 @@ impl Stopping {
         }
     }
 
+    /// Within a shutdown step: resumes a halted guest first, and otherwise sends or repeats the request when that is
+    /// due.
     fn request_shutdown(
         &mut self,
         now: Instant,
@@ -276,14 +281,15 @@ impl Stopping {
         is_halted: bool,
     ) -> Option<Action> {
         if is_halted {
-            (self.repeat_at, self.owed) = (Some(now), 2);
+            (self.repeat_at, self.guaranteed_requests) = (Some(now), 2);
             return Some(Action::Resume);
         }
         // The request is not repeated just before the step ends: a hypervisor that hangs on it would delay the next
         // step.
-        let has_time = self.owed > 0 || deadline.since(now) >= SHUTDOWN_REPEAT_INTERVAL;
+        let has_time =
+            self.guaranteed_requests > 0 || deadline.since(now) >= SHUTDOWN_REPEAT_INTERVAL;
         self.repeat_at.take_if(|at| now >= *at && has_time)?;
-        self.owed = self.owed.saturating_sub(1);
+        self.guaranteed_requests = self.guaranteed_requests.saturating_sub(1);
         Some(Action::Shutdown(deadline))
     }
 }

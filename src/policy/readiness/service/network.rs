@@ -299,7 +299,7 @@ impl Network {
     }
 
     /// Whether `link` ignores a neighbour if the route back to it leads through another device.
-    fn filters(&self, link: &Link) -> bool {
+    fn has_reverse_path_filter(&self, link: &Link) -> bool {
         let (all, own) = (self.all, link.sysctls);
         all.arp_filter != 0 || own.arp_filter != 0 || all.rp_filter.max(own.rp_filter) == 1
     }
@@ -397,6 +397,8 @@ impl Network {
         )
     }
 
+    /// Checks that the host would answer ARP for an IPv4 `address`, with one MAC address only. See `arp_ignore` in the
+    /// kernel's ip-sysctl documentation.
     fn check_arp(&self, address: &FloatingAddress, link: &Link) -> Result<(), AddressFault> {
         let (Cidr { ip, len }, has_mac) = (address.cidr, address.mac.is_some());
         let network = link
@@ -413,6 +415,7 @@ impl Network {
                 2 if is_all && has_mac && len > network.len => {
                     return Err(AddressFault::ArpIgnored { scope, value });
                 }
+                // 8 answers no request. The remaining values above 2 answer for the addresses of other devices, too.
                 8 if is_all || !has_mac => return Err(AddressFault::ArpIgnored { scope, value }),
                 3..=7 | 9.. if has_mac => return Err(AddressFault::ArpFlux { scope, value }),
                 _ => {}
@@ -439,12 +442,13 @@ impl Network {
         Ok(())
     }
 
+    /// Checks that `address` lies in a network that `link` is connected to, as far as the host's own addresses show.
     fn check_network(&self, address: &FloatingAddress, link: &Link) -> Result<(), AddressFault> {
         let Cidr { ip, len } = address.cidr;
         if link.network_of(ip).is_some() {
             return Ok(());
         }
-        let is_numbered = link
+        let has_own_ipv4 = link
             .own_addresses()
             .any(|own| own.ip.is_ipv4() && own.ip != ip);
         // A network may be carved out of a larger one.
@@ -454,9 +458,9 @@ impl Network {
                 .is_some_and(|own| own.len >= len || len == 32)
         };
         match self.siblings(address).find(is_same) {
-            Some(other) => fail_if(is_numbered, AddressFault::OtherNetwork(other.name.clone())),
+            Some(other) => fail_if(has_own_ipv4, AddressFault::OtherNetwork(other.name.clone())),
             None => fail_if(
-                ip.is_ipv4() && len == 32 && !is_numbered,
+                ip.is_ipv4() && len == 32 && !has_own_ipv4,
                 AddressFault::NoNetwork(link.name.clone()),
             ),
         }
@@ -476,18 +480,21 @@ impl Network {
             network.is_none_or(|network| network.len == len && (has_mac || own.is_none()));
         let is_filtered = match has_mac {
             true => self.all.arp_filter != 0,
-            false => self.filters(link) && self.siblings(address).next().is_some(),
+            false => self.has_reverse_path_filter(link) && self.siblings(address).next().is_some(),
         };
         let lacks_route = !has_prefix_route && own.is_none_or(|own| own.len > len);
-        let may_be_lost = self
+        let has_dead_sibling = self
             .siblings(address)
             .any(|other| other.state == LinkState::NoCarrier);
-        let needs_route = ip.is_ipv4() && is_filtered || lacks_route || may_be_lost;
+        // Replies need a route of their own if reverse-path filtering would drop the traffic, if no other route covers
+        // the prefix, or if the kernel could choose an interface in the same network that has no carrier.
+        let needs_route = ip.is_ipv4() && is_filtered || lacks_route || has_dead_sibling;
         let change = match self.holder_of(ip) {
             None => Change::Add,
             Some(holder) => {
                 let at = holder.position_of(ip)?;
                 let assigned = holder.addresses[at];
+                // The floating address precedes the host's own, so the kernel would use it as the source of the host's packets.
                 let is_source =
                     ip.is_ipv4() && own.and_then(|host| holder.position_of(host.ip)) > Some(at);
                 let is_outdated = is_source || assigned.has_prefix_route != has_prefix_route;
@@ -499,7 +506,7 @@ impl Network {
         };
         let rivals = self
             .siblings(address)
-            .filter(|other| has_mac && ip.is_ipv4() && !self.filters(other));
+            .filter(|other| has_mac && ip.is_ipv4() && !self.has_reverse_path_filter(other));
         Some(Plan {
             change,
             has_prefix_route,

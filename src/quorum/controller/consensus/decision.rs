@@ -10,6 +10,9 @@
 //! has accepted it. It is *held* if an operator has stopped the resource, and *lossy* if acknowledged writes may be
 //! missing. An *activation* is the right to serve, which a node gains only by committing a view itself. R8 and the like
 //! cite docs/dev/rules.md.
+//!
+//! [`Rules`] has one switch for each safety rule. All are on in production; tests turn one off to show that it is
+//! needed. To *finish* a view is to propose it again unchanged, because it may or may not be chosen.
 
 use replicator::types::{Activation, CommittedView, Instant, NodeId, View, ViewNumber};
 
@@ -79,21 +82,22 @@ impl Step {
             return Self::Overtaken;
         }
         let own = current.is_some() && current == known.undecided;
-        let newer = known
+        let is_newer_than_active = known
             .active
             .is_some_and(|active| number(current) > active.number);
         match read {
             Read::Chosen(committed) if own => Self::Resolved(committed),
-            // A view that is known to be committed need not be finished, even if these promises alone do not prove that
-            // it is chosen.
+            // Another node's view that is known to be committed need not be finished, even if these promises do not prove
+            // that it is chosen. A newer view ends the activation, unless it is this node's own and keeps it Primary.
             Read::Unfinished(view) if own || known.committed != Some(view) => Self::Finish {
                 view,
                 own,
-                superseded: newer && !(own && view.primary == known.node && !view.held),
+                superseded: is_newer_than_active
+                    && !(own && view.primary == known.node && !view.held),
             },
             _ => Self::Decide {
                 current,
-                superseded: newer,
+                superseded: is_newer_than_active,
             },
         }
     }
@@ -217,6 +221,7 @@ impl Candidate {
     pub fn promotion(&self, view: &View, rules: &Rules) -> Change {
         let facts = &self.facts;
         let replica = facts.replica;
+        // `lost_volatile`: the replica's disk may have lost its write cache, as after a power failure.
         let lossy = facts.lost_volatile && rules.lossy_after_loss;
         if view.primary == self.node {
             // A lossy takeover or a forced promotion may have been committed without activating this node: the other
@@ -233,6 +238,7 @@ impl Candidate {
                 ends_hold: self.ends_hold,
             };
         }
+        // An operator has stopped the resource, so no Primary serves, and this node can claim it without a takeover.
         if view.held {
             return Change::Claim {
                 replica,

@@ -27,9 +27,10 @@ impl Life {
     /// A sentinel for `boot_id`: the replica's disk has failed since, and may have lost its write cache although the
     /// host kept running.
     const CACHE_LOST: u128 = 0;
-    /// The same, if it can have lost no marks.
+    /// Like [`Self::CACHE_LOST`], but only data writes can be lost, and no dirty bits (*marks*) of the bitmap.
     const WRITES_LOST: u128 = u128::MAX;
 
+    /// What the disk may have lost, if `boot_id` is one of the two sentinels.
     fn loss(self) -> Option<CacheLoss> {
         match self.boot_id {
             Self::CACHE_LOST => Some(CacheLoss::WritesAndMarks),
@@ -169,7 +170,7 @@ impl VoterRecord {
         })
     }
 
-    /// Records what the engine reports about this node's replica.
+    /// Records what the replication engine reports about this node's replica.
     pub fn note(&mut self, mark: ReplicaMark) {
         match mark {
             ReplicaMark::Failed => self.replica_failed = true,
@@ -190,6 +191,7 @@ impl VoterRecord {
                 self.written = self.written.max(written);
                 self.opened_in = None;
             }
+            // Store the worse of the earlier loss and this one, as a sentinel in place of the boot id.
             ReplicaMark::LostCache(loss) => {
                 self.opened_in = Some(Life {
                     boot_id: match self.cache_lost().max(Some(loss)) {
@@ -245,6 +247,7 @@ impl VoterRecord {
     }
 }
 
+/// Reads a view, or else checks that its place is filled with zeroes.
 fn optional_view(reader: &mut Reader<'_>, present: bool) -> Result<Option<View>, CodecError> {
     if present {
         return reader.view().map(Some);

@@ -25,6 +25,9 @@
 //! promised a higher round, a lower one cannot be chosen any more. But a view that a round does *not* see may still
 //! be chosen: the third voter may have accepted it, and a later round may finish it. Only a newer committed view
 //! rules that out.
+//!
+//! [`Rules`] has one switch for each safety rule. All are on in production; tests turn one off to show that it is
+//! needed. `rare!` only marks a rare path for the simulator's coverage.
 
 use replicator::types::{Ballot, CommittedView, NodeId, QuorumEvidence, View, VoterId, VoterSet};
 
@@ -67,7 +70,8 @@ impl Acceptor {
     /// Second phase: accepts `view`, unless a higher ballot was promised or the view accepted before is of a later
     /// era.
     pub fn accept(&mut self, ballot: Ballot, view: &View, rules: &Rules) -> VoteResult {
-        // Nodes that have not heard of a view that was forced on one node alone may have the higher ballot.
+        // A forced promotion is accepted by one node alone. Nodes that have not heard of it may hold a higher ballot,
+        // and must not overwrite it with a view of the earlier era.
         let older = self
             .accepted
             .is_some_and(|(_, own)| era(view.number) < era(own.number));
@@ -167,6 +171,7 @@ impl Round {
             // Every voter counts only here, where no view exists yet that could list the voters.
             return (promises().count() >= VoterSet::MAJORITY).then_some(Read::Empty);
         };
+        // A promise counts only if it comes from the store that the view lists. A recreated store has forgotten its votes.
         let counts = |node: &NodeId| {
             self.promises[node.index()].is_some_and(|promise| {
                 !rules.known_voters || view.voters.recognises(*node, promise.voter)

@@ -40,13 +40,15 @@ pub(crate) enum Dependent {
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     record: VoterRecord,
+    /// Counts the changes of `record` since the daemon started.
     version: u64,
-    durable: u64,
+    durable_version: u64,
     /// The outstanding write, and the version that it carries.
     writing: Option<(OpId, u64)>,
     retry_at: Option<Instant>,
     /// Whether the last write that ended has failed.
     failing: bool,
+    /// Each with the version that it waits for.
     dependents: Vec<(u64, Dependent)>,
 }
 
@@ -56,7 +58,7 @@ impl Store {
         Self {
             record,
             version: 0,
-            durable: 0,
+            durable_version: 0,
             writing: None,
             retry_at: None,
             failing: false,
@@ -80,7 +82,7 @@ impl Store {
     }
 
     pub(crate) fn is_durable(&self, version: u64) -> bool {
-        self.durable >= version
+        self.durable_version >= version
     }
 
     /// Holds `dependent` back until `version` is durable.
@@ -109,11 +111,11 @@ impl Store {
 
     /// Takes the dependents whose version is durable. Call it after every change and completion.
     pub(crate) fn take_ready(&mut self) -> Vec<Dependent> {
-        let durable = self.durable;
+        let durable_version = self.durable_version;
         let (ready, waiting) = self
             .dependents
             .drain(..)
-            .partition(|(version, _)| *version <= durable);
+            .partition(|(version, _)| *version <= durable_version);
         self.dependents = waiting;
         ready.into_iter().map(|(_, dependent)| dependent).collect()
     }
@@ -121,7 +123,7 @@ impl Store {
     /// The write to begin now, if any; `op` names it.
     pub(crate) fn next_write(&mut self, now: Instant, op: OpId) -> Option<VoterRecord> {
         let due = self.retry_at.is_none_or(|at| at <= now);
-        if self.writing.is_some() || self.durable >= self.version || !due {
+        if self.writing.is_some() || self.durable_version >= self.version || !due {
             return None;
         }
         self.retry_at = None;
@@ -136,7 +138,7 @@ impl Store {
             return false;
         };
         if ok {
-            self.durable = version;
+            self.durable_version = version;
         } else {
             replicator::rare!("a voter store takes no record");
             self.retry_at = Some(now.plus(RETRY));
@@ -150,7 +152,7 @@ impl Store {
 
     pub(crate) fn check_invariants(&self) {
         let writing = self.writing.map_or(self.version, |(_, version)| version);
-        assert!(self.durable <= writing && writing <= self.version);
+        assert!(self.durable_version <= writing && writing <= self.version);
         assert!(self.dependents.len() <= DEPENDENTS_MAX);
         debug_assert!(
             self.dependents

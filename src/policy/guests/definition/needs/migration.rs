@@ -81,6 +81,7 @@ impl MigrationProfile {
         profile
     }
 
+    /// Records an invariant TSC that blocks migration, and how much of a passed-through processor is hidden.
     fn add_cpu(&mut self, cpu: Node<'_, '_>, has_tsc_frequency: bool) {
         let (disabled, enabled): (Vec<_>, Vec<_>) = (cpu.children())
             .filter(|it| is(*it, "feature"))
@@ -100,6 +101,7 @@ impl MigrationProfile {
         }
     }
 
+    /// Records a device that blocks migration, or that uses virtiofs.
     fn add_device(&mut self, device: Node<'_, '_>) {
         let has = |name| child(device, name).is_some();
         let target = || target_of(device).unwrap_or_default().to_owned();
@@ -131,7 +133,7 @@ fn doubt(element: Node<'_, '_>) -> Option<&'static str> {
             ("hostdev", kind) if kind != Some("usb") => "<hostdev>",
             ("interface", Some("hostdev" | "vdpa" | "vhostuser")) => "<interface>",
             ("disk", Some("vhostvdpa")) => "<disk>",
-            // A writable disk becomes a raw volume.
+            // Only read-only disks keep their format. twinblk converts a writable one to a raw replicated volume.
             ("disk", _) if child(element, "readonly").is_some() => {
                 let format = value_in(element, "driver", "type")?;
                 UNMIGRATABLE_FORMATS
