@@ -108,9 +108,13 @@ pub fn arbitrator_main() -> ExitCode {
     main(Program::Arbitrator, |_| None, arbitrator::run)
 }
 
-/// The `main` of a task for which a daemon, or libvirt's hook, starts this program. No help text names them.
+/// The `main` of a helper process, as which a daemon or libvirt's hook starts this program. These are not in the help
+/// text.
 type Task = fn(&[OsString]) -> ExitCode;
 
+/// The helper process that the first argument selects: the guardian freezes guests whose lease has expired, the warden
+/// feeds the host's watchdog, the keeper runs one service, the probe examines mapped devices, and the last two serve
+/// libvirt's hook.
 fn data_node_task(name: &str) -> Option<Task> {
     match name {
         workloads::guardian::GUARDIAN => Some(workloads::guardian::main),
@@ -158,6 +162,8 @@ fn main(
         }
         Ok(Command::Run(flags)) => match run(&flags) {
             Ok(End::Stopped) => exit::OK,
+            // `reexec`: replace this process, keeping the listening sockets open. `become_again` returns only on
+            // failure.
             Ok(End::Again { program, sockets }) => {
                 let shown = program.display();
                 let complain = |error: &std::io::Error| {

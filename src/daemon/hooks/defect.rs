@@ -2,6 +2,8 @@
 //!
 //! The exit code does not show it: `env` reports a missing interpreter with 127, a shell reports `exit 0\r` with 2, and
 //! a file that the kernel refuses is handed to `/bin/sh`. A hook can also choose each of these codes itself.
+//!
+//! A hook is an administrator's script that the daemon runs on an event. The result here only improves error messages.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -121,7 +123,8 @@ fn programs_in(line: &[u8]) -> Result<Vec<&Path>, Defect> {
     Ok([program].into_iter().chain(interpreter).collect())
 }
 
-/// A script that speaks a network protocol may end some of its lines like that on purpose.
+/// Whether most lines end in CRLF. A few do not count: a script that speaks a network protocol may have them on
+/// purpose.
 fn is_mostly_crlf(text: &[u8]) -> bool {
     let lines = text.split_inclusive(|it| *it == b'\n');
     let lines = lines.filter(|it| it.ends_with(b"\n") && !it.starts_with(b"#!"));

@@ -60,8 +60,8 @@ pub(crate) struct Mapper {
     daemon: Arc<Daemon>,
     publisher: Publisher<subject::Mappings>,
     shards: Arc<Shards>,
-    /// Held while devices or claims change, and never while something waits for I/O on a device. Has the failed
-    /// devices that this process has disconnected.
+    /// Held while devices or claims change, and never while waiting for I/O on a device. The list holds the failed
+    /// devices that this process has already disconnected.
     changing: Guarded<Vec<Device>>,
 }
 
@@ -82,8 +82,9 @@ impl Mapper {
     /// Returns the volume's device, and whether it is new.
     pub(crate) fn map(&self, resource: &str, volume: VolumeId) -> Result<(Device, bool), MapError> {
         let driver = open_driver()?;
-        let is_taken = |it: &MapError| matches!(it, MapError::Refused(DeviceRefusal::Taken(_)));
-        let (device, is_new) = self.retry(is_taken, || {
+        let is_claimed_by_other =
+            |it: &MapError| matches!(it, MapError::Refused(DeviceRefusal::Taken(_)));
+        let (device, is_new) = self.retry(is_claimed_by_other, || {
             self.reconcile();
             let _changing = self.changing.lock();
             match nbd_device::find(self.run_dir(), resource, volume) {
@@ -154,7 +155,8 @@ impl Mapper {
                 }
             }
         }
-        // Whoever has removed a marker may have been killed before the disconnect.
+        // A device counts as failed once its marker file is removed. The process that removed it may have been killed
+        // before disconnecting the device, so do that once.
         disconnected.retain(|it| devices.contains(it));
         for device in failed {
             if !disconnected.contains(device) && device.abort().is_ok() {
@@ -188,7 +190,7 @@ impl Mapper {
         }
     }
 
-    /// On an error neither a claim nor a device is left.
+    /// Claims the volume, and creates its device. On an error neither a claim nor a device is left.
     fn create(&self, driver: &Driver, name: (&str, VolumeId)) -> Result<Device, MapError> {
         let timeout = match self.daemon.config().quorum.on_no_quorum {
             OnNoQuorum::SuspendIo => RECONNECT_TIMEOUT,
@@ -212,8 +214,9 @@ impl Mapper {
         attempt().inspect_err(|_| drop(self.revoke(name)))
     }
 
+    /// Releases the volume's claim, and makes its device fail all requests from now on.
     fn revoke(&self, name @ (resource, volume): (&str, VolumeId)) -> Result<(), MapError> {
-        // First, since the driver waits while a socket is full, and this closes the socket.
+        // Release the claim first: that closes the socket, on which the driver may be blocked because it is full.
         match connection::ask(&self.shards, name, DeviceAction::Release) {
             Ok(_) => self.await_claim(name, false)?,
             // The claim of a resource that is down ends when that comes up without a live device.
@@ -225,6 +228,7 @@ impl Mapper {
         Ok(())
     }
 
+    /// Waits until the board shows the volume as claimed, or with `wanted == false` as not claimed.
     fn await_claim(&self, (resource, volume): (&str, VolumeId), wanted: bool) -> io::Result<()> {
         let id = ResourceId::of_name(resource);
         let shown = self.daemon.wait(Timeout::Thread, |board| {
@@ -234,6 +238,7 @@ impl Mapper {
         shown.ok_or_else(|| io::ErrorKind::TimedOut.into())
     }
 
+    /// Puts the state of all devices on the board, for `status`.
     fn publish(&self) {
         let mut devices = nbd_device::all(self.run_dir());
         // A live device hides one of the same volume that has failed.
@@ -279,11 +284,11 @@ impl Mapper {
 
     fn retry<T>(
         &self,
-        may_pass: impl Fn(&MapError) -> bool,
+        is_transient: impl Fn(&MapError) -> bool,
         attempt: impl Fn() -> Result<T, MapError>,
     ) -> Result<T, MapError> {
         // udev opens a device after each write to it.
-        Wait::new(Timeout::Brief).retry(may_pass, attempt)
+        Wait::new(Timeout::Brief).retry(is_transient, attempt)
     }
 
     fn run_dir(&self) -> &Path {
@@ -311,6 +316,8 @@ pub(crate) fn claims(board: &BoardState) -> Vec<(ResourceId, VolumeId, Volume)> 
     claims.collect()
 }
 
+/// The volume's state as its device sees it. It is `Unknown` while the resource is absent but may return, so that the
+/// device is kept.
 fn state_of(board: &BoardState, id: ResourceId, volume: VolumeId) -> Volume {
     let known = board.resources.get(&id);
     let Some(shard) = known.and_then(|it| it.shard.as_ref()) else {

@@ -29,7 +29,7 @@ use twinblk_os::polling::poll_until;
 /// Most connections of one migration, which `--parallel` multiplies. The peer needs its other slots for commands.
 const STREAMS_MAX: usize = RELAYS_MAX;
 
-/// A target that is starting a QEMU may miss the deadline of a handshake.
+/// Attempts to connect to the peer. A target that is busy starting QEMU may miss the deadline of a handshake.
 const CALLS_MAX: usize = 3;
 
 /// Options of `virsh migrate` that send the memory within libvirt's connection. That is slower, but needs no socket.
@@ -49,6 +49,7 @@ pub(crate) enum TunnelError {
     TooManyStreams,
 }
 
+/// The tunnel of one migration.
 pub(crate) struct Tunnel<'a> {
     pub(crate) daemon: &'a Daemon,
     pub(crate) peers: &'a PeerClient,
@@ -79,6 +80,7 @@ impl Tunnel<'_> {
         migrate: impl FnOnce(&[String]) -> T,
     ) -> Result<(T, Option<TunnelError>), TunnelError> {
         let (entrances, arguments) = self.listen(options)?;
+        // `running` is dropped when `migrate` returns. That makes `stop` readable, which ends all tunnel threads.
         let (stop, running) = io::pipe()?;
         let failure = OnceLock::new();
         let outcome = thread::scope(|scope| {
@@ -93,6 +95,8 @@ impl Tunnel<'_> {
         Ok((outcome, failure.into_inner()))
     }
 
+    /// Creates the local sockets, and returns them with the arguments for `virsh migrate`. Guest memory gets its own
+    /// socket if possible, unless `options` already choose a route for it.
     fn listen(&self, options: &[String]) -> io::Result<(TunnelSockets, Vec<String>)> {
         let libvirt = self
             .daemon
@@ -169,6 +173,7 @@ impl Tunnel<'_> {
         }
     }
 
+    /// Opens one stream to the peer's daemon, retrying while that is unreachable.
     fn open(&self, stream: TunnelStream) -> Result<Wire, TunnelError> {
         let command = Verb::Tunnel {
             resource: self.resource.to_owned(),
@@ -197,6 +202,7 @@ pub(crate) fn is_usable(peers: &PeerClient, resource: &str) -> bool {
     peers.ask(rpc::verb(Verb::TunnelCheck { resource })).is_ok()
 }
 
+/// Whether the client is root or the daemon's own user. Nobody else may reach the peer's libvirt.
 fn is_privileged(client: &UnixStream) -> bool {
     getsockopt(client, sockopt::PeerCredentials)
         .is_ok_and(|it| [0, Uid::effective().as_raw()].contains(&it.uid()))

@@ -41,12 +41,12 @@ const RETRY_MAX: Duration = Duration::from_secs(3600);
 const PAUSE_AFTER_CANCEL: Duration = Duration::from_secs(3600);
 
 /// How long a Primary leaves a backup to a Secondary that reports no failure; at most two intervals of the schedule.
-const STEP_IN_AFTER: Duration = Duration::from_secs(4 * 3600);
+const FALLBACK_AFTER: Duration = Duration::from_secs(4 * 3600);
 
 /// How long a new Primary waits for clients to reconnect.
 const SETTLE_TIME: Duration = Duration::from_secs(120);
 
-/// If any of this changes, a backup is tried again at once.
+/// The conditions under which a backup was tried. If any of them changes, it is tried again at once.
 #[derive(PartialEq)]
 struct Situation {
     plan: BackupPlan,
@@ -54,7 +54,7 @@ struct Situation {
     role: Role,
     view: ViewNumber,
     peer_disk: DiskState,
-    step_in_after: Duration,
+    fallback_after: Duration,
 }
 
 impl Situation {
@@ -76,7 +76,7 @@ pub(crate) struct BackupMonitor {
     live: Arc<Config>,
     /// The whole configuration at that time.
     config: Config,
-    /// Of the resources with a pending backup.
+    /// The attempts so far, by the name of the resource whose backup is pending.
     attempts: BTreeMap<String, Attempt>,
     /// The workers that were set aside, at most one for each resource.
     stalled: BTreeMap<String, (BackupWorker, Attempt)>,
@@ -115,7 +115,7 @@ impl BackupMonitor {
                 role: engine.role,
                 view: view.number,
                 peer_disk: engine.peer_disk,
-                step_in_after: STEP_IN_AFTER.min(2 * shortest_interval(schedule)),
+                fallback_after: FALLBACK_AFTER.min(2 * shortest_interval(schedule)),
             })
         })
     }
@@ -128,7 +128,8 @@ impl BackupMonitor {
         })
     }
 
-    /// Returns the attempt to remember; none while its worker is stalled.
+    /// Runs the resource's pending backup if it is time, and waits for the worker. Returns the attempt to remember, or
+    /// `None` if nothing is pending or the worker has stalled.
     fn try_backup(
         &mut self,
         node: &Node,
@@ -141,7 +142,8 @@ impl BackupMonitor {
             clock::now(),
         );
         let due_unix_seconds = situation.pending.due_unix_seconds;
-        // The Secondary's time does not begin anew with each due time, or a Primary would never step in for an hourly one.
+        // The time that the Secondary gets restarts only when roles change, not with each due time. Otherwise a Primary
+        // would never take over an hourly backup.
         let first = (earlier.as_ref())
             .filter(|it| it.situation.has_same_roles(&situation))
             .map_or(now, |it| it.first);
@@ -159,7 +161,7 @@ impl BackupMonitor {
             plan: Box::new(situation.plan.clone()),
             due_unix_seconds,
             is_fallback: situation.pending.has_failed
-                || now.since(first) >= situation.step_in_after,
+                || now.since(first) >= situation.fallback_after,
         };
         let mut attempt = Attempt {
             situation,
@@ -185,6 +187,8 @@ impl BackupMonitor {
         self.conclude(node, name, attempt, worker.finish())
     }
 
+    /// Announces a failure to both hosts, and returns the attempt to remember. A backup that a shutdown has ended is
+    /// forgotten.
     fn conclude(
         &self,
         node: &Node,
@@ -224,7 +228,12 @@ impl BackupMonitor {
 
     /// Whether this host has become Primary, and the resource's users may not have opened it yet. On disks without
     /// snapshots, a backup that began now would keep them out until its end. A cluster stop counts, too.
-    fn awaits_users(&mut self, node: &Node, resource: &ResourceConfig, is_new_table: bool) -> bool {
+    fn must_wait_for_clients(
+        &mut self,
+        node: &Node,
+        resource: &ResourceConfig,
+        is_new_table: bool,
+    ) -> bool {
         if node.daemon.read(|board| board.power.is_stopped()) {
             self.settled_at.remove(&resource.name);
             return true;
@@ -241,7 +250,8 @@ impl BackupMonitor {
             .settled_at
             .entry(resource.name.clone())
             .or_insert(now.plus(SETTLE_TIME));
-        // Without a table the roles were not followed, and after a correction the operator expects a result.
+        // Do not wait after a change of the `[backup]` table: role changes were not tracked before it existed, and the
+        // operator expects a prompt result.
         if is_new_table {
             *settled_at = now;
         }
@@ -276,13 +286,14 @@ fn must_wait(
     })
 }
 
-/// A try may verify for hours, and keeps restores out of the directory meanwhile. So retries take a quarter of the time
-/// at most.
+/// The pause before a retry: at least three times what the last try took. A try may verify for hours, and blocks
+/// restores from the directory meanwhile.
 fn pause_after(pause: Duration, took: Duration) -> Duration {
     pause.max(3 * took)
 }
 
-/// Whether the guest may be about to start on this host.
+/// Whether the guest may be about to start on this host: it has not been probed yet, is restarted after a late shutdown
+/// (`went_late`), or is on its way up.
 fn may_start(guest: &GuestBoard) -> bool {
     use GuestPhase::{Starting, WaitingForDisk, WaitingForFence, WaitingToRetry};
     guest.shown.as_ref().is_none_or(|it| {
@@ -320,7 +331,7 @@ impl Monitor for BackupMonitor {
         let mut earlier = std::mem::take(&mut self.attempts);
         for resource in resources {
             let name = &resource.name;
-            if self.awaits_users(
+            if self.must_wait_for_clients(
                 node,
                 &resource,
                 old.iter()

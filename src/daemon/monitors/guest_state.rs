@@ -50,7 +50,7 @@ pub(crate) struct GuestStateMonitor {
     changed_passes: u32,
 }
 
-/// Changes whenever a guest's state may have.
+/// The `stat` results of a guest's definition and of its UEFI and TPM files. They change whenever its state may have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Stamps {
     definition: Option<Stamp>,
@@ -59,6 +59,7 @@ struct Stamps {
     round: u64,
 }
 
+/// The replication of one guest's state. `schedule` says when the next transfer is due.
 #[derive(Default)]
 struct Watch {
     schedule: Schedule<Stamps>,
@@ -71,7 +72,8 @@ struct Watch {
     activation: u64,
     /// On the Primary: the files of the state.
     paths: Vec<PathBuf>,
-    /// They were read in this pass, so one may have been created or replaced.
+    /// Whether the definition was read in this pass. Its files may then have changed, so the kernel's watches are
+    /// renewed.
     was_read: bool,
 }
 
@@ -101,7 +103,7 @@ impl Monitor for GuestStateMonitor {
     }
 
     fn run(&mut self, node: &Node) {
-        // Before the resources, so that a change in between is followed next time.
+        // Read the version before the resources, so that a change in between causes another pass.
         self.followed = Some(node.daemon.resources().version());
         self.changed_passes = match self.files.take_change() {
             true => self.changed_passes.saturating_add(1),
@@ -135,6 +137,8 @@ impl Monitor for GuestStateMonitor {
 }
 
 impl Watch {
+    /// One pass for one guest: records its state on the Primary, sends or fetches it if that is due, and publishes the
+    /// result.
     fn check(&mut self, transfer: &Transfer<'_>, history: &History, copies: &StateCopies) {
         let (daemon, id) = (transfer.daemon, transfer.resource.id());
         self.was_read = false;
@@ -190,13 +194,16 @@ impl Watch {
         }
         copy.is_overdue =
             (self.failing_since).is_some_and(|it| clock::now().since(it) >= OVERDUE_AFTER);
+        // `replaced` is the saved copy of local state that a transfer has overwritten. Stop showing it once it is
+        // deleted.
         let is_removed = copy.replaced.as_ref().is_some_and(|it| !it.exists());
         if copy != shown || is_removed {
             copies.note_checked(id, copy, shown.replaced.as_ref().filter(|_| is_removed));
         }
     }
 
-    /// Records the state if it has changed. Returns the problem that succeeds the one `shown`.
+    /// On the Primary: records the state if it has changed. Returns the problem to show from now on; `shown` is the
+    /// present one.
     fn record(
         &mut self,
         transfer: &Transfer<'_>,
@@ -230,7 +237,8 @@ impl Watch {
         }
     }
 
-    /// `None` if a later change might not show in them.
+    /// The stamps to remember for a transfer that begins now. `None` if a file is so new that a further change could
+    /// leave its timestamp the same; the transfer is then repeated.
     fn stamps_before_transfer(&mut self, local: &GuestState) -> Option<Stamps> {
         let (now, definition) = (clock::unix_millis(), local.definition_stamp());
         self.was_read = true;

@@ -25,7 +25,8 @@ use twinblk_os::threads::in_parallel;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The guest has fed its watchdog, or that has expired without effect, after running for this long.
+/// How long a guest must run undisturbed before its watchdog is armed again. By then it has fed the watchdog, or that
+/// has expired while disarmed.
 const STEADY_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -35,6 +36,7 @@ pub(crate) struct GuestWatchdogMonitor {
     watchdogs: BTreeMap<ResourceId, Watchdog>,
 }
 
+/// The `ib700` of one guest.
 struct Watchdog {
     /// What the guest's definition wants at an expiry.
     action: String,
@@ -64,12 +66,15 @@ impl Watchdog {
         })
     }
 
-    /// Whether it has to be armed or disarmed now; `None` if it stays as it is.
+    /// Returns `Some(true)` to arm the watchdog, `Some(false)` to disarm it, and `None` to leave it. `until` is the end
+    /// of the current lease, if there is one.
     fn change(&mut self, now: Instant, until: Option<Instant>, is_frozen: bool) -> Option<bool> {
         if until.is_some() && self.lease.0 != until {
             self.lease = (until, now);
         }
-        // After a step down, the guardian freezes by the last lease. A guest that outlives that needs none.
+        // The lease is lapsing if less of it remains than has passed since its renewal. After a demotion the guardian
+        // still freezes at the end of the last lease, so that one counts; a guest that runs well beyond it is not
+        // guarded by a lease.
         let is_lapsing = self.lease.0.is_some_and(|end| {
             let is_unguarded = until.is_none() && now.since(end) >= STEADY_AFTER;
             end.since(now) <= now.since(self.lease.1) && !is_unguarded

@@ -47,7 +47,8 @@ pub(crate) struct HeldIoMonitor {
     guests: BTreeMap<ResourceId, Tracked>,
 }
 
-/// A guest that waits, or does not run for a reason of twinblk's.
+/// A guest whose requests are held, or that twinblk has paused. `pause` has the time at which this monitor paused it,
+/// and a handle for signals.
 #[derive(Default)]
 struct Tracked {
     pid: i32,
@@ -99,7 +100,8 @@ impl Observation {
 }
 
 impl Tracked {
-    /// Decides, and sends the signal. The board is locked, so no restart begins that counts on a SIGSTOP of its own.
+    /// Decides the next step, and sends its signal. The caller has the board locked, so that no daemon restart can
+    /// begin meanwhile and have its own SIGSTOP undone.
     fn step(
         &mut self,
         board: &BoardState,
@@ -108,6 +110,7 @@ impl Tracked {
         lease_end: Option<Instant>,
     ) -> Step {
         let now = clock::now();
+        // The guest may run only on a Primary with a valid lease, and not while the daemon restarts (`again`) or stops.
         let is_allowed = lease_end > Some(now)
             && !(board.again || board.stopping)
             && board
@@ -163,6 +166,7 @@ impl HeldIoMonitor {
         })?;
         let (domain, control) = (&guest.domain, Control::of(guest, &node.daemon.libvirt()));
         let was_interrupted = std::mem::replace(&mut tracked.was_interrupted, seen.is_interrupted);
+        // The guest's clock has stood still during the pause, so have it checked.
         if step == Step::Resume || was_interrupted && !seen.is_interrupted {
             self.clocks.request(seen.pid, id, control.clone());
         }
@@ -189,7 +193,8 @@ impl HeldIoMonitor {
         let resource = node.daemon.resource_name(id);
         tracing::warn!(message_id = message_ids::GUEST, resource, "{text}");
         note_local(&node.daemon, &node.history, id, kind, text);
-        // A migration would take the pause for the administrator's, and a stop would end it.
+        // Ask the hypervisor only for a guest that simply runs. A migration would mistake the pause for the
+        // administrator's and keep it, and a shutdown would undo it.
         let is_steady = seen.phase.is_running() && seen.phase != GuestPhase::Migrating;
         let paused = self.guests.values().filter(|guest| guest.pause.is_some());
         if step != Step::Pause || !is_steady || paused.count() > HYPERVISOR_PAUSES_MAX {
@@ -198,6 +203,7 @@ impl HeldIoMonitor {
         Pause::new(seen.pid, domain.clone(), control, vec![resource], true).ok()
     }
 
+    /// Starts tracking the guests that need it, and drops the others. A dropped guest gets SIGCONT if it was paused.
     fn track(&mut self, node: &Node) {
         let seen = node.daemon.read(|board| {
             let ids = board.resources.keys();
@@ -218,8 +224,8 @@ impl HeldIoMonitor {
     }
 }
 
-/// Asks the hypervisors, but pauses no guest whose monitor is busy: that may be with a pause by the administrator, which
-/// waits for the same requests. Whatever fails here is left to the signal.
+/// Asks the hypervisors to pause the guests. A guest whose QMP monitor is busy is skipped, since the administrator may
+/// be pausing it already. Failures are ignored: SIGSTOP follows anyway.
 fn request_pauses(pauses: &Pauses, due: &[Pause]) {
     // The administrator or an earlier daemon may have asked already.
     for pause in due {

@@ -30,14 +30,15 @@ pub(crate) enum Records {
     Power,
 }
 
+/// The monitor for one kind of records. `is_pending` is set while a pass has to be repeated.
 pub(crate) struct PeerSync {
     records: Records,
-    /// As of the last pass.
+    /// The trigger that the last pass has handled.
     seen: Option<Trigger>,
     is_pending: bool,
 }
 
-/// A change of this causes a pass.
+/// The facts whose change causes a pass.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Trigger {
     /// Counts the changes of the records.
@@ -51,7 +52,8 @@ impl PeerSync {
     pub(crate) fn new(records: Records) -> Self {
         Self {
             records,
-            // Only operations may have left work from before the daemon's start.
+            // `None` forces a first pass. Only task records need one, since work may be left from before the daemon's
+            // start.
             seen: (records == Records::Power).then(Trigger::default),
             is_pending: false,
         }
@@ -92,6 +94,7 @@ impl PeerSync {
                 if daemon.read(|board| board.operations.store_error.is_some()) {
                     store::save_again(daemon);
                 }
+                // Keep the locks of half-written resources in step with the state of their replicas.
                 record_half_written(daemon, &node.shards);
                 unlock_in_use(daemon, &node.shards);
                 deliver_adds(node)
@@ -99,6 +102,8 @@ impl PeerSync {
         }
     }
 
+    /// Exchanges the records with the peer. Task records are also tried with a silent peer if one of its tasks seems to
+    /// be running.
     fn exchange(&self, node: &Node, is_peer_seen: bool) -> Result<(), PeerError> {
         let runs_there = || {
             store::records(&node.daemon.board)
@@ -143,7 +148,8 @@ impl Monitor for PeerSync {
     }
 }
 
-/// Tells the peer what it must know before it joins `in_sync`, and then lets it join. Returns whether it did.
+/// Sends the peer the locks and guest starts that it must know before it counts as in sync, then passes the deferred
+/// proposals to the quorum controller. Returns false if some stay deferred.
 fn deliver_adds(node: &Node) -> bool {
     let daemon = &node.daemon;
     let deferred = &daemon.operations().deferred_adds;

@@ -52,6 +52,7 @@ pub(crate) struct ReattachMonitor {
     is_idle: bool,
 }
 
+/// One resource's replica: its policy, the cause of its failure, the running step, and what `status` shows.
 #[derive(Default)]
 struct Watched {
     policy: Reattach,
@@ -85,6 +86,8 @@ impl ReattachMonitor {
         }
     }
 
+    /// One pass for one replica: collects the result of a finished step, and starts the next step that the policy
+    /// chooses.
     fn advance(&self, resource: &Arc<ResourceConfig>, watched: &mut Watched) {
         let (node, now) = (&*self.node, clock::now());
         let ended = watched.job.take_if(|(_, job)| job.is_finished());
@@ -92,10 +95,11 @@ impl ReattachMonitor {
         let mut state = state_of(node, resource);
         watched.state = Some(state);
         match ended.and_then(|(_, job)| job.join().ok()) {
-            // It may have failed again by now, which is a relapse.
+            // Show the policy the successful attach even if the disk has failed again since, so that it counts the next
+            // failure as a relapse.
             Some(StepResult::Attached) if state != Replica::UpToDate => state = Replica::Behind,
             Some(StepResult::With(outcome)) => {
-                // A write to a device that was unplugged fails as if that were full.
+                // A write to an unplugged device fails with "no space", so the probe's result corrects the cause.
                 if outcome == Outcome::Gone {
                     watched.cause = Some(DiskError::Gone);
                 }
@@ -157,7 +161,7 @@ impl Monitor for ReattachMonitor {
         self.is_idle
             && board.resources.keys().any(|id| {
                 let seen = self.replicas.get(id).and_then(|watched| watched.state);
-                seen.unwrap_or(Replica::Unwanted) != state_on(board, daemon.node(), *id)
+                seen.unwrap_or(Replica::Unwanted) != classify_replica(board, daemon.node(), *id)
             })
     }
 
@@ -186,15 +190,17 @@ impl Monitor for ReattachMonitor {
                         Some(Replica::UpToDate | Replica::Behind | Replica::Unwanted)
                     )
             });
-        // News that a pass does not settle are polled for, or the passes would never pause.
+        // If the board still differs from what this pass has handled, poll at the interval. Otherwise `has_news` would
+        // start passes without a pause.
         self.is_idle &= !node.daemon.read(|board| self.has_news(&node.daemon, board));
     }
 }
 
+/// Like [`classify_replica`], but leaves a replica alone that an operator has detached.
 fn state_of(node: &Node, resource: &ResourceConfig) -> Replica {
     let state = node
         .daemon
-        .read(|board| state_on(board, node.daemon.node(), resource.id()));
+        .read(|board| classify_replica(board, node.daemon.node(), resource.id()));
     match state {
         Replica::Failed(_) | Replica::Hanging
             if node.shards.attachments.is_detached(&resource.name) =>
@@ -205,7 +211,9 @@ fn state_of(node: &Node, resource: &ResourceConfig) -> Replica {
     }
 }
 
-fn state_on(board: &BoardState, here: NodeId, id: ResourceId) -> Replica {
+/// Classifies the local replica from the board. `Closed` means that it is not attached and should be retried,
+/// `Unwanted` that nothing is to be done, and `Unsettled` that it must be left alone for now.
+fn classify_replica(board: &BoardState, here: NodeId, id: ResourceId) -> Replica {
     let known = board.known(id);
     let closed = if known.retried {
         Replica::Closed
@@ -221,15 +229,18 @@ fn state_on(board: &BoardState, here: NodeId, id: ResourceId) -> Replica {
     let in_sync = board
         .controller_state(id)
         .and_then(|state| Some(state.view?.in_sync));
-    let counts = in_sync.is_some_and(|in_sync| in_sync.contains(here));
+    let is_in_sync = in_sync.is_some_and(|in_sync| in_sync.contains(here));
     let (engine, serves) = (&shard.engine, shard.engine.role == Role::Primary);
-    // Without a majority it could not serve, and the view may be about to make it the only copy.
+    // Leave a failed replica alone while a vote about it may be open, or while it is in sync and there is no quorum: it
+    // could not serve then, and the next view may make it the only copy.
     let awaits_vote = engine.held == Some(HeldReason::Quiesce)
-        || counts && !board.node.as_ref().is_some_and(|node| node.quorum);
+        || is_in_sync && !board.node.as_ref().is_some_and(|node| node.quorum);
     match engine.disk {
         DiskState::Diskless => closed,
         DiskState::Attaching | DiskState::Detaching => Replica::Unsettled,
         DiskState::Failed if shard.unfinished || awaits_vote => Replica::Unsettled,
+        // The Primary's disk has failed, and the view does not record that yet. `failed_intact`: the failure has lost
+        // no writes.
         DiskState::Failed if serves && in_sync == Some(InSync::BOTH) => {
             Replica::Failed(if known.failed_intact {
                 Stake::Stranded
@@ -237,15 +248,16 @@ fn state_on(board: &BoardState, here: NodeId, id: ResourceId) -> Replica {
                 Stake::StrandedWithLoss
             })
         }
-        DiskState::Failed if counts => Replica::Failed(Stake::Needed),
+        DiskState::Failed if is_in_sync => Replica::Failed(Stake::Needed),
         DiskState::Failed => Replica::Failed(Stake::Spare),
-        _ if engine.held == Some(HeldReason::Disk) && !serves && !counts => Replica::Hanging,
+        _ if engine.held == Some(HeldReason::Disk) && !serves && !is_in_sync => Replica::Hanging,
         DiskState::UpToDate => Replica::UpToDate,
         _ => Replica::Behind,
     }
 }
 
-/// Whether an attach would only end the role of the Primary: a truncated replica stays failed.
+/// Whether the replica is truncated and its Primary is stranded on it. An attach could not repair it, and would only
+/// end the Primary role.
 fn needs_peer(state: Replica, cause: Option<DiskError>) -> bool {
     cause == Some(DiskError::Short)
         && matches!(
@@ -285,7 +297,8 @@ fn lacks_space(path: &Path) -> bool {
         })
 }
 
-/// Carries out a step that was chosen for `state`. A command goes first.
+/// Carries out a step that was chosen for `state`. Does nothing if a command has the resource locked, or the state has
+/// changed.
 fn apply_step(
     node: &Node,
     claims: &Claims,

@@ -46,7 +46,7 @@ pub(crate) struct ReconnectMonitor {
 /// A guest that lacks connections.
 struct Tracked {
     unconnected: Unconnected,
-    /// `None`: it needs none of them.
+    /// When to try next. `None` once the guest has all connections that it needs.
     attempt_at: Option<Instant>,
     delay: Duration,
 }
@@ -67,7 +67,7 @@ pub(super) fn may_reconnect(board: &BoardState, resource: ResourceId) -> bool {
         .engine
         .held
         .is_some_and(|reason| reason != HeldReason::User);
-    let is_passing = board
+    let is_in_transition = board
         .known(resource)
         .guest
         .shown
@@ -78,7 +78,7 @@ pub(super) fn may_reconnect(board: &BoardState, resource: ResourceId) -> bool {
                 Unknown | WaitingForFence | Starting | Incoming | Killing
             )
         });
-    is_served && !is_held && !is_passing && halt_of(board, resource).is_none()
+    is_served && !is_held && !is_in_transition && halt_of(board, resource).is_none()
 }
 
 /// The connections that a guest lacks, if it may have them.
@@ -97,7 +97,8 @@ fn nodes_to_reconnect(
         |export: &Export| row.index_of(VolumeId(export.volume_in(&resource.name, row.first().0)?));
     let mut disks = lacking.disks.clone();
     if let Control::Libvirt { uri, uuid } = monitor {
-        // The definition comes first, since any use of the monitor taints the domain.
+        // Check the domain's XML first, since libvirt marks a domain as tainted after any direct use of its QEMU
+        // monitor.
         let exports = exports_without_delay(&Libvirt::new(uri).domain(uuid).xml(Xml::Live)?);
         disks.retain(|disk| exports.iter().any(|export| disk_of(export) == Some(*disk)));
     } else {
@@ -125,7 +126,8 @@ impl ReconnectMonitor {
         }
     }
 
-    /// Begins anew with each guest whose connections have changed.
+    /// Updates the tracked guests from the board. The backoff restarts for a guest whose missing connections have
+    /// changed.
     fn follow_board(&mut self, node: &Node) {
         let all: BTreeMap<_, _> = node.daemon.read(|board| {
             let ids = board.resources.keys();
@@ -160,7 +162,8 @@ impl ReconnectMonitor {
         let tracked = &self.guests[&id];
         self.reconnect(node, resource, &tracked.unconnected)
             .unwrap_or_else(|fault| {
-                // Only once, and not for a guest that was merely ending.
+                // The doubling delay is in this range exactly once. So the warning comes once, and too late for a guest
+                // that was merely exiting.
                 if (DELAY_MAX / 2..DELAY_MAX).contains(&tracked.delay) {
                     let (resource, why) = (&resource.name, guest_fault(&fault));
                     tracing::warn!(resource, "the guest's disks cannot be reconnected: {why}");
@@ -169,6 +172,8 @@ impl ReconnectMonitor {
             })
     }
 
+    /// Makes QEMU read from each disconnected disk that needs it. Returns whether all of these are connected
+    /// afterwards.
     fn reconnect(
         &self,
         node: &Node,

@@ -34,7 +34,8 @@ use twinblk_os::threads::in_parallel;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::condition::Condition;
 
-/// Finds the pauses of a refused `reexec`, and retries those that are overdue.
+/// The interval while no resume is urgent. It finds the pauses that a refused `reexec` has left, and retries overdue
+/// ones.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -45,7 +46,7 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(20);
 pub(crate) struct ResumeMonitor {
     publisher: Publisher<subject::Resume>,
     pauses: Pauses,
-    /// By process.
+    /// When each remaining pause becomes a warning, by the process id of its QEMU.
     overdue_at: BTreeMap<i32, Instant>,
     /// [`forwarded_count`] at the last pass.
     forwarded_count: usize,
@@ -56,7 +57,8 @@ pub(crate) struct ResumeMonitor {
     clocks: ClockChecks,
 }
 
-/// It drops with each thaw, which may end in a pause.
+/// The number of guests that are frozen for an expired lease. A thaw lowers it, and may leave the guest paused, so a
+/// change triggers a pass.
 fn frozen_count(board: &BoardState) -> usize {
     let shown = board
         .resources
@@ -117,9 +119,10 @@ impl ResumeMonitor {
             frozen_count: 0,
             clocks,
         };
-        // The first status has them, so that `reexec` can wait for their end.
+        // Publish the recorded pauses before the first `status`, so that `reexec` can wait for their end.
         let all = monitor.pauses.all();
-        // libvirt may restart together with the daemon, before QEMU has confirmed such a pause.
+        // QEMU may confirm a pause only after libvirt has restarted, too. Intercept that late reply, which the new
+        // libvirt does not expect.
         for pause in all.iter().filter(|it| it.was_running) {
             late_reply::intercept(&pause.control, pause.pid);
         }
@@ -153,6 +156,7 @@ impl ResumeMonitor {
         node.peers.ask(rpc::verb(check)).is_ok()
     }
 
+    /// Reconnects the guest's disks and ends its pause, or says why it must stay paused.
     fn resume(&self, node: &Node, pause: &Pause) -> Result<(), ResumeBlocker> {
         let resources = Vec::from_iter(
             pause
@@ -245,7 +249,8 @@ impl ResumeMonitor {
                 "{} has its disks again, and is resumed",
                 pause.name
             );
-            // A move would take this pause for the administrator's, and keep it.
+            // Wait until the board shows the guest as running. A move would otherwise mistake the pause for the
+            // administrator's, and keep the guest paused.
             node.daemon.wait(Timeout::Thread, |board| {
                 let mut conditions = resources
                     .iter()
@@ -258,6 +263,8 @@ impl ResumeMonitor {
         Ok(())
     }
 
+    /// Shows a problem for each guest that is paused for held I/O, and for each pause in `left` that could not be
+    /// ended.
     fn publish(&mut self, daemon: &Daemon, left: &[(&Pause, ResumeBlocker)]) {
         let (now, earlier) = (clock::now(), std::mem::take(&mut self.overdue_at));
         let held = self
@@ -332,7 +339,8 @@ impl Monitor for ResumeMonitor {
         });
         if held != self.paused_for_io {
             self.paused_for_io = held;
-            // A move has to wait for these resumes, too.
+            // Publish the pauses that have just become resumable before working on them, since a move has to wait for
+            // them.
             let all = Vec::from_iter(all.iter().map(|pause| (pause, ResumeBlocker::Unchecked)));
             self.publish(&node.daemon, &all);
         }

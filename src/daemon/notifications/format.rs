@@ -13,7 +13,8 @@ use twinblk_api::Severity;
 use super::mail::header_text;
 use super::message::{Message, cut, with_entities};
 
-/// The line of a webhook's file that chooses the format. An older version sends it as a header, which does no harm.
+/// The header-like line in a webhook's file that selects the format. An older version sends it as an HTTP header, which
+/// does no harm.
 pub(super) const FORMAT_HEADER: &str = "Twinblk-Format";
 
 /// Slack splits longer texts, ntfy makes an attachment of 4096 bytes, and Telegram rejects more than 4096 characters. A
@@ -102,6 +103,7 @@ impl Format {
         }
     }
 
+    /// The body and headers with which this service shows `message` as literal text.
     pub(super) fn request(self, message: &Message) -> Request {
         let (title, details) = (&message.title, message.message.trim_end());
         let text = format!("{title}\n\n{details}");
@@ -119,16 +121,18 @@ impl Format {
                 "unfurl_links": false,
                 "unfurl_media": false,
             }),
-            // It would show Slack's entities as they are, and rewrites `<!here>` and `<a|b>` even in a code block.
+            // Mattermost would show Slack's escapes such as `&lt;` literally, and rewrites `<!here>` and `<a|b>` even
+            // in a code block.
             Self::Mattermost => json!({
-                "text": code_block(&separated(&text, |left, _| left == '<'), TEXT_LEN_MAX),
+                "text": code_block(&break_up_markup(&text, |left, _| left == '<'), TEXT_LEN_MAX),
             }),
             Self::Discord => json!({
                 "content": code_block(&text, DISCORD_LEN_MAX),
                 "allowed_mentions": { "parse": [] },
             }),
             Self::Teams => teams(&text),
-            // Outside an entity, Telegram makes a command of `/dev` and a mention of `@name`.
+            // Mark the whole text as preformatted. Otherwise Telegram makes a command of `/dev`, and a mention of
+            // `@name`.
             Self::Telegram => {
                 let text = cut(&text, TEXT_LEN_MAX);
                 let length = text.encode_utf16().count();
@@ -182,7 +186,7 @@ fn ntfy(message: &Message) -> Request {
 
 /// An adaptive card. Unlike a `TextBlock`, a `TextRun` has no Markdown, but it may still expand `{{DATE(..)}}`.
 fn teams(text: &str) -> Value {
-    let text = separated(text, |left, right| (left, right) == ('{', '{'));
+    let text = break_up_markup(text, |left, right| (left, right) == ('{', '{'));
     let text = cut(&text, TEXT_LEN_MAX);
     let lines = text.lines().filter(|line| !line.is_empty()).enumerate();
     let blocks = lines.map(|(index, line)| {
@@ -216,12 +220,12 @@ fn by_urgency(message: &Message, [good, warning, critical]: [u8; 3]) -> u8 {
 
 /// A Markdown code block of at most `len_max` bytes, which nothing in `text` can end.
 fn code_block(text: &str, len_max: usize) -> String {
-    let text = separated(text, |left, right| (left, right) == ('`', '`'));
+    let text = break_up_markup(text, |left, right| (left, right) == ('`', '`'));
     format!("```\n{}\n```", cut(&text, len_max - "```\n\n```".len()))
 }
 
 /// Puts an invisible character between all neighbours that are markup.
-fn separated(text: &str, is_markup: fn(char, char) -> bool) -> String {
+fn break_up_markup(text: &str, is_markup: fn(char, char) -> bool) -> String {
     let mut result = String::new();
     for right in text.chars() {
         if (result.chars().next_back()).is_some_and(|left| is_markup(left, right)) {

@@ -28,10 +28,11 @@ const SHORT_TEXT_LEN: usize = 4000;
 
 pub(super) const CUT_NOTE: &str = "\n(shortened; see twinadm status)";
 
+/// One notification. Its fields are the JSON schema that webhooks receive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Message {
     schema: String,
-    /// The same in every attempt.
+    /// Stays the same in every delivery attempt, so that a receiver can drop duplicates.
     pub(super) id: String,
     pub(super) event: String,
     pub(super) severity: Severity,
@@ -50,6 +51,7 @@ pub(super) struct Message {
 }
 
 impl Message {
+    /// Words `notice`: a title from its first incident or exit, and a text with all details.
     pub(super) fn new(daemon: &Daemon, notice: &Notice) -> Self {
         let (node, cluster) = (daemon.name(), &daemon.config().cluster);
         let (event, incidents, mut failovers): (_, &[Incident], Vec<String>) = match notice {
@@ -132,7 +134,8 @@ impl Message {
         }
     }
 
-    /// Keeps the reader from taking an old problem for the current state.
+    /// Marks a message that newer ones have overtaken, so that the reader does not take an old problem for the current
+    /// state.
     pub(super) fn mark_late(&mut self) {
         self.title += " (late)";
         self.text = with_entities(&self.title);
@@ -195,6 +198,7 @@ fn exits_summary(exits: &[ExitReport]) -> Option<String> {
     })
 }
 
+/// Lists guest exits or disk returns. `noun` names one such event, and `others` describes those beyond the limit.
 fn event_details(exits: &[ExitReport], node: &str, noun: &str, others: &str) -> String {
     let mut text = String::new();
     for exit in exits.iter().take(EXITS_MAX) {
@@ -234,6 +238,7 @@ fn details(problems: &[Problem], is_resolved: bool) -> String {
     text
 }
 
+/// The incident as a problem. An incident about a silent node has none of its own, so one is worded here.
 fn describe(daemon: &Daemon, incident: &Incident) -> Problem {
     let name = |node| daemon.node_name(node);
     match (&incident.problem, &incident.topic) {

@@ -53,6 +53,7 @@ static DELIVERIES: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 /// By the name of their receiver.
 type Outboxes = BTreeMap<String, Outbox<Message>>;
 
+/// The content of the state file.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Record {
     ledger: Ledger,
@@ -85,7 +86,8 @@ pub(crate) struct Notifier {
     peers: Arc<PeerClient>,
     state: Guarded<State>,
     saved: Stored<Record>,
-    /// By [`NodeId`]: the intent that it has acknowledged. Locked during a call, so that no older one overtakes.
+    /// For each node, by [`NodeId`]: this host's intent as that node has last acknowledged it. Locked during a call, so
+    /// that an older intent cannot overtake a newer one.
     announced: [Guarded<Option<NodeIntent>>; 3],
 }
 
@@ -232,6 +234,7 @@ impl Notifier {
         self.publish();
     }
 
+    /// Passes the observation to the policy, and queues each resulting message for every receiver.
     fn decide(&self, mut seen: Observation, receivers: &[Receiver]) {
         let table = &self.daemon.live().notify;
         (seen.intent, seen.delay, seen.downtime) = (self.intent(), table.delay, table.downtime);
@@ -275,9 +278,10 @@ impl Notifier {
         }
     }
 
+    /// Takes the next due message of `receiver`, with the node that is to relay it, if any.
     fn begin_attempt(&self, receiver: &str) -> Option<Attempt<Message>> {
         let silent = self.silent_nodes();
-        // The arbitrator reports only that no host answers.
+        // The arbitrator uses no relay: it only reports that no host answers, and then there is none.
         let is_relay = |other: &NodeId| {
             self.daemon.node().is_data()
                 && *other != self.daemon.node()
@@ -300,11 +304,12 @@ impl Notifier {
         }
     }
 
+    /// Records and logs the result of a delivery.
     fn end_attempt(&self, receiver: &str, relay: Option<NodeId>, result: Result<(), Failure>) {
         if let Some(outbox) = self.state().outboxes.get_mut(receiver) {
             outbox.end_attempt(clock::now(), result.clone());
         }
-        // The next pass tries again.
+        // If saving fails, the next pass repeats it.
         self.save().ok();
         let through = relay.map(|other| format!(" through {}", self.daemon.node_name(other)));
         let through = through.unwrap_or_default();

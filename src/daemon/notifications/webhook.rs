@@ -1,4 +1,7 @@
 //! Posts a message with curl. URL and headers are secret, so curl gets them on standard input, where `ps` shows nothing.
+//!
+//! A webhook is configured by a private file with the URL on its first line, and then one HTTP header on each line. The
+//! pseudo-header `Twinblk-Format` selects the body's format, such as Slack's.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -19,6 +22,7 @@ pub(super) struct Webhook {
 }
 
 impl Webhook {
+    /// Reads a webhook's file. Refuses one that other users can access.
     pub(super) fn read(file: &Path) -> Result<Self, DeliveryError> {
         let text = read_text(file, FILE_LEN_MAX)?.text;
         if file.metadata()?.permissions().mode() & 0o077 != 0 {
@@ -49,7 +53,7 @@ impl Webhook {
         if format == Some(Format::Telegram) && !has_parameter(url, "chat_id") {
             return Err(DeliveryError::NoChat(file));
         }
-        // This header names the receiver, which rejects the default format before its version 3.
+        // This header identifies Gotify, which rejects the default format before its version 3.
         let is_gotify = (headers.iter()).any(|it| value_of(it, "Gotify-Key").is_some());
         Ok(Self {
             file,
@@ -59,6 +63,7 @@ impl Webhook {
         })
     }
 
+    /// Sends `message`. On success, returns advice if the receiver seems to need another format.
     pub(super) fn post(&self, message: &Message) -> Result<Option<FormatAdvice>, DeliveryError> {
         let arguments = ["--disable", "--silent", "--globoff", "--config", "-"];
         let output = run("curl", &arguments, self.curl_config(message))?;
@@ -66,13 +71,15 @@ impl Webhook {
         let (response, status) = text.rsplit_once('\n').unwrap_or_default();
         match status.parse::<u16>() {
             // A receiver that has answered has the message, even if the rest of its response is lost.
-            Ok(status @ 200..) => self.judge(status, response),
+            Ok(status @ 200..) => self.interpret_response(status, response),
             _ => Err(DeliveryError::Curl {
                 code: output.status.code().unwrap_or(-1),
             }),
         }
     }
 
+    /// The request in the syntax of `curl --config`. The file's headers override those of the format, and curl prints
+    /// the HTTP status on a last line.
     fn curl_config(&self, message: &Message) -> String {
         let format = self.format.unwrap_or(Format::Twinblk);
         let Request { body, headers } = format.request(message);
@@ -104,7 +111,13 @@ impl Webhook {
         config
     }
 
-    fn judge(&self, status: u16, response: &str) -> Result<Option<FormatAdvice>, DeliveryError> {
+    /// Turns the HTTP status into a result. If the file names no format, a rejected body comes with advice on choosing
+    /// one.
+    fn interpret_response(
+        &self,
+        status: u16,
+        response: &str,
+    ) -> Result<Option<FormatAdvice>, DeliveryError> {
         let advice = self.format.is_none().then(|| FormatAdvice {
             format: Format::of_receiver(&self.url, response),
             file: self.file.clone(),
@@ -153,7 +166,7 @@ fn is_header(text: &str) -> bool {
         && !text.contains(char::is_control)
 }
 
-/// curl's own messages may quote the URL.
+/// Describes curl's exit code. Its own messages are not used, since they may quote the secret URL.
 pub(super) fn curl_failure(code: i32) -> &'static str {
     match code {
         3 => "its URL is malformed",
@@ -253,7 +266,7 @@ mod tests {
             ("https://host/hunter2", 200, None),
             ("https://host/hunter2", 422, Some("Twinblk-Format: NAME")),
         ] {
-            let result = parse(file).unwrap().judge(status, "");
+            let result = parse(file).unwrap().interpret_response(status, "");
             assert_eq!(result.is_ok(), status < 300);
             let text = match result {
                 Ok(advice) => advice.map(|it| it.to_string()).unwrap_or_default(),

@@ -46,12 +46,12 @@ pub(crate) struct OptionalListener {
     purpose: Purpose,
     address: SocketAddr,
     socket: io::Result<TcpListener>,
-    /// What the last [`Self::open`] has lacked.
+    /// What the last [`Self::open`] could not get: the address, the certificates, or both.
     shortfalls: Vec<Shortfall>,
 }
 
 impl OptionalListener {
-    /// That of the metrics, unless they are switched off.
+    /// The listener for metrics, unless they are switched off.
     pub(super) fn for_metrics(metrics: &MetricsConfig) -> Option<Self> {
         let is_default = !metrics.explicit;
         Some(Self::new(
@@ -61,7 +61,8 @@ impl OptionalListener {
         ))
     }
 
-    /// That of NBD, if one is configured. `inherited` returns the socket that already listens at an address.
+    /// The listener for NBD over TCP, if one is configured. `inherited` returns the socket that already listens at an
+    /// address.
     pub(super) fn for_nbd(
         config: &Config,
         node: NodeId,
@@ -120,6 +121,7 @@ impl OptionalListener {
         Shortfall { need, cause }
     }
 
+    /// Loads the TLS certificates if that has not succeeded yet. Returns the shortfall if it fails.
     fn read_certificates(&self) -> Option<Shortfall> {
         let certificates = self.certificates().filter(|it| it.is_unread())?;
         let error = certificates.reload().err()?;
@@ -143,7 +145,8 @@ impl OptionalListener {
         &self.shortfalls
     }
 
-    /// Whether nobody has asked for it. Its address may be taken, for example by another node on this machine.
+    /// Whether this is the metrics listener on its default address. Nobody has configured it, so it is no problem if
+    /// the address is taken, as by another node on this machine.
     pub(crate) fn is_default(&self) -> bool {
         matches!(self.purpose, Purpose::Metrics { is_default: true })
     }
@@ -168,6 +171,7 @@ impl OptionalListener {
         Ok(Some(NbdTcp {
             listener: socket.try_clone()?,
             certificates: self.certificates().cloned(),
+            // With a single resource, clients may omit the export's name.
             has_default: config.resources.len() == 1,
             inherited: *is_inherited,
         }))

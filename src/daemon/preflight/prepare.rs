@@ -31,9 +31,9 @@ use twinblk_os::listeners::InheritedSockets;
 use twinblk_os::{log, socket_group};
 
 /// A voter store with more names than this causes a warning, while there is still time to reuse old names.
-const NAMES_MANY: usize = RESOURCES_MAX / 8 * 7;
+const RESOURCE_COUNT_WARNING: usize = RESOURCES_MAX / 8 * 7;
 
-/// Binds TCP and UDP on one address of this node.
+/// Binds TCP and UDP on one address of this node. `How::Later` binds an address that the machine does not have yet.
 pub(crate) fn bind(address: SocketAddr, how: How) -> Result<(TcpListener, UdpSocket), ErrorReport> {
     if how == How::Later {
         tracing::warn!(%address, "this machine does not have this address yet, so its network path is not usable \
@@ -46,6 +46,7 @@ pub(crate) fn bind(address: SocketAddr, how: How) -> Result<(TcpListener, UdpSoc
     listener.set_nonblocking(true).map_err(refuse("TCP"))?;
     let datagrams = retry_while_busy(Timeout::Brief.get(), || binding::udp(address, how))
         .map_err(refuse("UDP"))?;
+    // Have the sockets follow their network interface for as long as this process lives.
     scopes::keep_attached(&listener, address).map_err(refuse("TCP"))?;
     scopes::keep_attached(&datagrams, address).map_err(refuse("UDP"))?;
     Ok((listener, datagrams))
@@ -179,6 +180,7 @@ fn remove_left_over_exports(
         }
         match inherited.at_path(&path) {
             None => fs::remove_file(path)?,
+            // A socket that an earlier process of this daemon has created, as opposed to systemd.
             Some(it) if it.own => socket_group::share(&path)?,
             // The socket unit sets the owner of its socket.
             Some(_) => {}
@@ -209,7 +211,7 @@ pub(super) fn voter_store(
         );
     }
     let names = store.records().count();
-    if names > NAMES_MANY {
+    if names > RESOURCE_COUNT_WARNING {
         tracing::warn!(
             "{}: it remembers {names} resources, including removed ones, and has room for {RESOURCES_MAX}: reuse \
              names of removed resources",
@@ -233,12 +235,12 @@ pub(super) fn check_voter_store(
 /// names has changed, and everything recorded by place would now apply to the wrong node.
 fn check_place(config: &Config, node: NodeId, store: &VoterStore) -> Result<(), ErrorReport> {
     let own = Some(store.node().voter);
-    let sits_at = |seat: NodeId| {
+    let is_recorded_as = |seat: NodeId| {
         let mut views = store.records().filter_map(|(_, record)| record.newest());
         views.any(|view| view.voters.0[seat.index()] == own)
     };
     // Records from before the cluster was set up again do not prevent a start.
-    if !node.is_data() || sits_at(node) || !sits_at(node.peer()) {
+    if !node.is_data() || is_recorded_as(node) || !is_recorded_as(node.peer()) {
         return Ok(());
     }
     let (name, other) = (config.node_name(node), config.node_name(node.peer()));
@@ -247,6 +249,7 @@ fn check_place(config: &Config, node: NodeId, store: &VoterStore) -> Result<(), 
     Err(Code::ClusterShape.error(what, harm.why).next(harm.next))
 }
 
+/// The names that the voter store must carry, and the random voter id that it gets if it has to be created.
 fn identity(config: &Config, node: NodeId) -> Result<StoreIdentity, ErrorReport> {
     let fresh = clock::random_id().map_err(|error| system("randomness", &error))?;
     Ok(StoreIdentity {

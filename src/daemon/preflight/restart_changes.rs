@@ -57,7 +57,7 @@ pub(crate) fn harms(
     let harms = differences.iter().filter_map(|difference| {
         let Some(resource) = difference.resource() else {
             let connected = in_force.resources.iter().find(|it| runs(it).clients)?;
-            return of_cluster(difference, connected, name);
+            return socket_dir_harm(difference, connected, name);
         };
         let old = in_force.resource(resource)?;
         let runs = runs(old);
@@ -71,16 +71,18 @@ pub(crate) fn harms(
                 let disks = match (old.device(key, node), new.device(key, node)) {
                     (Some(has), Some(gets)) => {
                         let is_other = has != gets && !is_in_use(old, key, gets);
-                        is_other.then(|| of_disk(resource, key, (has, gets), name))
+                        is_other.then(|| disk_path_harm(resource, key, (has, gets), name))
                     }
-                    _ => of_internal(old, new, node)
-                        .or_else(|| of_volumes(old, new, key, runs.blocks)),
+                    _ => internal_metadata_harm(old, new, node)
+                        .or_else(|| moved_volumes_harm(old, new, key, runs.blocks)),
                 };
                 disks.or_else(|| {
                     let guest = old.guest.as_ref().filter(|_| runs.guest)?;
                     match guest.service {
-                        Some(_) => service_of(new).is_none().then(|| of_service(resource)),
-                        None => of_guest(resource, key, &guest.domain),
+                        Some(_) => service_of(new)
+                            .is_none()
+                            .then(|| removed_service_harm(resource)),
+                        None => renamed_guest_harm(resource, key, &guest.domain),
                     }
                 })
             }
@@ -93,8 +95,8 @@ pub(crate) fn harms(
     harms
 }
 
-/// The harm if a node changes its place. The data node whose name sorts first is the first in views, voters'
-/// records and metadata: in the other place a node finds nothing of its own.
+/// The harm if a rename swaps the two data nodes. Views, votes and metadata identify them by the sort order of their
+/// names, so a node in the other position finds nothing of its own. `was` is its position so far.
 pub(crate) fn of_place(name: &str, was: NodeId, other: &str) -> Harm {
     let (now, needed) = match was {
         NodeId::A => ("before", "behind"),
@@ -111,7 +113,11 @@ pub(crate) fn of_place(name: &str, was: NodeId, other: &str) -> Harm {
     }
 }
 
-fn of_cluster(difference: &Difference, connected: &ResourceConfig, node: &str) -> Option<Harm> {
+fn socket_dir_harm(
+    difference: &Difference,
+    connected: &ResourceConfig,
+    node: &str,
+) -> Option<Harm> {
     let Difference::Key { key, .. } = difference else {
         return None;
     };
@@ -124,7 +130,8 @@ fn of_cluster(difference: &Difference, connected: &ResourceConfig, node: &str) -
     })
 }
 
-fn of_disk(name: &str, key: &str, (has, gets): (&Path, &Path), node: &str) -> Harm {
+/// The harm if the resource `name` would get another data or metadata disk than it has.
+fn disk_path_harm(name: &str, key: &str, (has, gets): (&Path, &Path), node: &str) -> Harm {
     let target = format!("{node}:{}", gets.display());
     let [has, gets] = [has, gets].map(Path::display);
     Harm {
@@ -144,7 +151,11 @@ fn of_disk(name: &str, key: &str, (has, gets): (&Path, &Path), node: &str) -> Ha
 }
 
 /// The harm if metadata are or become internal, and would be looked for at another place of their disk.
-fn of_internal(old: &ResourceConfig, new: &ResourceConfig, node: NodeId) -> Option<Harm> {
+fn internal_metadata_harm(
+    old: &ResourceConfig,
+    new: &ResourceConfig,
+    node: NodeId,
+) -> Option<Harm> {
     let (name, has, gets) = (&old.name, old.meta(node), new.meta(node));
     (has.origin != gets.origin).then(|| Harm {
         why: format!("{name} would look for its metadata at another place, and not be attached"),
@@ -154,7 +165,7 @@ fn of_internal(old: &ResourceConfig, new: &ResourceConfig, node: NodeId) -> Opti
 
 /// The harm if volumes have moved: a replica is attached only if its volumes are where the files have them, as far
 /// as the view reaches.
-fn of_volumes(
+fn moved_volumes_harm(
     old: &ResourceConfig,
     new: &ResourceConfig,
     key: &str,
@@ -163,6 +174,7 @@ fn of_volumes(
     let (name, row) = (&old.name, old.row());
     // If the size is unknown, assume that the view reaches into the last volume.
     let blocks = blocks.unwrap_or_else(|| BlockCount(row.last_start().0 + 1));
+    // `is_fixed`: the key is one that existing metadata has fixed, such as a volume's size.
     let shifted = old.is_fixed(new, key) && row.up_to(blocks) != new.row().up_to(blocks);
     shifted.then(|| Harm {
         why: format!("{name} has other volumes than the files say, so it would not be attached"),
@@ -170,14 +182,14 @@ fn of_volumes(
     })
 }
 
-fn of_service(resource: &str) -> Harm {
+fn removed_service_harm(resource: &str) -> Harm {
     Harm {
         why: format!("the service of {resource} runs here, and would be stopped without its table"),
         next: format!("restore the table, or: twinadm down {resource}, then adjust and up"),
     }
 }
 
-fn of_guest(resource: &str, key: &str, domain: &str) -> Option<Harm> {
+fn renamed_guest_harm(resource: &str, key: &str, domain: &str) -> Option<Harm> {
     (key == format!("{resource}.guest.domain")).then(|| Harm {
         why: format!("{domain} runs here, but would no longer be known as the guest of {resource}"),
         next: format!("restore the old {key}, or: twinadm down {resource}, then adjust and up"),

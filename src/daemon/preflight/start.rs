@@ -2,6 +2,9 @@
 //!
 //! A data node and each cluster of an arbitrator take them as a [`Start`]. `set`, `apply`, `reexec` and the self-check
 //! take the same ones as a [rehearsal](super::rehearsal), so a new step cannot be left out of either.
+//!
+//! A `Shortfall` is something that the daemon can start without, such as the metrics port. The voter store is the file
+//! with this node's quorum votes.
 
 use std::fs::File;
 use std::io;
@@ -25,7 +28,7 @@ use twinblk_net::binding::{self, How};
 use twinblk_net::security::Security;
 use twinblk_os::listeners::InheritedSockets;
 
-/// What a start is told beside the configuration.
+/// The settings of a start that do not come from the configuration files.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Site<'a> {
     pub(crate) run_dir: &'a Path,
@@ -34,7 +37,8 @@ pub(crate) struct Site<'a> {
     pub(crate) serves_metrics: bool,
 }
 
-/// The first steps, which take nothing for this process. They come before the log is started.
+/// The result of the first steps, which only read: the resolved addresses and the TLS keys. They run before the log is
+/// started.
 pub(crate) struct Local {
     pub(crate) security: Option<Arc<Security>>,
     /// What is to be logged about this host's addresses.
@@ -61,8 +65,11 @@ pub(crate) trait Acquire {
     type RunLock;
     type Store;
 
+    /// Binds TCP and UDP on one of the node's addresses.
     fn port(&mut self, address: SocketAddr, how: How) -> Result<Self::Port, ErrorReport>;
+    /// Creates and locks the run directory.
     fn run_dir(&mut self, dir: &Path) -> Result<Self::RunLock, ErrorReport>;
+    /// Prepares the directory of the NBD sockets.
     fn socket_dir(&mut self, config: &Config, dir: &Path) -> Result<(), ErrorReport>;
     fn voter_store(
         &mut self,
@@ -70,6 +77,7 @@ pub(crate) trait Acquire {
         node: NodeId,
         dir: &Path,
     ) -> Result<Self::Store, ErrorReport>;
+    /// The socket that systemd or the previous process has passed on for `address`, if any.
     fn inherited_listener(&mut self, address: SocketAddr) -> Option<TcpListener>;
     fn listen(&mut self, socket: &TcpListener, address: SocketAddr) -> io::Result<()>;
 }
@@ -83,10 +91,11 @@ pub(crate) struct Acquired<Port, RunLock, Store> {
     pub(crate) optional: Optional,
 }
 
-/// What the daemon runs without, if it has to.
+/// The parts without which the daemon still starts.
 pub(crate) struct Optional {
     pub(crate) listeners: Vec<OptionalListener>,
-    /// What is looked for again whenever a resource comes up or a guest starts, and reported then.
+    /// Missing NBD sockets and a missing watchdog. They are checked again, and reported, when a resource comes up or a
+    /// guest starts.
     pub(crate) shortfalls: Vec<Shortfall>,
 }
 
@@ -144,7 +153,7 @@ fn socket_shortfalls(config: &Config, node: NodeId, run_dir: &Path) -> Vec<Short
         })
     };
     let dir = config.nbd_directory(node, run_dir);
-    // The directory has to leave room for a name, even before the first resource exists.
+    // A socket's path has a length limit. Without resources, test it with the shortest possible name.
     let names = config.resources.iter().map(|it| it.name.as_str());
     let names = names.chain(config.resources.is_empty().then_some("r"));
     let too_long = names.filter_map(|name| {

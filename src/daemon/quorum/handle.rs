@@ -42,11 +42,12 @@ pub(crate) enum ControllerRequest {
     Persisted(Vec<(OpId, bool)>),
     /// A question to the controller. Its answer goes to a queue with room for one.
     Ask(Question, SyncSender<Answer>),
-    /// Whether this node is parked for a cluster stop.
+    /// Whether this node is parked for a cluster stop: it steps down without a new view, and is not promoted.
     Parked(bool),
     /// This process is about to restart its program.
     AnnounceRestart,
-    /// The record of the peer's restart was changed; whether that succeeded.
+    /// The on-disk note that the peer has announced a restart was written or removed. The flag says whether that
+    /// succeeded.
     RestartRecorded(bool),
     /// End the thread.
     Stop,
@@ -76,7 +77,8 @@ pub(crate) enum Answer {
     RestartConfirmed(bool),
 }
 
-/// Most orders end sooner, and their clients need not hear what they wait for.
+/// How long an order runs before its caller's `keep_waiting` is first called. Most orders end sooner, and need no
+/// progress message.
 const WORTH_REPORTING: Duration = Duration::from_millis(500);
 
 /// An order that the controller has and that has not ended.
@@ -129,7 +131,8 @@ impl QuorumHandle {
         self.tell(Input::Automation(automation));
     }
 
-    /// Shows why this node is in a standby that ends with this process; `None`: its standby lasts.
+    /// Sets the problem that `status` shows for the temporary standby of a host shutdown. `None` restores the usual
+    /// text of a stored standby.
     pub(crate) fn explain_standby(&self, evacuation: Option<Problem>) {
         self.publisher
             .publish(|step| *step.evacuation() = evacuation);
@@ -159,6 +162,7 @@ impl QuorumHandle {
         self.request(ControllerRequest::Parked(is_parked));
     }
 
+    /// Queues a request. A full queue means that the controller's thread is stuck, which ends the daemon.
     fn request(&self, request: ControllerRequest) {
         if self.requests.push(request).is_err() {
             self.shutdown
@@ -178,16 +182,16 @@ impl QuorumHandle {
     }
 
     /// Gives an order to the controller and waits for its end. `None` if it did not end within `timeout` and half a
-    /// second more for the answer, or if `goes_on` returned `false` because nobody waits any more.
+    /// second more for the answer, or if `keep_waiting` returned `false` because nobody waits any more.
     pub(crate) fn order(
         &self,
         resource: &ResourceConfig,
         what: Command,
         timeout: Duration,
-        goes_on: impl FnMut() -> bool,
+        keep_waiting: impl FnMut() -> bool,
     ) -> Option<Result<Done, OrderRefusal>> {
         let order = self.begin_order(resource, what, timeout);
-        self.end_order(order, goes_on)
+        self.end_order(order, keep_waiting)
     }
 
     /// Gives an order to the controller; [`Self::end_order`] waits for its end.
@@ -218,18 +222,19 @@ impl QuorumHandle {
         OrderUnderWay { order, deadline }
     }
 
-    /// Waits for the end of an order, and calls `goes_on` meanwhile.
+    /// Waits for the outcome of an order. `None` if its deadline passes, or `keep_waiting` returns false. The
+    /// controller continues with the order in that case.
     pub(crate) fn end_order(
         &self,
         under_way: OrderUnderWay,
-        mut goes_on: impl FnMut() -> bool,
+        mut keep_waiting: impl FnMut() -> bool,
     ) -> Option<Result<Done, OrderRefusal>> {
         let OrderUnderWay { order, deadline } = under_way;
-        // The controller answers at the deadline, too.
+        // The controller reports a timeout at the deadline itself, so wait a little longer for that answer.
         let end = deadline.plus(Timeout::Brief.get() / 4);
         let report_from = Deadline::after(WORTH_REPORTING);
         let wait =
-            Wait::new(end.since(clock::now())).unless(|| report_from.is_over() && !goes_on());
+            Wait::new(end.since(clock::now())).unless(|| report_from.is_over() && !keep_waiting());
         wait.watch(&self.outcomes, &self.has_outcome, |all| all.take(order))
             .known()
     }

@@ -30,11 +30,11 @@ pub(crate) const STORE_REQUESTS_MAX: usize = 16 * 1024;
 /// How often the store is tested while nothing has to be recorded. Records are written when views
 /// change, which may be weeks apart: a card that went read-only meanwhile would otherwise be noticed only when its
 /// vote is needed.
-const TRIED_EVERY: Duration = Duration::from_secs(3600);
+const TEST_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// How often the store is tested while its disk is full. The first test comes as soon after the start,
 /// since `doctor` needs to know how long it takes.
-const TRIED_SOON: Duration = Duration::from_secs(60);
+const TEST_INTERVAL_SHORT: Duration = Duration::from_secs(60);
 
 /// How often a store that has failed is tested while nothing has to be recorded.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -71,7 +71,7 @@ pub(crate) enum StoreRequest {
 /// Answer to [`StoreRequest::Persist`].
 #[derive(Clone, Debug)]
 pub(crate) struct Persisted {
-    /// That of the request.
+    /// The operation id of the request.
     pub(crate) op: OpId,
     /// The resource that the record is about.
     pub(crate) resource: ResourceId,
@@ -99,7 +99,8 @@ pub(crate) trait StoreSink: Send + 'static {
     /// The store was tested: a vote on every resource would take this long.
     fn tried(&self, took: Duration);
 
-    /// The thread begins to write, or has ended that. If the disk hangs it never ends.
+    /// Called with `true` before each turn's disk I/O, and with `false` after it, so that a hanging disk can be
+    /// detected.
     fn writes(&self, begins: bool);
 }
 
@@ -134,7 +135,7 @@ pub(crate) struct Watched {
     /// Whether the last test found the disk full.
     is_disk_full: bool,
     /// Whether the store was tested since the start.
-    is_tried: bool,
+    was_tested: bool,
     /// When the last turn ended.
     quiet_since: Instant,
 }
@@ -146,7 +147,7 @@ impl Watched {
             ok: true,
             has_room: true,
             is_disk_full: false,
-            is_tried: false,
+            was_tested: false,
             quiet_since: clock::now(),
         }
     }
@@ -157,9 +158,9 @@ impl Watched {
             return self.quiet_since.plus(RETRY_INTERVAL);
         }
         self.quiet_since
-            .plus(match self.is_disk_full || !self.is_tried {
-                true => TRIED_SOON,
-                false => TRIED_EVERY,
+            .plus(match self.is_disk_full || !self.was_tested {
+                true => TEST_INTERVAL_SHORT,
+                false => TEST_INTERVAL,
             })
     }
 
@@ -181,18 +182,18 @@ impl Watched {
     fn try_out(&mut self, sink: &impl StoreSink) {
         let begun = clock::now();
         let tried = self.store.try_out();
-        self.is_tried = true;
+        self.was_tested = true;
         if tried.is_ok() {
             // A disk that is just returning says nothing about its usual speed.
             match core::mem::replace(&mut self.ok, true) {
                 true => sink.tried(clock::now().since(begun)),
                 false => {
-                    self.is_tried = false;
+                    self.was_tested = false;
                     sink.recovered();
                 }
             }
         }
-        self.note_try(tried, sink);
+        self.note_test_result(tried, sink);
     }
 
     fn note_failure(&mut self, error: &io::Error, sink: &impl StoreSink) {
@@ -201,9 +202,9 @@ impl Watched {
         }
     }
 
-    /// Evaluates a test of the store. Some filesystems take new space for what they overwrite. A disk that is full
-    /// for an hour costs no vote, as nothing had to be recorded.
-    fn note_try(&mut self, tried: io::Result<()>, sink: &impl StoreSink) {
+    /// Reports the result of a test. A full disk can fail it on copy-on-write filesystems, but does not mark the store
+    /// as failed, since no vote was lost.
+    fn note_test_result(&mut self, tried: io::Result<()>, sink: &impl StoreSink) {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         let was_disk_full = self.is_disk_full;
         match tried {
@@ -233,7 +234,8 @@ impl Watched {
         self.store.write(records)
     }
 
-    /// Drops the records of new resources for which there is no room.
+    /// Reserves space for resources that the store does not know yet. If that fails, their records are dropped, and so
+    /// answered as not durable.
     fn make_room(
         &mut self,
         records: &mut BTreeMap<ResourceId, VoterRecord>,
@@ -288,10 +290,10 @@ fn carry_out(
     if let Err(error) = &written {
         watched.note_failure(error, sink);
     }
-    let (mut going_on, mut answers, mut rehearsals) = (true, Vec::new(), Vec::new());
+    let (mut keep_running, mut answers, mut rehearsals) = (true, Vec::new(), Vec::new());
     for request in requests {
         match request {
-            StoreRequest::Stop => going_on = false,
+            StoreRequest::Stop => keep_running = false,
             StoreRequest::LastMark { .. } => {}
             StoreRequest::Rehearse(answer) => rehearsals.push(answer),
             StoreRequest::Persist {
@@ -313,7 +315,7 @@ fn carry_out(
         // The asker may have given up.
         answer.try_send(watched.store.rewrite()).ok();
     }
-    going_on
+    keep_running
 }
 
 #[cfg(test)]
@@ -546,7 +548,7 @@ mod tests {
         let sink = Sink(Arc::clone(&answers));
         let full = || Err(io::ErrorKind::StorageFull.into());
         for tried in [full(), full(), Ok(()), Ok(())] {
-            watched.note_try(tried, &sink);
+            watched.note_test_result(tried, &sink);
         }
         carry_out(&mut watched, &sink, [sealed(1, 3)].into());
         let answers = answers.lock().unwrap();

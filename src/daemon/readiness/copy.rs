@@ -1,6 +1,10 @@
 //! Copies a file that a guest only reads from one host to the other.
 //!
 //! Invariant: the copy gets its name only when it is whole and durable, and never replaces a file.
+//!
+//! Such files are installation images or firmware, for example, which must exist on both hosts for a failover.
+//! `GuestDescription` is the source host's list of them, with their lengths and permissions. The bytes travel over the
+//! request's own connection (`Wire`), between a first and a final answer.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -34,7 +38,8 @@ const RESERVE_LEN: u64 = 64 << 20;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Sends one of the guest's files, and no other.
+/// On the source host: sends `path`, if it is one of the guest's files and has `len` bytes. Fails if it changes
+/// meanwhile.
 pub(crate) fn send(
     guest: &GuestDescription,
     path: &str,
@@ -80,7 +85,8 @@ pub(super) fn fetch(
     qemu_uid: u32,
     progress: &mut Progress<'_>,
 ) -> io::Result<()> {
-    // Two guests may have the same image.
+    // One copy at a time: two guests may need the same file, and all copies into a directory use the same temporary
+    // name.
     static COPYING: Guarded<()> = Guarded::new(());
     let _alone = COPYING.lock();
     let source = guest.files.get(path).ok_or(ErrorKind::NotFound)?;
@@ -118,7 +124,8 @@ pub(super) fn fetch(
     let copied = check_not_wider(&file, source.mode).and_then(|()| {
         receive(&mut wire, &file, len, progress)?;
         expect_answer(&mut wire)?;
-        // libvirt does not give QEMU's user the files of QEMU's own arguments.
+        // Give the copy the source's owner and permissions, and let QEMU's user read it (`0o4`). libvirt does not do
+        // that for files named in QEMU's own arguments.
         imitate(
             &file,
             source,
@@ -128,6 +135,7 @@ pub(super) fn fetch(
                 rights: 0o4,
             },
         )?;
+        // Unlike a rename, a link fails if the target exists.
         fs::hard_link(&partial, target)
     });
     fs::remove_file(&partial).ok();
@@ -145,6 +153,7 @@ fn expect_answer(wire: &mut Wire) -> io::Result<()> {
     }
 }
 
+/// Writes `len` bytes from `wire` to `file`. Chunks of zeroes stay holes.
 fn receive(wire: &mut Wire, file: &File, len: u64, progress: &mut Progress<'_>) -> io::Result<()> {
     let (mut buffer, began) = (vec![0; CHUNK_LEN], clock::now());
     file.set_len(len)?;

@@ -40,13 +40,15 @@ const PATHS_MAX: usize = 16;
 #[derive(Default)]
 pub(crate) struct Assessment {
     pub(crate) report: ReadinessReport,
-    /// Why the guest must not leave this host.
+    /// The problems that keep the guest from leaving this host, such as storage that is not replicated.
     pub(crate) ties: Vec<Problem>,
     /// The libvirt guest that was assessed.
     pub(crate) guest: Guest,
 }
 
 impl Assessment {
+    /// Words the findings, adds remedies that need the resource's name, and sorts them into obstacles, warnings and
+    /// ties.
     fn of(
         findings: &[GuestFinding],
         guest: &Guest,
@@ -62,7 +64,7 @@ impl Assessment {
             } => Some(store.place.clone()),
             _ => None,
         }));
-        let is_share = |path: &String| {
+        let is_shared_directory = |path: &String| {
             let mut stores = guest.defined.stores.iter();
             !guest.is_allowed(path)
                 && stores.any(|store| store.kind == StoreKind::Directory && store.place == *path)
@@ -82,7 +84,7 @@ impl Assessment {
                     need: Need::Path(path),
                     lack: Lack::Missing,
                     ..
-                } if is_share(path) => {
+                } if is_shared_directory(path) => {
                     problem.next[0] = step_to_share(path, subject.node).into();
                 }
                 _ => {}
@@ -122,7 +124,8 @@ pub(crate) fn assess_all(
         .filter_map(|it| Some((*it, libvirt_guest(it)?.domain.as_str())))
         .unzip();
     let peers = peers.filter(|_| daemon.read(|board| is_heard(board, daemon.peer())));
-    let is_theirs = |owner: &ResourceConfig| home_of(owner) != daemon.name();
+    let is_served_by_peer = |owner: &ResourceConfig| home_of(owner) != daemon.name();
+    // Read all definitions, and survey the host once for the needs of all guests together.
     let surveyed = check.guests(&domains).and_then(|guests| {
         // A domain that is not defined is a problem of its own.
         let guests = guests.into_iter().zip(&owners).map(|(guest, owner)| Guest {
@@ -130,17 +133,24 @@ pub(crate) fn assess_all(
             ..guest.unwrap_or_default()
         });
         let mut guests: Vec<_> = guests.collect();
-        let theirs = || guests.iter().zip(&owners).filter(|(_, it)| is_theirs(it));
+        let theirs = || {
+            guests
+                .iter()
+                .zip(&owners)
+                .filter(|(_, it)| is_served_by_peer(it))
+        };
         let compared = theirs().filter_map(|(guest, owner)| {
             let config = libvirt_guest(owner)?;
             let is_wanted =
                 config.migration.is_some() || guest.defined.needs.contains(&Need::TimeZone);
-            // An arriving guest takes what it needs, and its source is busy.
+            // Skip a guest that is migrating here: it already uses the resources that would be checked, and its source
+            // is busy.
             let arrives = daemon.read(|board| board.known(owner.id()).guest.incoming.is_some());
             (is_wanted && !arrives).then_some(config.domain.as_str())
         });
         let compared: Vec<_> = compared.collect();
-        // Without it, the report says that the blockers of a migration are unknown.
+        // Fetch the Primary's side of the comparison. If that fails, the report says that the blockers of a migration
+        // are unknown.
         let comparison = peers
             .and_then(|peers| Comparison::fetch(daemon, peers, check, &compared, None).ok()?);
         let further = theirs().filter_map(|(guest, owner)| {
@@ -154,7 +164,8 @@ pub(crate) fn assess_all(
         }
         for (guest, &resource) in guests.iter_mut().zip(&owners) {
             let storage = OwnStorage { daemon, resource };
-            // One guest's record must not hide the findings of all others, and its start reads the record itself.
+            // Ignore a failure to update one guest's storage record: it must not hide the findings of the others, and
+            // that guest's start reads the record itself.
             storage.note_probe(guest, &host, peers).ok();
         }
         Ok((host, guests, comparison))
@@ -186,11 +197,15 @@ pub(crate) fn assess_all(
             home,
             offers_copy: home != daemon.name(),
         };
-        let comparison = comparison.as_ref().filter(|_| is_theirs(resource));
+        let comparison = comparison.as_ref().filter(|_| is_served_by_peer(resource));
         let mut findings = assess(guest, guests, host);
         findings.extend(comparison.and_then(|it| it.clock(&guest.defined)));
         let mut assessment = Assessment::of(&findings, guest, &subject, Some(name));
-        assessment.report.migration_blockers = match how.as_ref().filter(|_| is_theirs(resource)) {
+        // An empty list if no live migration to this host is configured, and `None` if the blockers are unknown.
+        assessment.report.migration_blockers = match how
+            .as_ref()
+            .filter(|_| is_served_by_peer(resource))
+        {
             None => Some(Vec::new()),
             Some(how) => comparison
                 .and_then(|it| migration_of(it, resource))
@@ -254,6 +269,7 @@ fn compare_files(peers: &PeerClient, needs: &[Need], host: &mut Host) {
     }
 }
 
+/// Assesses this host for one resource, without cached results.
 pub(crate) fn assess_now(
     daemon: &Daemon,
     peers: Option<&PeerClient>,

@@ -38,7 +38,7 @@ pub(crate) fn stop_grace() -> Duration {
 /// Time for the kernel to free a GiB of a guest's memory: three times what it takes without huge pages.
 const EXIT_TIME_PER_GIB: Duration = Duration::from_secs(1);
 
-/// While this value lives, the guest stays stopped on this node.
+/// While this value lives, the guest stays stopped on this node. `resource` is `None` if the resource has no guest.
 pub(crate) struct GuestStopped {
     workloads: Arc<WorkloadHandle>,
     board: Board,
@@ -47,7 +47,7 @@ pub(crate) struct GuestStopped {
 }
 
 impl Drop for GuestStopped {
-    /// If the order came to nothing and this node still serves, the guest starts again.
+    /// Withdraws the stop request. If the command has failed and this node is still Primary, the guest starts again.
     fn drop(&mut self) {
         if let Some(resource) = self.resource {
             self.workloads.send(resource, WorkloadRequest::EndStop);
@@ -73,7 +73,7 @@ impl GuestStopped {
         self.watch.kill()
     }
 
-    /// Whether there is nothing to wait for: the guest is off, or does not stop as it was asked to.
+    /// Whether the stop request has a result: the guest is off, or has failed to stop.
     pub(crate) fn is_over(&self) -> bool {
         self.resource.is_none_or(|id| {
             self.board.read(|board| {
@@ -100,8 +100,8 @@ struct StopRequest<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StopEnd {
     Off,
-    /// The guest does not stop as it was asked to, or this node stops.
-    Stays,
+    /// The guest has failed to stop, or the daemon is shutting down.
+    Failed,
     TimedOut,
 }
 
@@ -158,6 +158,8 @@ pub(crate) fn ask_guest(local: Local<'_>, stop: Stop) -> GuestStopped {
     }
 }
 
+/// Waits for the result of `request`, with progress messages. The deadline is extended while the kernel frees the
+/// memory of a guest that has already powered off.
 fn await_stop(request: &StopRequest<'_>, progress: &mut Progress<'_>) -> StopEnd {
     let (id, domain) = (request.local.id(), request.domain);
     let begun = clock::now();
@@ -173,17 +175,17 @@ fn await_stop(request: &StopRequest<'_>, progress: &mut Progress<'_>) -> StopEnd
             .daemon
             .wait(left.min(progress.silence_left()), |board| {
                 let end = stop_end(&board.known(id).guest, request.stop_request_id);
-                end.or(board.stopping.then_some(StopEnd::Stays))
+                end.or(board.stopping.then_some(StopEnd::Failed))
             });
         match ended {
             Some(StopEnd::Off) if clock::now().since(begun) >= WORTH_TELLING => {
-                // The client counts the time for the next step from the newest line.
+                // The client restarts its timeout at each progress message, so the next step gets the full timeout.
                 progress.tell(format!("{domain} is off"));
                 return StopEnd::Off;
             }
             Some(end) => return end,
             None if left.is_zero() => return StopEnd::TimedOut,
-            None => progress.tell(waits_for(domain, asked_until.since(clock::now()))),
+            None => progress.tell(waiting_message(domain, asked_until.since(clock::now()))),
         }
     }
 }
@@ -205,11 +207,12 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
             .next("or kill it: the same command with --force");
     }
     let what = format!("{name} stays on {node}: its guest {domain} runs there");
-    // The guest may write to a file outside its volume, which a move would leave behind.
+    // `astray` is set if the guest's disk is not the resource, such as an overlay file, which a move would leave
+    // behind.
     let disk_fault = local
         .guest_shown()
         .and_then(|shown| shown.astray.as_ref().map(guest_fault));
-    if let (StopEnd::Stays, Some(why)) = (end, disk_fault) {
+    if let (StopEnd::Failed, Some(why)) = (end, disk_fault) {
         let domain = quoted(domain);
         return Code::GuestStays.error( what, why)
             .next(format!(
@@ -220,7 +223,7 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
                  there stays there"
             ));
     }
-    if let (StopEnd::Stays, Some(report)) = (end, not_asked_report(local, domain, &what)) {
+    if let (StopEnd::Failed, Some(report)) = (end, not_asked_report(local, domain, &what)) {
         return report;
     }
     let too_slow = format!(
@@ -273,7 +276,8 @@ pub(crate) fn not_asked_report(local: Local<'_>, domain: &str, what: &str) -> Op
         })
 }
 
-/// Whether the resource's guest is here, or was until it was stopped for a move.
+/// Whether the resource's guest is on this node, or has shut down only after an earlier stop request timed out
+/// (`went_late`).
 pub(crate) fn had_guest(board: &BoardState, resource: ResourceId) -> bool {
     let shown = board.known(resource).guest.shown.as_ref();
     shown.is_some_and(|it| it.here || it.went_late)
@@ -288,11 +292,12 @@ pub(crate) fn has_guest(board: &BoardState, resource: ResourceId) -> bool {
 /// What became of the request `stop_request_id`; `None`: the guest may still stop.
 fn stop_end(guest: &GuestBoard, stop_request_id: u64) -> Option<StopEnd> {
     let shown = guest.shown.as_ref()?;
-    // Only what was seen after this request counts: somebody may have started the guest since.
+    // `stopped` is the number of the newest request for which the guest was seen off. An older number does not count:
+    // somebody may have started the guest since.
     match shown.stopped >= Some(stop_request_id) {
         true => Some(StopEnd::Off),
         false => {
-            (shown.stop_failed == Some((stop_request_id, guest.stop))).then_some(StopEnd::Stays)
+            (shown.stop_failed == Some((stop_request_id, guest.stop))).then_some(StopEnd::Failed)
         }
     }
 }
@@ -319,7 +324,7 @@ pub(crate) fn time_to_shut_down(steps: &[DemoteStep]) -> Duration {
     })
 }
 
-fn waits_for(domain: &str, left: Duration) -> String {
+fn waiting_message(domain: &str, left: Duration) -> String {
     match left.as_secs() {
         0 => format!("waiting for {domain} to stop"),
         seconds => format!("waiting for {domain} to shut down, {seconds} s left"),
@@ -357,7 +362,7 @@ mod tests {
             stop_failed: Some((asked, Stop::Asked)),
             ..GuestShown::default()
         });
-        assert!(stop_end(&guest, asked) == Some(StopEnd::Stays));
+        assert!(stop_end(&guest, asked) == Some(StopEnd::Failed));
         let forced = stops.begin(Stop::Forced, &mut guest);
         assert!(stop_end(&guest, forced).is_none());
         stops.end(&mut guest);

@@ -79,26 +79,26 @@ struct Plan<'a> {
     /// What the files say.
     new: &'a Config,
     selection: &'a Selection,
-    /// All resources as they can be configured from now on.
+    /// The resources of the configuration that will be in force.
     list: Vec<ResourceConfig>,
     /// Resources that get or lose volumes while they run: as they are, and as they will be.
     reshaped: Vec<(ResourceConfig, ResourceConfig)>,
     /// Names of changed resources that run: some of their keys have to wait.
     busy: Vec<&'a str>,
-    /// Those of them that have no disk on this node, and get none while they are claimed.
+    /// The `busy` resources that have no disk attached on this node. Their claims keep a disk from being attached.
     diskless: Vec<&'a str>,
-    /// Keep others from bringing changed resources up or down.
+    /// Held so that no other command brings a changed resource up or down.
     claims: Vec<Claim<'a>>,
 }
 
 impl Plan<'_> {
-    fn is_asked(&self, name: &str) -> bool {
+    fn is_selected(&self, name: &str) -> bool {
         self.selection.has(Some(name))
     }
 
     /// `old` with those paths of `new` that may change while the resource is up: the peer's, and those of `node` if
     /// nothing is attached there. The next attach checks what is on the new disk.
-    fn with_free_paths(
+    fn with_changeable_paths(
         &self,
         old: &ResourceConfig,
         new: &ResourceConfig,
@@ -187,6 +187,7 @@ pub(crate) fn adjust_selected(
     Err(report.steps(changes.iter().map(ToString::to_string)))
 }
 
+/// Logs the configuration files that are not used, and puts them on the board, if that list has changed.
 fn publish_unused(daemon: &Daemon, files: &Usable) {
     let unused = resource_files::unused(files);
     if daemon.read(|board| board.unused_files != unused) {
@@ -204,6 +205,7 @@ fn check_files(
 ) -> Result<(), ErrorReport> {
     let is_defined = |name: &str| files.checked.config.resource(name).is_some();
     let refused = match asked {
+        // `is_replaced`: the file is invalid, and the resource is defined only by the file's last valid version.
         Some(name) if is_defined(name) => files.refusal_of(name).filter(|it| it.is_replaced),
         Some(name) if in_force.resource(name).is_some() => files.refusal_of(name),
         // Any refused file may have been meant to define it.
@@ -211,7 +213,8 @@ fn check_files(
             let file = files.refusal_of(name).or(files.refused.first());
             Some(file.ok_or_else(|| no_such_resource(name))?)
         }
-        // Its earlier text does not fit either, so `twinblk.toml` may be what is wrong: none of it is applied.
+        // A resource in force is missing: the last valid version of its file was refused, too. So the mistake may be in
+        // `twinblk.toml`, and nothing of that file is applied.
         None => {
             let mut lost = in_force.resources.iter().filter(|it| !is_defined(&it.name));
             lost.find_map(|it| files.refusal_of(&it.name))
@@ -247,28 +250,31 @@ fn plan<'a>(
     let deadline = Deadline::after(Timeout::Brief);
     for name in names {
         let (old, new) = (in_force.resource(name), new.resource(name));
-        let Some(one) = old.or(new).filter(|_| plan.is_asked(name) && old != new) else {
+        let Some(one) = old.or(new).filter(|_| plan.is_selected(name) && old != new) else {
             plan.list.extend(old.cloned());
             continue;
         };
         // An attach that is about to fail again must not keep a corrected path from taking effect.
-        let is_repointed = new.is_some_and(|new| one.with_paths_of(new, daemon.node()) != *one)
+        let has_new_local_path = new
+            .is_some_and(|new| one.with_paths_of(new, daemon.node()) != *one)
             && daemon.board.engine(one, |engine| {
                 matches!(engine.disk, DiskState::Diskless | DiskState::Attaching)
             });
-        let timeout = if is_repointed {
+        let timeout = if has_new_local_path {
             deadline.left()
         } else {
             Duration::ZERO
         };
         // Nobody can bring the resource up or down while its configuration is replaced.
         let claim = Claim::take_unknown(adjuster.claims, one, timeout);
-        if is_repointed {
+        if has_new_local_path {
             daemon.board.wait_engine(one, deadline.left(), |engine| {
                 engine.disk != DiskState::Attaching
             });
         }
         let claimed = claim.is_ok();
+        // A resource that is down and claimed takes the new configuration as a whole. A running one takes only live
+        // keys.
         let free = claimed && is_away(&daemon.board, one, new.is_none());
         plan.claims.extend(claim);
         match (old, new) {
@@ -282,7 +288,7 @@ fn plan<'a>(
                 {
                     plan.diskless.push(name);
                 }
-                let old = &plan.with_free_paths(old, new, daemon.node());
+                let old = &plan.with_changeable_paths(old, new, daemon.node());
                 let new = &with_running_guest(&daemon.board, old, new);
                 let live = old.with_live_values_of(new);
                 let live = live.unwrap_or_else(|| new.clone());
@@ -303,7 +309,8 @@ fn plan<'a>(
     plan
 }
 
-/// `new`, but about the guest of `old` while that runs here: nothing would look after it any more.
+/// Returns `new`, but with the identity of the guest or service of `old` while that runs here. Otherwise the running
+/// guest would lose its supervision.
 fn with_running_guest(board: &Board, old: &ResourceConfig, new: &ResourceConfig) -> ResourceConfig {
     let mut mixed = new.clone();
     let runs = board.read(|board| has_guest(board, old.id()));
@@ -354,6 +361,7 @@ fn put_plan_in_force(
             log::set_level(&plan.new.log.level);
         }
     }
+    // The command returns only when the board no longer shows the guests that were removed from the configuration.
     let without_guest = list.iter().filter(|it| it.guest.is_none());
     let without_guest: Vec<_> = without_guest.map(ResourceConfig::id).collect();
     put_in_force(adjuster, list);
@@ -400,6 +408,7 @@ pub(crate) fn load_usable(daemon: &Daemon) -> Result<Usable, Vec<config::Diagnos
     config::load_cluster(daemon.config_dir())
 }
 
+/// Loads the files and logs their warnings. Refuses files that are invalid, or that rename or swap the nodes.
 fn read_usable(daemon: &Daemon) -> Result<Usable, ErrorReport> {
     let files = load_usable(daemon).map_err(|mistakes| {
         let directory = daemon.config_dir();
@@ -460,6 +469,7 @@ pub(crate) fn is_in_use(
     has.is_some() && has == there.ok()
 }
 
+/// Makes `list` the daemon's resources, and sends their settings to the shards and the controller.
 fn put_in_force(adjuster: Adjuster<'_>, list: Vec<ResourceConfig>) {
     let (daemon, shards) = (adjuster.daemon, adjuster.shards);
     let configured = list.iter().map(|it| configured_now(daemon, it)).collect();
@@ -553,7 +563,7 @@ fn change(difference: &Difference, plan: &Plan<'_>, daemon: &Daemon) -> Option<C
         ..
     } = difference
         && let (Some(old), Some(new)) = (plan.in_force.resource(name), plan.new.resource(name))
-        && let old = &plan.with_free_paths(old, new, daemon.node())
+        && let old = &plan.with_changeable_paths(old, new, daemon.node())
         && let Some((nr, own)) = old.volume_key(key)
         && nr >= old.volumes.len().min(new.volumes.len())
         && let Some(effect) = effect_on_volumes(&daemon.board, old, new)
@@ -577,6 +587,7 @@ fn change(difference: &Difference, plan: &Plan<'_>, daemon: &Daemon) -> Option<C
     Some(change)
 }
 
+/// Classifies one difference: whether it takes effect now, or what it waits for.
 fn change_of(difference: &Difference, plan: &Plan<'_>, daemon: &Daemon) -> ConfigChange {
     let (in_force, new) = (plan.in_force, plan.new);
     let is_fixed = |name: &str, key: &str| {
@@ -632,6 +643,7 @@ fn change_of(difference: &Difference, plan: &Plan<'_>, daemon: &Daemon) -> Confi
 
 /// What happens to a changed key of the guest of `name`, which is up.
 fn effect_of_guest_key(plan: &Plan<'_>, name: &str, key: &str) -> ChangeEffect {
+    // `taken` is the configuration that the plan applies. Where it differs from the files, the key has to wait.
     let taken = plan.list.iter().find(|it| it.name == name);
     let guests = [taken, plan.new.resource(name)].map(|it| it?.guest.as_ref());
     let [taken, new] = guests.map(|it| it.and_then(|it| it.service.as_ref()));
@@ -659,7 +671,7 @@ fn effect_of_device_key(
     let Some(new) = plan.new.resource(&old.name) else {
         return ChangeEffect::WaitsForDown;
     };
-    let taken = plan.with_free_paths(old, new, daemon.node());
+    let taken = plan.with_changeable_paths(old, new, daemon.node());
     // A restart under running guests applies every key but those that name a guest's disks.
     if !matches!(old.volume_key(key), Some((_, "disk" | "meta"))) {
         return ChangeEffect::WaitsForRestart;
@@ -728,7 +740,7 @@ meta = { a = "/dev/a.md", b = "/dev/b.md" }
                 diskless,
                 claims: Vec::new(),
             };
-            plan.with_free_paths(&in_force.resources[0], &new.resources[0], NodeId::A)
+            plan.with_changeable_paths(&in_force.resources[0], &new.resources[0], NodeId::A)
         };
         let expected = |text: &str| config(text).resources.remove(0);
         let attached = BASE.replace("/dev/b", "/dev/peer");

@@ -7,6 +7,10 @@
 //!
 //! Invariant: a measurement ends by itself on both sides, whatever happens to the other side, and holds at most
 //! [`STREAMS`] messages in memory on each.
+//!
+//! A `Wire` is such a connection, with or without TLS. A beacon is the heartbeat between nodes; the suspicion time is
+//! the silence after which a node counts as dead. A measurement has two parts: the *echo* for latency, and the *flood*
+//! for throughput.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
@@ -50,7 +54,8 @@ const FLOOD: Load = Load {
     latency_max: None,
 };
 
-/// The same in smaller messages, for a flood that is paced: one on each connection must not fill a slow link's queue.
+/// Like [`FLOOD`], for a flood with a latency limit. Its messages are smaller, so that one message on each connection
+/// cannot fill the queue of a slow link.
 const PACED: Load = Load {
     message_len: MESSAGE_LEN_MAX / 4,
     window: 64,
@@ -80,7 +85,7 @@ struct Route<'a> {
     target: NodeId,
     /// Index of the target's address; `None`: the first that works, beginning with the one that carries data.
     path: Option<usize>,
-    /// How long the flood may make the queues on the path; `None`: as long as they get.
+    /// The queueing delay that the flood may add to the path's latency. `None` means no limit.
     queue_max: Option<Duration>,
 }
 
@@ -143,6 +148,7 @@ fn other_node(daemon: &Daemon, name: &str) -> Result<NodeId, ErrorReport> {
     }
 }
 
+/// Measures latency for a quarter of the time, and throughput for the rest.
 fn measure_route(
     route: Route<'_>,
     time_ms: u64,
@@ -157,7 +163,7 @@ fn measure_route(
     let [from, to] = ends.map(|it| it.map_or("?".to_owned(), |it| it.ip().to_string()));
     let mtu = getsockopt(wire.socket(), sockopt::IpMtu).ok();
     Progress::new(answers).tell(format!("{name}: sending one small message at a time"));
-    let echo = run(route, vec![wire], ECHO, echo_time, answers)?;
+    let echo = run_load(route, vec![wire], ECHO, echo_time, answers)?;
     let flood = route.queue_max.map_or(FLOOD, |queue| Load {
         latency_max: Some(queue + Duration::from_secs_f64(echo.p50_microseconds / 1e6)),
         ..PACED
@@ -169,7 +175,7 @@ fn measure_route(
          may be slower"
     );
     Progress::new(answers).tell(message);
-    let throughput = run(route, wires?, flood, flood_time, answers)?;
+    let throughput = run_load(route, wires?, flood, flood_time, answers)?;
     let end = |node: &str, address| NetEnd {
         node: node.to_owned(),
         address,
@@ -187,6 +193,8 @@ fn measure_route(
 
 /// Opens a connection on which `target` answers messages of this load.
 fn open_route(route: Route<'_>, load: Load) -> Result<Wire, ErrorReport> {
+    // If TLS covers only commands, the connection drops it after the greeting, because replicated writes are sent
+    // unencrypted, too.
     let clear = route.peers.security().is_some_and(|it| !it.covers_links());
     let verb = Verb::AnswerNet {
         message_bytes: load.message_len as u64,
@@ -199,7 +207,7 @@ fn open_route(route: Route<'_>, load: Load) -> Result<Wire, ErrorReport> {
     let greeted = wire
         .first_answer(Timeout::Thread.get())
         .and_then(|greeting| {
-            prepare(&wire)?;
+            set_timeouts(&wire)?;
             setsockopt(wire.socket(), sockopt::Priority, &PRIORITY)?;
             forget_at_the_end(wire.socket())?;
             Ok(greeting)
@@ -225,7 +233,7 @@ fn disconnected(route: Route<'_>, error: &io::Error) -> ErrorReport {
 }
 
 /// Sends `load` on all connections for `time`. The first tenth does not count, since TCP is still speeding up.
-fn run(
+fn run_load(
     route: Route<'_>,
     wires: Vec<Wire>,
     load: Load,
@@ -266,13 +274,13 @@ fn run(
         return Err(disconnected(route, &error));
     }
     let seconds = span.until.since(span.from).as_secs_f64();
-    Ok(case(&latencies, load, streams, seconds))
+    Ok(summarize_latencies(&latencies, load, streams, seconds))
 }
 
 /// Answers the messages of another node until that node closes the connection.
 ///
 /// # Errors
-/// When it is gone.
+/// If the connection to that node fails.
 pub(crate) fn answer_net(
     daemon: &Daemon,
     peers: &PeerClient,
@@ -300,7 +308,7 @@ pub(crate) fn answer_net(
     let Some(wire) = answers.wire() else {
         return Ok(());
     };
-    prepare(wire)?;
+    set_timeouts(wire)?;
     let deadline = clock::now().plus(TIME_MAX + Timeout::Thread);
     if clear {
         answer(&mut wire.socket(), len, deadline)
@@ -310,13 +318,13 @@ pub(crate) fn answer_net(
 }
 
 /// Sets timeouts, so that a side that hangs or is cut off ends the measurement on the other one, too.
-fn prepare(wire: &Wire) -> io::Result<()> {
+fn set_timeouts(wire: &Wire) -> io::Result<()> {
     wire.socket()
         .set_read_timeout(Some(Timeout::Thread.get()))?;
     wire.socket().set_write_timeout(Some(Timeout::Thread.get()))
 }
 
-fn case(latencies: &Histogram, load: Load, streams: usize, seconds: f64) -> NetCase {
+fn summarize_latencies(latencies: &Histogram, load: Load, streams: usize, seconds: f64) -> NetCase {
     let microseconds = |per_mille| latencies.per_mille(per_mille) as f64 / 1000.0;
     NetCase {
         streams: u32::try_from(streams).unwrap_or(u32::MAX),

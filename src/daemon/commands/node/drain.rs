@@ -80,25 +80,26 @@ impl Drain<'_> {
         answers: &mut dyn Answers,
     ) -> Outcome {
         let standby = self.switches.change(|now| now.standby = true);
-        let mut changed = standby.map_err(|report| or_move_each(self.daemon, report))?;
+        let mut changed = standby.map_err(|report| suggest_single_moves(self.daemon, report))?;
         let view = self.mover.peers.view(None);
         if view.fact(|peer| needs_this_node(self.daemon, peer)) == Fact::Yes {
             if changed {
                 self.switches.change(|now| now.standby = false)?;
             }
-            return Err(nobody_left(self.daemon));
+            return Err(both_in_standby_report(self.daemon));
         }
         let move_timeout = timeout.unwrap_or(FOREVER).min(Timeout::Commit.get());
         let drained = match view.status() {
             Ok(_) => self.move_all(unmigratable, move_timeout, &mut Progress::new(answers)),
-            Err(silence) => self.keep_all(silence),
+            Err(silence) => self.refuse_all_moves(silence),
         };
         changed |= drained.moved > 0;
         name_kills(self.report(&drained, changed), &drained.kills)
     }
 
-    /// A peer that does not answer may have been drained, and be about to shut down.
-    fn keep_all(&self, silence: &RpcError) -> Drained {
+    /// The result of a drain that moves nothing because the peer does not answer. Such a peer may itself have been
+    /// drained, and be about to shut down.
+    fn refuse_all_moves(&self, silence: &RpcError) -> Drained {
         let peer = self.daemon.peer_name();
         let why = format!("{peer} does not answer, and may be in standby, too ({silence})");
         let report = Code::NotDrained.error("", why).next(format!(
@@ -113,6 +114,7 @@ impl Drain<'_> {
         }
     }
 
+    /// Words the result. It is an error if standby has ended, a resource has stayed, or a moved guest does not run.
     fn report(&self, drained: &Drained, changed: bool) -> Outcome {
         let (node, peer) = (self.daemon.name(), self.daemon.peer_name());
         let moved = drained.moved;
@@ -131,7 +133,7 @@ impl Drain<'_> {
             report.why += &notes;
             Err(report)
         };
-        if let Err(mut report) = check_drains(self.daemon, self.switches.file) {
+        if let Err(mut report) = check_still_in_standby(self.daemon, self.switches.file) {
             report.why += &format!("; {moved} moved to {peer} before that");
             return refuse(report);
         }
@@ -139,7 +141,7 @@ impl Drain<'_> {
             return refuse(still_serves(self.daemon, &drained.stay, &drained.off));
         }
         if !drained.off.is_empty() {
-            return refuse(do_not_run(self.daemon, &drained.off));
+            return refuse(guests_not_running_report(self.daemon, &drained.off));
         }
         let left = match drained.cut_off.is_empty() {
             true => String::new(),
@@ -171,25 +173,28 @@ impl Drain<'_> {
         let mut drained = Drained::default();
         let mut tried = BTreeSet::new();
         let mut awaited = Vec::new();
-        while check_drains(self.daemon, self.switches.file).is_ok() {
-            let mut serving = serving(self.daemon);
-            serving.retain(|it| tried.insert(it.id()));
-            if serving.is_empty() {
+        while check_still_in_standby(self.daemon, self.switches.file).is_ok() {
+            let mut served_here = serving(self.daemon);
+            served_here.retain(|it| tried.insert(it.id()));
+            if served_here.is_empty() {
                 break;
             }
-            for (index, resource) in serving.iter().enumerate() {
-                if check_drains(self.daemon, self.switches.file).is_err() {
+            for (index, resource) in served_here.iter().enumerate() {
+                if check_still_in_standby(self.daemon, self.switches.file).is_err() {
                     break;
                 }
                 let (name, local) = (&resource.name, self.mover.local(resource));
-                let place = format!("{} of {}", index + 1, serving.len());
+                let place = format!("{} of {}", index + 1, served_here.len());
                 progress.tell(format!("{place}: moving {name} to {peer}"));
+                // Detect a guest that was started or stopped outside twinblk, before choosing how to stop it.
                 self.mover.notice_start(resource, progress);
                 let clients = clients_left_behind(local);
                 let drains = || {
                     check_unpinned(&self.daemon.board, name)?;
-                    check_drains(self.daemon, self.switches.file)
+                    check_still_in_standby(self.daemon, self.switches.file)
                 };
+                // Moves the resource. Returns the guest whose start on the peer is to be awaited, and the guest that
+                // nothing will start there.
                 let attempt = |stop, progress: &mut Progress<'_>| {
                     let guest = await_guest(self.daemon, &self.mover.moves, stop, resource);
                     let left_off = guest_left_off(local, stop);
@@ -254,6 +259,7 @@ impl Drain<'_> {
         for failure in absent.not_running {
             let (name, report) = (failure.resource.name.clone(), failure.report);
             progress.tell(format!("{}: {}", report.what, report.why));
+            // `is_back`: the peer has handed the resource back, because the guest did not start there.
             match failure.is_back {
                 true => {
                     drained.moved -= 1;
@@ -270,8 +276,8 @@ fn is_not_migrated(report: &ErrorReport) -> bool {
     report.id == Code::GuestNotMigrated
 }
 
-/// Adds the way that is left if standby cannot be recorded: a `move` does not need that.
-fn or_move_each(daemon: &Daemon, mut report: ErrorReport) -> ErrorReport {
+/// Adds the advice to use `move`, which works even if the standby cannot be stored.
+fn suggest_single_moves(daemon: &Daemon, mut report: ErrorReport) -> ErrorReport {
     if daemon.node().is_data() {
         let peer = daemon.peer_name();
         // `ErrorReport::next` would replace the general steps of this error.
@@ -284,7 +290,10 @@ fn or_move_each(daemon: &Daemon, mut report: ErrorReport) -> ErrorReport {
 
 /// Refuses to go on once `node resume` has ended the standby: perhaps the other node should have been drained. A
 /// client that is gone changes nothing, since its connection may just have failed.
-fn check_drains(daemon: &Daemon, automation_file: &AutomationFile) -> Result<(), ErrorReport> {
+fn check_still_in_standby(
+    daemon: &Daemon,
+    automation_file: &AutomationFile,
+) -> Result<(), ErrorReport> {
     if automation_file.now().standby {
         return Ok(());
     }
@@ -310,7 +319,7 @@ fn needs_this_node(daemon: &Daemon, peer: &Status) -> bool {
     peer.cluster.standby && (serves || !serving(daemon).is_empty())
 }
 
-fn nobody_left(daemon: &Daemon) -> ErrorReport {
+fn both_in_standby_report(daemon: &Daemon) -> ErrorReport {
     let (node, peer) = (daemon.name(), daemon.peer_name());
     let what = format!("{node} is not drained");
     let why = format!(
@@ -322,7 +331,7 @@ fn nobody_left(daemon: &Daemon) -> ErrorReport {
         .next(format!("then: twinadm node drain {node}"))
 }
 
-fn do_not_run(daemon: &Daemon, off: &[Failure]) -> ErrorReport {
+fn guests_not_running_report(daemon: &Daemon, off: &[Failure]) -> ErrorReport {
     let (node, peer) = (daemon.name(), daemon.peer_name());
     let what = format!(
         "{node} is in standby and serves nothing, but {peer} does not run the guests of {}",
@@ -337,14 +346,14 @@ fn do_not_run(daemon: &Daemon, off: &[Failure]) -> ErrorReport {
     id.error(what, reasons(off)).steps(first_steps(off))
 }
 
-/// `off`: resources that did move, but whose guests do not run on the peer.
-fn still_serves(daemon: &Daemon, stay: &[Failure], off: &[Failure]) -> ErrorReport {
+/// `not_running`: resources that did move, but whose guests do not run on the peer.
+fn still_serves(daemon: &Daemon, stay: &[Failure], not_running: &[Failure]) -> ErrorReport {
     let (node, peer) = (daemon.name(), daemon.peer_name());
     let mut what = format!("{node} is in standby and still serves {}", names(stay));
-    if !off.is_empty() {
-        what += &format!("; {peer} does not run the guests of {}", names(off));
+    if !not_running.is_empty() {
+        what += &format!("; {peer} does not run the guests of {}", names(not_running));
     }
-    let why = reasons(&[stay, off].concat());
+    let why = reasons(&[stay, not_running].concat());
     let mut report = Code::NotDrained
         .error(what, why)
         .steps(first_steps(stay))

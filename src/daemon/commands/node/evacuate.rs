@@ -35,6 +35,7 @@ use twinblk_net::request::Answers;
 use twinblk_policy::guests::Stop;
 use twinblk_policy::reception::{Load, Reason};
 
+/// Carries out `node evacuate`. `node` supplies the same handles that a drain uses.
 pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let (name, peer) = (node.daemon.name(), node.daemon.peer_name());
     let began = clock::now();
@@ -42,7 +43,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let mut progress = Progress::new(answers);
     // A cluster stop ends the backups itself.
     let stop = is_cluster_stop.then(|| await_stop(node.daemon, &mut progress));
-    // systemd unmounts their file server next, and takes the network down.
+    // End running backups now: systemd next unmounts the file server that they write to, and takes the network down.
     end_backups(node.daemon, Cause::HostShutdown, &mut progress);
     if let Some(stop) = stop {
         stop?;
@@ -51,11 +52,12 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
             format!("{name} moves nothing: the cluster is stopped"),
         );
     }
+    // Maintenance and frozen automation both forbid automatic moves.
     if node.switches.file.now().keeps_places() {
         let why = "maintenance is on, or automation is frozen";
         return done(false, format!("{name} keeps its guests: {why}"));
     }
-    let told = |automation| node.switches.quorum.set_automation(automation);
+    let notify_controller = |automation| node.switches.quorum.set_automation(automation);
     // The standby of `node drain` outlasts the reboot, and keeps its advice.
     if !node.switches.file.now().standby {
         let problem = Problem::new(
@@ -66,7 +68,9 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         .steps(["none; the standby ends when its daemon starts again"]);
         node.switches.quorum.explain_standby(Some(problem));
     }
-    node.switches.file.set_transient_standby(true, told);
+    node.switches
+        .file
+        .set_transient_standby(true, notify_controller);
     // A libvirt that hangs must not delay the shutdown once for each guest.
     wait::within(Timeout::Query, || {
         for resource in node.daemon.resources().all() {
@@ -74,7 +78,8 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         }
     });
     let guests = guests_to_move(node);
-    // Also those that stay: they may fail over when the host is off.
+    // Record the shutdown as the reason for leaving, also for guests that cannot be moved: they may fail over once the
+    // host is off.
     for resource in &guests {
         node.mover
             .moves
@@ -98,7 +103,8 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         |(resource, watch): &(&Arc<_>, KillWatch)| Some((Arc::clone(resource), watch.kill()?));
     let kills = Vec::from_iter(watches.iter().filter_map(killed));
     let count = format!("{moved} of {} guests moved to {peer}", guests.len());
-    // The peer's battery may have run low meanwhile. The host must stay until the guests that it has kept are off.
+    // A cluster stop may have begun meanwhile, for example because the peer's UPS is low. The host must then stay up
+    // until its remaining guests are off.
     if node.daemon.power().note_host_shutdown() {
         let stopped = await_stop(node.daemon, &mut progress);
         let outcome = stopped.and_then(|summary| done(true, format!("{count}; {summary}")));
@@ -117,7 +123,8 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     name_kills(outcome, &kills)
 }
 
-/// The guests that run here, and would run on the peer. With `failover = "manual"`, people decide where that is.
+/// The resources whose guests run here and would run on the peer, services first and then by priority. With `failover =
+/// "manual"` the operator places the resource, so it is left out.
 fn guests_to_move(node: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
     let mut all = node.daemon.resources().all();
     all.retain(|resource| {
@@ -164,12 +171,14 @@ impl Evacuation<'_> {
             let Some(slowest) = left.iter().max_by_key(|it| time_to_stop(it)) else {
                 return Ok(());
             };
-            // However long a guest may take, the resync gets half of the time: without it, no guest moves at all.
+            // Reserve time for the slowest guest to stop, but at most half of the limit: without the resync, no guest
+            // moves at all.
             let reserve = time_to_stop(slowest).min(fixed::EVACUATION / 2);
             let deadline = began.plus(fixed::EVACUATION.saturating_sub(reserve));
             let is_wanted = || check_peer_stays_up(node, slowest).is_ok();
             if !await_resync(node.daemon, &left, deadline, progress, is_wanted) {
-                // The refusals say why these stay.
+                // The resync has not finished. Attempt the moves anyway, so that their errors explain why these guests
+                // stay.
                 return self.move_all(&left, progress);
             }
         }
@@ -199,14 +208,14 @@ impl Evacuation<'_> {
                     progress.tell(format!("{name}: {}; restarting it on {peer}", report.why));
                     restarts.push(resource);
                 }
-                outcome => self.note(outcome),
+                outcome => self.record_outcome(outcome),
             }
         }
         match restarts[..] {
             [] => {}
             [resource] => {
                 let outcome = self.attempt(resource, Stop::Asked, progress)?;
-                self.note(outcome);
+                self.record_outcome(outcome);
             }
             _ => self.restart_together(&restarts, progress)?,
         }
@@ -226,7 +235,7 @@ impl Evacuation<'_> {
             check_peer_stays_up(self.node, resource)?;
             match mover.prepare(Reason::Evacuation, Stop::Asked, resource, None, progress) {
                 Ok(_) => asked.push((resource, ask_guest(mover.local(resource), Stop::Asked))),
-                Err(report) => self.note(Err(report)),
+                Err(report) => self.record_outcome(Err(report)),
             }
         }
         while let Some(longest) = asked
@@ -241,12 +250,13 @@ impl Evacuation<'_> {
             // The request keeps the guest off until it has moved.
             let (resource, _request) = asked.remove(next.known().unwrap_or(0));
             let outcome = self.attempt(resource, Stop::Asked, progress)?;
-            self.note(outcome);
+            self.record_outcome(outcome);
         }
         Ok(())
     }
 
-    /// Returns the outcome of the move, and fails if the peer takes no more.
+    /// Moves one resource. The inner result is that move's. The outer error ends the evacuation: the peer accepts no
+    /// more resources, or the standby has ended.
     fn attempt(
         &self,
         resource: &ResourceConfig,
@@ -261,7 +271,7 @@ impl Evacuation<'_> {
         Ok((node.mover).move_volume(Reason::Evacuation, stop, resource, None, progress, still))
     }
 
-    fn note(&mut self, outcome: Outcome) {
+    fn record_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Ok(_) => self.moved += 1,
             Err(report) => self.stay.push(format!("{}: {}", report.what, report.why)),

@@ -48,6 +48,8 @@ impl Switches<'_> {
             is_drained = stored.standby;
         };
         let changed = self.file.change(change, told);
+        // The standby is now a stored one. Clear the special explanation that a host shutdown gives for its temporary
+        // standby.
         if is_drained && changed.is_ok() {
             self.quorum.explain_standby(None);
         }
@@ -87,6 +89,7 @@ impl Switches<'_> {
         )
     }
 
+    /// Ends both the stored standby and the temporary one of a host shutdown, and allows backups again.
     pub(crate) fn node_resume(&self) -> Outcome {
         let changed = self.change(|now| now.standby = false)?;
         let told = |automation| self.quorum.set_automation(automation);
@@ -141,23 +144,24 @@ pub(crate) fn confirm_fenced(
             return Err(Code::StillAlive.error(what, why));
         }
     }
-    let mut shortened = 0_usize;
+    let mut released_count = 0_usize;
     for resource in &resources {
         let (local, timeout) = (Local::new(daemon, resource), Timeout::Commit.get());
         let outcome = quorum.order(resource, Command::Fenced, timeout, || true);
         match order_result(local, Command::Fenced, timeout, outcome) {
-            Ok(ended) => shortened += usize::from(!ended.already),
+            Ok(ended) => released_count += usize::from(!ended.already),
             Err(report) => return Err(ErrorReport { what, ..report }),
         }
     }
-    // Only now is it certain that no resource has heard the peer. A guest may wait by now because of its order.
+    // No resource has heard the peer, so the confirmation may now also release the guests that wait for the peer to be
+    // fenced before they start.
     let now = clock::now();
     let released = fences.confirm_by_operator(now);
-    let shortened = shortened.max(released);
-    if shortened == 0 {
-        check_none_waits(daemon, &resources, dead)?;
+    let released_count = released_count.max(released);
+    if released_count == 0 {
+        check_no_guest_waits_for_quorum(daemon, &resources, dead)?;
     }
-    match shortened {
+    match released_count {
         0 => done(
             false,
             format!("nothing on {} is waiting for {dead}", daemon.name()),
@@ -166,14 +170,14 @@ pub(crate) fn confirm_fenced(
             true,
             format!(
                 "{dead} counts as dead until it is heard again; resources that no longer wait for it: \
-                 {shortened}"
+                 {released_count}"
             ),
         ),
     }
 }
 
 /// Refuses if guests here wait for a majority of the voters: the word of an operator does not count as a vote.
-fn check_none_waits(
+fn check_no_guest_waits_for_quorum(
     daemon: &Daemon,
     resources: &[Arc<ResourceConfig>],
     dead: &str,

@@ -63,14 +63,15 @@ pub(crate) const REHEARSAL: &str = "--rehearse";
 /// might succeed, too.
 pub(crate) const WOULD_START: &str = "would start\n";
 
-/// Printed in its place for a daemon that pauses guests. Older programs never print it, and resume none.
+/// Printed instead of [`WOULD_START`] if the running daemon pauses guests for the restart. Older programs never print
+/// it, and would leave those guests paused.
 pub(crate) const WOULD_RESUME: &str = "would start, and resume guests\n";
 
-/// The longest silence before the rehearsal.
-const SPEAKS_AFTER: Duration = Duration::from_secs(3);
+/// The longest time without a progress message to the client, in the steps around the rehearsal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How much of the rehearsal's output is read, in bytes.
-const REHEARSAL_WORDS_MAX: usize = 4096;
+const REHEARSAL_OUTPUT_MAX: usize = 4096;
 
 /// Why the next run of the daemon would not start.
 #[derive(Debug, thiserror::Error)]
@@ -109,18 +110,18 @@ pub(crate) fn reexec(
 ) -> io::Result<()> {
     let mut progress_out = Progress::new(answers);
     let progress = || format!("{} is unmapping the memory of its guests", daemon.name());
-    guest_memory::prepare_for_exec(|| progress_out.remind_after(SPEAKS_AFTER, progress));
+    guest_memory::prepare_for_exec(|| progress_out.remind_after(PROGRESS_INTERVAL, progress));
     // The rehearsal may need most of the client's timeout.
     progress_out.remind_after(WORTH_TELLING, progress);
     let prepared = check_reexec(daemon, claims, quorum).and_then(|passings| {
         let progress = || format!("{} is pausing the guests that need it", daemon.name());
         progress_out.remind_after(WORTH_TELLING, progress);
         let mut forwarded = ForwardedPause::new(daemon);
-        forwarded.on_peer(peers, None, &not_again(daemon), &mut progress_out)?;
+        forwarded.on_peer(peers, None, &not_restarted_text(daemon), &mut progress_out)?;
         let paused = pause_guests(daemon, Scope::All, &mut || {
-            progress_out.remind_after(SPEAKS_AFTER, progress)
+            progress_out.remind_after(PROGRESS_INTERVAL, progress)
         });
-        let paused = paused.map_err(|failure| failure.report(not_again(daemon)))?;
+        let paused = paused.map_err(|failure| failure.report(not_restarted_text(daemon)))?;
         // The rehearsal and the pauses took a while, so check again.
         check_still_possible(daemon)?;
         Ok((passings, forwarded, paused))
@@ -131,10 +132,10 @@ pub(crate) fn reexec(
     };
     if !shutdown.request_restart() {
         let why = "the daemon is already about to stop";
-        let report = Code::OrderUnderWay.error(not_again(daemon), why);
+        let report = Code::OrderUnderWay.error(not_restarted_text(daemon), why);
         return answers.send(&Reply::Error(report));
     }
-    // Kept until this process ends.
+    // Never dropped, so that `suspend-io` stays blocked and forwarded guests stay paused until the exec.
     let _held = ManuallyDrop::new((passings, forwarded));
     tracing::info!("reexec: restarting as {}", daemon.program_path().display());
     let message = format!("{} is restarting its program", daemon.name());
@@ -145,10 +146,10 @@ pub(crate) fn reexec(
 }
 
 fn refusal(daemon: &Daemon, why: String) -> ErrorReport {
-    Code::RestartRefused.error(not_again(daemon), why)
+    Code::RestartRefused.error(not_restarted_text(daemon), why)
 }
 
-fn not_again(daemon: &Daemon) -> String {
+fn not_restarted_text(daemon: &Daemon) -> String {
     format!("{} is not restarted on {}", daemon.program(), daemon.name())
 }
 
@@ -160,19 +161,19 @@ fn check_reexec<'a>(
     quorum: &'a QuorumHandle,
 ) -> Result<Vec<Passing<'a>>, ErrorReport> {
     let resources = daemon.resources().all();
-    // Snapshots that an operator is taking depend on the writes that are held here.
+    // A restart would end a write suspension, on which an operator's snapshots depend. `false` means without force.
     let passings = resources
         .iter()
         .map(|resource| Local::new(daemon, resource))
         .map(|local| check_not_suspended(local, claims, false))
         .collect::<Result<_, _>>()?;
     for resource in &resources {
-        check_copy_outlasts_close(Local::new(daemon, resource), &not_again(daemon))?;
+        check_copy_outlasts_close(Local::new(daemon, resource), &not_restarted_text(daemon))?;
     }
     check_no_migration(daemon)?;
     check_disks(daemon)?;
-    check_served_again(daemon)?;
-    check_disks_return(daemon)?;
+    check_clients_served_after_restart(daemon)?;
+    check_vhost_disks_reconnect(daemon)?;
     // The client that gave the command waits a little longer.
     let rehearsed = within(Timeout::Brief + Timeout::Brief, || {
         // A start writes the voter store first.
@@ -180,7 +181,7 @@ fn check_reexec<'a>(
         let begun = quorum.store().push(StoreRequest::Rehearse(answer));
         begun.map_err(|_| RehearsalError::StoreHangs)?;
         rehearse(daemon.program_path(), &Predecessor::of(daemon))?;
-        await_votes(&written, Timeout::Disk.get())
+        await_store_write(&written, Timeout::Disk.get())
     });
     rehearsed.map_err(|error| refusal(daemon, error.to_string()))?;
     check_changes(daemon)?;
@@ -188,25 +189,27 @@ fn check_reexec<'a>(
     Ok(passings)
 }
 
+/// Repeats the quick checks whose results may have changed during the rehearsal.
 fn check_still_possible(daemon: &Daemon) -> Result<(), ErrorReport> {
     check_no_migration(daemon)?;
     check_disks(daemon)?;
-    check_served_again(daemon)?;
-    check_disks_return(daemon)?;
+    check_clients_served_after_restart(daemon)?;
+    check_vhost_disks_reconnect(daemon)?;
     check_no_stop(daemon)
 }
 
 /// Refuses while the next run would start what an operator is stopping.
 fn check_no_stop(daemon: &Daemon) -> Result<(), ErrorReport> {
-    check_not_stopped(&daemon.board, || not_again(daemon))?;
+    check_not_stopped(&daemon.board, || not_restarted_text(daemon))?;
     if daemon.read(|board| board.power.commands.is_empty()) {
         return Ok(());
     }
     let why = "a command is starting or stopping a guest or service";
-    Err(Code::OrderUnderWay.error(not_again(daemon), why))
+    Err(Code::OrderUnderWay.error(not_restarted_text(daemon), why))
 }
 
-/// Refuses while a guest is migrated live: that would be given up, and in its last moment the guest would boot.
+/// Refuses during a live migration. The restart would abort it, and an abort in its last phase makes the guest boot
+/// anew.
 fn check_no_migration(daemon: &Daemon) -> Result<(), ErrorReport> {
     let migrates = |resource: &&Arc<ResourceConfig>| {
         daemon.read(|board| {
@@ -224,7 +227,7 @@ fn check_no_migration(daemon: &Daemon) -> Result<(), ErrorReport> {
 }
 
 /// Refuses while a guest is paused whose QEMU would not connect its vhost-user disks again.
-fn check_disks_return(daemon: &Daemon) -> Result<(), ErrorReport> {
+fn check_vhost_disks_reconnect(daemon: &Daemon) -> Result<(), ErrorReport> {
     let is_at_risk = |resource: &&Arc<ResourceConfig>| {
         daemon.read(|board| would_lose_disks(&board.known(resource.id()).guest))
     };
@@ -306,7 +309,7 @@ fn has_local_clients(local: Local<'_>) -> bool {
 }
 
 /// Refuses if a client that has a disk here would not get it back after the restart.
-fn check_served_again(daemon: &Daemon) -> Result<(), ErrorReport> {
+fn check_clients_served_after_restart(daemon: &Daemon) -> Result<(), ErrorReport> {
     for resource in daemon.resources().all() {
         let (local, id) = (Local::new(daemon, &resource), resource.id());
         let connected = daemon.read(|board| {
@@ -314,7 +317,8 @@ fn check_served_again(daemon: &Daemon) -> Result<(), ErrorReport> {
             let secondary = shard.filter(|it| it.engine.role != Role::Primary);
             secondary.map(|it| it.nbd_clients.to_vec())
         });
-        // A restart of the Primary cuts all of them off, and those that are idle do not connect again at once.
+        // On a Secondary, count idle forwarded clients, too: a restart of the Primary disconnects them, and they
+        // reconnect only at their next request.
         let idle = match connected {
             Some(_) => idle_passed_on(local),
             None => Vec::new(),
@@ -327,7 +331,7 @@ fn check_served_again(daemon: &Daemon) -> Result<(), ErrorReport> {
                  what they know about the data could then be outdated ({passed_on})",
                 resource.name
             );
-            let report = Code::ClientsAttached.error(not_again(daemon), why);
+            let report = Code::ClientsAttached.error(not_restarted_text(daemon), why);
             let report = report.next(format!(
                 "move {} to {}, or move its guest away, or stop these clients; then: twinadm reexec",
                 resource.name,
@@ -349,7 +353,7 @@ fn check_served_again(daemon: &Daemon) -> Result<(), ErrorReport> {
                 resource.name
             );
             return Err(Code::NoQuorum
-                .error(not_again(daemon), why)
+                .error(not_restarted_text(daemon), why)
                 .next("to see which voters answer: twinadm quorum show")
                 .next("bring back those that do not answer, or the link to them")
                 .next("for one whose store is new: twinadm voter readmit NODE"));
@@ -377,7 +381,7 @@ fn check_own_disk_serves(local: Local<'_>) -> Result<(), ErrorReport> {
          after the restart, and they would lose their disk ({})",
         client_names(&clients)
     );
-    let report = Code::ClientsAttached.error(not_again(local.daemon), why);
+    let report = Code::ClientsAttached.error(not_restarted_text(local.daemon), why);
     let report = report
         .next(format!(
             "on {}, once a disk works: twinadm attach {name}, then twinadm wait-sync {name}",
@@ -392,7 +396,10 @@ fn check_own_disk_serves(local: Local<'_>) -> Result<(), ErrorReport> {
 }
 
 /// Waits for the test write to the voter store, the file with this node's quorum votes.
-fn await_votes(written: &Receiver<io::Result<()>>, limit: Duration) -> Result<(), RehearsalError> {
+fn await_store_write(
+    written: &Receiver<io::Result<()>>,
+    limit: Duration,
+) -> Result<(), RehearsalError> {
     match Wait::new(limit).recv(written).result() {
         Ok(result) => result.map_err(RehearsalError::Store),
         Err(_) => Err(RehearsalError::StoreHangs),
@@ -422,7 +429,7 @@ fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<(), RehearsalEr
         .env(PREDECESSOR, predecessor.to_json())
         .arg(REHEARSAL)
         .args(std::env::args_os().skip(1))
-        .output_limit(REHEARSAL_WORDS_MAX)
+        .output_limit(REHEARSAL_OUTPUT_MAX)
         .run(Timeout::Thread);
     let mut output = output.map_err(|error| match error {
         ProgramError::TimedOut { .. } => RehearsalError::Silent(program.into()),
@@ -436,7 +443,7 @@ fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<(), RehearsalEr
     if status.success() && output.stdout == WOULD_RESUME.as_bytes() {
         return Ok(());
     }
-    output.stderr.truncate(REHEARSAL_WORDS_MAX);
+    output.stderr.truncate(REHEARSAL_OUTPUT_MAX);
     let words = String::from_utf8_lossy(&output.stderr);
     let words = words.trim().to_owned();
     Err(match words.is_empty() {
@@ -455,13 +462,13 @@ mod tests {
     #[test]
     fn a_disk_that_hangs_is_not_waited_for_and_one_that_takes_nothing_is_told() {
         let (answer, written) = sync_channel(1);
-        let hangs = await_votes(&written, Duration::from_millis(1));
+        let hangs = await_store_write(&written, Duration::from_millis(1));
         assert!(matches!(hangs, Err(RehearsalError::StoreHangs)));
         answer.send(Err(io::ErrorKind::StorageFull.into())).unwrap();
-        let full = await_votes(&written, Duration::ZERO).unwrap_err();
+        let full = await_store_write(&written, Duration::ZERO).unwrap_err();
         assert!(full.to_string().contains("no storage space"), "{full}");
         answer.send(Ok(())).unwrap();
-        await_votes(&written, Duration::ZERO).unwrap();
+        await_store_write(&written, Duration::ZERO).unwrap();
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub(crate) fn restore_vote(
         timeout: timeout.unwrap_or(Timeout::Cluster.get()),
     };
     let primary = |id| daemon.read(|board| Some(primary_of(board, id)?.1));
-    let (own, others): (Vec<_>, Vec<_>) = daemon
+    let (primary_here, others): (Vec<_>, Vec<_>) = daemon
         .resources()
         .all()
         .into_iter()
@@ -74,15 +74,16 @@ pub(crate) fn restore_vote(
         .filter(|it| gone && primary(it.id()) == Some(command.voter))
         .map(|it| it.name.clone())
         .collect();
-    if !gone && !own.is_empty() {
+    if !gone && !primary_here.is_empty() {
         await_voter(&daemon.board, &mut command);
     }
-    // No Primary will come that could propose the change.
+    // During a cluster stop no node becomes Primary and could propose the change, so wait only briefly.
     let stop = check_not_stopped(&daemon.board, String::new).err();
     if stop.is_some() {
         command.timeout = command.timeout.min(Timeout::Peer.get());
     }
-    let (changed, refused) = order_all(daemon, quorum, &command, &own, answers);
+    let (changed, refused) = order_all(daemon, quorum, &command, &primary_here, answers);
+    // An undecided order may still be committed later. Its error is reported in preference to a final refusal.
     let undecided = refused.iter().find(|(_, report)| report.is_undecided());
     if let Some((_, first)) = undecided.or(refused.first()) {
         let results = [(true, "may still change"), (false, "is not changed")];
@@ -121,7 +122,7 @@ pub(crate) fn restore_vote(
     }
     done(
         changed > 0,
-        vote_summary(daemon, &command, changed, own.len()),
+        vote_summary(daemon, &command, changed, primary_here.len()),
     )
 }
 
@@ -133,6 +134,7 @@ fn await_voter(board: &Board, command: &mut VoteOrder<'_>) {
     let timeout = Timeout::Peer.get().min(command.timeout);
     let answered = board.wait(timeout, |board| {
         let ago = board.node.as_ref()?.voters[voter.index()].last_seen?;
+        // `ago` is the age of the voter's last message at `node_at`, the time of the controller's status.
         (board.node_at? >= begun.plus(ago)).then_some(())
     });
     if answered.is_none() && !board.read(|board| is_heard(board, voter)) {

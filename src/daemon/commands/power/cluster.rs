@@ -41,6 +41,8 @@ pub(crate) fn check_not_stopped(
 /// Whether the resource's workload may be on this host.
 pub(crate) fn is_on_here(board: &BoardState, resource: &ResourceConfig) -> bool {
     let shown = board.known(resource.id()).guest.shown.as_ref();
+    // It may be here if the hypervisor has not been probed yet, its process is being created, or it has a process that
+    // was not confirmed as stopped.
     shown.is_some_and(|it| !it.looked || it.is_made || it.here && it.stopped.is_none())
 }
 
@@ -52,6 +54,8 @@ pub(crate) fn is_on(daemon: &Daemon, board: &BoardState, resource: &ResourceConf
     is_on_here(board, resource) || is_there && is_peer_seen(daemon, board)
 }
 
+/// Carries out `cluster stop`. `within` is the time allowed; after `resume_after` a cluster that still has power starts
+/// again. `record` is called with a description of the step before anything changes.
 pub(super) fn stop(
     power: Power<'_>,
     within: Duration,
@@ -86,6 +90,8 @@ pub(crate) fn await_stop(
         on.filter_map(|it| Some(it.guest.as_ref()?.domain.as_str()))
             .collect::<Vec<_>>()
     };
+    // The wait ends if the stop was cancelled, or if this host has finished and the peer has finished or is
+    // unreachable.
     let is_over = |board: &BoardState| {
         let stop = &board.power.stop;
         !stop.is_on()
@@ -137,7 +143,7 @@ fn summary<'a>(
         return Err(report.next("twinadm status"));
     }
     let has_peer = has_peer_stopped(board);
-    let of_both = |list: fn(&StopLeftovers) -> &[String]| {
+    let from_both_hosts = |list: fn(&StopLeftovers) -> &[String]| {
         let theirs = if has_peer {
             list(&power.peer.leftovers)
         } else {
@@ -148,8 +154,8 @@ fn summary<'a>(
         names.sort();
         names
     };
-    let unfinished = of_both(|it| &it.unfinished);
-    let late = if !has_peer && is_peer_seen(daemon, board) {
+    let unfinished = from_both_hosts(|it| &it.unfinished);
+    let timeout_reason = if !has_peer && is_peer_seen(daemon, board) {
         Some(format!("{peer} has not confirmed its part"))
     } else if !unfinished.is_empty() {
         Some(format!(
@@ -162,8 +168,8 @@ fn summary<'a>(
             .is_under_way()
             .then(|| format!("{node} has not finished its part"))
     };
-    if let Some(mut why) = late {
-        let killed = of_both(|it| &it.killed);
+    if let Some(mut why) = timeout_reason {
+        let killed = from_both_hosts(|it| &it.killed);
         if !killed.is_empty() {
             why += &format!("; killed: {}", killed.join(", "));
         }
@@ -190,15 +196,15 @@ fn summary<'a>(
     )];
     for (names, text) in [
         (
-            of_both(|it| &it.killed),
+            from_both_hosts(|it| &it.killed),
             "killed instead of shutting down in time",
         ),
         (
-            of_both(|it| &it.in_use),
+            from_both_hosts(|it| &it.in_use),
             "still served, for clients that twinblk does not manage",
         ),
         (
-            of_both(|it| &it.unmirrored),
+            from_both_hosts(|it| &it.unmirrored),
             "not started again automatically, since a file is in front of the volume",
         ),
         (degraded, "up to date on one host only, which has to return"),
@@ -210,6 +216,8 @@ fn summary<'a>(
     Ok(lines.join("\n"))
 }
 
+/// Carries out `cluster start`: ends the cluster stop here, and tells the peer. `record` is called before anything
+/// changes.
 pub(super) fn start(power: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) -> Outcome {
     const STEP: &str = "start the cluster";
     let changes = power.daemon.read(|board| board.power.stop.is_on());

@@ -25,6 +25,7 @@ pub(super) fn report(power: Power<'_>) -> Reply {
     let resources = power.daemon.resources().all();
     let mut report = PowerReport::default();
     power.daemon.read(|board| {
+        // The daemon's start time and the board's change counter let the receiver order reports.
         report.version = (power.daemon.started().to_bits(), board.generation);
         board.power.intents.report_in(&mut report);
         report.unsaved_files.clone_from(&board.power.unsaved);
@@ -60,7 +61,7 @@ pub(super) fn report(power: Power<'_>) -> Reply {
 /// Answers `Refresh`. Succeeds only if the peer's intents are stored on this host's disk, since the peer takes success
 /// as the acknowledgement.
 pub(super) fn refresh(power: Power<'_>) -> Result<Reply, ErrorReport> {
-    let error = match ask(power, PowerRequest::Report) {
+    let error = match fetch_and_merge(power, PowerRequest::Report) {
         Ok(()) => power
             .daemon
             .board
@@ -78,17 +79,18 @@ pub(super) fn refresh(power: Power<'_>) -> Result<Reply, ErrorReport> {
 /// Merges the peer's report.
 pub(super) fn pull(power: Power<'_>) -> Result<(), PeerError> {
     check_seen(power)?;
-    ask(power, PowerRequest::Report)
+    fetch_and_merge(power, PowerRequest::Report)
 }
 
 /// Has both hosts merge each other's reports. Succeeds if the peer has stored this host's intents.
 pub(crate) fn exchange(power: Power<'_>) -> Result<(), PeerError> {
     check_seen(power).inspect_err(|_| power.daemon.power().note_offered(Intents::new()))?;
+    // Remember which intents this exchange offers, whether or not the peer stores them.
     let offered = power
         .daemon
         .read(|board| board.power.intents.current().clone());
     let soon = wait::Deadline::after(Timeout::Brief);
-    let stored = ask(power, PowerRequest::Refresh);
+    let stored = fetch_and_merge(power, PowerRequest::Refresh);
     // A peer that refuses, instead of timing out, can still report what it has.
     if matches!(stored, Err(PeerError::NoAnswer(_))) && !soon.is_over() {
         pull(power).ok();
@@ -97,12 +99,14 @@ pub(crate) fn exchange(power: Power<'_>) -> Result<(), PeerError> {
     stored
 }
 
+/// Fails at once if the peer's heartbeats are missing, instead of waiting for a request to time out.
 fn check_seen(power: Power<'_>) -> Result<(), PeerError> {
     let is_seen = power.daemon.read(|board| is_peer_seen(power.daemon, board));
     is_seen.then_some(()).ok_or(PeerError::Away)
 }
 
-fn ask(power: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
+/// Sends `request` to the peer, and merges the report in its reply: stop progress, memory use and intents.
+fn fetch_and_merge(power: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
     let theirs = power.peers.ask(rpc::power_report(request));
     let theirs = theirs.map_err(|error| PeerError::NoAnswer(error.report().what.clone()))?;
     // Comes before the intents are written to disk, so that a slow disk does not delay a cluster stop.
@@ -116,7 +120,7 @@ fn ask(power: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
         let id = ResourceId::of_name(resource);
         let is_here = power.daemon.read(|board| has_guest(board, id));
         if !is_here && power.daemon.memory_uses().set(resource, record) {
-            // The monitor stores it.
+            // Wake the power monitor, which writes the record to disk.
             power.daemon.power().announce();
         }
     }

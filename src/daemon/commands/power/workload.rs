@@ -9,6 +9,9 @@
 //!
 //! Commands on one resource run one at a time, except `stop --force`, which waits for no other command and overrules
 //! it.
+//!
+//! Fields of `GuestShown` that the checks use: `here` means that the workload has a process on this host, `runs` that
+//! it is running, and `astray` says why its disk is not the resource, as with an overlay file.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -63,10 +66,10 @@ pub(super) struct Workload<'a> {
     kill: Cell<Option<Kill>>,
 }
 
-/// Excludes other such commands on the resource.
-struct Turn<'a>(&'a Daemon, ResourceId);
+/// While it exists, other start and stop commands on the resource wait.
+struct CommandLock<'a>(&'a Daemon, ResourceId);
 
-impl Drop for Turn<'_> {
+impl Drop for CommandLock<'_> {
     fn drop(&mut self) {
         self.0.workloads().end_turn(self.1, self.0.power());
     }
@@ -98,6 +101,8 @@ impl<'a> Workload<'a> {
         })
     }
 
+    /// Runs the command, and mentions in the result if the workload was killed. `record` is called with a description
+    /// of the step before anything changes. With `dry_run` only that description is returned.
     pub(super) fn run(
         &self,
         dry_run: bool,
@@ -119,9 +124,9 @@ impl<'a> Workload<'a> {
         match self.is_forced_stop() {
             // A forced stop is checked before it takes its turn: if it is refused, it must not overrule another command.
             true => self.check()?,
-            false => check_not_halted(self.local, || self.not_done())?,
+            false => check_not_halted(self.local, || self.failure_text())?,
         }
-        let _turn = (!dry_run).then(|| self.take_turn()).transpose()?;
+        let _turn = (!dry_run).then(|| self.lock_resource()).transpose()?;
         let has_killed = self.kill.get().is_some();
         // Saved memory may just have been discarded, or have become stale.
         let must_probe = self.action == PowerAction::Start && self.shown().here
@@ -140,6 +145,8 @@ impl<'a> Workload<'a> {
                 ("start", stays_off || !runs)
             }
             PowerAction::Stop => {
+                // Whether a stop command is already on record, as opposed to an unknown intent or a guest that powered
+                // itself off.
                 let is_commanded = daemon.read(|board| {
                     let (intents, name) = (&board.power.intents, self.local.name());
                     stays_off && !intents.is_unknown(name) && !intents.is_switched_off(name)
@@ -221,13 +228,14 @@ impl<'a> Workload<'a> {
 
     /// Waits for an earlier command on the resource. With `force`, if the earlier command is waiting for the workload
     /// to shut down, the workload is killed.
-    fn take_turn(&self) -> Result<Turn<'a>, ErrorReport> {
+    fn lock_resource(&self) -> Result<CommandLock<'a>, ErrorReport> {
         let daemon = self.local.daemon;
         let id = self.local.id();
         if self.is_forced_stop() {
             daemon.workloads().force_turn(id);
-            return Ok(Turn(daemon, id));
+            return Ok(CommandLock(daemon, id));
         }
+        // The value `true` means that the earlier command is waiting for the workload to shut down.
         if self.force && daemon.read(|board| board.power.commands.get(&id) == Some(&true)) {
             let request = ask_guest(self.local, Stop::Forced);
             request.is_off_within(Timeout::Commit.get());
@@ -248,7 +256,7 @@ impl<'a> Workload<'a> {
                 ),
             ])
         };
-        has_turn.then(|| Turn(daemon, id)).ok_or_else(busy)
+        has_turn.then(|| CommandLock(daemon, id)).ok_or_else(busy)
     }
 
     fn check_not_on_peer(&self) -> Result<(), ErrorReport> {
@@ -303,10 +311,12 @@ impl<'a> Workload<'a> {
             .is_some_and(|it| it.peer.is_some())
     }
 
+    /// Refuses a start or restart that cannot succeed or would endanger data. `stop` is the stop request that is in
+    /// effect.
     fn check_start(&self, stop: Stop) -> Result<(), ErrorReport> {
         let daemon = self.local.daemon;
         let (name, shown) = (self.local.name(), self.shown());
-        check_not_stopped(&daemon.board, || self.not_done())?;
+        check_not_stopped(&daemon.board, || self.failure_text())?;
         if daemon
             .wait(Timeout::Thread, |board| {
                 serves(board, self.local.resource).then_some(())
@@ -349,7 +359,8 @@ impl<'a> Workload<'a> {
             );
             return Err(report.next(format!("twinadm status {name} --node {}", daemon.name())));
         }
-        // The client of a workload that is starting is its own.
+        // If the workload has a process or is starting, the volume's NBD client is the workload itself. Otherwise other
+        // clients must leave first.
         if shown.here || shown.is_made || GuestPhase::of_word(shown.word) == GuestPhase::Starting {
             return Ok(());
         }
@@ -396,6 +407,7 @@ impl<'a> Workload<'a> {
         Ok(())
     }
 
+    /// Stores the stop on both hosts, then shuts the workload down. A forced stop goes on even if it cannot be stored.
     fn stop(&self, progress: &mut Progress<'_>) -> Result<(), ErrorReport> {
         let daemon = self.local.daemon;
         let name = self.local.name();
@@ -407,12 +419,13 @@ impl<'a> Workload<'a> {
         exchange(self.power).ok();
         let result = self.shut_down(progress);
         if result.is_err() && !self.force {
-            // It runs on, so it has to fail over.
+            // The workload still runs, so withdraw the stored stop: a failover must start it.
             agreement::withdraw_stop(self.power, self.local.resource);
         }
         result
     }
 
+    /// Asks the supervisor to stop the workload, and waits until it is off or the deadline has passed.
     fn shut_down(&self, progress: &mut Progress<'_>) -> Result<(), ErrorReport> {
         let daemon = self.local.daemon;
         let id = self.local.id();
@@ -435,7 +448,8 @@ impl<'a> Workload<'a> {
         };
         daemon.workloads().send(id, WorkloadRequest::HoldOff);
         let request = ask_guest(self.local, stop);
-        // While the hypervisor hangs, the supervisor learns of no new process, and gets no confirmation of an end.
+        // While the hypervisor hangs, the supervisor sees neither a new process nor the end of one. A forced stop
+        // therefore looks for the process itself: `is_gone` kills it if it exists, and returns true if there is none.
         let asks_kernel = self.force && self.guest.service.is_none() && self.local.is_primary();
         let is_gone = || {
             if !asks_kernel || self.shown().here {
@@ -447,6 +461,7 @@ impl<'a> Workload<'a> {
             }
             matches!(found, Ok(false))
         };
+        // The hypervisor is still creating the guest's process: kill it at once.
         if self.shown().is_made {
             is_gone();
         }
@@ -458,7 +473,7 @@ impl<'a> Workload<'a> {
             && !is_gone()
         {
             if request.is_over()
-                && let Some(report) = not_asked_report(self.local, domain, &self.not_done())
+                && let Some(report) = not_asked_report(self.local, domain, &self.failure_text())
             {
                 return Err(report);
             }
@@ -492,6 +507,8 @@ impl<'a> Workload<'a> {
         Ok(())
     }
 
+    /// Clears the stored stop, asks the supervisor to start the workload, and waits until it runs, has failed, or was
+    /// overruled by `stop --force`.
     fn start(&self, progress: &mut Progress<'_>) -> Result<(), ErrorReport> {
         let daemon = self.local.daemon;
         let id = self.local.id();
@@ -585,7 +602,7 @@ impl<'a> Workload<'a> {
         self.local.read(|known| known.guest.condition)
     }
 
-    fn not_done(&self) -> String {
+    fn failure_text(&self) -> String {
         let done = match self.action {
             PowerAction::Start => "started",
             PowerAction::Stop => "stopped",
@@ -596,11 +613,11 @@ impl<'a> Workload<'a> {
 
     /// Rewords another operation's refusal as a refusal of this command.
     fn blocked_by(&self, report: ErrorReport) -> ErrorReport {
-        let what = self.not_done();
+        let what = self.failure_text();
         ErrorReport { what, ..report }
     }
 
     fn refusal(&self, id: Code, why: impl Into<String>) -> ErrorReport {
-        id.error(self.not_done(), why)
+        id.error(self.failure_text(), why)
     }
 }

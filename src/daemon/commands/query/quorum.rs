@@ -22,7 +22,7 @@ pub(crate) fn show_quorum(daemon: &Daemon, quorum: &QuorumHandle) -> Outcome {
     let Some(Answer::Voters(voters)) = quorum.ask(Question::Voters) else {
         return Err(controller_silent(daemon));
     };
-    let seen = &counted(&daemon.board, voters.seen.clone());
+    let seen = &without_voteless(&daemon.board, voters.seen.clone());
     let mut resources: Vec<_> = voters
         .records
         .iter()
@@ -46,7 +46,8 @@ pub(crate) fn show_quorum(daemon: &Daemon, quorum: &QuorumHandle) -> Outcome {
 }
 
 /// Returns `seen` with those voters marked as unseen that answer, but have no vote because their voter store is new.
-fn counted(board: &Board, mut seen: NodeSnapshot) -> NodeSnapshot {
+fn without_voteless(board: &Board, mut seen: NodeSnapshot) -> NodeSnapshot {
+    // For each of the three voters: whether it has lost its store, according to any resource.
     let forgot = board.read(|board| {
         let known = board.resources.values();
         let all = known
@@ -65,7 +66,10 @@ fn counted(board: &Board, mut seen: NodeSnapshot) -> NodeSnapshot {
 /// What the loss of one more of the voters in `seen` would mean.
 pub(crate) fn outlook_now(daemon: &Daemon, seen: &NodeSnapshot) -> &'static str {
     let has_arbitrator = daemon.config().arbitrator().is_some();
-    outlook(&counted(&daemon.board, seen.clone()), has_arbitrator)
+    outlook(
+        &without_voteless(&daemon.board, seen.clone()),
+        has_arbitrator,
+    )
 }
 
 /// The voters, for other reports. Empty if the controller does not answer.
@@ -104,6 +108,8 @@ fn voter_report(
     }
 }
 
+/// This voter's stored state for one resource: the ballot that it promised, the view that it accepted, the newest
+/// committed view, and its seal (the highest view number that it refuses for good).
 fn ballot_report(daemon: &Daemon, id: ResourceId, record: &VoterRecord) -> BallotReport {
     let committed = record
         .committed
@@ -121,6 +127,7 @@ fn ballot_report(daemon: &Daemon, id: ResourceId, record: &VoterRecord) -> Ballo
     }
 }
 
+/// Names of the nodes whose voter store is listed in `voters`, and which therefore have a vote.
 fn recorded(daemon: &Daemon, voters: &VoterSet) -> Vec<String> {
     let all = NodeId::ALL.into_iter().zip(voters.0);
     all.filter(|(_, id)| id.is_some())
@@ -132,6 +139,8 @@ fn ballot_text(ballot: Ballot) -> String {
     format!("{}.{}.{}", ballot.round, ballot.node, ballot.incarnation)
 }
 
+/// Explains the timing profile. A beacon is a heartbeat. A lease is the time for which a Primary may serve without
+/// hearing from the peer, and a grant is that time as the peer measures it.
 fn timing_report(profile: TimingProfile) -> TimingReport {
     let timing = timing(profile);
     let [beacon, suspicion, lease, grant] =

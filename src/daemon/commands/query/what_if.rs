@@ -37,6 +37,7 @@ pub(crate) fn left_by(daemon: &Daemon, dead: NodeId) -> Option<NodeId> {
     (!can).then_some(left)
 }
 
+/// Predicts what happens to each resource if the node named `kill` dies now.
 pub(crate) fn what_if(
     daemon: &Daemon,
     quorum: &QuorumHandle,
@@ -47,10 +48,11 @@ pub(crate) fn what_if(
     let Some(Answer::Fates(fates, mut seen)) = quorum.ask(Question::Fates(dead)) else {
         return Err(controller_silent(daemon));
     };
+    // Count the node as dead, so that the outlook describes the loss of one further voter.
     let gone = &mut seen.voters[dead.index()];
     seen.voters_seen -= usize::from(core::mem::replace(&mut gone.seen, false));
     let resources = daemon.resources().all();
-    let mut told: Vec<_> = resources
+    let mut reports: Vec<_> = resources
         .iter()
         .filter_map(|resource| {
             let (_, fate) = fates.iter().find(|(id, _)| *id == resource.id())?;
@@ -58,17 +60,18 @@ pub(crate) fn what_if(
             Some(fate_report(local, reporter, kill, fate))
         })
         .collect();
-    told.sort_by(|one, other| one.resource.cmp(&other.resource));
+    reports.sort_by(|one, other| one.resource.cmp(&other.resource));
     Ok(Reply::WhatIf(Box::new(WhatIfReport {
         schema: WHAT_IF_SCHEMA.to_owned(),
         generated: rfc3339_seconds(moment().unix_millis),
         node: daemon.name().to_owned(),
         dead: kill.to_owned(),
-        resources: told,
+        resources: reports,
         outlook: outlook_now(daemon, &seen).to_owned(),
     })))
 }
 
+/// The report for one resource. If it would move here, known problems of its guest are added.
 fn fate_report(local: Local<'_>, reporter: &Reporter, dead: &str, fate: &Fate) -> FateReport {
     let daemon = local.daemon;
     let names = local.names();
@@ -76,8 +79,8 @@ fn fate_report(local: Local<'_>, reporter: &Reporter, dead: &str, fate: &Fate) -
         .daemon
         .read(|board| primary_now(daemon, board, local.id()));
     let now = now.map(|node| daemon.node_name(node).to_owned());
-    let mut told = describe_fate(fate, &names, dead, now.as_deref());
-    if told.kind == FateKind::Moves {
+    let mut description = describe_fate(fate, &names, dead, now.as_deref());
+    if description.kind == FateKind::Moves {
         local.daemon.read(|board| {
             // A failover boots the guest, so obstacles to live migration or live backup do not matter.
             let all = readiness::problems(board).into_iter();
@@ -88,27 +91,29 @@ fn fate_report(local: Local<'_>, reporter: &Reporter, dead: &str, fate: &Fate) -
             ];
             let all = all.filter(|it| !unrelated.iter().any(|code| it.is(*code)));
             for problem in all.filter(|it| it.resource.as_deref() == Some(local.name())) {
-                told.why.push(problem.what.clone());
-                told.help.extend(problem.next.first().map(String::from));
+                description.why.push(problem.what.clone());
+                description
+                    .help
+                    .extend(problem.next.first().map(String::from));
             }
         });
     }
     FateReport {
         resource: local.resource.name.clone(),
-        fate: told.kind,
-        text: told.text,
-        primary_then: match told.kind {
+        fate: description.kind,
+        text: description.text,
+        primary_then: match description.kind {
             FateKind::Unaffected => now.clone(),
             FateKind::GoesOn | FateKind::Moves => Some(local.node_name().to_owned()),
             FateKind::Held | FateKind::NobodyServes => None,
         },
         primary_now: now,
-        after_seconds: told.after.map(|after| after.as_secs_f64()),
-        why: told.why,
-        guest_stays_off: (told.kind == FateKind::Moves)
+        after_seconds: description.after.map(|after| after.as_secs_f64()),
+        why: description.why,
+        guest_stays_off: (description.kind == FateKind::Moves)
             .then(|| why_guest_stays_off(local, reporter))
             .flatten(),
-        help: told.help,
+        help: description.help,
     }
 }
 
@@ -130,6 +135,8 @@ fn why_guest_stays_off(local: Local<'_>, reporter: &Reporter) -> Option<String> 
     Some(format!("{domain} would not be started on {node}: {why}"))
 }
 
+/// A prediction in words. `after` is the expected interruption, `why` lists reasons, and `help` the operator's next
+/// steps.
 struct FateText {
     kind: FateKind,
     text: String,
@@ -138,15 +145,20 @@ struct FateText {
     help: Vec<String>,
 }
 
-/// Words `fate`. `dead` names the node that is assumed to die, and `now` the current Primary.
-fn describe_fate(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> FateText {
+/// Words `fate`. `dead` names the node that is assumed to die, and `current_primary` the current Primary.
+fn describe_fate(
+    fate: &Fate,
+    names: &Names<'_>,
+    dead: &str,
+    current_primary: Option<&str>,
+) -> FateText {
     let Names {
         resource,
         node,
         peer,
         ..
     } = names;
-    let told = |kind, text: String| FateText {
+    let plain_text = |kind, text: String| FateText {
         kind,
         text,
         after: None,
@@ -156,10 +168,10 @@ fn describe_fate(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) 
     let about = |after: Duration| format!("about {:.1} s", after.as_secs_f64());
     match fate {
         Fate::Unaffected => {
-            let now = now.unwrap_or("nobody");
-            told(
+            let current_primary = current_primary.unwrap_or("nobody");
+            plain_text(
                 FateKind::Unaffected,
-                format!("still served by {now}; its guests notice nothing"),
+                format!("still served by {current_primary}; its guests notice nothing"),
             )
         }
         Fate::GoesOn { after } => {
@@ -167,14 +179,14 @@ fn describe_fate(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) 
             let text = format!("stays on {node}; writes wait {wait}, until {dead} is left behind");
             FateText {
                 after: Some(*after),
-                ..told(FateKind::GoesOn, text)
+                ..plain_text(FateKind::GoesOn, text)
             }
         }
         Fate::ServesHere { after } => {
             let text = format!("moves to {node} after {}", about(*after));
             FateText {
                 after: Some(*after),
-                ..told(FateKind::Moves, text)
+                ..plain_text(FateKind::Moves, text)
             }
         }
         Fate::Held { blocker } => {
@@ -183,7 +195,7 @@ fn describe_fate(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) 
             FateText {
                 why: vec![names.why(*blocker)],
                 help: vec!["bring back the other voters first: twinadm quorum show".to_owned()],
-                ..told(FateKind::Held, text)
+                ..plain_text(FateKind::Held, text)
             }
         }
         Fate::NoData => {
@@ -193,11 +205,11 @@ fn describe_fate(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) 
                 help: vec![format!(
                     "unless {node} has a disk again: twinadm attach {resource}; then: twinadm wait-sync {resource}"
                 )],
-                ..told(FateKind::NobodyServes, text)
+                ..plain_text(FateKind::NobodyServes, text)
             }
         }
         Fate::NobodyServes { blockers } => {
-            let text = match now {
+            let text = match current_primary {
                 Some(_) => format!("no node would serve it: {node} may not"),
                 None => {
                     format!("as far as {node} knows, no node serves it, and this would not change")
@@ -209,7 +221,7 @@ fn describe_fate(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) 
                 help: first
                     .map(|it| names.next_steps(it, Command::Primary))
                     .unwrap_or_default(),
-                ..told(FateKind::NobodyServes, text)
+                ..plain_text(FateKind::NobodyServes, text)
             }
         }
     }

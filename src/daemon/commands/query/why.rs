@@ -48,6 +48,7 @@ pub(crate) fn votes_needed() -> u8 {
     u8::try_from(VoterSet::MAJORITY).unwrap_or(u8::MAX)
 }
 
+/// Answers `why` for this node: its verdict, each precondition, the view, the lease, and the next steps.
 pub(crate) fn explain(
     local: Local<'_>,
     quorum: &QuorumHandle,
@@ -65,6 +66,7 @@ pub(crate) fn explain(
         return Err(Code::NoSuchResource.error(what, "it is not configured"));
     };
     let (engine, claim) = (local.snapshot(), peer_claim(&daemon.board, local.resource));
+    // A node with an incompatible version or TLS setting is shown as one more unmet precondition.
     let mismatch = daemon.read(|board| {
         let mismatches = board.version_mismatch.iter().chain(&board.tls_mismatch);
         Vec::from_iter(mismatches.cloned()).join("; ")
@@ -181,6 +183,7 @@ pub(crate) struct Told<'a> {
 }
 
 impl Told<'_> {
+    /// Classifies the node by the first blocker. `Waiting` means that the blocker can clear without an operator.
     fn verdict(&self) -> NodeRelation {
         if self.why.active.is_some() {
             return NodeRelation::Primary;
@@ -308,10 +311,11 @@ impl Told<'_> {
         unmet.all(|blocker| matches!(blocker, Blocker::LeaseWait { .. }))
     }
 
+    /// Words a blocker, and explains a wait for the lease that is longer than usual.
     fn evidence(&self, blocker: Blocker) -> String {
         let text = self.names.why(blocker);
         match blocker {
-            // No ordinary grant is that long.
+            // Only an announced daemon restart makes a grant longer than that of the slowest timing profile.
             Blocker::LeaseWait { remaining } if remaining > Timing::RELAXED.relied_on() => {
                 format!("{text} (it has announced a restart of its daemon)")
             }
@@ -394,6 +398,8 @@ impl Told<'_> {
             .engine
             .filter(|it| it.disk != DiskState::Diskless && it.out_of_sync_blocks > 0)
             .filter(|_| {
+                // The peer has more data because this node lost cached writes, not because the peer's data is of a
+                // newer generation.
                 let lost_cache = matches!(blocker, Blocker::PeerKeptMore { keeper, .. } if *keeper != Keeper::Newer);
                 lost_cache && view.primary == self.node
             })
@@ -404,6 +410,7 @@ impl Told<'_> {
         }
     }
 
+    /// The operator's next steps.
     fn help(&self) -> Vec<String> {
         let Names {
             resource,

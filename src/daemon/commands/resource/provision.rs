@@ -49,7 +49,7 @@ pub(crate) fn make_node_part(
     // Nodes on one machine have the same user, and nothing to protect from each other.
     if asker.relayed_by.is_some()
         && !daemon.config().is_loopback()
-        && let Err(why) = may_come_from_elsewhere(order, own)
+        && let Err(why) = check_remote_order(order, own)
     {
         let what = format!("a command from another node may not use {}", own.path);
         let next = match order.origin {
@@ -76,6 +76,8 @@ pub(crate) fn make_node_part(
     else {
         return answers.send(&Reply::Error(controller_silent(daemon)));
     };
+    // Pass on the view (the voters' record of the Primary and the in-sync replicas) that is still stored under this
+    // name, so that `twinadm` can detect an earlier resource.
     let view = why.and_then(|why| why.view);
     let order = PartOrder {
         remembered: view.map(|view| RememberedView {
@@ -110,12 +112,14 @@ pub(crate) fn provide_disks(
     worker::run(daemon, &Job::Disks(order.clone()), answers)
 }
 
+/// Refuses on the arbitrator, and refuses paths at which another node may not create a disk.
 fn check_disk_order(daemon: &Daemon, order: &DiskOrder, asker: Asker) -> Result<(), ErrorReport> {
     if !daemon.node().is_data() {
         let what = format!("{} has no part in {}", daemon.name(), order.resource);
         let why = "it is the arbitrator: it votes and holds no data";
         return Err(Code::UnknownNode.error(what, why));
     }
+    // Local clients are trusted, and so are nodes on the same machine.
     if asker.relayed_by.is_none() || daemon.config().is_loopback() {
         return Ok(());
     }
@@ -132,7 +136,7 @@ fn check_disk_order(daemon: &Daemon, order: &DiskOrder, asker: Asker) -> Result<
 }
 
 /// Checks whether another node may give this order. The error says why not.
-fn may_come_from_elsewhere(order: &PartOrder, own: &NodePath) -> Result<(), &'static str> {
+fn check_remote_order(order: &PartOrder, own: &NodePath) -> Result<(), &'static str> {
     if order.origin == DiskOrigin::Data || order.size.is_none() {
         return Err("it holds data, which would be copied to the other node");
     }
@@ -194,7 +198,7 @@ mod tests {
                 remembered: None,
                 thin_pool: None,
             };
-            may_come_from_elsewhere(&order, &order.disks[1]).is_ok()
+            check_remote_order(&order, &order.disks[1]).is_ok()
         };
         let size = Some(1 << 20);
         for path in [

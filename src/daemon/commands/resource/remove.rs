@@ -74,7 +74,8 @@ impl RemovePart<'_> {
             tracing::warn!(%error, resource = name, "its preferred place is still recorded, and would apply to a new \
                                                      resource with this name");
         }
-        // The name becomes part of a path, and need not be that of a known resource.
+        // Delete the resource's records in the state directory. Validate the name first: it comes from the client, and
+        // becomes part of paths.
         if step == RemoveStep::Forget && name_fault(name).is_none() {
             // A guest's state includes the secrets of its TPM.
             GuestState::discard_copies(self.daemon, name);
@@ -89,7 +90,8 @@ impl RemovePart<'_> {
         tasks::forget(self.daemon, name);
         let resource = name.to_owned();
         let answered = worker::run(self.daemon, &Job::Remove { resource, step }, answers);
-        // While the resource was configured, a merge may have brought the peer's lock back.
+        // Forget its tasks again: until the worker removed the configuration, a synchronization with the peer could
+        // restore their records and locks.
         tasks::forget(self.daemon, name);
         answered
     }
@@ -131,12 +133,12 @@ pub(crate) fn end_resource(
     let id = ResourceId::of_name(name);
     let resource = match find_resource(daemon, name) {
         Ok(resource) => Some(resource),
-        Err(report) => match remembers(daemon, quorum, id)? {
+        Err(report) => match voter_has_view(daemon, quorum, id)? {
             true => None,
             false => return Err(report),
         },
     };
-    // Keeps other orders from bringing it up meanwhile.
+    // The claim is a lock that keeps other commands from bringing the resource up meanwhile.
     let _claim = match &resource {
         Some(resource) => {
             let claim = Claim::take(daemon, claims, resource, timeout)?;
@@ -155,7 +157,11 @@ pub(crate) fn end_resource(
 }
 
 /// Whether this node's voter knows a view of the resource.
-fn remembers(daemon: &Daemon, quorum: &QuorumHandle, id: ResourceId) -> Result<bool, ErrorReport> {
+fn voter_has_view(
+    daemon: &Daemon,
+    quorum: &QuorumHandle,
+    id: ResourceId,
+) -> Result<bool, ErrorReport> {
     match quorum.ask(Question::Why(id)) {
         Some(Answer::Why(why)) => Ok(why.is_some_and(|it| it.view.is_some())),
         _ => Err(controller_silent(daemon)),
@@ -166,7 +172,7 @@ fn remembers(daemon: &Daemon, quorum: &QuorumHandle, id: ResourceId) -> Result<b
 /// guests without a connection.
 fn check_unused(local: Local<'_>) -> Result<(), ErrorReport> {
     if local.is_primary() {
-        // The controller refuses and says what to do.
+        // On a Primary, the quorum controller itself refuses to end the resource, with its own advice.
         return Ok(());
     }
     let what = format!("{} is not removed", local.name());
@@ -189,7 +195,7 @@ fn check_ended(daemon: &Daemon, quorum: &QuorumHandle, name: &str) -> Result<(),
     // If this node has missed the decision, the other node's next heartbeat repeats it.
     let mut wait = Wait::new(Timeout::Peer);
     while daemon.node().is_data() {
-        if !remembers(daemon, quorum, id)? {
+        if !voter_has_view(daemon, quorum, id)? {
             return Ok(());
         }
         if wait.pause().is_err() {

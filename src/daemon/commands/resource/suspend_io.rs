@@ -57,13 +57,15 @@ pub(crate) fn suspend_io(
         let why = "a command is running that ends an earlier suspension or the role as Primary";
         Code::OrderUnderWay.error(what, why)
     })?;
+    // Settled: new writes are held, and all earlier ones are durable.
     let is_settled = |it: &Snapshot| it.suspension == Some(Suspension::Settled);
     if local.engine(is_settled) {
         return done(false, format!("writes to {name} are suspended already"));
     }
     shards.admin(local.resource, AdminRequest::SuspendIo);
     local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), is_settled);
-    // Decided in one step: another order may just have been told that writes are suspended.
+    // Decide under the lock whether to give up, since a concurrent `suspend-io` may just have reported success.
+    // `Some(true)` means that this command gives up and no other waits for the suspension.
     let given_up = claims.passage(local.id(), |passage| {
         if !local.engine(is_settled) {
             return Some(passage.give_up());
@@ -74,6 +76,7 @@ pub(crate) fn suspend_io(
     let Some(is_last) = given_up else {
         return done(true, suspended_words(local));
     };
+    // `give_up` has moved this command to the other count, so the guard must decrement that one.
     passing.way = Way::Leaving;
     if is_last {
         withdraw_suspension(local, shards);
@@ -119,6 +122,8 @@ fn suspended_words(local: Local<'_>) -> String {
     format!("writes to {name} are suspended, and {disks}")
 }
 
+/// Lets writes continue. Succeeds only if they were suspended all the time, so that the operator can trust the
+/// snapshots.
 pub(crate) fn resume_io(
     local: Local<'_>,
     claims: &Claims,
@@ -135,12 +140,13 @@ pub(crate) fn resume_io(
         let by = local.read(|known| known.resumed_by.clone());
         return Err(not_suspended(local.resource, by));
     }
-    // Until this has ended, no `suspend-io` may find that writes are suspended already.
+    // Register by force (`true`), so that no concurrent `suspend-io` reports the ending suspension as its own.
     let _passing = pass(claims, local.resource, Way::Leaving, true);
     let by = asker_words(local.daemon, asker);
     claims.note_resumed_by(local.id(), Some(by));
     shards.admin(local.resource, AdminRequest::ResumeIo);
-    // Without a lease, the peer may have taken over and served guests, also while the snapshots were taken.
+    // The engine counts a resume only once it has a lease. Without one, the peer may have taken over and accepted
+    // writes while the snapshots were taken.
     let is_proven = |it: &Snapshot| it.resumes > before;
     let ends = |it: &Snapshot| is_proven(it) || it.role != Role::Primary;
     let has_ended = local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), ends);
@@ -188,7 +194,7 @@ pub(crate) fn pass<'a>(
 ) -> Option<Passing<'a>> {
     let id = resource.id();
     let is_begun = claims.passage(id, |it| it.begin(way, force));
-    // Made only if it was begun: dropping it ends it.
+    // Create the guard only after a successful registration, since dropping it decrements the count.
     is_begun.then(|| Passing {
         claims,
         resource: id,

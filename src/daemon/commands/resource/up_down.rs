@@ -126,6 +126,8 @@ impl Drop for Claim<'_> {
     }
 }
 
+/// Carries out `down`: stops the guest, waits for clients to leave, has the controller record the resource as down, and
+/// releases its disks and sockets.
 pub(crate) fn down(
     local: Local<'_>,
     claims: &Claims,
@@ -175,6 +177,8 @@ pub(crate) fn down(
     name_kill(outcome, local.resource, kill)
 }
 
+/// Carries out `up`: adds the resource and attaches its disks, or supplies what a running one lacks, then has the
+/// controller record it as up.
 pub(crate) fn up(
     local: Local<'_>,
     claims: &Claims,
@@ -186,7 +190,7 @@ pub(crate) fn up(
     let timeout = timeout.unwrap_or(Timeout::Change.get());
     let claim = Claim::take(local.daemon, claims, local.resource, timeout)?;
     let changed;
-    wait_left(local, timeout)?;
+    wait_until_removed(local, timeout)?;
     if check_running(local).is_err() {
         changed = true;
         add(local, shards)?;
@@ -206,8 +210,8 @@ pub(crate) fn up(
         // The voter store has no room for this resource: remove what was just added.
         remove(local, shards, Timeout::Cluster.get())?;
     }
-    // Not before: a `down` that waits for the claim could overtake this order, and the resource would be down, but
-    // recorded as up. Or it would be refused, because the controller carries out one order at a time.
+    // Release the claim only now. A `down` that waits for it could otherwise overtake this order, leaving the resource
+    // down but recorded as up, or be refused because the controller runs one order at a time.
     drop(claim);
     let ended = order_result(local, Command::Up, timeout, outcome)?;
     let name = local.name();
@@ -216,12 +220,12 @@ pub(crate) fn up(
     } else {
         "is already up"
     };
-    let hold = held_by.map_or_else(String::new, |node| tell_of_hold(local, node));
+    let hold = held_by.map_or_else(String::new, |node| describe_hold(local, node));
     done(changed || !ended.already, format!("{name} {word}{hold}"))
 }
 
 /// The end of the answer to `up`: what has become of an operator's hold on `holder`, and what ends it.
-fn tell_of_hold(local: Local<'_>, holder: NodeId) -> String {
+fn describe_hold(local: Local<'_>, holder: NodeId) -> String {
     let name = local.name();
     // The holder served from its peer's disk, so its own replica is stale, and only a Primary can resync it.
     if counts_on_only(local, holder.peer()) {
@@ -323,7 +327,10 @@ pub(crate) fn may_be_there_later(local: Local<'_>) -> bool {
         match (known.presence, failure) {
             (Presence::Away, _) => known.add_failed.is_some(),
             (Presence::Leaving, _) => false,
-            (Presence::Running, Some(AttachFailure::Engine(error))) => is_of_disk(error),
+            (Presence::Running, Some(AttachFailure::Engine(error))) => {
+                is_retryable_attach_error(error)
+            }
+            // An open error that only an operator can fix is not retried.
             (Presence::Running, Some(AttachFailure::Open(error))) => !error.is_for_people(),
             (Presence::Running, None) => true,
         }
@@ -339,18 +346,18 @@ fn is_retried(board: &Board, id: ResourceId) -> bool {
 /// Adds the resource to the shard: its engine and its NBD socket, but no disk yet.
 fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
     let id = local.id();
-    let terms = terms_of(local);
+    let terms = current_protocol_settings(local);
     shards.attachments.begin_add(id);
     // Held until the command is sent, so that a change of these settings reaches the new engine.
     let resync = local.daemon.resync();
     let setup = setup_of(local, terms, &resync);
     shards.send(ShardCommand::Add(Box::new(setup)));
     drop(resync);
-    // Before a disk is attached, and so before any client can be served.
+    // Give the engine the locks of unfinished tasks before a disk is attached, and so before any client can be served.
     lock::import_file(local, shards);
     tasks::enforce(local.daemon, shards, local.name());
     // An `adjust` at the same moment may have sent its change before this engine existed.
-    let now = terms_of(local);
+    let now = current_protocol_settings(local);
     if now != terms {
         shards.admin(local.resource, AdminRequest::Protocol(now.0));
         shards.admin(local.resource, AdminRequest::AheadTerms(now.1));
@@ -378,7 +385,7 @@ fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
 }
 
 /// Settings that `adjust` may have changed since the resource was looked up: this order waited for others.
-fn terms_of(local: Local<'_>) -> (ReplicationProtocol, AheadTerms) {
+fn current_protocol_settings(local: Local<'_>) -> (ReplicationProtocol, AheadTerms) {
     let known = local.daemon.resources().with_id(local.id());
     let now = known.as_deref().unwrap_or(local.resource);
     (local.daemon.protocol_of(now), now.ahead)
@@ -476,6 +483,7 @@ pub(crate) fn attach_disk(
     }
 }
 
+/// Makes one attempt to attach. The outer error is a timeout, and the inner one the shard's refusal.
 fn attach_once(
     local: Local<'_>,
     shards: &Shards,
@@ -513,13 +521,14 @@ fn attach_once(
 fn remove(local: Local<'_>, shards: &Shards, timeout: Duration) -> Result<(), ErrorReport> {
     let begun = clock::now();
     let detached_by = begun.plus(Timeout::Disk.get().min(timeout));
+    // `false`: the replica is not expected back soon.
     begin_to_leave(shards, local.resource, false);
     end_leaving(local, shards, detached_by, begun.plus(timeout))
 }
 
 /// Waits until an earlier instance of the resource has no operations on its devices left: they could land among
 /// those of a new instance (R14).
-fn wait_left(local: Local<'_>, timeout: Duration) -> Result<(), ErrorReport> {
+fn wait_until_removed(local: Local<'_>, timeout: Duration) -> Result<(), ErrorReport> {
     let id = local.id();
     let left = local.daemon.wait(timeout, |board| {
         (board.known(id).presence != Presence::Leaving).then_some(())
@@ -541,7 +550,8 @@ fn still_leaving(local: Local<'_>) -> ErrorReport {
 /// engine's newest snapshot says.
 fn begin_to_leave(shards: &Shards, resource: &ResourceConfig, comes_back: bool) {
     shards.attachments.end_retries(resource.id());
-    // If the peer left this replica out of the view, a resync would be needed instead of a quick comparison.
+    // `comes_back`: the daemon is only restarting. The link is then interrupted instead of disconnected, so that the
+    // peer keeps this replica in the view, and a quick comparison replaces a resync.
     let parting = match comes_back {
         true => AdminRequest::Interrupt,
         false => AdminRequest::Disconnect,
@@ -571,7 +581,7 @@ fn end_leaving(
         shards.attachments.begin_removal(id);
         shards.send(ShardCommand::Remove { resource: id });
     }
-    wait_left(local, gone_by.since(clock::now()))
+    wait_until_removed(local, gone_by.since(clock::now()))
 }
 
 /// Whether a guest or another NBD client will wait for this daemon while it is stopped.
@@ -621,7 +631,7 @@ pub(crate) fn hand_over_all(daemon: &Daemon, quorum: &QuorumHandle) {
             Some(Ok(done)) if !done.already => {
                 let peer = daemon.peer_name();
                 tracing::info!(resource = resource.name, "handed over to {peer}");
-                // Hooks go by the role on the board.
+                // Wait for the demotion to reach the board, since the role change there triggers the operator's hooks.
                 daemon
                     .board
                     .wait_engine(&resource, Timeout::Brief, |engine| {
@@ -679,7 +689,7 @@ pub(crate) fn running_resources(daemon: &Daemon) -> Vec<Arc<ResourceConfig>> {
 
 /// Whether the attach failed because of the disk itself, which may recover or be replaced by the right one, or
 /// because of the view, of which others may know a newer one. Not for what is on the disk.
-fn is_of_disk(error: &AttachError) -> bool {
+fn is_retryable_attach_error(error: &AttachError) -> bool {
     matches!(
         error,
         AttachError::Disk(_)

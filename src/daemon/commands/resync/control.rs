@@ -21,27 +21,28 @@ use crate::state::shards::Shards;
 use twinblk_host::config::size_text;
 use twinblk_host::wait::Timeout;
 
+/// Pauses resyncs on this node if `pause` is set, and resumes them otherwise. A pause on the peer stays in effect.
 pub(crate) fn pause_resync(
     local: Local<'_>,
     shards: &Shards,
-    hold: bool,
+    pause: bool,
     timeout: Option<Duration>,
 ) -> Outcome {
     check_running(local)?;
     let (name, node) = (local.name(), local.node_name());
-    let (word, order) = match hold {
+    let (word, order) = match pause {
         true => ("paused on", ResyncOrder::Pause),
         false => ("not paused on", ResyncOrder::Resume),
     };
-    let already = local.engine(|it| it.sync_paused == hold);
+    let already = local.engine(|it| it.sync_paused == pause);
     if !already {
-        order_resync(local, shards, order, timeout, |it| it.sync_paused == hold)?;
+        order_resync(local, shards, order, timeout, |it| it.sync_paused == pause)?;
     }
     let mut message = format!("resyncs of {name} are {word} {node}");
     if already {
         message += " already";
     }
-    if !hold && local.engine(|it| it.peer_sync_paused) {
+    if !pause && local.engine(|it| it.peer_sync_paused) {
         let peer = local.peer_name();
         message += &format!(", but still on {peer}: twinadm resume-sync {name} --node {peer}");
     }
@@ -91,6 +92,7 @@ pub(crate) fn is_source(engine: &replicator::engine::Snapshot) -> bool {
     to_primary || matches!(engine.replication, PausedSyncS | SyncSource | WFBitMapS)
 }
 
+/// Gives the resync into this node priority over those of other resources.
 pub(crate) fn resync_first(local: Local<'_>, priorities: &ResyncPriorities) -> Outcome {
     check_running(local)?;
     let name = local.name();
@@ -104,6 +106,7 @@ pub(crate) fn resync_first(local: Local<'_>, priorities: &ResyncPriorities) -> O
     )
 }
 
+/// Sends `order` to the engine, and waits until its status satisfies `is_applied`.
 fn order_resync(
     local: Local<'_>,
     shards: &Shards,
@@ -120,8 +123,8 @@ fn order_resync(
     Err(Code::TimedOut.error(what, why))
 }
 
-/// Whether a resync into this node may have to wait for others. Then each one asks for its turn before it begins,
-/// so that its replica stays whole until then.
+/// Whether there are more resources than resyncs may run in parallel. A resync into this node then waits for the
+/// scheduler before it begins, so that its replica stays consistent while it is queued.
 pub(crate) fn resyncs_take_turns(daemon: &Daemon) -> bool {
     let parallel = usize::try_from(daemon.resync().parallel).unwrap_or(usize::MAX);
     daemon.resources().all().len() > parallel
@@ -135,14 +138,14 @@ impl ResyncPriorities {
         Self(publisher)
     }
 
-    /// Returns whether that is a change.
+    /// Gives the resource's resync priority. Returns false if it had that already.
     fn put_first(&self, id: ResourceId) -> bool {
         !self
             .0
             .publish(|step| core::mem::replace(step.sync_first(id), true))
     }
 
-    /// The priority ends with the resync.
+    /// Clears the priority. Called when the resync has ended.
     pub(crate) fn end(&self, id: ResourceId) {
         self.0.publish(|step| *step.sync_first(id) = false);
     }

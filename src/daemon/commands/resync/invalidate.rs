@@ -27,7 +27,7 @@ use twinblk_net::request::Asker;
 use twinblk_policy::preconditions;
 use twinblk_quorum::controller::PeerClaim;
 
-/// Lets only one client at a time wait for this order, so that a client that takes the order back takes back its own.
+/// Allows one `invalidate` at a time for a resource, so that a client that times out cancels only its own request.
 struct InvalidateGuard<'a> {
     all: &'a Mutex<BTreeSet<ResourceId>>,
     mine: ResourceId,
@@ -61,6 +61,8 @@ struct ReplicaFacts {
     peer: Option<PeerClaim>,
 }
 
+/// Discards this node's replica in favour of that on the node `from`. `yes_discard` is the number of bytes of
+/// local-only writes that the operator agrees to lose.
 pub(crate) fn invalidate(
     local: Local<'_>,
     shards: &Shards,
@@ -84,12 +86,12 @@ pub(crate) fn invalidate(
         return Err(Code::OrderUnderWay.error(what, why));
     };
     let before = known.engine.invalidations;
-    let given_up = |it: &Snapshot| it.invalidations > before;
+    let is_invalidated = |it: &Snapshot| it.invalidations > before;
     shards.admin(local.resource, AdminRequest::Invalidate);
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    if !local.wait_engine(timeout, given_up) {
+    if !local.wait_engine(timeout, is_invalidated) {
         shards.admin(local.resource, AdminRequest::KeepData);
-        check_kept(local, from, given_up)?;
+        check_invalidated_despite_cancel(local, from, is_invalidated)?;
     }
     let message = format!(
         "{} on {} is invalid now: all of it is copied from {from}",
@@ -99,16 +101,16 @@ pub(crate) fn invalidate(
     done(true, message)
 }
 
-/// Called after the order was taken back. The error says whether the data are kept; `Ok` means that a record had
-/// begun, so they were thrown away all the same.
-fn check_kept(
+/// Called after a timeout has cancelled the request. `Ok` means that the metadata write had already begun, so the
+/// replica is invalid after all. The error says that the data is kept, or that this is not known yet.
+fn check_invalidated_despite_cancel(
     local: Local<'_>,
     from: &str,
-    given_up: impl Fn(&Snapshot) -> bool,
+    is_invalidated: impl Fn(&Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
     let (name, node) = (local.name(), local.node_name());
     let over = local.wait_engine(Timeout::Thread, |engine| !engine.invalidate_pending);
-    if local.engine(given_up) {
+    if local.engine(is_invalidated) {
         return Ok(());
     }
     let (what, why) = if over {
@@ -129,14 +131,14 @@ fn check_kept(
 /// Collects what decides about the order. A peer that has just started gets time for its first word about the
 /// resource.
 fn known(local: Local<'_>) -> Option<ReplicaFacts> {
-    let told = |known: &ReplicaFacts| known.peer.is_some() || !known.peer_seen;
-    let patient = local
-        .daemon
-        .wait(Timeout::Brief, |board| known_to(local, board).filter(told));
-    patient.or_else(|| local.daemon.read(|board| known_to(local, board)))
+    let is_complete = |known: &ReplicaFacts| known.peer.is_some() || !known.peer_seen;
+    let patient = local.daemon.wait(Timeout::Brief, |board| {
+        facts_on_board(local, board).filter(is_complete)
+    });
+    patient.or_else(|| local.daemon.read(|board| facts_on_board(local, board)))
 }
 
-fn known_to(local: Local<'_>, board: &BoardState) -> Option<ReplicaFacts> {
+fn facts_on_board(local: Local<'_>, board: &BoardState) -> Option<ReplicaFacts> {
     let known = board.resources.get(&local.id())?;
     Some(ReplicaFacts {
         engine: known.shard.as_ref()?.engine.clone(),
@@ -146,6 +148,7 @@ fn known_to(local: Local<'_>, board: &BoardState) -> Option<ReplicaFacts> {
     })
 }
 
+/// Refuses unless the peer has a good copy on a working disk, and this replica can be removed from the in-sync set.
 fn check_may_invalidate(
     daemon: &Daemon,
     resource: &ResourceConfig,
@@ -173,12 +176,12 @@ fn check_may_invalidate(
     }
     check_not_new(engine, refusing(daemon, name, from), name, [node, from])?;
     let connected = engine.connection == ConnectionState::Connected;
-    let named = view.in_sync.contains(daemon.node());
-    if !connected && (named || !known.peer_seen) {
+    let is_in_sync = view.in_sync.contains(daemon.node());
+    if !connected && (is_in_sync || !known.peer_seen) {
         let why = format!("{from} is not connected, but its copy should replace this one");
         return Err(refuse(Code::NodeUnreachable, why).next(format!("twinadm wait-connect {name}")));
     }
-    if named && engine.peer_role != Role::Primary {
+    if is_in_sync && engine.peer_role != Role::Primary {
         let why = format!(
             "this copy is in sync (view {}), and only a Primary can mark it outdated",
             view.number.0
@@ -194,7 +197,7 @@ fn check_may_invalidate(
         let report = refuse(Code::NodeUnreachable, why);
         return Err(report.next(format!("on {from}: twinadm status {name}")));
     };
-    // If its record lets the peer serve, its disk works and holds everything.
+    // `eligible` means that the peer's metadata allows it to be Primary, so its replica is complete.
     if !(peer.attached && peer.eligible) {
         // The view is not enough: it may still name a Primary whose disk has failed.
         let why = format!("{from} has no working disk, so there may be no other copy");

@@ -87,10 +87,10 @@ fn check_good_copy(
 /// lost its record.
 pub(crate) fn found_by_peer(peers: &PeerClient, resource: &ResourceConfig) -> bool {
     let differs = peers.view(Some(&resource.name)).fact(|status| {
-        let unmended = |last: &LastVerify| last.unrepaired_bytes() > 0 || is_lost(last);
+        let has_unrepaired = |last: &LastVerify| last.unrepaired_bytes() > 0 || is_lost(last);
         let peers = status.resources.iter().flat_map(|resource| &resource.peers);
         let mut volumes = peers.flat_map(|peer| &peer.volumes);
-        volumes.any(|volume| volume.last_verify.as_ref().is_some_and(unmended))
+        volumes.any(|volume| volume.last_verify.as_ref().is_some_and(has_unrepaired))
     });
     differs != Fact::No
 }
@@ -106,6 +106,7 @@ fn stop_verify(local: Local<'_>, shards: &Shards, timeout: Option<Duration>) -> 
     done(true, format!("the verify of {name} is stopped"))
 }
 
+/// Starts a comparison or repair, and returns once it has begun. A running one of the same kind counts as success.
 fn start_verify(
     local: Local<'_>,
     shards: &Shards,
@@ -119,10 +120,10 @@ fn start_verify(
         return Err(no_answer(local.resource));
     };
     // The engine replaces a verify that runs in the background.
-    let runs =
+    let running_verify =
         (engine.verify.as_ref()).filter(|report| is_verifying(&engine) && !report.background);
     let word = if repair { " and repaired" } else { "" };
-    if let Some(report) = runs {
+    if let Some(report) = running_verify {
         let own = local.node_name();
         let keeps_other =
             matches!(work, Compare::Repair(Some(keep)) if report.repair && keep != own);
@@ -160,7 +161,8 @@ fn start_verify(
     done(true, format!("{name} is being compared{word}"))
 }
 
-/// Adds to a refusal of the Primary how both replicas become up to date. One without a disk never does by itself.
+/// Adds to `report` the steps that bring both replicas up to date. A diskless replica never gets there without an
+/// operator.
 pub(crate) fn until_in_sync(
     daemon: &Daemon,
     report: ErrorReport,

@@ -17,7 +17,7 @@ use twinblk_host::wait::Timeout;
 /// What is known of the peer of a new resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PeerContact {
-    /// Nothing more will be learnt, or nothing more matters.
+    /// The wait is over: the replicas have compared their declarations, or no connection is expected.
     Over(Equality),
     /// The peer's replica may connect at any moment.
     Awaited,
@@ -34,19 +34,20 @@ pub(crate) fn check_said_equal(local: Local<'_>) -> Result<(), ErrorReport> {
     let (name, node) = (local.name(), local.node_name());
     let peer = local.peer_name();
     let create = format!("twinadm create-md {name} --force");
-    let anew =
+    let recreate_steps =
         |on: &str, order: &str| format!("on {on}: twinadm down {name}; {order}; twinadm up {name}");
     let (why, next) = match equality {
         Equality::Known | Equality::Assumed => return Ok(()),
-        Equality::SaidOfOne(said) => {
-            let said = local.daemon.node_name(said);
-            let other = if said == node { peer } else { node };
+        // Only one node's replica is declared equal.
+        Equality::SaidOfOne(declared_node) => {
+            let declared_node = local.daemon.node_name(declared_node);
+            let other = if declared_node == node { peer } else { node };
             let why = format!(
-                "{said} was set up as if both disks were equal (--assume-clean), but {other} was not, or a guest \
+                "{declared_node} was set up as if both disks were equal (--assume-clean), but {other} was not, or a guest \
                  has written to its disk since"
             );
-            let equal = anew(other, &format!("{create} --assume-clean"));
-            let copy = anew(said, &create);
+            let equal = recreate_steps(other, &format!("{create} --assume-clean"));
+            let copy = recreate_steps(declared_node, &create);
             (
                 why,
                 vec![
@@ -61,8 +62,11 @@ pub(crate) fn check_said_equal(local: Local<'_>) -> Result<(), ErrorReport> {
                  written to since, or has another size"
             );
             let next = vec![
-                format!("to copy one disk over the other, {}", anew(node, &create)),
-                format!("and {}", anew(peer, &create)),
+                format!(
+                    "to copy one disk over the other, {}",
+                    recreate_steps(node, &create)
+                ),
+                format!("and {}", recreate_steps(peer, &create)),
             ];
             (why, next)
         }
@@ -104,12 +108,12 @@ fn await_equality(local: Local<'_>) -> Option<Equality> {
     };
     // The peer's last heartbeat may be older than the command, so a short wait is always needed.
     let soon = local.daemon.wait(Timeout::Brief.get() / 2, over);
-    let patient = || match local.daemon.read(|board| peer_contact(local, board)) {
+    let wait_longer = || match local.daemon.read(|board| peer_contact(local, board)) {
         // Only a replica that was declared equal waits for a peer that seems not to have the resource up.
         PeerContact::Unlikely if !local.engine(|it| it.equality == Equality::Assumed) => None,
         _ => local.daemon.wait(Timeout::Thread, over),
     };
-    soon.or_else(patient)
+    soon.or_else(wait_longer)
 }
 
 fn peer_contact(local: Local<'_>, board: &BoardState) -> PeerContact {
@@ -118,10 +122,12 @@ fn peer_contact(local: Local<'_>, board: &BoardState) -> PeerContact {
     else {
         return PeerContact::Awaited;
     };
-    let greets = shard.engine.connection == ConnectionState::Connecting;
+    let is_connecting = shard.engine.connection == ConnectionState::Connecting;
     match controller.peer {
+        // A view (the voters' record of the Primary) exists, so this is not the first promotion and the declarations no
+        // longer matter.
         _ if controller.view.is_some() => PeerContact::Over(Equality::Known),
-        _ if !greets || !is_heard(board, local.daemon.peer()) => {
+        _ if !is_connecting || !is_heard(board, local.daemon.peer()) => {
             PeerContact::Over(shard.engine.equality)
         }
         Some(peer) if peer.up => PeerContact::Awaited,

@@ -51,15 +51,15 @@ pub(crate) fn promote(
     check_said_equal(local)?;
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let deadline = Deadline::after(timeout);
-    let mut told = String::new();
+    let mut last_message = String::new();
     if skips_hook {
         waive_hook(local, quorum);
     }
     let outcome = quorum.order(local.resource, order, timeout, || {
         let waiting = waiting_for(local);
-        if !waiting.is_empty() && waiting != told {
+        if !waiting.is_empty() && waiting != last_message {
             Progress::new(answers).tell(waiting.clone());
-            told = waiting;
+            last_message = waiting;
         }
         // If the client has left, only its connection slot is freed: the controller goes on with the order.
         !answers.is_gone()
@@ -141,6 +141,8 @@ fn waiting_for(local: Local<'_>) -> String {
     })
 }
 
+/// Carries out `secondary`: stops the guest, waits for the clients to leave, and has the controller demote this node.
+/// No node is promoted automatically afterwards.
 pub(crate) fn demote(
     local: Local<'_>,
     claims: &Claims,
@@ -153,7 +155,8 @@ pub(crate) fn demote(
     check_running(local)?;
     let _passing = check_not_suspended(local, claims, force)?;
     check_majority(local, Command::Secondary)?;
-    // Dropped at the end of this function: if the order failed, the guest then starts again.
+    // The guard `stopped` below lives until this function ends. If the order has failed, dropping it starts the guest
+    // again.
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     tools_leave(local, Command::Secondary, force, timeout)?;
     let stopped = stop_guest(local, Stop::ordered(force), &mut progress)?;
@@ -205,7 +208,7 @@ pub(crate) fn clients_leave(
     let until = Deadline::after(Timeout::Thread.get().min(timeout));
     let mut wait = Wait::new(until);
     let (mut clients, mut role) = (Vec::new(), Role::Primary);
-    let (mut counts, mut guest) = (false, None);
+    let (mut cuts_off_clients, mut guest) = (false, None);
     let has_mounts = service_of(local.resource).is_some_and(|it| !it.mounts.is_empty());
     let mut has_service = false;
     let idle = loop {
@@ -214,7 +217,7 @@ pub(crate) fn clients_leave(
             let shard = board.shard_state(local.id());
             let shard =
                 shard.filter(|it| order == Command::Down || it.engine.role == Role::Primary);
-            counts = shard.is_some();
+            cuts_off_clients = shard.is_some();
             role = shard.map_or(role, |it| it.engine.role);
             clients = shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec());
             // A guest that counts as stopped but runs was migrated here: no order stops it, so it counts as a
@@ -224,6 +227,7 @@ pub(crate) fn clients_leave(
                 .filter(|it| it.stopped.is_none())
                 .and_then(|it| it.pid);
             clients.retain(|it| guest.is_none() || it.pid != guest);
+            // A running service's own block device does not count either: stopping the service unmounts it.
             has_service = has_mounts && shown.is_some_and(|it| it.here);
             clients.retain(|it| !(has_service && it.is_device));
             // A backup does not hold up a change of roles.
@@ -233,8 +237,10 @@ pub(crate) fn clients_leave(
         if left.is_none() {
             break Vec::new();
         }
+        // No client is connected. Check for idle ones: processes that had the volume open, and will reconnect at their
+        // next request.
         let mut idle = match role {
-            _ if !counts => Vec::new(),
+            _ if !cuts_off_clients => Vec::new(),
             Role::Primary => idle_clients(local),
             Role::Secondary | Role::Unknown => idle_passed_on(local),
         };

@@ -5,6 +5,9 @@
 //! words the refusals. The pure module [`twinblk_policy::first_promotion`] decides. If the operator accepts that the
 //! peer's data is overwritten, the peer records that permission in its metadata; without it, the peer refuses the
 //! resync.
+//!
+//! A `RoomReport` is the peer's description of its disks. A view is the voters' record of the Primary; a resource that
+//! has one is not new.
 
 use std::path::PathBuf;
 use std::sync::mpsc;
@@ -61,6 +64,7 @@ pub(crate) fn check_first_primary(
     let heard = local.daemon.wait(Timeout::Brief.get() / 2, |board| {
         is_heard(board, daemon.peer()).then_some(())
     });
+    // `ask(false)` only fetches the peer's disks. `ask(true)` also has the peer record that they may be overwritten.
     let ask = |allows_overwrite| {
         peers.ask_as(asker, peer, rpc::room(local.name(), None, allows_overwrite))
     };
@@ -70,7 +74,9 @@ pub(crate) fn check_first_primary(
     };
     let here = new_disks(daemon, local.resource);
     let decided = first_promotion::decide(here.as_deref(), &there, force);
-    if decided.map_err(|it| refused_first(daemon, local.name(), it))? == Approval::OverwritesPeer {
+    if decided.map_err(|it| first_promotion_error(daemon, local.name(), it))?
+        == Approval::OverwritesPeer
+    {
         // Without an answer the peer refuses to have its data overwritten, and `status` says what to do.
         ask(true).ok();
     }
@@ -127,10 +133,14 @@ pub(crate) fn new_disks(daemon: &Daemon, resource: &ResourceConfig) -> Option<Ve
     Wait::new(Timeout::Disk).recv(&told).known()
 }
 
-fn refused_first(daemon: &Daemon, name: &str, refusal: FirstPromotionRefusal<'_>) -> ErrorReport {
+fn first_promotion_error(
+    daemon: &Daemon,
+    name: &str,
+    refusal: FirstPromotionRefusal<'_>,
+) -> ErrorReport {
     let (node, peer) = (daemon.name(), daemon.peer_name());
     let what = format!("{node} does not become the first Primary of {name}");
-    let said = |it: &NewDisk, on: &str| {
+    let describe_content = |it: &NewDisk, on: &str| {
         let content = it.content.as_deref().unwrap_or("something");
         format!("{content} is on {} of {on}", it.disk)
     };
@@ -168,7 +178,7 @@ fn refused_first(daemon: &Daemon, name: &str, refusal: FirstPromotionRefusal<'_>
         FirstPromotionRefusal::There(there) => {
             let why = format!(
                 "{}, but no data is recognised on the disk here, which would be copied over it",
-                said(there, peer)
+                describe_content(there, peer)
             );
             Code::DataElsewhere
                 .error(what, why)
@@ -182,8 +192,8 @@ fn refused_first(daemon: &Daemon, name: &str, refusal: FirstPromotionRefusal<'_>
         FirstPromotionRefusal::Both { here, there } => {
             let why = format!(
                 "{}, and {}: one would be copied over the other",
-                said(here, node),
-                said(there, peer)
+                describe_content(here, node),
+                describe_content(there, peer)
             );
             Code::DataElsewhere.error( what, why)
                 .next(format!(
@@ -196,7 +206,7 @@ fn refused_first(daemon: &Daemon, name: &str, refusal: FirstPromotionRefusal<'_>
         FirstPromotionRefusal::Shorter { here, there } => {
             let why = format!(
                 "{}, which has {}, and {} of {peer} has only {}: the end of the data would be cut off",
-                said(here, node),
+                describe_content(here, node),
                 size_text(here.volume_bytes),
                 there.disk,
                 size_text(there.volume_bytes)
@@ -220,13 +230,16 @@ fn refused_first(daemon: &Daemon, name: &str, refusal: FirstPromotionRefusal<'_>
     }
 }
 
+/// Reads the disks of a new replica, and describes their content. Empty if the replica is not new, or was declared
+/// equal to the peer's. May block on a hanging disk.
 fn examine_new_disks(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
     let own = superblock_in(meta);
     let own = own.filter(|it| it.is_new() && !it.assumed_equal);
     let Some(own) = own else {
         return Vec::new();
     };
-    // After a failure of its disk everything is copied, be it from this replica or to it.
+    // `zero_proven`: the disk was all zeroes at its attach, which lets the first sync be skipped. After a disk failure
+    // everything is copied anyway, so the flag counts only for a blank replica.
     let zero_proven = own.zero_proven && own.state == ReplicaState::Blank;
     let disk = |(index, disk): (usize, &PathBuf)| {
         let (found, end) = (content_of(disk), meta.before(disk));
@@ -238,7 +251,8 @@ fn examine_new_disks(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
                     .then_some("data")
             }
         };
-        // Disks whose data lie between the compared places would all be alike.
+        // `likeness` is a fingerprint of sampled blocks. Omit it if the disk has data but the samples found none, since
+        // all such disks would look equal.
         let is_comparable = content.is_none() || !matches!(found, Ok(Content::Nothing));
         NewDisk {
             disk: disk.display().to_string(),
@@ -254,6 +268,8 @@ fn examine_new_disks(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
 
 /// Length of the volume on one of the replica's disks.
 fn volume_len(own: &Superblock, index: DiskIndex) -> ByteLen {
+    // The row lists the volumes of a resource that has several. Removed volumes keep their place with size 0, and have
+    // no disk index.
     let mut sizes = match &own.row {
         Some(row) => Vec::from_iter((0..row.count()).map(|place| row.size_of(place, own.size))),
         None => vec![own.size],

@@ -35,17 +35,17 @@ fn is_stuck(why: &Why) -> bool {
 }
 
 /// Whether the order without force would fail, or wait for voters that may never come.
-fn is_needed(why: &Why) -> bool {
-    let stays = |blocker: &Blocker| {
+fn needs_force(why: &Why) -> bool {
+    let is_lasting = |blocker: &Blocker| {
         let in_vain = blocker.awaits_force() || matches!(blocker, Blocker::NoQuorum { .. });
         // With `--force` the hook is not asked, and no data need to be given up for that.
         in_vain || (!blocker.may_pass() && *blocker != Blocker::HookRefused)
     };
-    why.view.is_some() && (is_stuck(why) || why.order_blockers.iter().any(stays))
+    why.view.is_some() && (is_stuck(why) || why.order_blockers.iter().any(is_lasting))
 }
 
 /// Whether the controller refuses the order even if the loss is confirmed.
-fn is_hopeless(why: &Why) -> bool {
+fn is_refused_despite_force(why: &Why) -> bool {
     let hopeless =
         |blocker: &Blocker| matches!(blocker, Blocker::PeerActive { .. } | Blocker::NotUp);
     why.order_blockers.iter().any(hopeless)
@@ -59,13 +59,14 @@ fn silence_timeout(blockers: &[Blocker], grant: Duration) -> Option<Duration> {
 }
 
 /// What the operator must type: the resource, and the view that is given up.
-fn word_for(resource: &str, view: ViewNumber) -> String {
+fn confirmation_token(resource: &str, view: ViewNumber) -> String {
     format!("{resource}@{}", view.0)
 }
 
-/// The name alone could confirm the loss of another view than the one that was reported.
+/// Whether `yes_lose` names this resource and its current view. The view number keeps an old confirmation from
+/// accepting a different loss.
 fn is_confirmed(resource: &str, view: Option<ViewNumber>, yes_lose: Option<&str>) -> bool {
-    view.is_some_and(|view| yes_lose == Some(&word_for(resource, view)))
+    view.is_some_and(|view| yes_lose == Some(&confirmation_token(resource, view)))
 }
 
 /// Carries out `primary --force`.
@@ -78,6 +79,7 @@ pub(crate) fn force_primary(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let order = forced_order(local, quorum, history, yes_lose)?;
+    // Both calls of `promote` pass `true` to skip the hook `pre-promote`.
     if order == Command::Force {
         return promote(local, quorum, order, true, timeout, answers);
     }
@@ -97,7 +99,9 @@ pub(crate) fn force_primary(
     };
     promote(local, quorum, order, true, timeout, answers).map_err(|refusal| {
         match quorum.ask(Question::Why(local.id())) {
-            Some(Answer::Why(Some(why))) if is_needed(&why) && !is_hopeless(&why) => {
+            Some(Answer::Why(Some(why)))
+                if needs_force(&why) && !is_refused_despite_force(&why) =>
+            {
                 would_lose(local, history, &why)
             }
             _ => without_own_command(refusal, local.name()),
@@ -133,7 +137,7 @@ pub(crate) fn forced_order(
     if is_confirmed(local.name(), why.view.map(|view| view.number), yes_lose) {
         return Ok(Command::Force);
     }
-    if !is_needed(&why) || is_hopeless(&why) {
+    if !needs_force(&why) || is_refused_despite_force(&why) {
         // A peer that serves makes the order fail without force, too. Force is never used without the
         // confirmation.
         return Ok(Command::Primary);
@@ -141,22 +145,23 @@ pub(crate) fn forced_order(
     Err(would_lose(local, history, &why))
 }
 
+/// The refusal of an unconfirmed force: what would be lost, how to avoid the loss, and how to confirm it.
 fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
     let daemon = local.daemon;
     let (name, node) = (local.name(), local.node_name());
     let peer = local.peer_name();
     let engine = local.snapshot();
-    let kept = local.read(|known| known.snapshot.clone());
+    let resync_snapshot = local.read(|known| known.snapshot.clone());
     let told = why::told(local, why, engine.as_ref());
     let mut reasons = vec![format!("this would lose {}", told.force_loses().0)];
     reasons.push(peer_words(daemon, why));
     if let Some(view) = &why.view {
-        let counts = view.in_sync.contains(daemon.node());
-        let state = if counts { "in sync" } else { "outdated" };
+        let is_in_sync = view.in_sync.contains(daemon.node());
+        let state = if is_in_sync { "in sync" } else { "outdated" };
         reasons.push(format!(
             "{node} is {state} in view {}{}",
             view.number,
-            noted_at(history, local.resource, view.number.0)
+            view_time_text(history, local.resource, view.number.0)
         ));
     }
     if why
@@ -182,6 +187,7 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
     let see_peer =
         format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}");
     let peer_answers = local.daemon.read(|board| is_heard(board, daemon.peer()));
+    // The alternative to force. If the peer is known to have newer data, that is to promote the peer.
     let instead = match why.force_loss(daemon.node()) {
         ForceLoss::Replica(
             Blocker::PeerKeptMore { ahead: true, .. }
@@ -205,7 +211,9 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
         Some(steps) => report.steps(steps),
         None => report.next(instead),
     };
-    if told.is_left_unwhole() && kept.is_some_and(|it| it.is_way_back()) {
+    // An interrupted resync has left this replica inconsistent, and the snapshot from before that resync can still
+    // restore a consistent copy.
+    if told.is_left_unwhole() && resync_snapshot.is_some_and(|it| it.is_way_back()) {
         report = report.next(format!(
             "if {peer} is lost permanently, first go back to the complete copy from before the resync, on {node}: \
              twinadm undo-resync {name}"
@@ -215,7 +223,7 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
         .next(format!("to see all details: twinadm why {name} {node}"))
         .next(format!(
             "to accept this loss: twinadm primary {name} --force --yes-lose={}",
-            word_for(name, why.view.map_or(ViewNumber::NONE, |view| view.number))
+            confirmation_token(name, why.view.map_or(ViewNumber::NONE, |view| view.number))
         ))
 }
 
@@ -245,7 +253,7 @@ fn peer_words(daemon: &Daemon, why: &Why) -> String {
 }
 
 /// When this node noted the view, if it still knows.
-fn noted_at(history: &History, resource: &ResourceConfig, view: u64) -> String {
+fn view_time_text(history: &History, resource: &ResourceConfig, view: u64) -> String {
     let (noted, _) = history.newest(resource.id(), usize::MAX);
     let entry = noted
         .into_iter()

@@ -7,6 +7,9 @@
 //! records whether its guest has failed to start here.
 //!
 //! The file ends with this node's ping results, by which placement compares the two hosts' networks.
+//!
+//! An *order by hand* is such a `move` or `primary`. `Chosen` says where it puts the resource: on this node (`Here`) or
+//! on the peer (`Away`).
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -54,11 +57,11 @@ pub(crate) fn begin_choice(
         _ => return None,
     };
     let resource = daemon.resources().named(name)?;
-    let against = match chosen {
+    let bypassed_node = match chosen {
         Chosen::Away => daemon.node(),
         Chosen::Here | Chosen::Unknown => daemon.peer(),
     };
-    if resource.prefer != Some(against) {
+    if resource.prefer != Some(bypassed_node) {
         return None;
     }
     let mark = Mark {
@@ -86,6 +89,8 @@ pub(crate) fn end_choice(
     outcome: &mut Outcome,
 ) {
     let name = &choice.resource;
+    // The time during which the command may still take effect. Until then the monitor keeps the mark, wherever the
+    // resource is.
     let time_limit = match outcome {
         Ok(_) => Timeout::Thread.get(),
         Err(_) => timeout
@@ -103,7 +108,7 @@ pub(crate) fn end_choice(
         && (*changed || choice.is_new)
         && goes_back
     {
-        // That the resource stays there is news, even if it was there already.
+        // Suspending failback is a change, even if the resource was already on that node.
         *changed = true;
         let preferred = match choice.chosen {
             Chosen::Away => daemon.node(),
@@ -170,7 +175,8 @@ pub(crate) fn placement_policy(daemon: &Daemon, resource: &ResourceConfig) -> Pl
     }
 }
 
-/// How the resource stands to its preferred node, for `status` and `why`.
+/// Describes, for `status` and `why`, whether the resource is on its preferred node and what prevents a failback.
+/// `None` without a preference.
 pub(crate) fn place_of(
     local: Local<'_>,
     placement_file: &PlacementFile,
@@ -186,6 +192,7 @@ pub(crate) fn place_of(
     let can_start = local.guest_shown().is_some_and(|guest| guest.can_start);
     let blockers = migration_blockers(&local.daemon.board, name);
     let mark = placement_file.mark(local.name());
+    // The times of the latest automatic moves away from this node. Too many of them pause failback.
     let went = placement_file.went(name);
     Some(placement::tell(&placement::Told {
         names: local.names(),

@@ -74,7 +74,7 @@ use twinblk_quorum::controller::{Blocker, Command, Done, Input, OrderRefusal, Pe
 /// is bounded by the deadlines of the cluster.
 const LEAVE_SHARE: u32 = 2;
 
-/// A resource that the other node has taken.
+/// The result of a handover that the voters have committed. `ended` has the number of the new view.
 pub(crate) struct HandedOver {
     pub(crate) ended: Done,
     /// A verify has found that the two copies differ.
@@ -92,7 +92,8 @@ pub(crate) struct Mover {
     pub(crate) placement_file: Arc<PlacementFile>,
 }
 
-/// A move that has passed its checks, and has not touched the workload yet.
+/// A move that has passed its checks, and has not touched the workload yet. `transfer` sends the guest's definition and
+/// firmware state. While it lives, `_hurried` makes a lagging peer catch up, and `_passing` blocks `suspend-io`.
 pub(crate) struct Prepared<'a> {
     destination: Destination<'a>,
     transfer: Option<Transfer<'a>>,
@@ -109,7 +110,8 @@ impl Mover {
         Local::new(&self.daemon, resource)
     }
 
-    /// See [`notice_start`]. A command calls this before it chooses how to stop the guest.
+    /// Detects a guest that was started or stopped outside twinblk, and tells the peer. A command calls this before it
+    /// chooses how to stop the guest.
     pub(crate) fn notice_start(&self, resource: &ResourceConfig, progress: &mut Progress<'_>) {
         notice_start(self.power(), resource, progress);
     }
@@ -136,9 +138,9 @@ impl Mover {
         })?;
         if successor(&self.daemon, to)? == self.daemon.node() {
             // This node is the target: either it serves by now, or no node does.
-            return match who_serves(local) == Some(self.daemon.node()) {
+            return match current_primary(local) == Some(self.daemon.node()) {
                 true => done(false, format!("{name} is Primary on {to} already")),
-                false => Err(nobody_serves(&self.daemon, resource, to)),
+                false => Err(no_primary_error(&self.daemon, resource, to)),
             };
         }
         let awaited = await_guest(&self.daemon, &self.moves, stop, resource);
@@ -149,6 +151,8 @@ impl Mover {
         if let (Ok(Reply::Done { changed: true, .. }), Some(guest)) = (&outcome, &resource.guest) {
             let all = self.daemon.resources().all();
             let partners = Workloads::of(all.iter().map(|it| &**it)).partners(&guest.domain);
+            // Partners are the workloads that `apart-from` keeps off this one's host. Record that an operator has moved
+            // it, so that automatic separation does not undo the move.
             let departure = (!partners.is_empty()).then_some(Departure::ByHand);
             self.moves.set_departure(&self.daemon, resource, departure);
         }
@@ -201,7 +205,7 @@ impl Mover {
             && !self.daemon.read(|board| has_guest(board, resource.id()))
         {
             // It was shut down for the move, and is not started here again either.
-            let node = match who_serves(local) == Some(self.daemon.node()) {
+            let node = match current_primary(local) == Some(self.daemon.node()) {
                 true => self.daemon.name(),
                 false => to,
             };
@@ -228,7 +232,8 @@ impl Mover {
         check_not_mapped(local)?;
         check_not_halted(local, refused)?;
         check_stranded_guests(local, refused)?;
-        // A host that shuts down then restarts the guest on the peer, as the failover would.
+        // A drain or a live evacuation must not switch guests to a copy that a verify found to differ. After this
+        // refusal, a host that shuts down restarts the guest on the peer, as a failover would.
         if reason == Reason::Drain || reason == Reason::Evacuation && stop == Stop::Migrates {
             super::differing_copy::check_copies_agree(local)?;
         }
@@ -259,7 +264,8 @@ impl Mover {
         let hurried = let_peer_catch_up(local, &self.shards, &command, timeout)?;
         let timeout = timeout.saturating_sub(clock::now().since(begun));
         check_nothing_stays_behind(local, reason)?;
-        // A guest that is blocked here for a file on the peer goes back to the definition that has that file.
+        // The guest is off here because its newest data is in a file on the peer, such as an overlay. Send no
+        // definition then: the peer's own names that file, and must not be overwritten.
         let is_newer_there = self.placement_file.newer_there().place(name).is_some()
             && local.guest_shown().is_none_or(|it| !it.here);
         let transfer = Transfer::of(daemon, peers, resource).filter(|_| !is_newer_there);
@@ -308,14 +314,15 @@ impl Mover {
         if stop == Stop::Migrates {
             return migrate(self, resource, timeout, progress, final_check);
         }
-        // Somebody may have started it during the checks.
+        // A guest that was off was not checked. If somebody has started it meanwhile, `KeptOff` refuses the move
+        // instead of stopping it.
         let request = match prepared.was_off {
             true => Stop::KeptOff,
             false => stop,
         };
         // Dropped at the end of this function: if the order failed, the guest then starts again.
         let _stopped = stop_guest(local, request, progress)?;
-        // Again, for what the guest wrote while it shut down. A migration carries that itself.
+        // Send the state again, since the guest may have changed its UEFI variables or TPM while it shut down.
         send_state(prepared.transfer.as_ref(), stop, progress)?;
         final_check()?;
         let handed = hand_over(self, local, timeout, progress)?;
@@ -379,15 +386,15 @@ pub(crate) fn node_that_moves(
     if passed_on {
         return Ok(None);
     }
-    match who_serves(Local::new(daemon, resource)) {
+    match current_primary(Local::new(daemon, resource)) {
         Some(serves) => Ok((serves == mover).then_some(mover)),
-        None => Err(nobody_serves(daemon, resource, to)),
+        None => Err(no_primary_error(daemon, resource, to)),
     }
 }
 
 /// The node that serves, as far as this one knows. Waits a moment, since the news of a beacon may not be on the
 /// board yet.
-fn who_serves(local: Local<'_>) -> Option<NodeId> {
+fn current_primary(local: Local<'_>) -> Option<NodeId> {
     let primary = |board: &BoardState| primary_now(local.daemon, board, local.id());
     local.daemon.wait(Timeout::Brief.get() / 4, primary)
 }
@@ -419,7 +426,7 @@ pub(crate) fn peer_claim(board: &Board, resource: &ResourceConfig) -> Option<Pee
     board.read(|board| board.controller_state(id)?.peer)
 }
 
-fn nobody_serves(daemon: &Daemon, resource: &ResourceConfig, to: &str) -> ErrorReport {
+fn no_primary_error(daemon: &Daemon, resource: &ResourceConfig, to: &str) -> ErrorReport {
     let name = &resource.name;
     let what = format!("{name} was not moved to {to}");
     let (one, other) = (NodeId::A, NodeId::B);
@@ -459,11 +466,11 @@ fn check_movable(
     let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(local.id())) else {
         return Err(controller_silent(local.daemon));
     };
-    let hopeless = |blocker: &Blocker| !blocker.may_pass();
+    let is_lasting = |blocker: &Blocker| !blocker.may_pass();
     if why.active.is_none() {
         return Ok(());
     }
-    if !why.move_blockers.iter().any(hopeless) {
+    if !why.move_blockers.iter().any(is_lasting) {
         return check_all_mirrored(local);
     }
     let refusal = OrderRefusal::Blocked {
@@ -554,6 +561,7 @@ pub(crate) fn hand_over(
     progress: &mut Progress<'_>,
 ) -> Result<HandedOver, ErrorReport> {
     let (name, to) = (local.name(), local.peer_name());
+    // Read these while still Primary: whether a verify found differences, and whether the guest has run here.
     let (differs, ran) = local.daemon.read(|board| {
         let known = board.resources.get(&local.id());
         known.map_or((false, false), |it| (replicas::differs(it), it.guest.ran))

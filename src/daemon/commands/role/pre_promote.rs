@@ -34,7 +34,7 @@ use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_quorum::controller::promotion::consent::{Occasion, Question, Reply};
 use twinblk_quorum::controller::{Blocker, Input};
 
-/// Name of its file.
+/// The hook's file name.
 const NAME: &str = PRE_PROMOTE;
 
 /// Most calls at a time for the controller. A host that takes 200 resources over has guests to start, too.
@@ -50,6 +50,8 @@ impl BoardState {
         }
         let due = self.resources.iter().filter_map(|(id, known)| {
             let question = known.controller.as_ref()?.question?;
+            // `begun` has the last question for which the hook was started, and `asked` the resources for which it runs
+            // now.
             let is_new = hooks.begun.get(id) != Some(&question.number);
             (is_new && !hooks.asked.contains(id)).then_some((*id, question))
         });
@@ -76,12 +78,12 @@ impl PrePromoteCalls {
         self.0.publish(|step| step.asked().remove(&id));
     }
 
-    /// Keeps the words with which the hook has refused. Returns whether they are news.
+    /// Stores the output with which the hook has refused. Returns whether it differs from the previous refusal.
     fn note_refusal(&self, id: ResourceId, words: &str) -> bool {
         self.0.publish(|step| {
-            let is_news = step.known(id).hook_refusal() != Some(words);
+            let is_changed = step.known(id).hook_refusal() != Some(words);
             words.clone_into(step.hook_said(id));
-            is_news
+            is_changed
         })
     }
 }
@@ -124,7 +126,8 @@ impl PrePromoteRunner {
                 answer(&node, refusal.is_none());
             };
             if let Err(error) = spawn_named("hooks-ask", STACK_LEN, run) {
-                self.note_no_answer(id, &format!("no thread can be started for it: {error}"));
+                self.log_no_answer(id, &format!("no thread can be started for it: {error}"));
+                // A hook that cannot be run counts as consent.
                 answer(self, true);
             }
         }
@@ -159,6 +162,7 @@ impl PrePromoteRunner {
     /// Runs the hook. Returns its words if it refuses.
     fn refusal(&self, id: ResourceId, occasion: Occasion, status: &Status) -> Option<String> {
         let (resource, reason) = (self.daemon.resource_name(id), occasion.word());
+        // Hooks are not called for the temporary resource of `twinadm qualify`.
         if is_scratch(&self.daemon.board, &resource) {
             return None;
         }
@@ -174,7 +178,7 @@ impl PrePromoteRunner {
                 return None;
             }
             Said::Nothing(why) => {
-                self.note_no_answer(id, &why);
+                self.log_no_answer(id, &why);
                 return None;
             }
         };
@@ -186,15 +190,15 @@ impl PrePromoteRunner {
         Some(words)
     }
 
-    fn note_no_answer(&self, id: ResourceId, why: &str) {
+    fn log_no_answer(&self, id: ResourceId, why: &str) {
         let text = format!("the hook {NAME} gave no answer, which counts as yes: {why}");
         tracing::warn!(resource = self.daemon.resource_name(id), "{text}");
         note_hook(&self.daemon, &self.history, id, text);
     }
 }
 
-/// Asks the peer's hook about a move. If that was not asked or has not answered, its controller asks at the handover,
-/// and after a refusal this node serves again.
+/// Asks the peer's hook before a move. Without an answer here, the peer's controller asks its hook at the handover, and
+/// if that refuses, this node becomes Primary again.
 pub(super) fn ask_peer_hook(
     local: Local<'_>,
     peers: &PeerClient,
@@ -215,7 +219,7 @@ pub(super) fn ask_peer_hook(
         Err(error) if error.is(Code::HookRefused) => return Err(error),
         Err(error) => ("has not said whether its hook agrees", Err(error)),
     };
-    // The client counts the time for the next step from the newest line.
+    // The client restarts its timeout at each progress message, so the next step gets the full timeout.
     progress.tell(format!("{name}: {to} {result}"));
     answer
 }

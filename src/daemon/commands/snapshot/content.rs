@@ -5,6 +5,9 @@
 //! report free space in the pool, the clock, or the resource's identity. Three change something: they record that a
 //! snapshot was checked, enlarge a snapshot's copy-on-write space, or merge the record of removed volumes
 //! (generations).
+//!
+//! `Subject` is the resource with the daemon's handles. The shard is the event loop thread that has the disks open, and
+//! the worker is a `twinadm` child process.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -111,6 +114,7 @@ fn served_digests(
     local::ask_worker(subject.daemon, &job, Timeout::Storage.get())
 }
 
+/// Marks the snapshot as verified, with one digest for each volume.
 fn record_check(
     subject: Subject<'_>,
     name: &str,
@@ -118,7 +122,7 @@ fn record_check(
     digests: Vec<String>,
 ) -> Result<(), ErrorReport> {
     let _lock = records::lock();
-    let mut info = recorded(subject, name, |info| {
+    let mut info = usable_snapshot(subject, name, |info| {
         info.id == id && info.volumes.len() == digests.len()
     })?;
     for (volume, digest) in info.volumes.iter_mut().zip(digests) {
@@ -127,13 +131,14 @@ fn record_check(
     subject.records().set_snapshot(&info)
 }
 
+/// Enlarges the snapshot's copy-on-write space ahead of `announced_bytes` of writes to the volume.
 fn grow_snapshot(
     subject: Subject<'_>,
     name: &str,
     volume: u16,
     announced_bytes: u64,
 ) -> Result<ContentReport, ErrorReport> {
-    let SnapshotInfo { id, volumes, .. } = recorded(subject, name, |_| true)?;
+    let SnapshotInfo { id, volumes, .. } = usable_snapshot(subject, name, |_| true)?;
     let copies = volumes.into_iter().filter(|copy| copy.volume == volume);
     let requests = copies.map(|copy| GrowthRequest {
         path: copy.path.into(),
@@ -146,20 +151,21 @@ fn grow_snapshot(
 }
 
 /// The record of a usable snapshot.
-fn recorded(
+fn usable_snapshot(
     subject: Subject<'_>,
     name: &str,
-    is_meant: impl Fn(&SnapshotInfo) -> bool,
+    matches_request: impl Fn(&SnapshotInfo) -> bool,
 ) -> Result<SnapshotInfo, ErrorReport> {
     check_name(subject, name)?;
     let info = subject.records().snapshot(name)?;
-    let info = info.filter(|info| info.state.is_usable() && is_meant(info));
+    let info = info.filter(|info| info.state.is_usable() && matches_request(info));
     info.ok_or_else(|| {
         let what = format!("{} has no such snapshot {name}", subject.daemon.name());
         Code::NoSuchSnapshot.error(what, "it was removed meanwhile")
     })
 }
 
+/// Opens a volume for reading: its copy in `snapshot`, or with `None` the local replica, which must be up to date.
 fn open(
     context: Subject<'_>,
     snapshot: Option<String>,
@@ -240,6 +246,8 @@ pub(super) fn attached_disk(
         .next(format!("on {node}: twinadm status {name}")))
 }
 
+/// The free space of the filesystem or thin pool that holds `disk`, and how much of the disk may still be allocated.
+/// `None` for a fully allocated device.
 fn space(disk: &Path, size: u64) -> Result<Option<PoolSpace>, ErrorReport> {
     let mut space = PoolSpace::default();
     let found = fs::metadata(disk).map_err(unreadable(disk))?;

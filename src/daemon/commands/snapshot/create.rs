@@ -37,7 +37,7 @@ use twinblk_host::wait::{Timeout, fixed};
 use twinblk_net::request::{Answers, Asker};
 use twinblk_policy::guests::condition::Action;
 
-/// `timeout`: for each step that the guest waits for.
+/// Takes a snapshot, and removes its parts if a step fails. `timeout` applies to each step that the guest waits for.
 pub(super) fn create(
     context: Subject<'_>,
     new: &NewSnapshot,
@@ -45,6 +45,8 @@ pub(super) fn create(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let progress = &mut Progress::new(answers);
+    // Refresh the guest's state, and wait until a shutdown in progress has ended and its disks are connected. A guest
+    // that twinblk has frozen or paused is refused.
     probe(context.local(), progress);
     settle(context.local(), Action::Snapshot, progress)?;
     if !context.snapshots.begin_taking(context.resource.id()) {
@@ -79,12 +81,13 @@ fn next_id(context: Subject<'_>) -> Result<String, ErrorReport> {
     Ok(snapshot_id(last.saturating_add(1), random))
 }
 
+/// One snapshot in progress. `timeout` limits each step while writes are suspended, and `freeze_timeout` the freeze.
 struct Creation<'a> {
     context: Subject<'a>,
     new: &'a NewSnapshot,
     timeout: Duration,
     freeze_timeout: Duration,
-    /// The nodes that have a record of it.
+    /// The nodes that have stored an incomplete record of the snapshot, and so take part in it.
     prepared: Vec<NodeId>,
 }
 
@@ -112,10 +115,13 @@ impl Creation<'_> {
         self.prepare(&info, &before)?;
         info.has_guest_state = self.keep_guest_state(&before, progress);
 
-        // A guest must not be migrated while it is frozen.
+        // Register as a command that suspends writes (without force). That excludes a move: a frozen guest must not be
+        // migrated.
         let passing = pass(it.claims, it.resource, Way::Suspending, false)
             .ok_or_else(|| refusal(it, Code::OrderUnderWay, "it is changing hosts"))?;
         let began = clock::now();
+        // Never date the snapshot before the last removal of a volume, or it would seem to hold an earlier volume with
+        // the same number.
         info.unix_millis = clock::unix_millis().max(last_removal);
         let take = || self.take(&info, &before);
         let consistency = match self.new.freeze {
@@ -154,10 +160,13 @@ impl Creation<'_> {
         }
     }
 
+    /// Has each selected host store an incomplete record. With `SnapshotHosts::UpToDate` a host that cannot is skipped,
+    /// as long as one remains.
     fn prepare(&mut self, info: &SnapshotInfo, engine: &Snapshot) -> Result<(), ErrorReport> {
         let (it, hosts) = (self.context, &self.new.hosts);
         let mut left_out = None;
-        // The guest reads the Primary's replica, as long as that is up to date.
+        // `up_to_date` returns `[this node, peer]`. If a verify found differences, the peer's replica is the suspect
+        // one, since the guest reads the local replica while that is up to date.
         let is_peer_suspect = up_to_date(engine)[0]
             && it
                 .daemon
@@ -271,6 +280,8 @@ impl Creation<'_> {
         let resumed = resume_io(it.local(), it.claims, it.shards, None, asker);
         taken?;
         let after = it.local().snapshot();
+        // No write has slipped in if the replicas' states and the view are unchanged, and this command's resume was the
+        // only one.
         let is_proven = settled.zip(after).is_some_and(|(settled, after)| {
             up_to_date(&settled) == up_to_date(before)
                 && (after.view, after.resumes) == (before.view, before.resumes + 1)

@@ -2,6 +2,9 @@
 //!
 //! Invariant: the record of a copy is written before its storage is made, and removed after it. It is `Incomplete`
 //! until the Primary has proved that nothing was written while the copy was taken.
+//!
+//! The Primary drives three steps on each host: `prepare`, `take` while writes are suspended, and `commit`. `room` is
+//! the requested size of the copy-on-write space. `Subject` is the resource with the daemon's handles.
 
 use std::time::Duration;
 
@@ -48,6 +51,8 @@ pub(super) fn list(
     Ok(all)
 }
 
+/// Checks that the name is free, plans where each volume's copy goes, and stores the incomplete record. Reflink copies
+/// are staged now, to keep the later suspension short.
 pub(super) fn prepare(
     context: Subject<'_>,
     mut info: SnapshotInfo,
@@ -100,6 +105,7 @@ pub(super) fn prepare(
     step_done()
 }
 
+/// Creates the prepared copies. The Primary has suspended writes meanwhile.
 pub(super) fn take(
     context: Subject<'_>,
     info: &SnapshotInfo,
@@ -122,6 +128,8 @@ pub(super) fn take(
     step_done()
 }
 
+/// Marks the snapshot as ready, and stores the guest's state with it. The host that coordinates the snapshot
+/// (`is_taking`) has that state in memory, and the other fetches it.
 pub(super) fn commit(context: Subject<'_>, info: SnapshotInfo) -> Outcome {
     let mut state = None;
     if info.has_guest_state {
@@ -157,6 +165,8 @@ fn prepared(context: Subject<'_>, info: &SnapshotInfo) -> Result<SnapshotInfo, E
     })
 }
 
+/// Removes a snapshot's storage and record, unless a clone or rollback reads it. With `id`, a later snapshot of the
+/// same name is left alone.
 pub(super) fn remove(
     context: Subject<'_>,
     name: &str,
@@ -193,9 +203,10 @@ pub(super) fn remove(
         return done(false, format!("there is no snapshot {name}"));
     };
     info.state = SnapshotState::Incomplete;
-    // A full state directory must not keep anybody from freeing space, and `inspect` notices missing storage.
+    // Ignore a failure: a full state directory must not prevent freeing space, and `inspect` notices missing storage.
     records.set_snapshot(&info).ok();
     drop(lock);
+    // A damaged record lists no volumes.
     if info.volumes.is_empty() {
         remove_unrecorded(context, name)?;
     }

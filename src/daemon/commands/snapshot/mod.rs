@@ -12,6 +12,9 @@
 //! | `reserve.rs` | gives the resource to one process |
 //! | `replace.rs` | the daemon's steps of a rollback or restore |
 //! | `lock.rs` | keeps clients off a half-written resource |
+//!
+//! The engine is the resource's replication state machine; the type `Snapshot` is a copy of its status, and not a
+//! storage snapshot. A rollback or restore first reserves the resource for one `twinadm` process, the *writer*.
 
 pub(crate) mod content;
 mod create;
@@ -208,7 +211,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Number and bytes of the volumes that are served.
+    /// The volume number and the size in bytes of each volume that is served.
     fn sizes(self) -> Vec<(u16, u64)> {
         let status = board_status(self.daemon, Some(&self.resource.name));
         let volumes = status.resources.iter().flat_map(|it| &it.volumes);
@@ -223,7 +226,7 @@ impl<'a> Subject<'a> {
         if node == self.daemon.node() {
             return snapshot(self, step, Some(time), Asker::DAEMON, &mut Nobody);
         }
-        // Writes may be suspended meanwhile, so the way to the peer gets no time of its own.
+        // Writes may be suspended meanwhile, so the network round trip must fit into the step's own timeout.
         wait::within(time, || self.ask_peer(request)).map(Reply::from)
     }
 
@@ -237,7 +240,8 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Whether this node's disk and the peer's hold what the guest sees. Only a Primary knows that.
+/// Whether `[this node's disk, the peer's disk]` hold what the guest sees. Both are false on a Secondary, which cannot
+/// know.
 fn up_to_date(engine: &Snapshot) -> [bool; 2] {
     use ReplicationState as State;
     let is_target = matches!(
@@ -245,6 +249,7 @@ fn up_to_date(engine: &Snapshot) -> [bool; 2] {
         State::WFBitMapT | State::SyncTarget | State::PausedSyncT
     );
     let own = engine.disk == DiskState::UpToDate && !is_target;
+    // Dirty blocks count against the peer only while the local disk is the good one.
     let peer = engine.peer_disk == DiskState::UpToDate
         && matches!(engine.replication, State::Established | State::VerifyS)
         && (engine.out_of_sync_blocks == 0 || !own);

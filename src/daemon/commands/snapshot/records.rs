@@ -21,8 +21,9 @@ use twinblk_api::{
 use crate::state::daemon::Daemon;
 use twinblk_os::state_file::{Format, Kind, OnDamage, StateFile};
 
+/// The file that tells a volume from removed ones that had the same number.
 const GENERATIONS: &str = "generations";
-/// Only version 0.2.0 writes it.
+/// The file in which version 0.2.0 records an unfinished rollback or restore. It is only read and removed.
 const REPLACEMENT: &str = "replacement";
 
 /// Held while a record is read in order to change it. Nobody waits for another process or node meanwhile.
@@ -31,6 +32,7 @@ pub(super) fn lock() -> MutexGuard<'static, ()> {
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Access to the record files of one resource.
 pub(crate) struct Records {
     state_dir: PathBuf,
     resource: String,
@@ -51,7 +53,7 @@ impl Records {
         &self.dir
     }
 
-    /// Oldest first.
+    /// The records of all snapshots, oldest first.
     pub(crate) fn snapshots(&self) -> Result<Vec<SnapshotInfo>, ErrorReport> {
         let entries = match fs::read_dir(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -124,7 +126,7 @@ impl Records {
         Ok(known.unwrap_or_default())
     }
 
-    /// For an exchange with the peer, whose knowledge replaces a damaged file.
+    /// Like [`Self::generations`], but a damaged file reads as empty, since the merge with the peer's copy repairs it.
     pub(super) fn generations_to_merge(&self) -> Result<Generations, ErrorReport> {
         let file = self.file(GENERATIONS);
         let known = file.read_or(Generations::default);
@@ -162,7 +164,8 @@ impl Records {
     }
 
     fn file<T: Serialize + DeserializeOwned>(&self, name: &str) -> StateFile<T> {
-        // Damage to the other files shows in the snapshot that they belong to.
+        // A damaged `generations` is kept for inspection. Other files may be overwritten: their damage shows as an
+        // invalid snapshot.
         let on_damage = match name {
             GENERATIONS => OnDamage::SetAside,
             _ => OnDamage::Replace,

@@ -49,7 +49,7 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
         let why = "this host is not its Primary";
         return Err(refusal(context, Code::NoPrimary, why).next(next));
     };
-    // A snapshot goes on when its command is killed.
+    // A snapshot may be in progress without a client, since it continues when its command is killed.
     if context.read(|known| known.is_taking) {
         return Err(refusal(
             context,
@@ -58,7 +58,7 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
         )
         .next("run the command again"));
     }
-    // Unlike a guest, a service cannot be left off by its operator.
+    // For a rollback or restore, a service is stopped here and kept off until the end. A guest must be off already.
     let service = (service_of(context.resource).is_some() && is_replacing(context, asker))
         .then(|| {
             stop_guest(
@@ -78,6 +78,7 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
         })?;
     check_unused(context)?;
     // A backup must not keep a guest from starting after a failover.
+    // The exceptions are a rollback or restore, and a half-written resource, on which no guest can start anyway.
     let is_starting = board.read(|board| board.known(id).guest.is_wanted());
     if is_starting && !is_replacing(context, asker) && incomplete(board, name).is_none() {
         return Err(refusal(context, Code::NotReplaced, "its guest is starting")
@@ -118,6 +119,7 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
     }
 }
 
+/// Closes the NBD connections of the process `pid` to every volume of the resource.
 fn disconnect(context: Subject<'_>, pid: i32) {
     let resource = context.resource.id();
     for place in context.resource.row().disk_places() {
@@ -129,6 +131,8 @@ fn disconnect(context: Subject<'_>, pid: i32) {
     }
 }
 
+/// Has the shard admit only the process `pid`. Retries briefly while other clients are attached, and returns whether it
+/// succeeded.
 fn reserve_shard(context: Subject<'_>, pid: i32) -> bool {
     let mut wait = Wait::new(Timeout::Peer);
     loop {
@@ -145,7 +149,7 @@ fn reserve_shard(context: Subject<'_>, pid: i32) -> bool {
     }
 }
 
-/// Refuses if a process of this host has the resource, although it may have no connection now.
+/// Refuses if the guest runs here, has an overlay file on the volume, or an idle client will reconnect to it.
 pub(super) fn check_unused(context: Subject<'_>) -> Result<(), ErrorReport> {
     let (id, node) = (context.resource.id(), context.daemon.name());
     let is_off = |board: &BoardState| (!has_guest(board, id)).then_some(());

@@ -42,7 +42,8 @@ use twinblk_host::wait::{Timeout, Unknown, Wait};
 use twinblk_host::{disk_identity, disk_users, rpc};
 use twinblk_net::request::Answers;
 
-/// Lets the volume join, on the Primary.
+/// Adds a configured volume to the running resource, on the Primary. With `force` its disks are zeroed even if they
+/// hold data.
 pub(crate) fn add_volume(
     adjuster: Adjuster<'_>,
     replicas: Replicas<'_>,
@@ -66,7 +67,7 @@ pub(crate) fn add_volume(
     }
     let resource = &*find_resource(daemon, name)?;
     if !has(resource) {
-        return Err(not_known(daemon, resource, volume));
+        return Err(unknown_volume_error(daemon, resource, volume));
     }
     let local = Local::new(daemon, resource);
     let replicas = Replicas { local, ..replicas };
@@ -79,6 +80,8 @@ pub(crate) fn add_volume(
         return done(false, format!("{label} already belongs to {name}"));
     }
     let what = format!("{label} cannot be added");
+    // A waiting segment that is not the start of a volume belongs to an unfinished resize or removal. So does a
+    // tombstone, the marker of a removed volume.
     let is_change = |it: Segment| !row.starts().contains(&(it.volume, it.start));
     if row.tombstone(place).is_some() || row.waiting(total).any(is_change) {
         let why = "a volume is being enlarged or removed, and that command has not finished";
@@ -91,18 +94,20 @@ pub(crate) fn add_volume(
     check_may_resize(local, &engine, &what)?;
     // All waiting volumes join together, since there are no gaps between volumes.
     let growing = growing(resource, resource.volumes.last().map(|it| it.id.0))?;
+    // The engine numbers its growths. This command waits for the first one above `since`.
     let before = engine.grow.map_or(0, |report| report.number);
     let since = if engine.grow.is_some_and(|report| report.end.is_none()) {
         // An earlier order is under way, with disks half zeroed: wait for its end. A waiting volume grows only
         // by joining.
         before - 1
     } else {
-        check_both_know(replicas, &growing, force.then_some(volume))?;
+        check_both_nodes_ready(replicas, &growing, force.then_some(volume))?;
         let listed = growing.volume.size.map(|it| it.0);
         let Ok(wanted) = replicas.size_to_be(&growing, listed, 0)? else {
             return done(false, format!("{label} already belongs to {name}"));
         };
         let to = growing.total(wanted);
+        // A checksum of the row, by which the engines confirm that both nodes have the same volumes.
         let joins = resource.row().check(resource.id());
         replicas
             .shards
@@ -185,7 +190,7 @@ pub(crate) fn effect_on_volumes(
     })
 }
 
-/// Size of the view, if one is known.
+/// The total size of the resource's volumes according to the view, if one is known.
 pub(crate) fn size_in_force(board: &Board, resource: &ResourceConfig) -> Option<BlockCount> {
     let total = board.read(|board| board.shard_state(resource.id())?.engine.size_blocks);
     total.filter(|total| *total > 0).map(BlockCount)
@@ -201,6 +206,8 @@ pub(super) fn check_ends(
         return Ok(());
     };
     let (row, wanted) = (old.row(), new.row());
+    // The new configuration must describe the existing blocks exactly as the old one does, and continue right at their
+    // end.
     let is_less = row.up_to(total) != wanted.up_to(total);
     if !is_less && wanted.goes_on_at(total) {
         return Ok(());
@@ -255,17 +262,18 @@ pub(crate) fn take_volumes(
     disks: Vec<Disk>,
 ) -> Result<(), ErrorReport> {
     let (answer, answered) = sync_channel(1);
-    let begun = Arc::new(AtomicBool::new(false));
+    let is_decided = Arc::new(AtomicBool::new(false));
     shards.send(ShardCommand::Volumes {
         resource: new.id(),
         row: new.row(),
         disks,
-        begun: Arc::clone(&begun),
+        begun: Arc::clone(&is_decided),
         answer,
     });
     let taken = match Wait::new(Timeout::Thread).recv(&answered).result() {
-        // Too late to give up: the event loop has begun, and the configuration in force must match its volumes.
-        Err(Unknown::TimedOut(_)) if begun.swap(true, Ordering::AcqRel) => {
+        // The flag is set by whoever comes first: the event loop when it begins, or this thread when it gives up. Here
+        // the event loop was first, so wait for it: the configuration in force must match its volumes.
+        Err(Unknown::TimedOut(_)) if is_decided.swap(true, Ordering::AcqRel) => {
             answered.recv().unwrap_or(false)
         }
         answer => answer.unwrap_or(false),
@@ -278,7 +286,7 @@ pub(crate) fn take_volumes(
     Err(Code::OrderUnderWay.error(what, why))
 }
 
-fn not_known(daemon: &Daemon, resource: &ResourceConfig, volume: u16) -> ErrorReport {
+fn unknown_volume_error(daemon: &Daemon, resource: &ResourceConfig, volume: u16) -> ErrorReport {
     let name = &resource.name;
     let what = format!("{name} has no volume {volume}");
     let last = resource.volumes.last().map_or(0, |it| it.id.0);
@@ -298,7 +306,7 @@ fn not_known(daemon: &Daemon, resource: &ResourceConfig, volume: u16) -> ErrorRe
 
 /// Refuses unless both nodes have the same volumes, and the disks of the waiting ones are empty. Only those of
 /// the volume `forced` need not be empty: the others join with it, but the operator has not named them.
-fn check_both_know(
+fn check_both_nodes_ready(
     replicas: Replicas<'_>,
     growing: &Growing<'_>,
     forced: Option<u16>,

@@ -9,6 +9,9 @@
 //!
 //! Invariant: nothing is written to the disks of the volume. The operator is asked to change the files only after both
 //! nodes have recorded the view, because a replica whose files lack a volume of the view is not attached.
+//!
+//! A view is *held* if an operator has demoted the Primary, so that no node serves. The engine is the resource's
+//! replication state machine, and `Snapshot` a copy of its status.
 
 use std::time::Duration;
 
@@ -60,23 +63,25 @@ enum RemovalMethod {
 }
 
 impl VolumeRemoval<'_> {
-    /// Whether a resource of `blocks` has the volume.
-    fn is_in(&self, blocks: Option<u64>) -> bool {
+    /// Whether the volume is still part of a resource whose row has `blocks` blocks. An unknown size counts as yes.
+    fn is_in_resource(&self, blocks: Option<u64>) -> bool {
         blocks.is_none_or(|blocks| match self.way {
             RemovalMethod::Shorter(end) => blocks > end.0,
             RemovalMethod::Tombstone(block) => blocks <= block.0,
         })
     }
 
-    fn stays(&self) -> String {
+    fn not_removed_text(&self) -> String {
         format!("{} is not removed", self.label)
     }
 
-    fn again(&self) -> String {
+    fn retry_step(&self) -> String {
         format!("then: twinadm volume del {}", self.label)
     }
 }
 
+/// Removes the volume from the view if it is still in it, then has both nodes apply their files. The operator runs it
+/// twice: before and after deleting the volume from the files.
 pub(crate) fn delete_volume(
     adjuster: Adjuster<'_>,
     replicas: Replicas<'_>,
@@ -94,8 +99,8 @@ pub(crate) fn delete_volume(
     // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
     // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
     let view = view_known(local)?;
-    let is_in = leaving.is_in(Some(view.size_blocks));
-    if is_in {
+    let is_in_resource = leaving.is_in_resource(Some(view.size_blocks));
+    if is_in_resource {
         check_may_leave(replicas, &leaving, &view)?;
         match leaving.way {
             RemovalMethod::Shorter(end) if view.held => {
@@ -106,17 +111,17 @@ pub(crate) fn delete_volume(
                     to,
                     view: view.number,
                 };
-                change_served(replicas, &leaving, request, timeout)?;
+                remove_while_served(replicas, &leaving, request, timeout)?;
             }
             RemovalMethod::Tombstone(block) => {
                 let request = tombstone_request(replicas, &leaving, block)?;
-                change_served(replicas, &leaving, request, timeout)?;
+                remove_while_served(replicas, &leaving, request, timeout)?;
             }
         }
     }
     generations::note_removal(snapshots, volume)?;
     let was_named = await_records(replicas, &leaving)?;
-    // `adjust` takes it again.
+    // Release the lock against `up` and `down`, since `adjust` takes it itself.
     drop(claim);
     let adjusted = adjust(adjuster, Some(name), false)
         .and_then(|_| Ok(replicas.ask_peer(rpc::adjust(Some(name), false))?));
@@ -126,10 +131,10 @@ pub(crate) fn delete_volume(
         let message = format!("{label} is gone: both nodes have released its disks");
         return done(true, message);
     }
-    if !is_in {
+    if !is_in_resource {
         adjusted?;
     }
-    let changed = is_in || named.len() < was_named.len();
+    let changed = is_in_resource || named.len() < was_named.len();
     done(
         changed,
         format!(
@@ -148,10 +153,10 @@ fn tombstone_request(
 ) -> Result<AdminRequest, ErrorReport> {
     let (resource, row) = (leaving.resource, leaving.resource.row());
     let engine = snapshot_of(replicas.local)?;
-    check_may_resize(replicas.local, &engine, &leaving.stays())?;
+    check_may_resize(replicas.local, &engine, &leaving.not_removed_text())?;
     if engine.size_blocks != Some(block.0) || row.last_start() != block {
         let why = "its files have other changes of its volumes that are not finished";
-        return Err(Code::VolumesDiffer.error(leaving.stays(), why));
+        return Err(Code::VolumesDiffer.error(leaving.not_removed_text(), why));
     }
     let size = Some(VolumeRow::TOMBSTONE.bytes().0);
     replicas.rooms(size)?;
@@ -168,11 +173,11 @@ pub(crate) fn has_left(daemon: &Daemon, resource: &ResourceConfig, volume: u16) 
     leaving.is_ok_and(|leaving| {
         daemon
             .board
-            .engine(resource, |it| !leaving.is_in(it.size_blocks))
+            .engine(resource, |it| !leaving.is_in_resource(it.size_blocks))
     })
 }
 
-/// The volume, if it is one that can leave.
+/// Plans the removal of `volume`. Refuses the first volume, and one that needs a tombstone but has none.
 fn leaving<'a>(
     daemon: &Daemon,
     resource: &'a ResourceConfig,
@@ -199,8 +204,11 @@ fn leaving<'a>(
             RemovalMethod::Tombstone,
         ),
     };
-    let refused =
-        |why: String, next: String| Err(Code::NotTheLast.error(leaving.stays(), why).next(next));
+    let refused = |why: String, next: String| {
+        Err(Code::NotTheLast
+            .error(leaving.not_removed_text(), why)
+            .next(next))
+    };
     let last = volumes.last().map_or(volume, |it| it.id.0);
     if place == 0 {
         let why = "a resource cannot exist without its first volume".to_owned();
@@ -263,20 +271,20 @@ fn check_may_leave(
     let peer = local.peer_name();
     if !view.held && snapshot_of(local)?.role != Role::Primary {
         let why = format!("{node} may serve {name}, and does not answer for it now");
-        let report = Code::StillServed.error(leaving.stays(), why);
+        let report = Code::StillServed.error(leaving.not_removed_text(), why);
         return Err(report
             .next(format!("twinadm status {name}"))
-            .next(leaving.again()));
+            .next(leaving.retry_step()));
     }
     let is_connected = |it: &Snapshot| {
         it.connection == ConnectionState::Connected && it.peer_disk != DiskState::DUnknown
     };
     if !local.wait_engine(Timeout::Thread, is_connected) {
         let why = format!("{peer} is not connected, and both nodes must agree");
-        let report = Code::NodeUnreachable.error(leaving.stays(), why);
+        let report = Code::NodeUnreachable.error(leaving.not_removed_text(), why);
         return Err(report
             .next(format!("twinadm wait-connect {name}"))
-            .next(leaving.again()));
+            .next(leaving.retry_step()));
     }
     let engine = snapshot_of(local)?;
     if [engine.disk, engine.peer_disk] != [DiskState::UpToDate; 2] {
@@ -284,7 +292,7 @@ fn check_may_leave(
             "both replicas must be up to date: here {}, on {peer} {}",
             engine.disk, engine.peer_disk
         );
-        let report = Code::NotUpToDate.error(leaving.stays(), why);
+        let report = Code::NotUpToDate.error(leaving.not_removed_text(), why);
         if !view.held {
             return Err(until_in_sync(local.daemon, report, resource, &engine));
         }
@@ -293,12 +301,12 @@ fn check_may_leave(
             .next(format!(
                 "twinadm primary {name} --node {node}, twinadm wait-sync {name}, twinadm secondary {name} --node {node}"
             ))
-            .next(leaving.again()));
+            .next(leaving.retry_step()));
     }
     let [here, there] = uses(replicas, leaving, true)?;
     if here.volumes != there.volumes {
         let why = format!("{peer} does not have the same volumes in its files");
-        let report = Code::VolumesDiffer.error(leaving.stays(), why);
+        let report = Code::VolumesDiffer.error(leaving.not_removed_text(), why);
         return Err(report.next(format!(
             "compare the files of {name}: twinadm dump on both nodes"
         )));
@@ -310,7 +318,7 @@ fn check_may_leave(
     if users.is_empty() {
         return Ok(());
     }
-    let report = Code::StillServed.error(leaving.stays(), users.join("; "));
+    let report = Code::StillServed.error(leaving.not_removed_text(), users.join("; "));
     Err(report
         .next("if a guest runs with it: virsh detach-disk GUEST TARGET --persistent, or shut it down")
         .next(format!(
@@ -320,35 +328,35 @@ fn check_may_leave(
         .next(
             "if a guest was saved with it, discard its memory: virsh managedsave-remove GUEST",
         )
-        .next(leaving.again()))
+        .next(leaving.retry_step()))
 }
 
 /// What this node and its peer know about the volume.
 fn uses(
     replicas: Replicas<'_>,
     leaving: &VolumeRemoval<'_>,
-    may_leave: bool,
+    with_users: bool,
 ) -> Result<[VolumeUse; 2], ErrorReport> {
     let daemon = replicas.local.daemon;
     let (name, volume) = (&leaving.resource.name, leaving.volume);
-    let there = replicas.ask_peer(rpc::volume_use(name, volume, may_leave))?;
-    Ok([volume_use(daemon, name, volume, may_leave)?, there])
+    let there = replicas.ask_peer(rpc::volume_use(name, volume, with_users))?;
+    Ok([volume_use(daemon, name, volume, with_users)?, there])
 }
 
-/// What this node knows about the volume; `may_leave`: also which guests have it, which takes longer.
+/// What this node knows about the volume; `with_users`: also which guests have it, which takes longer.
 ///
 /// # Errors
-/// If its replica is not attached, or with `may_leave` if its files lack the volume.
+/// If its replica is not attached, or with `with_users` if its files lack the volume.
 pub(crate) fn volume_use(
     daemon: &Daemon,
     name: &str,
     volume: u16,
-    may_leave: bool,
+    with_users: bool,
 ) -> Result<VolumeUse, ErrorReport> {
     let resource = &*find_resource(daemon, name)?;
     let local = Local::new(daemon, resource);
     let engine = check_attached(local)?;
-    if may_leave {
+    if with_users {
         check_in_files(daemon, name, volume)?;
     }
     let index = resource.row().index_of(VolumeId(volume));
@@ -357,7 +365,7 @@ pub(crate) fn volume_use(
     let in_force = engine.size_blocks.unwrap_or(0);
     let recorded_blocks = daemon.board.marks(resource.id()).known.blocks;
     let recorded_blocks = recorded_blocks.map(|blocks| blocks.max(in_force));
-    let asked = index.filter(|_| may_leave);
+    let asked = index.filter(|_| with_users);
     Ok(VolumeUse {
         recorded_blocks,
         volumes: resource.row().check(resource.id()),
@@ -435,6 +443,7 @@ fn guests_with(defined: Result<Vec<Defined>, LibvirtError>, export: &str) -> Vec
 
 // --- It leaves ---------------------------------------------------------------------------
 
+/// Has the voters commit a view that ends at `end`, while no node serves. It fails if `view` is no longer the newest.
 fn shorten(
     daemon: &Daemon,
     quorum: &QuorumHandle,
@@ -455,9 +464,12 @@ fn shorten(
     };
     let what = match report.is_undecided() {
         true => format!("{} may still be removed", leaving.label),
-        false => leaving.stays(),
+        false => leaving.not_removed_text(),
     };
-    let next = vec![format!("twinadm status {}", resource.name), leaving.again()];
+    let next = vec![
+        format!("twinadm status {}", resource.name),
+        leaving.retry_step(),
+    ];
     Err(ErrorReport {
         what,
         next,
@@ -466,7 +478,7 @@ fn shorten(
 }
 
 /// Has the engine close the volume, and propose the view without it.
-fn change_served(
+fn remove_while_served(
     replicas: Replicas<'_>,
     leaving: &VolumeRemoval<'_>,
     request: AdminRequest,
@@ -474,6 +486,7 @@ fn change_served(
 ) -> Result<(), ErrorReport> {
     let local = replicas.local;
     let resource = leaving.resource;
+    // Counts the size changes that the engine has finished, with or without success.
     let ended = |it: &Snapshot| {
         let growths = it
             .grow
@@ -484,14 +497,14 @@ fn change_served(
     replicas.shards.admin(resource, request);
     let has_ended = local.wait_engine(timeout, |it| ended(it) > before);
     let engine = snapshot_of(local)?;
-    if !leaving.is_in(engine.size_blocks) {
+    if !leaving.is_in_resource(engine.size_blocks) {
         return Ok(());
     }
     let report = match has_ended && engine.role == Role::Primary {
         true => {
             let why =
                 "meanwhile a client has opened it, the view has changed, or the peer was lost";
-            Code::NotUpToDate.error(leaving.stays(), why)
+            Code::NotUpToDate.error(leaving.not_removed_text(), why)
         }
         false => {
             let what = format!("{} may still be removed", leaving.label);
@@ -501,7 +514,7 @@ fn change_served(
     };
     Err(report
         .next(format!("twinadm status {}", resource.name))
-        .next(leaving.again()))
+        .next(leaving.retry_step()))
 }
 
 /// Waits until both nodes have recorded a view without the volume. Returns the names of the nodes whose
@@ -512,7 +525,7 @@ fn await_records<'a>(
 ) -> Result<Vec<&'a str>, ErrorReport> {
     let mut wait = Wait::new(Timeout::Disk).slow();
     loop {
-        let has_it = |it: &VolumeUse| leaving.is_in(it.recorded_blocks);
+        let has_it = |it: &VolumeUse| leaving.is_in_resource(it.recorded_blocks);
         let why = match uses(replicas, leaving, false) {
             Ok(uses) if !uses.iter().any(has_it) => {
                 return Ok(nodes_defining(replicas.local.daemon, &uses));
@@ -528,7 +541,7 @@ fn await_records<'a>(
             return Err(Code::TimedOut
                 .error(what, why)
                 .next("do not change the files until both nodes are up and connected")
-                .next(leaving.again()));
+                .next(leaving.retry_step()));
         }
     }
 }

@@ -20,7 +20,7 @@ use twinblk_datapath::api::DeviceRefusal;
 use twinblk_host::config::{ResourceConfig, service_of};
 use twinblk_os::nbd_device::{find, stable_path};
 
-/// Maps one volume, or all of them or none.
+/// Maps `volume`, or with `None` all volumes. If one fails, those that this call has mapped are unmapped again.
 pub(crate) fn map(
     daemon: &Daemon,
     mapper: &Mapper,
@@ -46,7 +46,7 @@ pub(crate) fn map(
                 let (path, node) = (path.display(), node.display());
                 lines.push(format!("mapped as {path} ({node})"));
             }
-            // It waits for `volume add`.
+            // A further volume that is configured, but has not been added with `volume add` yet, is skipped.
             Err(MapError::Refused(DeviceRefusal::NoSuchVolume)) if !lines.is_empty() => {}
             Err(error) => {
                 for id in created {
@@ -59,6 +59,7 @@ pub(crate) fn map(
     done(!created.is_empty(), lines.join("; "))
 }
 
+/// Unmaps `volume`, or with `None` all volumes. With `force`, even a device that is in use is removed.
 pub(crate) fn unmap(
     daemon: &Daemon,
     mapper: &Mapper,
@@ -70,7 +71,7 @@ pub(crate) fn unmap(
     let mut removed = Vec::new();
     for id in selected(resource, volume) {
         let label = format!("{name}/{}", id.0);
-        // The kernel does not refuse it while the service waits for its start.
+        // A service that is about to start has not mounted its device yet, so the kernel would not report it as in use.
         let unmapped = match check_no_service(daemon, name, id) {
             Err(taken) if !force => Err(taken),
             _ => mapper.unmap(name, id, force),
@@ -118,7 +119,8 @@ pub(crate) fn check_not_mapped(local: Local<'_>) -> Result<(), ErrorReport> {
         .next(format!("on {node}, unmount it; then: twinadm unmap {name}")))
 }
 
-/// A guest that the peer forwards has no connection after a restart or while the link is down, so only the peer knows of it.
+/// Refuses if a guest on the peer uses the volume through NBD forwarding. After a restart or while the link is down
+/// such a guest has no connection here, so the peer has to be asked.
 fn check_none_forwarded(
     daemon: &Daemon,
     peers: &PeerClient,
@@ -153,6 +155,7 @@ fn selected(resource: &ResourceConfig, volume: Option<u16>) -> impl Iterator<Ite
     ids.filter(move |id| volume.is_none_or(|wanted| wanted == id.0))
 }
 
+/// Turns `error` into a report with next steps. `selector` is `RESOURCE` or `RESOURCE/VOLUME`.
 fn report(daemon: &Daemon, selector: &str, what: String, error: &MapError) -> ErrorReport {
     let report = |id: Code| id.error(what, error.to_string());
     match error {

@@ -33,7 +33,7 @@ use twinblk_host::wait::{Deadline, Timeout, Wait};
 use twinblk_net::request::{Answers, Asker};
 
 /// How often the client gets a progress line.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The volume that can grow: that of the last segment of its resource.
 pub(crate) struct Growing<'a> {
@@ -41,7 +41,7 @@ pub(crate) struct Growing<'a> {
     pub(crate) volume: &'a VolumeConfig,
     /// Name for people: `RESOURCE/VOLUME`, or only the resource if it has one volume.
     pub(crate) name: String,
-    /// Bytes of the row that are not its own.
+    /// The bytes of the row that belong to other volumes.
     before: u64,
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn growing(
 ) -> Result<Growing<'_>, ErrorReport> {
     let name = &resource.name;
     let row = resource.row();
-    let inner = |what: String, volume: &str| {
+    let not_last_error = |what: String, volume: &str| {
         let why =
             "any but the volume that lies last needs a change of the files, which --extend makes";
         let next = format!("twinadm resize {name}/{volume} --size SIZE --extend");
@@ -74,7 +74,7 @@ pub(crate) fn growing(
     let wanted = match volume {
         None if resource.volumes.len() > 1 => {
             let what = format!("the command does not say which volume of {name} to enlarge");
-            return Err(inner(what, "VOL"));
+            return Err(not_last_error(what, "VOL"));
         }
         wanted => wanted.unwrap_or(0),
     };
@@ -82,9 +82,10 @@ pub(crate) fn growing(
         let what = format!("{name} has no volume {wanted}");
         return Err(Code::NoSuchPart.error(what, "it is not configured"));
     };
+    // Only the volume that owns the row's last segment can grow in place.
     if row.growing() != row.place(last.id) {
         let what = format!("{name}/{wanted} stays as large as it is");
-        return Err(inner(what, &wanted.to_string()));
+        return Err(not_last_error(what, &wanted.to_string()));
     }
     if resource.has_internal_meta() && wanted == 0 {
         let what = format!("{name} stays as large as it is");
@@ -130,28 +131,29 @@ impl Replicas<'_> {
         let what = format!("{} is not resized", resource.name);
         check_may_resize(self.local, &engine, &what)?;
         let (row, total) = (resource.row(), BlockCount(engine.size_blocks.unwrap_or(0)));
-        let now = row
+        let current_bytes = row
             .growing()
             .map_or(0, |place| row.size_of(place, total).bytes().0);
-        if now == 0 {
+        if current_bytes == 0 {
             let what = format!("{name} cannot be resized yet");
             let why = format!("it does not belong to {} yet", resource.name);
             let report = Code::VolumeWaits.error(what, why);
             return Err(report.next(format!("twinadm volume add {name}")));
         }
         let joins = self.joining(&growing, total)?;
+        // The engine numbers its growths. If one is running, this command waits for it instead of starting another.
         let running = engine.grow.filter(|report| report.end.is_none());
         let before = engine.grow.map_or(0, |report| report.number);
         let wanted = match running {
             Some(report) => growing.own(report.to_blocks),
-            None => match self.size_to_be(&growing, size, now)? {
+            None => match self.size_to_be(&growing, size, current_bytes)? {
                 Ok(wanted) => wanted,
                 Err(already) => return done(false, already),
             },
         };
         if running.is_some() && size.is_some_and(|size| size != wanted) {
             let why = format!("it is being enlarged to {}", size_text(wanted));
-            let report = Code::OrderUnderWay.error(stays(name, now), why);
+            let report = Code::OrderUnderWay.error(unchanged_text(name, current_bytes), why);
             return Err(report.next("wait until that has ended, then run the command again"));
         }
         let since = if running.is_some() {
@@ -174,7 +176,7 @@ impl Replicas<'_> {
             let report = Code::OrderUnderWay.error(what, why);
             return Err(report.next("run the command again if it should be larger still"));
         }
-        grown_outcome(self.local.daemon, &growing, &report, now)
+        grown_outcome(self.local.daemon, &growing, &report, current_bytes)
     }
 
     /// Measures the devices of this node, then those of its peer. See [`room_here`] for `size`.
@@ -216,7 +218,7 @@ impl Replicas<'_> {
         &self,
         growing: &Growing<'_>,
         size: Option<u64>,
-        now: u64,
+        current_bytes: u64,
     ) -> Result<Result<u64, String>, ErrorReport> {
         let name = &growing.name;
         let peer = self.local.peer_name();
@@ -228,7 +230,7 @@ impl Replicas<'_> {
             let (listed, both) = (size_text(listed.0), size_text(both - both % BLOCK_LEN));
             let why =
                 format!("size = \"{listed}\" in its file is less than the space on both disks");
-            let report = Code::BadRequest.error(stays(name, now), why);
+            let report = Code::BadRequest.error(unchanged_text(name, current_bytes), why);
             let next =
                 format!("to use all space on both disks: twinadm resize {name} --size {both}");
             return Err(report.next(next));
@@ -236,17 +238,20 @@ impl Replicas<'_> {
         let wanted = size.unwrap_or(both - both % BLOCK_LEN);
         if !wanted.is_multiple_of(BLOCK_LEN) {
             let why = format!("a size must be a multiple of {BLOCK_LEN} bytes");
-            let report = Code::BadRequest.error(stays(name, now), why);
+            let report = Code::BadRequest.error(unchanged_text(name, current_bytes), why);
             return Err(report.next("round it up"));
         }
-        if wanted == now {
+        if wanted == current_bytes {
             let disks = [(self.local.node_name(), &here), (peer, &there)];
             let disks = disks.map(|(node, room)| (node, room.disk.as_str(), room.disk_bytes));
-            let hint = smaller_disk(disks, now).filter(|_| size.is_none());
+            let hint = smaller_disk(disks, current_bytes).filter(|_| size.is_none());
             let hint = hint.unwrap_or_default();
-            return Ok(Err(format!("{name} is {} already{hint}", size_text(now))));
+            return Ok(Err(format!(
+                "{name} is {} already{hint}",
+                size_text(current_bytes)
+            )));
         }
-        if wanted < now {
+        if wanted < current_bytes {
             let why = match size {
                 Some(_) => format!(
                     "{} is smaller: guests may have data beyond that",
@@ -254,12 +259,18 @@ impl Replicas<'_> {
                 ),
                 None => "a disk is shorter than the volume".to_owned(),
             };
-            return Err(Code::WouldShrink.error(stays(name, now), why));
+            return Err(Code::WouldShrink.error(unchanged_text(name, current_bytes), why));
         }
         for (node, room) in [(self.local.node_name(), &here), (peer, &there)] {
             if room.disk_bytes < wanted {
                 let device = (room.disk.as_str(), room.disk_bytes);
-                return Err(no_room(stays(name, now), node, device, wanted, false));
+                return Err(no_room(
+                    unchanged_text(name, current_bytes),
+                    node,
+                    device,
+                    wanted,
+                    false,
+                ));
             }
         }
         let [here, there] = self.rooms(Some(wanted))?;
@@ -267,7 +278,13 @@ impl Replicas<'_> {
             let needed = room.meta_needed_bytes.unwrap_or(u64::MAX);
             if room.meta_bytes < needed {
                 let device = (room.meta.as_str(), room.meta_bytes);
-                return Err(no_room(stays(name, now), node, device, needed, true));
+                return Err(no_room(
+                    unchanged_text(name, current_bytes),
+                    node,
+                    device,
+                    needed,
+                    true,
+                ));
             }
         }
         Ok(Ok(wanted))
@@ -311,14 +328,14 @@ pub(crate) fn report_room(
         return allow_overwrite_by_peer(local, shards);
     }
     if size.is_none() && local.presence() == Presence::Away {
-        return Ok(Reply::Room(room_away(local)?));
+        return Ok(Reply::Room(room_while_down(local)?));
     }
     room_here(local, shards, size).map(Reply::Room)
 }
 
 /// The report for a resource that is not up: it has no room. The other node asks for it before it becomes the
 /// first Primary, to learn what is on the new disks here.
-fn room_away(local: Local<'_>) -> Result<RoomReport, ErrorReport> {
+fn room_while_down(local: Local<'_>) -> Result<RoomReport, ErrorReport> {
     let new_disks = first_primary::new_disks(local.daemon, local.resource);
     Ok(RoomReport {
         disk: String::new(),
@@ -343,6 +360,7 @@ pub(crate) fn room_here(
     let mut room = measure(local, shards)?;
     let row = local.resource.row();
     let before = row.beside_growing().bytes().0;
+    // The metadata size for the enlarged resource. `u64::MAX` means that no metadata layout can describe it.
     let needed = size.map(|size| {
         let blocks = BlockCount::whole_blocks_in(ByteLen(before.saturating_add(size)));
         Layout::for_volume(blocks, room.options).map_or(u64::MAX, |it| it.total().0)
@@ -390,6 +408,7 @@ fn lengthen_meta(shards: &Shards, resource: &ResourceConfig, len: ByteLen) -> bo
         .is_ok()
 }
 
+/// Has the shard measure the data and metadata devices, and waits for the new result.
 fn measure(local: Local<'_>, shards: &Shards) -> Result<Room, ErrorReport> {
     let id = local.id();
     let before = snapshot_of(local)?.room.map_or(0, |it| it.number);
@@ -427,7 +446,7 @@ pub(crate) fn await_growth(
     loop {
         let left = deadline.left();
         let mut newest = None;
-        let ended = board.wait(left.min(TELL_EVERY), |board| {
+        let ended = board.wait(left.min(PROGRESS_INTERVAL), |board| {
             let shard = board.shard_state(id)?;
             newest = shard.engine.grow.filter(|it| it.number > since);
             newest.filter(|it| it.end.is_some())
@@ -473,11 +492,13 @@ fn pace(done: u64, time: Duration, left: u64) -> String {
     }
 }
 
+/// Words how a growth has ended. `current_bytes` is the volume's size before it, and 0 for a volume that was being
+/// added.
 pub(crate) fn grown_outcome(
     daemon: &Daemon,
     growing: &Growing<'_>,
     report: &GrowReport,
-    now: u64,
+    current_bytes: u64,
 ) -> Outcome {
     let name = &growing.name;
     let peer = daemon.peer_name();
@@ -511,10 +532,10 @@ pub(crate) fn grown_outcome(
         Some(GrowEnd::ViewChanged) => "something else was decided in the meantime".to_owned(),
         Some(GrowEnd::RoleChanged) => format!("{} is no longer Primary", daemon.name()),
     };
-    Err(Code::NotResized.error(stays(name, now), why))
+    Err(Code::NotResized.error(unchanged_text(name, current_bytes), why))
 }
 
-fn stays(name: &str, now: u64) -> String {
+fn unchanged_text(name: &str, now: u64) -> String {
     match now {
         0 => format!("{name} was not added"),
         now => format!("{name} stays {}", size_text(now)),

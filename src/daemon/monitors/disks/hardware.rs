@@ -23,20 +23,21 @@ use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// A round begins no further probe after this time, which is 0.4 % of a window.
 const ROUND_BUDGET: Duration = Duration::from_millis(20);
-/// A round probes this part of the volumes, but at least this many.
+/// A round probes one in this many volumes, but at least this number of them.
 const ROUND_PART: usize = 4;
-/// At this latency the requests of guests show enough, and a probe would only delay them.
+/// At this request latency, guest I/O already shows that the disk is slow, and a probe would only add to the load.
 const STRAINED: Duration = Duration::from_secs(1);
-/// A round that takes this long holds up no further ones.
+/// A round that has run for this long counts as hung, and the next one may begin beside it.
 const ROUND_STUCK: Duration = Duration::from_secs(14);
 
 type Results = Vec<(PathBuf, Result<(), Errno>)>;
 
+/// The measuring state of one set of physical disks.
 #[derive(Default)]
 pub(super) struct Hardware {
-    /// When the window began, and the kernel's count of work then.
-    begun: Option<(Instant, u64)>,
-    /// Each with the time at which it began.
+    /// The start of the current window, and the kernel's counter of I/O work on this hardware at that time.
+    window_start: Option<(Instant, u64)>,
+    /// The probe threads that have not been collected yet, each with its start time.
     rounds: Vec<(Instant, JoinHandle<Results>)>,
 }
 
@@ -54,17 +55,21 @@ impl Hardware {
     ) {
         let now = clock::now();
         self.end_round(now, disks);
-        let (since, work_before) = self.begun.replace((now, work)).unwrap_or((now, work));
+        let (since, work_before) = self
+            .window_start
+            .replace((now, work))
+            .unwrap_or((now, work));
         let windows = Vec::from_iter(disks.iter().map(|disk| disk.probe.take_window(now)));
         let total = work
             .saturating_sub(work_before)
             .max(windows.iter().map(|window| window.work).sum());
         let speeds = Vec::from_iter(windows.iter().map(|window| {
+            // The load that other volumes and programs put on the same hardware, per second.
             let foreign_rate =
                 (total - window.work) as f64 / now.since(since).as_secs_f64().max(1.0);
             RequestKind::ALL.map(|kind| window.speed(kind, foreign_rate))
         }));
-        // The best probe speaks for the volumes that have not had their turn.
+        // Volumes that were not probed in this window get the fastest probe result of the same hardware.
         let probes = speeds
             .iter()
             .filter_map(|speeds| speeds[RequestKind::Probe as usize]);
@@ -83,7 +88,7 @@ impl Hardware {
         if self
             .rounds
             .iter()
-            .all(|(begun, _)| now.since(*begun) >= ROUND_STUCK)
+            .all(|(round_start, _)| now.since(*round_start) >= ROUND_STUCK)
         {
             self.begin_round(
                 disks,
@@ -94,6 +99,7 @@ impl Hardware {
         }
     }
 
+    /// Collects the finished rounds, and records each probe's result in its disk's health.
     fn end_round(&mut self, now: Instant, disks: &mut [&mut Watched]) {
         let ended = self.rounds.extract_if(.., |(_, round)| round.is_finished());
         for (path, result) in ended.flat_map(|(_, round)| round.join().unwrap_or_default()) {
@@ -119,6 +125,7 @@ impl Hardware {
         }
     }
 
+    /// Starts probes for all disks whose probes have failed, and unless `is_strained` for those probed longest ago.
     fn begin_round(&mut self, disks: &mut [&mut Watched], is_strained: bool) {
         disks.sort_by_key(|disk| disk.probed_at);
         let probed = disks
@@ -137,6 +144,8 @@ impl Hardware {
                 .chain(&others)
                 .map(|disk| (disk.path.clone(), disk.probe.clone())),
         );
+        // Healthy hardware gets one thread for all probes (one chunk of `usize::MAX`), and otherwise each probe gets
+        // its own.
         let is_healthy = failed.is_empty() && self.rounds.is_empty();
         for due in due
             .chunks(if is_healthy { usize::MAX } else { 1 })
@@ -149,10 +158,10 @@ impl Hardware {
 }
 
 fn run_round(due: Vec<(PathBuf, DiskProbe)>) -> Results {
-    let (begun, mut results) = (clock::now(), Vec::new());
+    let (round_start, mut results) = (clock::now(), Vec::new());
     for (path, probe) in due {
         results.push((path, probe.run()));
-        if clock::now().since(begun) > ROUND_BUDGET {
+        if clock::now().since(round_start) > ROUND_BUDGET {
             break;
         }
     }

@@ -78,7 +78,7 @@ struct Watched {
     part: Part,
     path: PathBuf,
     probe: DiskProbe,
-    /// The key `probe`.
+    /// Whether the configuration key `probe` allows test reads of this disk.
     is_probed: bool,
     probed_at: Instant,
     backing: Backing,
@@ -91,8 +91,8 @@ pub(crate) struct Disks {
     watched: Vec<Watched>,
     hardware: BTreeMap<Backing, Hardware>,
     system: Option<(PathBuf, DiskProbe)>,
-    /// The past of each disk that has been slow since the boot, so that a restart or an attach does not make its
-    /// slowness usual.
+    /// The usual latencies of each disk that has been slow since the boot. They are stored, so that after a restart or
+    /// an attach its slowness is not learnt as normal.
     pasts: Option<Stored<BTreeMap<PathBuf, Past>>>,
     passes: u64,
     due: Instant,
@@ -132,6 +132,8 @@ impl Disks {
         Some(Arc::new(text::report(&node.daemon, &self.watched)))
     }
 
+    /// Rebuilds `watched` from the attached disks and the state directory. A disk keeps its measurements while its path
+    /// leads to the same device.
     fn update_list(&mut self, node: &Node) {
         let daemon = &node.daemon;
         let pasts = self.pasts.get_or_insert_with(|| {
@@ -189,7 +191,7 @@ impl Disks {
     }
 }
 
-/// The disks of the replicas that are attached. One that has failed has a finding already.
+/// The data and metadata disks of the attached replicas. A failed replica is left out, since it is reported already.
 fn attached(node: &Node) -> Vec<(Part, PathBuf, DiskProbe)> {
     let (here, mut all) = (node.daemon.node(), Vec::new());
     for resource in node.daemon.resources().all() {
@@ -215,6 +217,7 @@ fn attached(node: &Node) -> Vec<(Part, PathBuf, DiskProbe)> {
     all
 }
 
+/// The disk latencies in the peer's status, if it answers.
 fn speeds_of_peer(node: &Node) -> Option<Vec<DiskSpeed>> {
     let peer = node.daemon.node().is_data().then(|| node.daemon.peer());
     let peer = peer.filter(|peer| node.daemon.read(|board| is_heard(board, *peer)))?;

@@ -26,13 +26,13 @@ use crate::state::guest_state::is_heard;
 use twinblk_host::rpc;
 
 /// How often the files are compared. It need not be often: people change them on one node after the other.
-const ASK_EVERY: Duration = Duration::from_secs(30);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How often they are compared while they differ, so that `status` stops saying so soon after `adjust`.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const COMPARE_INTERVAL_WHILE_DIFFERENT: Duration = Duration::from_secs(5);
 
 /// When they are first compared. By then nodes that have started together know each other.
-const ASK_FIRST: Duration = Duration::from_secs(3);
+const FIRST_COMPARE_DELAY: Duration = Duration::from_secs(3);
 
 /// How often the peer is asked where the newest data of its guests are. If its host dies before that is known, a guest
 /// may be started here from older data.
@@ -41,7 +41,7 @@ const GUESTS_EVERY: Duration = Duration::from_secs(10);
 /// How often the arbitrator is asked about a peer that is silent here.
 const WITNESS_EVERY: Duration = Duration::from_secs(2);
 
-/// The arbitrator may have heard a dead node a little later than that last answered here. This is the margin for it.
+/// Margin for the fact that a dying node's last heartbeat may reach the arbitrator a little later than this node.
 const HEARD_LATER: Duration = Duration::from_secs(1);
 
 /// Whether a node that the arbitrator heard `ago` seconds ago was still alive after it fell silent here.
@@ -54,6 +54,7 @@ pub(crate) struct DriftMonitor {
     publisher: Publisher<subject::Drift>,
     compare_at: Instant,
     guests_at: Instant,
+    /// Whether the previous check saw signs of two arbitrators. The finding is published after two in a row.
     two_arbitrators: bool,
     /// The arbitrator's last answer was that it has not heard the peer since its own start.
     never_heard: bool,
@@ -63,7 +64,7 @@ pub(crate) struct DriftMonitor {
 
 impl DriftMonitor {
     pub(crate) fn new(node: &Node, publisher: Publisher<subject::Drift>) -> Self {
-        let first = clock::now().plus(ASK_FIRST);
+        let first = clock::now().plus(FIRST_COMPARE_DELAY);
         Self {
             publisher,
             compare_at: first,
@@ -76,10 +77,10 @@ impl DriftMonitor {
         }
     }
 
-    /// Asks the arbitrator about a silent peer. People first want to know whether the peer is dead, or only the link
-    /// to it.
+    /// Publishes whether the arbitrator still hears a peer that is silent here: `Some(true)` if only the link is down,
+    /// `Some(false)` if it has lost the peer, too, and `None` if that is unknown.
     fn ask_witness(&mut self, node: &Node) {
-        let said_so_before = core::mem::take(&mut self.never_heard);
+        let was_never_heard = core::mem::take(&mut self.never_heard);
         let silent = node
             .daemon
             .read(|board| peer_is_silent(&node.daemon, board));
@@ -90,10 +91,11 @@ impl DriftMonitor {
             // `None` if this process has never heard the peer.
             let silent_for = node.daemon.read(|board| peer_silence(&node.daemon, board));
             match (voter.seen, voter.last_seen_seconds) {
-                // It may have started a moment ago.
+                // The arbitrator has never heard the peer, but may just have started. Believe that only the second
+                // time.
                 (false, None) => {
                     self.never_heard = true;
-                    said_so_before.then_some(false)
+                    was_never_heard.then_some(false)
                 }
                 (false, Some(_)) => Some(false),
                 (true, ago) => heard_since(ago?, silent_for?).then_some(true),
@@ -127,6 +129,7 @@ impl DriftMonitor {
         self.publisher.set(|step| step.two_arbitrators(), found);
     }
 
+    /// Compares the digest of this node's configuration with those of the other nodes, and publishes which differ.
     fn compare_files(&self, node: &Node) {
         let own = config_digest(&node.daemon);
         let known = node.daemon.read(|board| board.config_drift.clone());
@@ -173,7 +176,11 @@ impl Monitor for DriftMonitor {
             self.count_arbitrators(node);
             let differ = node.daemon.read(|board| !board.config_drift.is_empty());
             let is_urgent = differ && !self.two_arbitrators;
-            self.compare_at = clock::now().plus(if is_urgent { ASK_AGAIN } else { ASK_EVERY });
+            self.compare_at = clock::now().plus(if is_urgent {
+                COMPARE_INTERVAL_WHILE_DIFFERENT
+            } else {
+                COMPARE_INTERVAL
+            });
         }
         self.silent = node
             .daemon
@@ -189,9 +196,9 @@ fn peer_is_silent(daemon: &Daemon, board: &BoardState) -> bool {
 
 /// How long ago the peer last answered this node.
 fn peer_silence(daemon: &Daemon, board: &BoardState) -> Option<Duration> {
-    let told = clock::now().since(board.node_at?);
+    let status_age = clock::now().since(board.node_at?);
     let last_seen = board.node.as_ref()?.voters[daemon.peer().index()].last_seen?;
-    Some(last_seen + told)
+    Some(last_seen + status_age)
 }
 
 fn ask_for_digest(peers: &PeerClient, other: NodeId) -> Option<ConfigDigest> {

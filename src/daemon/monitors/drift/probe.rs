@@ -34,7 +34,8 @@ const PEER_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between probes of a healthy arbitrator, which may serve hundreds of clusters.
 const ARBITRATOR_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The recent probes of one node.
+/// The recent probes of one node. `Probed` holds the findings of one probe, and its default value means none. An alarm
+/// is a problem of that node which this one repeats.
 #[derive(Debug, Default)]
 struct Series {
     newest: Probed,
@@ -115,6 +116,7 @@ impl ProbeMonitor {
         if !has_changed && clock::now() < series.next_at {
             return;
         }
+        // Learn which losses of acknowledged writes an operator has accepted on the peer.
         if seen && other.is_data() && daemon.node().is_data() {
             follow_accepted_losses(daemon, &self.losses, &node.peers);
         }
@@ -135,9 +137,11 @@ impl ProbeMonitor {
     }
 }
 
+/// Fetches the status of `other`, and returns the findings.
 fn probe(node: &Node, other: NodeId) -> Probed {
     let ask = |resource: Option<&str>| node.peers.query(other, rpc::status(resource));
-    // The status of hundreds of resources is costly, and that of one counts the problems of all.
+    // The full status of hundreds of resources is costly. Ask about one resource first, which includes the total count
+    // of problems, and fetch everything only if needed.
     let first = node.daemon.resources().all().into_iter().next();
     let brief = first.filter(|_| other.is_data());
     let lacks_files = node.daemon.read(|board| !board.without_file.is_empty());
@@ -167,7 +171,9 @@ fn probe(node: &Node, other: NodeId) -> Probed {
 /// `is_mismatched`: its datagrams arrive here, and are refused for their version or keys.
 fn compare(own: &Status, theirs: &Status, seen: bool, is_mismatched: bool) -> Probed {
     let this_node = theirs.cluster.other_node(&own.node);
+    // `from_copy`: the other node drops this node's heartbeats, because they seem to come from a stale clone of it.
     let ignores_this_node = this_node.is_some_and(|it| it.from_copy);
+    // UDP silence is not blamed on a firewall if a failure drill has cut a node off, or if versions or keys mismatch.
     let is_drill = own.cluster.cut_off || theirs.cluster.cut_off;
     let is_explained = is_drill || is_mismatched || refuses_this_node(own, theirs);
     // If the peer takes this node for an old copy, so does the arbitrator, which cannot say so.

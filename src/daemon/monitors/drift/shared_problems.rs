@@ -3,7 +3,8 @@
 //! Only the Secondary sees that its image was deleted, but people watch the Primary. So a host repeats every alarm of
 //! its peer, unless it is listed here as one that stays.
 //!
-//! Invariant: a problem never returns to its origin. It gets an id that stays, or travels in one direction only.
+//! Invariant: a problem never returns to its origin. Its repetition has an id in `NOT_REPEATED`, or it is repeated in
+//! one direction only.
 
 use replicator::types::{Failover, Role};
 use twinblk_api::{Code, Problem, ResourceStatus, Severity, Status};
@@ -11,7 +12,7 @@ use twinblk_api::{Code, Problem, ResourceStatus, Severity, Status};
 use crate::state::board::Probed;
 
 /// The alarms that are not repeated as [`Code::PeerProblem`].
-const STAYING: &[Code] = &[
+const NOT_REPEATED: &[Code] = &[
     // They are repetitions themselves.
     Code::PeerProblem,
     Code::NoFailover,
@@ -74,25 +75,28 @@ pub(super) fn of(own: &Status, theirs: &Status) -> Probed {
                 && other.severity >= problem.severity
         };
         let is_of_disk = is_in(&[Code::DiskDead, Code::DiskSlow]);
-        // The remedy of these on one host relies on the other.
+        // These are repeated even if this host has the same problem, since the remedy on one host relies on the other
+        // being healthy.
         let is_per_host = is_of_disk || is_in(&[Code::DiskUnlinked, Code::GuestTrouble]);
-        let is_news = is_alarm && (is_per_host || !known.iter().any(is_same));
+        let is_unreported_alarm = is_alarm && (is_per_host || !known.iter().any(is_same));
         if problem.is(Code::NotificationFailed) {
             problem.id = Code::OtherNodeCannotNotify;
             shared.notify_failures.push(problem);
         } else if is_arbitrator(own, &theirs.node) && is_of_disk {
-            // Among the alarms, since its figures change from one probe to the next.
+            // Listed as an alarm, because alarms are compared without their text, and its figures change with each
+            // probe.
             shared.alarms.push(as_peer_problem(problem, &theirs.node));
         } else if is_arbitrator(own, &theirs.node) {
-            let travels = is_alarm && is_in(FROM_ARBITRATOR);
-            shared.readiness.extend(travels.then_some(problem));
+            let is_repeated = is_alarm && is_in(FROM_ARBITRATOR);
+            shared.readiness.extend(is_repeated.then_some(problem));
         } else if is_in(TO_PRIMARY) || is_in(TO_SECONDARY) {
-            let travels = problem.resource.is_some()
+            // Repeat it only in its own direction: from the Secondary to the Primary, or the reverse.
+            let is_repeated = problem.resource.is_some()
                 && (serves(own), serves(theirs)) == (is_in(TO_PRIMARY), is_in(TO_SECONDARY));
-            shared.readiness.extend(travels.then_some(problem));
-        } else if is_news && blocks_takeover(own, &problem) {
+            shared.readiness.extend(is_repeated.then_some(problem));
+        } else if is_unreported_alarm && blocks_takeover(own, &problem) {
             shared.takeover_blockers.push(problem);
-        } else if is_news && !is_in(STAYING) && !is_arbitrator(own, &own.node) {
+        } else if is_unreported_alarm && !is_in(NOT_REPEATED) && !is_arbitrator(own, &own.node) {
             shared.alarms.push(as_peer_problem(problem, &theirs.node));
         }
     }
@@ -131,6 +135,7 @@ fn blocks_takeover(own: &Status, problem: &Problem) -> bool {
     is_blocker && served(own, problem).any(|resource| resource.failover != Failover::Manual)
 }
 
+/// Rewords `problem` as a report about `node`, under the id [`Code::PeerProblem`].
 fn as_peer_problem(mut problem: Problem, node: &str) -> Problem {
     let id = problem.id;
     problem.what = format!("{node} reports {id}: {}", problem.what);

@@ -26,7 +26,7 @@ use twinblk_policy::evidence::Fact;
 use twinblk_policy::fencing::{ArbitratorReport, Contact, Method, Step};
 use twinblk_policy::guests::Fence;
 
-/// Name of its file.
+/// The hook's file name.
 const NAME: &str = FENCE;
 
 impl BoardState {
@@ -39,6 +39,7 @@ impl BoardState {
         waiting.collect()
     }
 
+    /// What this node and the arbitrator know about whether `peer` is alive.
     fn contact(&self, peer: NodeId) -> Option<Contact> {
         let voters = &self.node.as_ref()?.voters;
         Some(Contact {
@@ -65,6 +66,7 @@ impl BoardState {
         (!waiting.is_empty()).then_some((step, waiting))
     }
 
+    /// Whether nothing was heard from `peer` since `then`. If it was heard, it may have booted again after the fencing.
     fn was_silent_since(&self, peer: NodeId, then: Instant) -> bool {
         let both = self.contact(peer).zip(self.node_at);
         both.is_none_or(|(contact, at)| contact.was_silent_for(at.since(then)))
@@ -78,7 +80,7 @@ pub(super) struct Fencer {
 }
 
 impl Fencer {
-    /// Starts a try if guests wait for one.
+    /// Starts a thread that runs the hook or queries the peer, if guests are waiting and an attempt is due.
     pub(super) fn look_at_fence(self: &Arc<Self>, status: &Arc<Status>) {
         self.fences.end_void_debts();
         let (peer, now) = (self.node.daemon.peer(), clock::now());
@@ -138,11 +140,11 @@ impl Fencer {
 
     /// Releases the guests of which the peer says that they are not there.
     fn ask_peer_about(&self, waiting: &[Waiting]) {
-        let said = self.node.peers.view(None);
+        let peer_view = self.node.peers.view(None);
         let (here, peer) = (self.node.daemon.name(), self.node.daemon.peer_name());
         for one in waiting {
             let name = self.node.daemon.resource_name(one.0);
-            if said.fact(|status| lacks_guest(status, &name, here)) != Fact::Yes {
+            if peer_view.fact(|status| lacks_guest(status, &name, here)) != Fact::Yes {
                 let why =
                     format!("{peer} answers, but has not reported that the guest has ended there");
                 self.note_unfenced(*one, why);
@@ -156,13 +158,13 @@ impl Fencer {
     fn note_spared(&self, waiting: &[Waiting]) {
         let peer = self.node.daemon.peer_name();
         let why = format!("{peer} is not fenced while the arbitrator may still hear it");
-        let said = Fence::Owed {
+        let spared = Fence::Owed {
             failure: Some(why.clone()),
         };
         for one in waiting {
-            // Each change of the board leads here again.
-            let is_said = |board: &BoardState| board.known(one.0).guest.fence == said;
-            if !self.node.daemon.read(is_said) {
+            // Recording the reason changes the board, which triggers another pass, so record it only once.
+            let is_recorded = |board: &BoardState| board.known(one.0).guest.fence == spared;
+            if !self.node.daemon.read(is_recorded) {
                 self.note_unfenced(*one, why.clone());
             }
         }
@@ -172,6 +174,7 @@ impl Fencer {
         note_hook(&self.node.daemon, &self.node.history, id, text);
     }
 
+    /// Records why the guest still waits, on the board and in the history.
     fn note_unfenced(&self, one: Waiting, why: String) {
         let failure = Some(why.clone());
         if self.fences.settle(one, Fence::Owed { failure }) {

@@ -44,7 +44,7 @@ const CALLS_MAX: usize = 1024;
 /// Longest pause between two looks at the status, and at whether there are any hooks.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// How far the threads are.
+/// How far the hook threads have got, for an orderly stop that waits for them.
 #[derive(Default)]
 struct Progress {
     /// The calls that follow from the board up to this generation are queued.
@@ -118,16 +118,16 @@ impl Queues {
         }
     }
 
-    /// Queues a call. `false`: there is no room.
+    /// Queues a call. Returns false if its queue is full.
     fn take(&self, queued: QueuedCall) -> bool {
         let hook = queued.call.hook;
         let of_roles = usize::from(hook.is_of_roles());
         self.progress.roles.fetch_add(of_roles, Ordering::AcqRel);
-        let is_taken = self.of(hook).try_send(queued).is_ok();
-        if !is_taken {
+        let is_queued = self.of(hook).try_send(queued).is_ok();
+        if !is_queued {
             self.progress.roles.fetch_sub(of_roles, Ordering::AcqRel);
         }
-        is_taken
+        is_queued
     }
 }
 
@@ -176,7 +176,7 @@ pub(crate) fn start(
     };
     let ends = Arc::clone(&ending);
     spawn_named("hooks-look", STACK_LEN, move || {
-        watcher.look_for_hooks(&ends, &queues);
+        watcher.watch_status(&ends, &queues);
     })?;
     Ok(HooksThread {
         board,
@@ -199,14 +199,15 @@ impl HooksThread {
     pub(crate) fn settle(&self) {
         let newest = self.board.read(|board| board.generation);
         let progress = &self.progress;
-        let is_told = || {
+        let have_role_hooks_run = || {
             progress.seen.load(Ordering::Acquire) >= newest
                 && progress.roles.load(Ordering::Acquire) == 0
         };
-        Wait::new(fixed::STOP_HOOKS).until(is_told);
+        Wait::new(fixed::STOP_HOOKS).until(have_role_hooks_run);
     }
 
-    /// Has the last hooks called, for instance because nothing is served here any more, and waits for them.
+    /// Runs the last hooks, such as `post-demote`, and waits for them. With `with_guests`, guests are waiting for the
+    /// daemon to return, so the wait is shorter.
     pub(crate) fn stop(self, with_guests: bool) {
         self.barrier.set(false);
         self.ending.store(true, Ordering::Release);
@@ -229,12 +230,14 @@ struct HookWatcher {
 }
 
 impl HookWatcher {
-    fn look_for_hooks(&self, ending: &AtomicBool, queues: &Queues) {
+    /// The watcher's loop. After each change of the board it asks the veto hooks and queues the due calls, until
+    /// `ending` is set.
+    fn watch_status(&self, ending: &AtomicBool, queues: &Queues) {
         let node = &self.node;
         let directory = node.daemon.config_dir().join(DIRECTORY);
         let mut observer = None;
         let mut seen = 0;
-        // A peer that lives has answered by then.
+        // Fence nobody right after the start: a live peer needs up to the failure detection time to be heard.
         let fences_from = clock::now().plus(timing(node.daemon.config().quorum.timing).suspicion);
         loop {
             let last = ending.load(Ordering::Acquire);
@@ -243,7 +246,7 @@ impl HookWatcher {
             if found.map_or_else(|kind| kind == io::ErrorKind::NotFound, |it| !it.is_dir()) {
                 observer = None;
                 self.note_installed(Installed::default());
-                // Without hooks no call is ever due.
+                // Without hooks no call is ever due, so every generation counts as handled.
                 queues.progress.seen.store(u64::MAX, Ordering::Release);
             } else {
                 self.note_installed(Installed::within(&directory));
@@ -296,6 +299,7 @@ impl HookWatcher {
     }
 }
 
+/// Runs the calls of one queue.
 struct Runner {
     directory: PathBuf,
     barrier: Arc<Barrier>,
@@ -323,7 +327,7 @@ impl Runner {
                 run::run(
                     subprocess::command(&path),
                     &variables,
-                    &told(queued),
+                    &stdin_for(queued),
                     fixed::HOOK,
                 )
                 .map_err(|why| defect::find(&path).map_or(why.to_string(), run::cannot_run))
@@ -338,7 +342,7 @@ impl Runner {
 }
 
 /// The line for the hook's standard input.
-fn told(queued: &QueuedCall) -> Vec<u8> {
+fn stdin_for(queued: &QueuedCall) -> Vec<u8> {
     let (status, call) = (&queued.status, &queued.call);
     let name = call.resource.as_deref();
     run::stdin_line(status, name, |resource| HookInput {

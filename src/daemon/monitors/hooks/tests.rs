@@ -196,12 +196,12 @@ fn a_hook_reads_one_line_that_fits_into_a_pipe() {
         },
         status: Arc::new(status.clone()),
     };
-    let line = told(&queued(&status));
+    let line = stdin_for(&queued(&status));
     let value: serde_json::Value = serde_json::from_slice(&line).unwrap();
     assert_eq!(value["hook"], "post-promote");
     assert_eq!(value["status"]["role"], "Primary");
     status.resources[0].status = Some("x".repeat(run::STDIN_LEN_MAX));
-    let line = told(&queued(&status));
+    let line = stdin_for(&queued(&status));
     assert!(line.len() < run::STDIN_LEN_MAX);
     let value: serde_json::Value = serde_json::from_slice(&line).unwrap();
     assert!(value["status"].is_null());

@@ -52,10 +52,12 @@ enum Standing {
     /// Primary without the lease that it had. Its peer may have taken over, and this node does not hear of that before
     /// it is connected again.
     HasLostLease,
+    /// Not Primary.
     #[default]
-    Away,
+    NotPrimary,
 }
 
+/// The debounced role and resync state of one resource.
 #[derive(Debug, Default)]
 struct ResourceCalls {
     /// Whether this node is Primary and has not lost its lease; `None` until a hook was called for that.
@@ -70,12 +72,12 @@ impl Observer {
         let is_configured = |name: &str| status.resources.iter().any(|it| it.name == name);
         for (name, known) in &mut self.resources {
             if !is_configured(name) {
-                known.see(now, Standing::Away, false);
+                known.see(now, Standing::NotPrimary, false);
             }
         }
         for resource in &status.resources {
             let known = self.resources.entry(resource.name.clone()).or_default();
-            let standing = known.standing_in(resource);
+            let standing = known.standing_from(resource);
             known.see(now, standing, resyncs(resource));
         }
         let mut calls = Vec::new();
@@ -100,14 +102,17 @@ impl Observer {
 }
 
 impl ResourceCalls {
-    fn standing_in(&self, resource: &ResourceStatus) -> Standing {
+    /// Classifies the resource by its role and by the reason why its I/O is suspended. `quorum` and `io-error` mean
+    /// that the lease is lost.
+    fn standing_from(&self, resource: &ResourceStatus) -> Standing {
+        // The lease was lost, and the hooks do not currently take this node for Primary.
         let was_lost = self.standing == Standing::HasLostLease && self.primary.told != Some(true);
         match (resource.role, resource.suspended.as_deref()) {
             (Some(Role::Primary), Some("quorum" | "io-error")) => Standing::HasLostLease,
             // This node may see a majority of the voters again before it hears of its successor.
             (Some(Role::Primary), Some(_)) if was_lost => Standing::HasLostLease,
             (Some(Role::Primary), _) => Standing::Serves,
-            _ => Standing::Away,
+            _ => Standing::NotPrimary,
         }
     }
 
@@ -117,12 +122,12 @@ impl ResourceCalls {
         self.resyncs.see(now, resyncs);
     }
 
-    /// How long the role and the resync have to last.
+    /// How long a change of the role, and one of the resync state, must last before a hook is called.
     fn timeout(&self) -> (Duration, Duration) {
         let role = match (self.standing, self.primary.told) {
             (Standing::HasLostLease, Some(_)) => LEASE_RETURNS_WITHIN,
-            (Standing::HasLostLease | Standing::Away, None) => ROLE_SETTLES,
-            (Standing::Away, Some(_)) | (Standing::Serves, _) => Duration::ZERO,
+            (Standing::HasLostLease | Standing::NotPrimary, None) => ROLE_SETTLES,
+            (Standing::NotPrimary, Some(_)) | (Standing::Serves, _) => Duration::ZERO,
         };
         let resync = if self.resyncs.seen {
             RESYNC_LASTS

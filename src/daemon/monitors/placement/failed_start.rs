@@ -48,7 +48,7 @@ pub(super) struct Trials(BTreeMap<ResourceId, GuestHistory>);
 
 #[derive(Default)]
 struct GuestHistory {
-    /// Number of the newest activation here that followed one of the other node.
+    /// Number of the newest activation here in which the resource arrived from the peer.
     taken: u64,
     /// Since when the guest runs.
     runs_since: Option<Instant>,
@@ -56,8 +56,8 @@ struct GuestHistory {
     off_since: Option<Instant>,
     /// How many checks in a row found a client although the guest was given up.
     used: u32,
-    /// When the other node was last asked, and its answer.
-    said: Option<(Instant, PeerSays)>,
+    /// When the peer was last asked whether it takes the guest back, and its answer.
+    peer_answer: Option<(Instant, PeerSays)>,
 }
 
 impl Placer<'_> {
@@ -69,7 +69,7 @@ impl Placer<'_> {
                 continue;
             }
             let seen = trials.0.entry(resource.id()).or_default();
-            let Some(why) = self.note_attempt(&resource, seen) else {
+            let Some(why) = self.record_start_progress(&resource, seen) else {
                 self.show_way_back(&resource, None);
                 continue;
             };
@@ -79,13 +79,14 @@ impl Placer<'_> {
                 describe_way_back(obstacle.as_ref(), &names_of(self.daemon, &resource)),
             );
             if obstacle.is_none() {
-                seen.said = None;
-                self.give_back(&resource, placement, &why);
+                seen.peer_answer = None;
+                self.move_back(&resource, placement, &why);
             }
         }
     }
 
-    fn give_back(&self, resource: &ResourceConfig, placement: &mut Placement, why: &str) {
+    /// Moves the resource back to the peer, and logs the result. `why` is the reason why its guest did not start.
+    fn move_back(&self, resource: &ResourceConfig, placement: &mut Placement, why: &str) {
         let name = &resource.name;
         let (here, peer) = (self.daemon.name(), self.daemon.peer_name());
         let domain = resource.guest.as_ref().map_or("", |it| it.domain.as_str());
@@ -102,7 +103,9 @@ impl Placer<'_> {
             Stop::KeptOff,
             resource,
             placement,
-            |placement| (!self.may_still_go(resource, placement)).then(|| CHANGED.to_owned()),
+            |placement| {
+                (!self.may_still_move_back(resource, placement)).then(|| CHANGED.to_owned())
+            },
         );
         let text = match &outcome {
             Ok(Reply::Done { message, .. }) => {
@@ -116,7 +119,11 @@ impl Placer<'_> {
     }
 
     /// Records how far the guest is. Returns why it was given up here, if it was.
-    fn note_attempt(&self, resource: &ResourceConfig, seen: &mut GuestHistory) -> Option<String> {
+    fn record_start_progress(
+        &self,
+        resource: &ResourceConfig,
+        seen: &mut GuestHistory,
+    ) -> Option<String> {
         let id = resource.id();
         let old = self.placement_file.trial(&resource.name);
         let now = clock::now();
@@ -140,8 +147,8 @@ impl Placer<'_> {
             }
             None => old.clone(),
         };
-        // Somebody restores or repairs the guest. What follows is for that operator to decide, also between two
-        // steps of the work.
+        // `came` means that the resource arrived from the peer, and may go back. Clear it for good if a client keeps
+        // using the volume: an operator is repairing the guest, and must not lose the volume between two steps.
         trial.came &= seen.used < IN_USE_CHECKS;
         if trial != old {
             self.placement_file.note_trial(&resource.name, &trial);
@@ -150,7 +157,7 @@ impl Placer<'_> {
         match look {
             Some((_, Attempt::GivenUp(why))) => Some(why),
             _ => {
-                seen.said = None;
+                seen.peer_answer = None;
                 None
             }
         }
@@ -163,29 +170,34 @@ impl Placer<'_> {
         placement: &Placement,
         seen: &mut GuestHistory,
     ) -> Option<MoveBackBlocker> {
-        let said = |seen: &GuestHistory| seen.said.as_ref().map(|(_, said)| said.clone());
+        let peer_answer = |seen: &GuestHistory| {
+            seen.peer_answer
+                .as_ref()
+                .map(|(_, peer_answer)| peer_answer.clone())
+        };
         let way = self.way_back(resource, placement, false);
         let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
-        if way.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
+        if way.obstacle().is_none() && seen.peer_answer.as_ref().is_none_or(is_due) {
             let says = says(
                 &self.peers.view(Some(&resource.name)),
                 &resource.name,
                 self.daemon.peer_name(),
             );
-            seen.said = Some((clock::now(), says));
+            seen.peer_answer = Some((clock::now(), says));
         }
-        let peer = said(seen).unwrap_or(PeerSays::Nothing);
+        let peer = peer_answer(seen).unwrap_or(PeerSays::Nothing);
         WayBack { peer, ..way }.obstacle()
     }
 
-    /// What this node knows about a way back, if the peer takes it. `own`: the move under way asks this, and its own effects do not
-    /// count.
+    /// The facts for deciding on a move back, assuming that the peer agrees. With `own`, the caller is that move
+    /// itself, whose stop request is then no obstacle.
     fn way_back(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> WayBack {
         let policy = placement_policy(self.daemon, resource);
         let (facts, is_used) = self
             .daemon
             .read(|board| (facts(board, resource, false, own), is_used(board, resource)));
         let now = clock::now();
+        // A guest that is off blocks a failback, but is the very reason for this move.
         let moves = Facts {
             guest_idle: false,
             ..facts.clone()
@@ -208,7 +220,7 @@ impl Placer<'_> {
     }
 
     /// Checks again right before the step that cannot be undone: somebody may be working on the guest.
-    fn may_still_go(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
+    fn may_still_move_back(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
         let look = |board: &BoardState| {
             attempt(board, resource, &mut GuestHistory::default(), clock::now())
         };
@@ -253,7 +265,8 @@ fn attempt(
 /// of the volume.
 fn remember(old: &Trial, arrived: bool, attempt: &Attempt, past_mirror: bool) -> Trial {
     let mut trial = old.after(arrived, attempt);
-    // If it ran here, its newest data are in that file, however long it has been off, and though it is not started.
+    // A guest that has run here with an overlay file has its newest data in that file. It keeps counting as having run
+    // here, however long it is off.
     trial.ran |= old.ran && past_mirror && !arrived;
     trial
 }
@@ -268,7 +281,8 @@ struct GuestCheck {
 }
 
 impl GuestHistory {
-    /// How far the guest is, by this check and the earlier ones.
+    /// Classifies the guest's start by this check and the earlier ones: running, given up, off on purpose, or still
+    /// open.
     fn judge(&mut self, look: GuestCheck, now: Instant) -> Attempt {
         let since = |is_so: bool, old| is_so.then(|| earliest(old, Some(now))).flatten();
         self.runs_since = since(look.runs, self.runs_since);
@@ -285,8 +299,8 @@ impl GuestHistory {
     }
 }
 
-/// Whether a client uses the volume. If the guest is off, and libvirt is not just making it, that is a tool. A backup
-/// by TCP does not count.
+/// Whether a client other than the guest can write to the volume. The caller knows that the guest is off, so only a
+/// QEMU that libvirt is creating (`is_made`) has to be excluded.
 fn is_used(board: &BoardState, resource: &ResourceConfig) -> bool {
     let shard = board.shard_state(resource.id());
     let guest = board.known(resource.id()).guest.shown.as_ref();

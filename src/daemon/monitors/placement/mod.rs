@@ -112,11 +112,11 @@ impl Monitor for PlacementMonitor {
         };
         placer.look_at_guests(&mut self.placement, &mut self.trials);
         placer.look_at_network(&mut self.placement, &mut self.loss);
-        let next = placer.look_at_places(&mut self.placement);
+        let next = placer.find_due_failback(&mut self.placement);
         // A failback waits for its guest to shut down, which may take minutes. Guests that are off already, and
         // only have to start on the other node, must not wait for that.
         if let Some(resource) = next.filter(|_| !self.loss.is_leaving()) {
-            placer.go_back(&resource, &mut self.placement);
+            placer.fail_back(&resource, &mut self.placement);
         } else if !self.loss.is_leaving() {
             placer.relocate(&mut self.placement, &mut self.relocation);
         }
@@ -141,8 +141,8 @@ struct Placer<'a> {
 }
 
 impl Placer<'_> {
-    /// Asks the preferred node, then carries out the same order that an operator would give.
-    fn go_back(&self, resource: &ResourceConfig, placement: &mut Placement) {
+    /// Fails the resource back to the peer, its preferred node, if that agrees. Runs the same move as `twinadm move`.
+    fn fail_back(&self, resource: &ResourceConfig, placement: &mut Placement) {
         let (id, name) = (resource.id(), &resource.name);
         let peer = self.daemon.peer_name();
         // The guest is powering off by itself, and should stay off. A failback would take that for the shutdown that it
@@ -194,7 +194,7 @@ impl Placer<'_> {
         let mut counted = false;
         let mut nobody = Nobody;
         let mut progress = Progress::new(&mut nobody);
-        // Guests that shut down late wait for their turn.
+        // Publish which resource is moving, so that other guests that have shut down late stay off until their turn.
         self.publisher.publish(|step| *step.moves() = Some(id));
         let outcome = self
             .mover
@@ -207,6 +207,7 @@ impl Placer<'_> {
                     return Err(Code::Busy.error(what, why));
                 }
                 let clocks = clocks();
+                // Record the move for the limit on flapping. It is forgotten below if nothing has moved after all.
                 counted = placement.begin(id, clocks);
                 if counted {
                     self.placement_file.note_went(name, clocks.unix_seconds);
@@ -218,7 +219,8 @@ impl Placer<'_> {
             Ok(Reply::Done { changed: true, .. }) => Ended::Home,
             Ok(_) => Ended::Idle,
             Err(report) if stop != Stop::KeptOff && report.id == Code::GuestStays => {
-                // After some attempts a guest that runs well is left alone, but not one that nobody reaches here.
+                // The guest did not shut down. That counts towards the limit of attempts for a failback, but not for a
+                // network loss, where nobody can reach the guest here.
                 let counts = stop == Stop::Graceful;
                 Ended::Asked { counts }
             }
@@ -236,7 +238,7 @@ impl Placer<'_> {
     }
 
     /// Notes how each resource stands to its preferred node. Returns the one that should go back now.
-    fn look_at_places(&self, placement: &mut Placement) -> Option<Arc<ResourceConfig>> {
+    fn find_due_failback(&self, placement: &mut Placement) -> Option<Arc<ResourceConfig>> {
         let resources = self.daemon.resources().all();
         let mut due = Vec::new();
         self.placement_file.forget_ended(clock::now());
@@ -264,8 +266,8 @@ impl Placer<'_> {
         resources.into_iter().find(|it| Some(it.id()) == next)
     }
 
-    /// How the resource stands to its preferred node. `own`: a failback under way asks this, and its own effects do
-    /// not count.
+    /// Whether a failback is due, or why not. With `own`, the caller is a running failback, whose own locks and stop
+    /// request are then no obstacles.
     fn state_of(
         &self,
         resource: &ResourceConfig,
@@ -277,7 +279,7 @@ impl Placer<'_> {
         let policy = placement_policy(self.daemon, resource);
         placement.set_policy(id, &policy, clocks.now);
         let mut facts = self.facts_of(resource, own);
-        // This runs every second, and other resources stay here in any case.
+        // Looking for idle clients is costly, so do it only for resources that could fail back.
         if resource.prefer == Some(self.daemon.peer()) {
             self.count_idle_clients(resource, &mut facts);
         }
@@ -286,7 +288,7 @@ impl Placer<'_> {
 
     /// The facts on the board: clients without a connection are not among them.
     fn facts_of(&self, resource: &ResourceConfig, own: bool) -> Facts {
-        let by_hand = held_here(self.placement_file, resource);
+        let by_hand = is_pinned_here(self.placement_file, resource);
         self.daemon
             .read(|board| facts(board, resource, by_hand, own))
     }
@@ -311,7 +313,8 @@ impl Placer<'_> {
         (state != PlacementState::Due).then(|| format!("{CHANGED}: {}", state.word()))
     }
 
-    /// Ends an order by hand once the resource is back where it was sent away from, however it got there.
+    /// Removes the mark of an operator's choice of node once the resource is Primary on the other node again, however
+    /// it got there.
     fn end_mark(&self, resource: &ResourceConfig) {
         let name = &resource.name;
         let Some(mark) = self.placement_file.mark(name) else {
@@ -352,7 +355,7 @@ impl Placer<'_> {
             .publisher
             .board()
             .read(|board| board.known(id).placement);
-        if shown.is_none_or(|old| !old.still_tells(&fresh)) {
+        if shown.is_none_or(|old| !old.is_still_accurate(&fresh)) {
             self.publisher
                 .publish(|step| *step.placement(id) = Some(fresh));
         }
@@ -374,7 +377,7 @@ fn correct_move_times(
 }
 
 /// Whether an operator chose this node although the other one is preferred, or may have.
-fn held_here(placement_file: &PlacementFile, resource: &ResourceConfig) -> bool {
+fn is_pinned_here(placement_file: &PlacementFile, resource: &ResourceConfig) -> bool {
     let mark = placement_file.mark(&resource.name);
     mark.is_some_and(|mark| mark.chosen != Chosen::Away)
 }
@@ -435,7 +438,8 @@ fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool
         },
         guest_idle: !own
             && resource.guest.as_ref().is_some_and(|configured| {
-                // Nor may it move while libvirt here does not answer: the guest could not be asked to shut down.
+                // The guest counts as idle, which blocks a failback, unless it runs or would run on the peer. So it
+                // does while libvirt here does not answer, since it could not be asked to shut down.
                 let asked = |it: &GuestShown| it.can_start || !configured.start_on_failover;
                 let follows = follows_failback(configured, known.guest.condition);
                 !guest.is_some_and(|it| (it.runs || follows || it.went_late) && asked(it))
@@ -449,6 +453,8 @@ fn busy(known: &ResourceBoard, engine: &Snapshot, own: bool) -> Option<Busy> {
     let verify = engine.verify.as_ref();
     let verifies = verify.is_some_and(|report| report.end.is_none() && !report.background);
     let grows = engine.grow.is_some_and(|it| it.end.is_none());
+    // Another command is at work: `up` or `down` (`claimed`), a stop request other than the caller's own, a role change
+    // or `suspend-io` (`passage`), an invalidation, or a resize.
     let ordered = known.claimed
         || known.guest.stoppers > usize::from(own)
         || !(own || known.passage.is_free())
@@ -471,7 +477,7 @@ fn busy(known: &ResourceBoard, engine: &Snapshot, own: bool) -> Option<Busy> {
 
 impl PlacementShown {
     /// Whether `fresh` follows from this one, so that the board need not change.
-    fn still_tells(&self, fresh: &Self) -> bool {
+    fn is_still_accurate(&self, fresh: &Self) -> bool {
         let left = |it: &Self| match it.state {
             PlacementState::Stays(stay) => stay.left(),
             _ => None,

@@ -12,6 +12,9 @@
 //! Guests shut down in parallel, since that may take a minute; the resources then move one after the other. An
 //! evacuation is cancelled if the network returns, the resource may no longer move, or the guest does not stop in time.
 //! A guest that is off then starts here again.
+//!
+//! `Placer` holds the placement monitor's handles. `Placement` is its pure policy, which also remembers past moves to
+//! limit flapping.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,6 +105,8 @@ impl Placer<'_> {
         let now = clock::now();
         let cancelled = loss.evacuations.iter().filter(|(id, evacuation)| {
             let resource = resources.iter().find(|it| it.id() == **id);
+            // Cancel if the guest has not stopped by its deadline, or the resource may no longer move (`true`: ignoring
+            // this evacuation's own stop request).
             let hangs = now >= evacuation.deadline && !evacuation.stopped.is_over();
             hangs || !resource.is_some_and(|it| self.may_leave(it, placement, true))
         });

@@ -37,6 +37,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// How long after its start a daemon asks for its guests back. Later, a move would surprise.
 const RETURN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The state between passes: the times of the first pass and of the next one.
 #[derive(Default)]
 pub(super) struct Relocation {
     started: Option<Instant>,
@@ -47,13 +48,14 @@ pub(super) struct Relocation {
 }
 
 impl Placer<'_> {
+    /// One pass: updates each guest's departure record and separation state, and moves at most one resource.
     pub(super) fn relocate(&self, placement: &mut Placement, state: &mut Relocation) {
         let now = clock::now();
         if state.next_at.is_some_and(|at| now < at) {
             return;
         }
         state.next_at = Some(now.plus(CHECK_INTERVAL));
-        let is_late = now.since(*state.started.get_or_insert(now)) > RETURN_WITHIN;
+        let is_return_period_over = now.since(*state.started.get_or_insert(now)) > RETURN_WITHIN;
         let all = self.daemon.resources().all();
         let workloads = Workloads::of(all.iter().map(|it| &**it));
         let peer = LazyCell::new(|| self.peers.view(None));
@@ -63,13 +65,13 @@ impl Placer<'_> {
             };
             let (id, partners) = (resource.id(), workloads.partners(&guest.domain));
             let partners: Vec<_> = partners.iter().filter_map(|it| named(&all, it)).collect();
-            self.end_departure(resource, &partners, is_late);
+            self.end_departure(resource, &partners, is_return_period_over);
             let since = self
                 .daemon
                 .read(|it| it.controller_state(id)?.peer_well_since);
-            let is_crowded =
+            let shares_host_with_partner =
                 self.runs_here(resource) && partners.iter().any(|it| self.runs_here(it));
-            let separation = is_crowded.then(|| {
+            let separation = shares_host_with_partner.then(|| {
                 let plan = since.and_then(|_| {
                     self.separation(&all, &workloads.sides(&guest.domain)?, resource, &peer)
                 });
@@ -98,7 +100,7 @@ impl Placer<'_> {
                 now.since(since) >= destination.hold_down() && destination.is_candidate(&peer);
             if is_ready && self.may_relocate(resource, placement) {
                 // One move for each pass: it takes time, so the peer's status is stale afterwards.
-                return self.send_over(resource, placement, reason);
+                return self.relocate_to_peer(resource, placement, reason);
             }
         }
     }
@@ -118,13 +120,14 @@ impl Placer<'_> {
         &self,
         resource: &ResourceConfig,
         partners: &[&ResourceConfig],
-        is_late: bool,
+        is_return_period_over: bool,
     ) {
         let is_served = |resource: &ResourceConfig| self.daemon.read(|it| serves(it, resource));
         let is_over = match self.rules(resource).departure {
             None => false,
             Some(Departure::Shutdown) => {
-                (is_late || is_served(resource)) && !self.daemon.read(|it| it.automation.standby)
+                (is_return_period_over || is_served(resource))
+                    && !self.daemon.read(|it| it.automation.standby)
             }
             Some(Departure::ByHand) => {
                 is_served(resource) || partners.iter().all(|it| is_served(it))
@@ -135,6 +138,8 @@ impl Placer<'_> {
         }
     }
 
+    /// Whether the peer asks for the guest back after its shutdown, and the configuration does not keep the resource
+    /// here.
     fn is_wanted_back(&self, resource: &ResourceConfig, peer: &PeerView) -> bool {
         let guest = peer.guest(&resource.name);
         guest.is_some_and(|it| it.wanted_back)
@@ -142,6 +147,8 @@ impl Placer<'_> {
             && resource.failback != Failback::Never
     }
 
+    /// Whether the guest of `resource` should move to satisfy `apart-from`. `sides` assigns each guest of its group to
+    /// one of two sides. `None` if the peer's status lacks one of them.
     fn separation(
         &self,
         all: &[Arc<ResourceConfig>],
@@ -168,6 +175,8 @@ impl Placer<'_> {
                     .placement
                     .as_ref()
                     .is_some_and(|it| it.word == "by-hand");
+            // The node on which the guest belongs for other reasons, if any. A guest that an operator has placed stays
+            // where it is.
             let home = match other.prefer {
                 _ if is_pinned => Some(node),
                 _ if self.is_wanted_back(other, peer) => Some(self.daemon.peer()),
@@ -188,23 +197,31 @@ impl Placer<'_> {
         separate(&members).get(at).copied()
     }
 
+    /// Whether an automatic move is allowed now: within the failback window, with nothing to interrupt, and below the
+    /// limits on flapping.
     fn may_relocate(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
         let (id, policy, clocks) = (
             resource.id(),
             placement_policy(self.daemon, resource),
             clocks(),
         );
+        // The two flags: no operator's choice is taken into account, and no move of this monitor is under way.
         let facts = self
             .daemon
             .read(|board| facts(board, resource, false, false));
-        let is_closed = matches!(policy.failback, Failback::Window(it) if !it.opens_in(clocks.unix_seconds).is_zero());
-        !is_closed
+        let is_outside_window = matches!(policy.failback, Failback::Window(it) if !it.opens_in(clocks.unix_seconds).is_zero());
+        !is_outside_window
             && facts.busy.is_none()
             && placement.may_leave(id, &policy, &facts, clocks)
             && placement.may_return(id, &policy, &facts, clocks.now)
     }
 
-    fn send_over(&self, resource: &ResourceConfig, placement: &mut Placement, reason: Reason) {
+    fn relocate_to_peer(
+        &self,
+        resource: &ResourceConfig,
+        placement: &mut Placement,
+        reason: Reason,
+    ) {
         let (name, peer) = (&resource.name, self.daemon.peer_name());
         let stop = migrate_or(Local::new(self.daemon, resource), Stop::Graceful);
         let outcome = self.move_over(reason, stop, resource, placement, |_| {
@@ -228,6 +245,7 @@ impl Placer<'_> {
     }
 }
 
+/// The resource whose guest is called `domain`.
 fn named<'a>(all: &'a [Arc<ResourceConfig>], domain: &str) -> Option<&'a ResourceConfig> {
     let mut all = all.iter().map(|it| &**it);
     all.find(|it| it.guest.iter().any(|it| it.domain == domain))

@@ -41,7 +41,7 @@ pub(crate) struct ClusterStopMonitor {
     automation_file: Arc<AutomationFile>,
     /// `Some` during a stop.
     shutdowns: Option<Shutdowns>,
-    /// When a workload was last on here.
+    /// The last pass at which a workload was still running on this host.
     busy_at: Instant,
 }
 
@@ -63,10 +63,13 @@ impl ClusterStopMonitor {
     }
 
     fn set_maintenance(&self, node: &Node, on: bool) {
-        let told = |automation| node.quorum.set_automation(automation);
-        self.automation_file.set_transient_maintenance(on, told);
+        let notify_controller = |automation| node.quorum.set_automation(automation);
+        self.automation_file
+            .set_transient_maintenance(on, notify_controller);
     }
 
+    /// One pass during a stop: drives the shutdowns, parks the resources that are ready, and publishes the phase and
+    /// the leftovers.
     fn advance(&mut self, node: &Node, stop: &ClusterStop) {
         if self.shutdowns.is_none() {
             tracing::info!("the cluster is being stopped");
@@ -91,7 +94,9 @@ impl ClusterStopMonitor {
         if may_park {
             self.park(node, stop);
         }
-        for resource in self.served(node) {
+        for resource in self.served_resources(node) {
+            // A resource is reported as in use if foreign clients keep it. A guest's own connection may outlive it
+            // briefly, so that counts only after a delay.
             let list = match self.obstacle(node, &resource, stop) {
                 Some(ParkBlocker::Clients)
                     if resource.guest.is_none()
@@ -103,7 +108,7 @@ impl ClusterStopMonitor {
             };
             list.push(resource.name.clone());
         }
-        // Another monitor ends them.
+        // Running backups count as unfinished until the backup monitor has ended them.
         for backup in store::records(&node.daemon.board).iter().filter(|it| {
             it.kind == TaskKind::Backup && it.is_running() && it.node == node.daemon.name()
         }) {
@@ -121,13 +126,14 @@ impl ClusterStopMonitor {
         node.daemon
             .power()
             .advance_cluster_stop(stop, phase, |board| {
+                // Guests whose newest data is in a local file on top of the volume, and so not on the peer.
                 unmirrored.retain(|it| board.known(it.id()).guest.left_out().is_some());
                 leftovers.unmirrored = unmirrored.iter().map(|it| it.name.clone()).collect();
                 leftovers
             });
     }
 
-    fn served(&self, node: &Node) -> Vec<Arc<ResourceConfig>> {
+    fn served_resources(&self, node: &Node) -> Vec<Arc<ResourceConfig>> {
         let mut all = node.daemon.resources().all();
         node.daemon.read(|board| {
             all.retain(|it| {
@@ -140,6 +146,8 @@ impl ClusterStopMonitor {
         all
     }
 
+    /// Why the resource cannot be parked yet. A resync of the peer is awaited only until the time at which guests are
+    /// killed.
     fn obstacle(
         &self,
         node: &Node,
@@ -150,7 +158,7 @@ impl ClusterStopMonitor {
         node.daemon.read(|board| {
             let shard = board.shard_state(resource.id())?;
             let view = board.controller_state(resource.id())?.view?;
-            let catches_up = view.in_sync != InSync::BOTH
+            let peer_is_resyncing = view.in_sync != InSync::BOTH
                 && shard.engine.connection == ConnectionState::Connected
                 && shard.engine.peer_disk != DiskState::Diskless;
             if is_on_here(board, resource) {
@@ -158,14 +166,16 @@ impl ClusterStopMonitor {
             } else if has_idle || shard.nbd_clients.iter().any(|it| !it.only_reads) {
                 Some(ParkBlocker::Clients)
             } else {
-                (catches_up && clock::now() < stop.kill_at()).then_some(ParkBlocker::Resync)
+                (peer_is_resyncing && clock::now() < stop.kill_at()).then_some(ParkBlocker::Resync)
             }
         })
     }
 
+    /// Makes this node step down for each resource that is ready. While the controller is parked, `HandOver` commits no
+    /// new view.
     fn park(&self, node: &Node, stop: &ClusterStop) {
         node.quorum.set_parked(true);
-        let mut ready = self.served(node);
+        let mut ready = self.served_resources(node);
         ready.retain(|it| self.obstacle(node, it, stop).is_none());
         let begin = |resource: &Arc<ResourceConfig>| {
             self.send_guest_state(node, resource, stop);
@@ -207,6 +217,8 @@ impl ClusterStopMonitor {
                 .resources
                 .values()
                 .filter_map(|it| it.controller.as_ref());
+            // Settled: each resource is down, is not to be served (no view, or held by an operator), or has an active
+            // Primary here or on the peer.
             let is_settled = all.all(|it| {
                 !it.up
                     || it.view.is_none_or(|it| it.held)

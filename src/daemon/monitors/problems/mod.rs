@@ -22,7 +22,7 @@ use twinblk_os::log::message_ids;
 
 /// How long a problem must last, or be gone, before it is reported: a `move`, a restart and a short resync are not
 /// worth a page at night.
-const PROBLEM_LASTS: Duration = Duration::from_secs(3);
+const DEBOUNCE_TIME: Duration = Duration::from_secs(3);
 
 /// How often the monitor looks at the status, if anything changed: rarely enough to cost nothing with hundreds of
 /// resources whose counters change all the time.
@@ -57,6 +57,7 @@ impl Monitor for ProblemMonitor {
 struct ProblemLog(BTreeMap<(Option<String>, Code), Settling<bool>>);
 
 impl ProblemLog {
+    /// Logs each problem that has now lasted long enough, and the end of each that has been gone as long.
     fn log(&mut self, now: Instant, status: &Status) {
         let mut present = BTreeMap::<_, Vec<Problem>>::new();
         for problem in status.problems().into_iter().filter(is_unexpected) {
@@ -67,7 +68,7 @@ impl ProblemLog {
         for (key, state) in &mut self.0 {
             let problems = present.get(key);
             state.see(now, problems.is_some());
-            if state.tell(now, PROBLEM_LASTS).is_none() {
+            if state.tell(now, DEBOUNCE_TIME).is_none() {
                 continue;
             }
             match problems {
@@ -79,7 +80,7 @@ impl ProblemLog {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        self.0.values().filter_map(|it| it.due(PROBLEM_LASTS)).min()
+        self.0.values().filter_map(|it| it.due(DEBOUNCE_TIME)).min()
     }
 }
 
@@ -137,10 +138,10 @@ impl Problems {
         now: Instant,
         status: &Status,
     ) -> Vec<(Option<String>, Option<Code>)> {
-        for (name, trouble) in &mut self.reported {
+        for (name, debounced) in &mut self.reported {
             let is_configured = |name: &String| status.resources.iter().any(|it| it.name == *name);
             if !name.as_ref().is_none_or(is_configured) {
-                trouble.see(now, None);
+                debounced.see(now, None);
             }
         }
         let mut worst = self.worst_node_problems(now, status);
@@ -155,18 +156,18 @@ impl Problems {
             .iter()
             .map(|it| (Some(it.name.clone()), it.problem));
         for (name, own) in of_resources.chain([(None, None)]) {
-            // Of equally bad ones the last counts, which is the resource's own.
+            // On equal severity `max_by_key` takes the last candidate, which is the resource's own problem.
             let candidates = worst.remove(&name).into_iter().chain(own);
             let problem = candidates.max_by_key(|id| severity(&name, *id));
             self.reported.entry(name).or_default().see(now, problem);
         }
-        let due = self.reported.iter_mut().filter_map(|(name, trouble)| {
-            let problem = trouble.tell(now, PROBLEM_LASTS)?;
+        let due = self.reported.iter_mut().filter_map(|(name, debounced)| {
+            let problem = debounced.tell(now, DEBOUNCE_TIME)?;
             Some((name.clone(), problem))
         });
         let due = due.collect();
         self.reported
-            .retain(|_, trouble| trouble.seen.is_some() || trouble.told.is_some());
+            .retain(|_, debounced| debounced.seen.is_some() || debounced.told.is_some());
         due
     }
 
@@ -202,7 +203,7 @@ impl Problems {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.reported
             .values()
-            .filter_map(|it| it.due(PROBLEM_LASTS))
+            .filter_map(|it| it.due(DEBOUNCE_TIME))
             .min()
     }
 }
@@ -210,13 +211,16 @@ impl Problems {
 /// A value that is reported once it has been stable for a while.
 #[derive(Debug, Default)]
 pub(crate) struct Settling<T> {
+    /// The value that was last reported.
     pub(crate) told: T,
+    /// The newest observed value.
     pub(crate) seen: T,
     /// When `seen` last changed.
     since: Instant,
 }
 
 impl<T: Clone + PartialEq> Settling<T> {
+    /// Records the current value. A change restarts the waiting time.
     pub(crate) fn see(&mut self, now: Instant, value: T) {
         if self.seen != value {
             self.seen = value;

@@ -25,12 +25,13 @@ use twinblk_policy::notify::exits::ExitReport;
 use twinblk_policy::notify::findings;
 use twinblk_policy::notify::incidents::Observation;
 
+/// Passes within the configured `notify.delay`, so that a notification is late by only a fraction of it.
 const PASSES_PER_DELAY: u32 = 4;
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct NotifyMonitor {
     notifier: Arc<Notifier>,
-    /// These five are as of the last pass.
+    /// The configuration at the last pass. The following fields hold the counters and the state of that pass, too.
     config: Arc<Config>,
     failovers: BTreeMap<ResourceId, u64>,
     exit_numbers: BTreeMap<ResourceId, u64>,
@@ -57,9 +58,12 @@ impl NotifyMonitor {
     ) -> impl Iterator<Item = (ResourceId, &'a UnexpectedExit, u64)> {
         board.resources.iter().filter_map(|(id, known)| {
             let newest = known.guest.exits.unexpected.as_ref()?;
-            let taken = self.exit_numbers.get(id).copied().unwrap_or(0);
+            let last_number = self.exit_numbers.get(id).copied().unwrap_or(0);
             // The numbers begin anew if the resource was removed and created again.
-            let count = newest.number.checked_sub(taken).unwrap_or(newest.number);
+            let count = newest
+                .number
+                .checked_sub(last_number)
+                .unwrap_or(newest.number);
             (count > 0).then_some((*id, newest, count))
         })
     }
@@ -88,7 +92,7 @@ impl NotifyMonitor {
     /// The disks that have returned since the last pass.
     fn take_disks(&mut self, board: &BoardState) -> Vec<ExitReport> {
         let new = board.resources.iter().filter_map(|(id, known)| {
-            let taken = self
+            let last_count = self
                 .disk_returns
                 .insert(*id, known.returns.count())
                 .unwrap_or(0);
@@ -96,15 +100,16 @@ impl NotifyMonitor {
                 .returns
                 .newest
                 .as_deref()
-                .filter(|newest| newest.count > taken)?;
+                .filter(|newest| newest.count > last_count)?;
             Some(ExitReport {
-                count: newest.count - taken,
+                count: newest.count - last_count,
                 ..newest.clone()
             })
         });
         new.collect()
     }
 
+    /// Collects the present problems and the peer's digest of what it has notified, and adds the new events.
     fn observe(
         &self,
         node: &Node,
@@ -122,7 +127,8 @@ impl NotifyMonitor {
             .read(|board| Arc::clone(&board.operations.records));
         let silent = self.notifier.silent_nodes();
         let mut findings = findings::of_host(node.daemon.node(), &silent, &status, &operations);
-        // In a drill this host plays dead.
+        // During a failure drill this host cuts itself off on purpose, so its findings count as transient and its exits
+        // are not reported.
         for finding in findings.values_mut().filter(|_| status.cluster.cut_off) {
             finding.urgency = Urgency::Transient;
         }
@@ -172,7 +178,7 @@ impl Monitor for NotifyMonitor {
         let old = std::mem::replace(&mut self.config, node.daemon.live());
         self.is_cluster_stopping = node.daemon.read(|board| board.power.is_stopped());
         let before = std::mem::replace(&mut self.failovers, node.daemon.read(failover_counts));
-        // Failovers from before the first receiver was configured are history.
+        // Events from before the first receiver was configured are not reported.
         let was_enabled = !(old.notify.mail.is_empty() && old.notify.webhooks.is_empty());
         let new = self
             .failovers

@@ -23,10 +23,10 @@ use twinblk_os::stored::Stored;
 const NAME: &str = "differences";
 
 /// How often the other node is asked whether it has repaired known differences.
-const ASK_EVERY: Duration = Duration::from_secs(10);
+const REPAIR_QUERY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often the other node is asked what it found while it was Primary, until it answers.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const FINDINGS_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The known differences, and when to ask the other node about them.
 #[derive(Debug)]
@@ -35,12 +35,12 @@ pub(super) struct KnownDifferences {
     /// When to ask the other node whether the known differences of a resource are repaired.
     ask_at: BTreeMap<ResourceId, Instant>,
     /// This node's newest time as Primary, by resource.
-    served: BTreeMap<ResourceId, Served>,
+    served: BTreeMap<ResourceId, PrimaryPeriod>,
 }
 
 /// A period in which this node is Primary.
 #[derive(Clone, Copy, Debug)]
-struct Served {
+struct PrimaryPeriod {
     /// The last check before it, at which this node was not Primary.
     since: Instant,
     /// When to ask the other node what it found before; `None`: it has answered.
@@ -90,11 +90,12 @@ impl KnownDifferences {
             self.ask_at.remove(&id);
             return false;
         }
+        // The peer is verifying now: make the question due as soon as that ends.
         if engine.replication == ReplicationState::VerifyT {
             self.ask_at.insert(id, now);
             return false;
         }
-        let later = now.plus(ASK_EVERY);
+        let later = now.plus(REPAIR_QUERY_INTERVAL);
         let at = self.ask_at.entry(id).or_insert(later);
         let is_due = now >= *at;
         if is_due {
@@ -111,22 +112,25 @@ impl KnownDifferences {
         engine: &Snapshot,
         now: Instant,
     ) -> bool {
-        let begins = |since| Served {
+        let begins = |since| PrimaryPeriod {
             since,
             ask_at: Some(now),
         };
         if engine.role != Role::Primary {
-            // What this node compares after this moment it knows best itself, even before the next check.
+            // Keep moving the start of the next period forward. Any local verify after this moment is newer than what
+            // the peer knows.
             self.served.insert(id, begins(now));
             return false;
         }
         let has_result = self.of(name).is_some_and(|found| !is_lost(&found));
         let served = self.served.entry(id).or_insert(begins(Instant::ZERO));
+        // No need to ask if a real result is stored, or this node has compared or copied the data since it became
+        // Primary.
         let knows = has_result || learnt_at(engine) > Some(served.since);
         let is_due = served.ask_at.is_some_and(|at| now >= at);
         let asks = is_due && !knows && engine.connection == ConnectionState::Connected;
         if asks {
-            served.ask_at = Some(now.plus(ASK_AGAIN));
+            served.ask_at = Some(now.plus(FINDINGS_RETRY_INTERVAL));
         }
         asks
     }

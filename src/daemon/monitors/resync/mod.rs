@@ -61,6 +61,8 @@ pub(crate) struct ResyncMonitor {
     routine: Routine,
     records: Stored<Records>,
     found: KnownDifferences,
+    /// The stored record of the longest timing profile under which this node may have granted a lease. It has nothing
+    /// to do with resyncs, and is only updated by this monitor's passes.
     answered: Answered,
     begin: Instant,
     /// How many resyncs had this node for their target at the last pass.
@@ -140,16 +142,18 @@ fn targets(board: &BoardState) -> usize {
     engines.filter(|it| is_target(&it.engine)).count()
 }
 
+/// How many resources have differences that a verify has found, and that are not stored yet.
 fn unrecorded(board: &BoardState) -> usize {
     let all = board.resources.values();
     all.filter(|it| is_finding_unrecorded(it)).count()
 }
 
 /// Whether an operator holds this resource's resyncs, on either node.
-fn is_held(engine: &Snapshot) -> bool {
+fn is_paused_by_operator(engine: &Snapshot) -> bool {
     engine.sync_paused || engine.peer_sync_paused
 }
 
+/// Lets at most `resync.parallel` resyncs into this node run, and tells each engine whether its resync has to wait.
 fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns) {
     let resources = node.daemon.resources().all();
     let engines: Vec<_> = node.daemon.read(|board| {
@@ -166,14 +170,15 @@ fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns
             id: resource.id(),
             first: *first,
             priority: resource.priority,
-            // Otherwise another one would get its turn while its snapshot is taken.
+            // `WFBitMapT` counts as begun, too. Otherwise another resync would get this one's slot while its snapshot
+            // is taken.
             has_begun: engine.disk == DiskState::Inconsistent
                 || engine.replication == ReplicationState::WFBitMapT,
             done: engine.resync.map_or(0, |it| it.done_blocks),
             left: engine
                 .resync
                 .map_or(0, |it| it.total_blocks.saturating_sub(it.done_blocks)),
-            held: is_held(engine),
+            held: is_paused_by_operator(engine),
         })
     });
     let running: Vec<_> = running.collect();
@@ -185,12 +190,12 @@ fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns
             continue;
         };
         let waits = match is_target(engine) {
-            // It needs no turn, and its replica may still be whole.
-            true if is_held(engine) => engine.sync_waits,
+            // A paused resync uses no slot. Leave its flag alone, since its replica may still be consistent.
+            true if is_paused_by_operator(engine) => engine.sync_waits,
             true => waiting.contains(&resource.id()),
             // The next resync has to ask for its turn.
             false if engine.disk == DiskState::UpToDate => take_turns,
-            // It may have its turn, and be about to begin.
+            // The resync may have been admitted, and be about to begin.
             false => engine.sync_waits,
         };
         if *first && !is_target(engine) {
@@ -203,6 +208,7 @@ fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns
     }
 }
 
+/// Updates and stores the known differences of all resources.
 fn look_at_findings(
     node: &Node,
     publisher: &Publisher<subject::Differences>,
@@ -210,8 +216,13 @@ fn look_at_findings(
 ) {
     forget_removed(&node.daemon.board, found);
     // One question for all resources: a peer that does not answer holds this monitor up.
-    let said = OnceCell::new();
-    let ask = || said.get_or_init(|| node.peers.view(None)).status().ok();
+    let peer_view = OnceCell::new();
+    let ask = || {
+        peer_view
+            .get_or_init(|| node.peers.view(None))
+            .status()
+            .ok()
+    };
     for resource in node.daemon.resources().all() {
         look_at_finding(&node.daemon.board, publisher, &resource, found, ask);
     }
@@ -245,7 +256,7 @@ fn look_at_finding<'s>(
         let engine = known.shard.as_ref()?.engine.clone();
         Some((engine, known.settled, known.peer_found_at))
     });
-    let Some((engine, settled, mut told)) = known else {
+    let Some((engine, settled, mut peer_found_at)) = known else {
         return;
     };
     let now = clock::now();
@@ -265,15 +276,16 @@ fn look_at_finding<'s>(
         found.note_told(id);
         if let Some(there) = found_there(said, name) {
             found.note(name, Some(there));
-            told = Some(now);
-            publisher.publish(|step| *step.peer_found_at(id) = told);
+            peer_found_at = Some(now);
+            publisher.publish(|step| *step.peer_found_at(id) = peer_found_at);
         }
     }
-    let is_newer = learnt_at(&engine) > told;
-    if is_newer && told.is_some() {
+    // The local engine's knowledge replaces what the peer has reported only if it is newer.
+    let is_newer = learnt_at(&engine) > peer_found_at;
+    if is_newer && peer_found_at.is_some() {
         publisher.publish(|step| *step.peer_found_at(id) = None);
     }
-    if is_newer || told.is_none() {
+    if is_newer || peer_found_at.is_none() {
         match copies(&engine, settled) {
             Copies::Unknown => {}
             Copies::Equal => found.note(name, None),
@@ -291,6 +303,8 @@ fn look_at_finding<'s>(
     publisher.set(|step| step.found(id), fresh);
 }
 
+/// Starts at most one verify: the first one of replicas that were only declared equal, or else the next of the
+/// configured schedule.
 fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVerifies) {
     let configured = node.daemon.resources().all();
     let resources = Vec::from_iter(
@@ -315,18 +329,18 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVe
     });
     let clocks = (clock::now(), clock::unix_millis() / 1000);
     let schedule = node.daemon.verify().schedule;
-    let proof = first_verifies.next(clocks.0, &all);
+    let first_verify = first_verifies.next(clocks.0, &all);
     let round = || match schedule {
         VerifySchedule::At(times) => rounds.next(&times, clocks, &all),
         VerifySchedule::Auto | VerifySchedule::Never => None,
     };
-    let Some(next) = proof.or_else(round) else {
+    let Some(next) = first_verify.or_else(round) else {
         return;
     };
     let Some(resource) = resources.iter().find(|it| it.id() == next) else {
         return;
     };
-    let why = match proof {
+    let why = match first_verify {
         Some(_) => "because the copies were only declared equal",
         None => "by schedule",
     };
@@ -358,6 +372,8 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVe
     }
 }
 
+/// Merges the peer's records of past verifies into the stored ones, publishes them, and starts a routine verify if one
+/// is due.
 fn look_at_routine(
     node: &Node,
     publisher: &Publisher<subject::Differences>,
@@ -479,6 +495,7 @@ fn is_same(one: &LastVerify, other: &LastVerify) -> bool {
     )
 }
 
+/// Whether a verify can begin: both replicas are up to date and connected, and no I/O is held.
 fn is_ready(engine: &Snapshot) -> bool {
     let whole = engine.disk == DiskState::UpToDate && engine.peer_disk == DiskState::UpToDate;
     let idle = engine.connection == ConnectionState::Connected
@@ -493,7 +510,7 @@ fn is_verifying(engine: &Snapshot) -> bool {
     )
 }
 
-/// When the last verify began that need not be repeated.
+/// The start time of the newest verify, if that was completed or stopped by an operator, and so need not be repeated.
 fn compared(engine: &Snapshot) -> Option<Instant> {
     let report = engine.verify.as_ref()?;
     let (_, end) = report.end?;

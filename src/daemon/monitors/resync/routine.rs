@@ -31,8 +31,9 @@ const CRASH_DELAY_SECONDS: u64 = HOUR_SECONDS;
 const QUIET_MIN: Duration = Duration::from_secs(20);
 /// The second node waits this much longer, so that both do not begin at the same moment.
 const STAGGER: Duration = Duration::from_secs(5);
+/// The pause before a verify of the same resource is begun again.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
-/// The same after an operator has stopped a verify.
+/// The pause after an operator has stopped a verify.
 const STOP_DELAY: Duration = Duration::from_secs(DAY_SECONDS);
 /// How often the peer is asked for its records, and how soon after a change of roles or states.
 const ASK_INTERVAL: Duration = Duration::from_secs(600);
@@ -52,11 +53,12 @@ pub(super) struct Record {
     /// the nodes agree on them whatever their clocks say.
     requested: u64,
     served: u64,
-    /// When a further request is to be made.
+    /// When the next request for a verify takes effect. It is set after an unclean stop.
     request_at: Option<u64>,
 }
 
 impl Record {
+    /// Takes over the peer's newer values.
     pub(super) fn merge(&mut self, peer: &Verification) {
         let verified = peer.last_complete.as_deref().and_then(unix_seconds);
         self.verified = self.verified.max(verified);
@@ -64,7 +66,8 @@ impl Record {
         self.served = self.served.max(peer.served);
     }
 
-    /// The first verifies are spread over four weeks by the resource's id, so that an upgrade starts none.
+    /// When the next four-weekly verify is due. First verifies are spread over four weeks by the resource's id, so that
+    /// they do not all begin after an upgrade.
     fn due(&self, id: ResourceId) -> u64 {
         match self.verified {
             Some(verified) => verified + INTERVAL_SECONDS,
@@ -139,7 +142,8 @@ struct Seen {
     not_before: Instant,
 }
 
-/// Keeps the records up to date, and chooses the next verify.
+/// Keeps the records up to date, and chooses the next verify. `quiet_since` is the time since which no verify or resync
+/// runs, and `ask_at` when the peer's records are fetched next.
 #[derive(Debug)]
 pub(super) struct Routine {
     quiet_min: Duration,
@@ -158,7 +162,8 @@ impl Routine {
         }
     }
 
-    /// Takes note of what has happened since the last pass.
+    /// Updates the records with the verifies that have completed, and the unclean stops that were found, since the last
+    /// pass.
     pub(super) fn observe(
         &mut self,
         records: &mut Records,
@@ -189,7 +194,7 @@ impl Routine {
                 .take_if(|at| *at <= unix_seconds)
                 .is_some()
             {
-                // The time makes it greater than a number that only the peer knows.
+                // Using the time as the number makes it greater than an earlier request that only the peer knows.
                 record.requested = unix_seconds.max(record.requested.saturating_add(1));
             }
             // A clock that was once far ahead must not put all verifies off.

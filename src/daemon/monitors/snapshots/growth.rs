@@ -3,6 +3,9 @@
 //! A guest can fill a snapshot within seconds, and LVM is too expensive to ask that often. So the monitor follows the
 //! kernel's counters of the origin, and asks LVM once the writes since its last answer could have used a third of the
 //! free space. Without a snapshot that can overflow, it sleeps.
+//!
+//! A thick snapshot is a classic LVM snapshot with a copy-on-write area of fixed size, and its origin is the volume
+//! that it was taken of. A `twinadm` child process runs LVM and does the extension.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -43,7 +46,7 @@ pub(crate) struct SnapshotGrowth {
     seen: Option<Sources>,
     /// By the device and the id of the snapshot.
     watches: BTreeMap<(PathBuf, Option<String>), Watch>,
-    /// The records could not be read.
+    /// The snapshot records could not be read, so the next pass tries again.
     is_incomplete: bool,
 }
 
@@ -59,6 +62,7 @@ struct Sources {
 impl Sources {
     fn of(daemon: &Daemon, board: &BoardState) -> Self {
         let resyncs = board.resources.iter().filter_map(|(id, known)| {
+            // Only a snapshot that can still undo its resync is worth extending.
             let kept = known.snapshot.as_ref().filter(|kept| kept.is_way_back())?;
             Some((*id, kept.taken))
         });
@@ -133,6 +137,7 @@ impl Monitor for SnapshotGrowth {
 }
 
 impl SnapshotGrowth {
+    /// Rebuilds `watches` from the named snapshots, which have an id, and those taken before resyncs, which have none.
     fn find_snapshots(&mut self, daemon: &Daemon, sources: &Sources) {
         let mut known = std::mem::take(&mut self.watches);
         let mut add = |path: PathBuf, id: Option<String>, origin: &Path, chunk_kib: u32| {
@@ -180,7 +185,7 @@ impl SnapshotGrowth {
                 }
             }
         }
-        // The next resync gives its snapshot the same name.
+        // A new resync reuses the snapshot's name, so forget what was known about its predecessor.
         for ((_, id), watch) in &mut self.watches {
             if id.is_none() && self.seen.iter().any(|seen| seen.resyncs != sources.resyncs) {
                 watch.pace = Pace::default();
@@ -190,7 +195,7 @@ impl SnapshotGrowth {
 }
 
 impl Watch {
-    /// At most so many bytes had to be saved since the origin was activated.
+    /// An upper bound of the bytes that writes to the origin have made a snapshot copy, since the origin was activated.
     fn written(&self) -> Option<u64> {
         let device = fs::metadata(&self.origin).ok()?.rdev();
         let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
@@ -201,6 +206,7 @@ impl Watch {
 /// Reads the writes and discards from a device's `stat`, as the kernel's `Documentation/block/stat.rst` describes it.
 fn written_by_stat(stat: &str, write_overhead: u64) -> Option<u64> {
     let field = |index| stat.split_whitespace().nth(index)?.parse::<u64>().ok();
+    // Fields 4 and 6 are write requests and sectors, and 11 and 13 are those of discards.
     let requests = field(4)?.saturating_add(field(11).unwrap_or(0));
     let sectors = field(6)?.saturating_add(field(13).unwrap_or(0));
     let bytes = sectors.saturating_mul(SECTOR_LEN);
@@ -243,6 +249,7 @@ impl Pace {
         let both = written.zip(self.written_when_asked);
         let since = both.and_then(|(new, old)| new.checked_sub(old));
         let soon = self.bytes_per_second.saturating_mul(LEAD_SECONDS);
+        // Space is short if a third of it may be used, allowing for the writes that arrive during an extension.
         let is_short = since
             .is_none_or(|since| since.saturating_mul(3).saturating_add(soon) > self.free_bytes());
         let is_due = self.answered_at.is_none_or(|answered_at| {

@@ -19,7 +19,7 @@ use crate::state::daemon::Daemon;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A snapshot that is incomplete for longer is not being taken any more.
-const TAKING_MAX: Duration = Duration::from_secs(900);
+const CREATION_TIME_MAX: Duration = Duration::from_secs(900);
 
 pub(crate) struct SnapshotHealth {
     publisher: Publisher<subject::SnapshotHealth>,
@@ -40,12 +40,12 @@ impl SnapshotHealth {
         }
     }
 
-    /// Whether it may still be being taken.
-    fn is_new(&self, node: &Node, info: &SnapshotInfo) -> bool {
+    /// Whether an incomplete snapshot may still be being taken: it was begun recently, and since this daemon started.
+    fn may_be_in_progress(&self, node: &Node, info: &SnapshotInfo) -> bool {
         let at = Duration::from_millis(info.unix_millis);
         info.state == SnapshotState::Incomplete
             && at.as_secs_f64() > node.daemon.started()
-            && at.saturating_add(TAKING_MAX) > Duration::from_millis(clock::unix_millis())
+            && at.saturating_add(CREATION_TIME_MAX) > Duration::from_millis(clock::unix_millis())
     }
 }
 
@@ -74,16 +74,20 @@ impl Monitor for SnapshotHealth {
             let changed = node
                 .daemon
                 .read(|it| Some(it.resources.get(&id)?.snapshots.changed));
-            // LVM runs one command at a time, and a guest may be waiting for the other one.
+            // Skip a resource whose records are unchanged, unless all are due. Also skip it while a snapshot is being
+            // taken: LVM runs one command at a time, and a frozen guest may be waiting for it.
             if !are_all_due && changed <= seen
-                || recorded.iter().flatten().any(|it| self.is_new(node, it))
+                || recorded
+                    .iter()
+                    .flatten()
+                    .any(|it| self.may_be_in_progress(node, it))
             {
                 continue;
             }
             // Without a timeout, so that processes do not pile up while LVM hangs.
             let found: Vec<_> = match inspect(&node.daemon, name, Duration::MAX) {
                 Ok(all) => {
-                    let old = all.iter().filter(|it| !self.is_new(node, it));
+                    let old = all.iter().filter(|it| !self.may_be_in_progress(node, it));
                     let here = node.daemon.name();
                     old.filter_map(|it| problem(here, name, it)).collect()
                 }
@@ -102,6 +106,7 @@ impl Monitor for SnapshotHealth {
     }
 }
 
+/// The problem to show for a snapshot. `None` if it is ready.
 fn problem(node: &str, resource: &str, info: &SnapshotInfo) -> Option<Problem> {
     let subject = format!("the snapshot {} of {resource} on {node}", info.name);
     let remove = format!("twinadm snapshot remove {resource} {}", info.name);

@@ -64,8 +64,8 @@ pub(crate) struct SnapshotMonitor {
     publisher: Publisher<subject::ResyncSnapshots>,
     file: KeptFile,
     /// A `twinadm` that did not end in time. It is not killed: LVM may have suspended a volume just then.
-    late: Option<Running>,
-    /// A resync has waited for `late` in vain. The next ones do not: there may be hundreds.
+    overdue_worker: Option<Running>,
+    /// A resync has already waited in vain for the overdue worker. Later ones do not wait, since there may be hundreds.
     hangs: bool,
 }
 
@@ -94,13 +94,14 @@ impl SnapshotMonitor {
         let monitor = Self {
             publisher,
             file: open_kept(node.daemon.state_dir()),
-            late: None,
+            overdue_worker: None,
             hangs: false,
         };
         monitor.show(node);
         monitor
     }
 
+    /// Takes the requested snapshot, lets the resync begin whether or not that has worked, and records the result.
     fn answer(&mut self, node: &Node, id: ResourceId, question: Question) {
         let Some(resource) = node.daemon.resources().with_id(id) else {
             return;
@@ -135,6 +136,7 @@ impl SnapshotMonitor {
         self.note(node, name, Some(kept));
     }
 
+    /// Whether the engine confirms that it wrote nothing between its question and the answer.
     fn is_accepted(&self, node: &Node, id: ResourceId, question: Question) -> bool {
         let accepted = node.daemon.wait(Timeout::Thread, |board| {
             let engine = &board.shard_state(id)?.engine;
@@ -143,6 +145,7 @@ impl SnapshotMonitor {
         accepted.is_some()
     }
 
+    /// Records the snapshot as unfinished, then has LVM take it.
     fn take(
         &mut self,
         node: &Node,
@@ -191,7 +194,8 @@ impl SnapshotMonitor {
                     let why = Some(why.to_owned());
                     self.note(node, &name, Some(Kept { why, ..kept }));
                 }
-                Ok(answer) if answer == "crowded" => self.make_room(node, &resource, kept),
+                // The snapshot's thin pool is nearly full.
+                Ok(answer) if answer == "crowded" => self.drop_for_full_pool(node, &resource, kept),
                 Ok(_) => {}
                 // Logged once. A merge that LVM has put off to the next activation would overwrite a valid replica
                 // with old data.
@@ -208,15 +212,15 @@ impl SnapshotMonitor {
         }
     }
 
-    /// Gives up a snapshot if its thin pool is nearly full: a full pool stops all its volumes, also those of guests
-    /// here. While the source of the resync is there, the way back can be given up; afterwards it may be all that
-    /// is left. It is also given up if the replica is served: guests have gone on from another state.
-    fn make_room(&mut self, node: &Node, resource: &ResourceConfig, kept: Kept) {
-        let may_go = node.daemon.read(|board| {
+    /// Drops a snapshot whose thin pool is nearly full, since a full pool stops all its volumes. That is done only
+    /// while the resync is running, or this node is Primary. Otherwise the snapshot may be the last consistent copy,
+    /// and is kept.
+    fn drop_for_full_pool(&mut self, node: &Node, resource: &ResourceConfig, kept: Kept) {
+        let may_drop = node.daemon.read(|board| {
             let engine = &board.shard_state(resource.id())?.engine;
             Some(is_target(engine) || engine.role == Role::Primary)
         });
-        if may_go != Some(true) {
+        if may_drop != Some(true) {
             return;
         }
         let name = &resource.name;
@@ -263,16 +267,17 @@ impl SnapshotMonitor {
         resource: &ResourceConfig,
         step: Step,
     ) -> Result<String, StepError> {
-        // Less than LVM gets elsewhere: the resync waits meanwhile, and only the other node has a good copy.
+        // A shorter timeout than for other LVM commands: the resync waits meanwhile, and redundancy is not restored
+        // until it ends.
         let end = Deadline::after(Timeout::Cluster);
-        if let Some(late) = &mut self.late {
+        if let Some(overdue_worker) = &mut self.overdue_worker {
             // Other steps are tried again later. A resync asks only once for its snapshot, which takes time, too.
             if matches!(step, Step::Take { .. }) && !self.hangs {
-                self.hangs = !late.ends_within(Timeout::Cluster.get() / 2);
+                self.hangs = !overdue_worker.ends_within(Timeout::Cluster.get() / 2);
             }
-            match late.ends_within(Duration::ZERO) {
+            match overdue_worker.ends_within(Duration::ZERO) {
                 false => return Err(StepError::Busy),
-                true => (self.late, self.hangs) = (None, false),
+                true => (self.overdue_worker, self.hangs) = (None, false),
             }
         }
         // The disks in force: the files may say something else by now.
@@ -281,7 +286,7 @@ impl SnapshotMonitor {
         let disks = disks.cloned().collect();
         let mut child = worker::start(&node.daemon, &Job::ResyncSnapshot { step, disks })?;
         if !child.ends_within(end.left()) {
-            self.late = Some(child);
+            self.overdue_worker = Some(child);
             return Err(StepError::TimedOut(Timeout::Cluster.get()));
         }
         match worker::answer_of(child)? {
@@ -292,8 +297,8 @@ impl SnapshotMonitor {
     }
 }
 
-/// What to do about a snapshot. One that is of no use, such as one that LVM made too late, would still fill its
-/// thin pool, and stop all volumes there. Pure.
+/// Drops a snapshot that is no longer needed or is unusable (`why` is set), and inspects any other. An unusable one
+/// would still fill its thin pool.
 fn step(is_over: bool, kept: &Kept) -> Step {
     match is_over || kept.why.is_some() {
         true => Step::Drop,

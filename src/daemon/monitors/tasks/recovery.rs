@@ -36,7 +36,8 @@ pub(crate) struct TaskRecovery {
     seen: Option<u64>,
     has_work: bool,
     has_goals: bool,
-    /// By resource and start time, which a worker's record shares with the one that it resumes.
+    /// The retry state of each remedy, by resource and the task's start time. The task's id would not do, since a
+    /// worker that resumes a task has its own record with the same start time.
     attempts: BTreeMap<(String, u64, Remedy), Attempts>,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct TaskRecovery {
 enum Remedy {
     /// The daemon thaws or resumes the guest.
     Undo,
-    /// A worker looks after the guest.
+    /// A worker brings the guest back to a usable state.
     RecoverGuest,
     /// A worker completes the volumes, if it can. In a new view it is tried again at once.
     RecoverVolumes(ViewNumber),
@@ -65,7 +66,7 @@ impl Remedy {
             Self::Undo => PAUSE_MIN,
             Self::RecoverGuest => Duration::from_secs(15),
             Self::RecoverVolumes(_) => Duration::from_secs(300),
-            // Slowly, since somebody may be at work on it.
+            // This pause grows slowly, since an operator may be about to finish the work by hand.
             Self::CheckGoal(..) => (last * 9 / 8).clamp(PAUSE_MIN, Duration::from_secs(60)),
         };
         (last * 2).clamp(PAUSE_MIN, max)
@@ -90,6 +91,7 @@ impl Remedy {
 }
 
 impl TaskRecovery {
+    /// What this node should do about an interrupted task now, if anything.
     fn remedy(&self, node: &Node, record: &TaskRecord, all: &[TaskRecord]) -> Option<Remedy> {
         if awaits_goal(record) {
             let id = ResourceId::of_name(&record.resource);
@@ -101,13 +103,14 @@ impl TaskRecovery {
                     .shown
                     .as_ref()
                     .and_then(|shown| shown.pid);
-                // Without a warning there is no hurry.
+                // Only a half-done task raises a warning. For others, a new view or guest process does not restart the
+                // attempts.
                 let (view, pid) = if is_half_done(record) {
                     (view, pid)
                 } else {
                     (None, None)
                 };
-                // A halted QEMU answers nothing.
+                // Do not check while the guest's QEMU is stopped by a signal, since it would not answer.
                 halt_of(board, id)
                     .is_none()
                     .then_some(Remedy::CheckGoal(view, pid))
@@ -122,6 +125,7 @@ impl TaskRecovery {
         if owes(UndoAction::Recover) {
             return Some(Remedy::RecoverGuest);
         }
+        // Volumes are recovered only for the task that holds the resource's lock, and only on the Primary.
         lock_of(all, &record.resource).filter(|it| it.id == record.id)?;
         node.daemon.read(|board| {
             let engine = &board
@@ -164,7 +168,8 @@ impl Monitor for TaskRecovery {
             };
             let key = (record.resource.clone(), record.started_unix_millis, remedy);
             let attempts = earlier.remove(&key).unwrap_or_else(|| Attempts {
-                // A script that repeats its command at once goes first.
+                // Delay the first check of a goal, so that a script that repeats its command at once is not blocked by
+                // it.
                 retry_at: clock::now().plus(PAUSE_MIN * u32::from(awaits_goal(record))),
                 ..Attempts::default()
             });

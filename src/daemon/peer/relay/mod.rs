@@ -8,6 +8,9 @@
 //!
 //! Invariant: whatever the other node does, the client gets a final line or its connection ends, and setting up
 //! takes no longer than [`Timeout::Peer`].
+//!
+//! An `Asker` is the user on whose behalf a request is made. A `Wire` is a connection to another node, and `Answers`
+//! the channel back to the client.
 
 use std::cell::RefCell;
 use std::io::{self, BufRead, BufReader, Write};
@@ -55,7 +58,7 @@ pub(crate) const SERVED_MAX: usize = REQUESTS_MAX + 2 * RELAYS_MAX;
 const LINE_LEN_MAX: usize = 4 << 20;
 
 /// How often to check, while no answer comes, that the client is still there.
-const CLIENT_LOOK: Duration = Duration::from_millis(500);
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How the transfer of an answer ended.
 #[derive(Debug)]
@@ -67,7 +70,7 @@ enum End {
     /// The other node's side ended or broke before the final line.
     Cut(String),
     /// The other node sent something that is not an answer.
-    Nonsense(String),
+    Malformed(String),
 }
 
 /// The only part of a line that is parsed here. Everything else is passed on unread, since the other node may be of
@@ -195,6 +198,7 @@ impl PeerClient {
         self.exchange(asker, other, request, &|| {})
     }
 
+    /// Sends one of this daemon's own requests, and parses the last line of the answer. Calls `on_wait` while it waits.
     fn exchange<R>(
         &self,
         asker: Asker,
@@ -212,7 +216,7 @@ impl PeerClient {
             on_wait,
         };
         let call = with_deadline(request.call(Some(name)), limit);
-        self.pass_within(REQUESTS_MAX, other, &call, asker, &mut asked)
+        self.relay_with_limit(REQUESTS_MAX, other, &call, asker, &mut asked)
             .unwrap_or_else(|_| Err(timed_out(name, limit)))?;
         let line = asked.last.unwrap_or_default();
         let reply =
@@ -254,7 +258,7 @@ impl PeerClient {
         Err(timed_out(name, limit))
     }
 
-    /// Notes whether the peer has the hook, if `other`, which has sent this status, is the peer.
+    /// Records from a status of the peer whether it has the hook `pre-promote`, which a move then has to ask.
     fn note_hooks_of(&self, other: NodeId, status: &Status) {
         let asks = status.cluster.veto_hooks.iter().any(|it| it == PRE_PROMOTE);
         if other.is_data() && self.daemon.read(|board| board.hooks.peer_asks) != asks {
@@ -277,12 +281,12 @@ impl PeerClient {
             true => RELAYS_MAX,
             false => READER_RELAYS_MAX,
         };
-        self.pass_within(limit, target, request, asker, answers)?
+        self.relay_with_limit(limit, target, request, asker, answers)?
             .or_else(|error| answers.send(&Reply::Error(error.into())))
     }
 
     /// Refuses the request if `limit` others are under way. The outer error is that of `answers`.
-    fn pass_within(
+    fn relay_with_limit(
         &self,
         limit: usize,
         target: NodeId,
@@ -307,11 +311,11 @@ impl PeerClient {
                 return Ok(Err(RpcError::Unknown(Silence::Unreachable, report)));
             }
         };
-        match hand_lines_on(stream, name, &request.verb, answers) {
+        match forward_answer(stream, name, &request.verb, answers) {
             End::Final => Ok(Ok(())),
             End::ClientGone(error) => Err(error),
             End::Cut(why) => Ok(Err(cut(name, why))),
-            End::Nonsense(why) => {
+            End::Malformed(why) => {
                 let what = format!("the answer of {name} is not understood");
                 let report = Code::BadRequest.error(what, why);
                 Ok(Err(RpcError::Unknown(Silence::Broken, report)))
@@ -370,7 +374,7 @@ impl PeerClient {
             let why = format!("the drill ends automatically in {left:.1} s");
             return Err(Code::NodeUnreachable.error(what, why));
         }
-        // For all addresses together. The rest of the round trip is for the answer.
+        // One deadline for connecting to all addresses. The last quarter of the timeout is left for the answer.
         let deadline = clock::now().plus(Deadline::after(Timeout::Peer.get() * 3 / 4).left());
         let mut reasons = Vec::new();
         // Prefer the path that carries data. On another one a switch may drop large frames, which a greeting does
@@ -414,7 +418,8 @@ impl PeerClient {
             .next(format!(
                 "check whether its daemon runs, and the link to {name}"
             ));
-        // Any other request may be a step of a command that was typed on `target`.
+        // Suggest running the command on `target` only to a local user. Any other request may be a step of a command
+        // that was typed there.
         let is_typed_here = asker.pid.is_some() && asker.relayed_by.is_none();
         Err(match is_typed_here && is_seen {
             true => report.next(format!(
@@ -459,16 +464,18 @@ fn refusal(status: PreambleStatus) -> &'static str {
     }
 }
 
+/// Writes `request` as one JSON line, and prepares the connection for polling the answer.
 fn ask(mut wire: Wire, request: &impl Serialize) -> io::Result<Wire> {
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');
     wire.write_all(&line)?;
-    wire.socket().set_read_timeout(Some(CLIENT_LOOK))?;
+    wire.socket()
+        .set_read_timeout(Some(CLIENT_CHECK_INTERVAL))?;
     Ok(wire)
 }
 
-/// `speaker` is the node at the other end.
-fn hand_lines_on(wire: Wire, speaker: &str, command: &Verb, answers: &mut dyn Answers) -> End {
+/// Copies the lines of an answer to the client, up to the final one. `speaker` is the node at the other end.
+fn forward_answer(wire: Wire, speaker: &str, command: &Verb, answers: &mut dyn Answers) -> End {
     let mut reader = BufReader::new(wire);
     // `events2` with `now` has no final line: its client recognises the last event.
     let ends_by_itself = matches!(command, Verb::Events2 { now: true, .. });
@@ -483,7 +490,7 @@ fn hand_lines_on(wire: Wire, speaker: &str, command: &Verb, answers: &mut dyn An
         }
         let kind = match serde_json::from_slice::<LineKind>(&line) {
             Ok(kind) => kind.reply,
-            Err(error) => return End::Nonsense(error.to_string()),
+            Err(error) => return End::Malformed(error.to_string()),
         };
         let quoted = (kind == "error").then(|| quote(&line, speaker)).flatten();
         if let Err(error) = answers.send_line(quoted.as_ref().unwrap_or(&line)) {
@@ -531,7 +538,7 @@ fn next_line(
                 let count = end.map_or(bytes.len(), |at| at + 1);
                 if line.len() + count > LINE_LEN_MAX {
                     let why = format!("a line is longer than {LINE_LEN_MAX} bytes");
-                    return Err(End::Nonsense(why));
+                    return Err(End::Malformed(why));
                 }
                 line.extend_from_slice(&bytes[..count]);
                 reader.consume(count);

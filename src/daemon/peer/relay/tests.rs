@@ -39,7 +39,9 @@ fn listener() -> (TcpListener, SocketAddr) {
 fn answered(bytes: Vec<u8>, open: bool) -> (TcpStream, Option<TcpStream>) {
     let (listener, address) = listener();
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(CLIENT_LOOK)).unwrap();
+    stream
+        .set_read_timeout(Some(CLIENT_CHECK_INTERVAL))
+        .unwrap();
     let (mut other, _) = listener.accept().unwrap();
     let kept = other.try_clone().unwrap();
     thread::spawn(move || other.write_all(&bytes).unwrap_or(()));
@@ -54,7 +56,7 @@ fn answered(bytes: Vec<u8>, open: bool) -> (TcpStream, Option<TcpStream>) {
 fn handed_on(bytes: &str, open: bool, verb: &Verb) -> (End, Vec<String>) {
     let (stream, _kept) = answered(bytes.as_bytes().to_vec(), open);
     let mut client = Client::default();
-    let end = hand_lines_on(Wire::Clear(stream), "kvm-b", &verb.clone(), &mut client);
+    let end = forward_answer(Wire::Clear(stream), "kvm-b", &verb.clone(), &mut client);
     (end, client.lines)
 }
 
@@ -124,7 +126,7 @@ fn an_answer_that_is_cut_is_told_from_one_that_ended() {
 fn what_is_no_answer_is_not_handed_on() {
     for text in ["nonsense\n", "{}\n", "[]\n", "{\"reply\":7}\n", "\n"] {
         let (end, lines) = handed_on(text, true, &Verb::Version);
-        assert!(matches!(end, End::Nonsense(_)), "{text:?}: {end:?}");
+        assert!(matches!(end, End::Malformed(_)), "{text:?}: {end:?}");
         assert!(lines.is_empty(), "{text:?}");
     }
 }
@@ -133,9 +135,9 @@ fn what_is_no_answer_is_not_handed_on() {
 fn a_line_without_an_end_is_collected_only_up_to_its_limit() {
     let (stream, _kept) = answered(vec![b'x'; LINE_LEN_MAX + 1], true);
     let mut client = Client::default();
-    let end = hand_lines_on(Wire::Clear(stream), "kvm-b", &Verb::Version, &mut client);
+    let end = forward_answer(Wire::Clear(stream), "kvm-b", &Verb::Version, &mut client);
     assert!(
-        matches!(&end, End::Nonsense(why) if why.contains("longer")),
+        matches!(&end, End::Malformed(why) if why.contains("longer")),
         "{end:?}"
     );
 }
@@ -144,7 +146,9 @@ fn a_line_without_an_end_is_collected_only_up_to_its_limit() {
 fn a_line_that_trickles_in_ends_its_relay() {
     let (listener, address) = listener();
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(CLIENT_LOOK)).unwrap();
+    stream
+        .set_read_timeout(Some(CLIENT_CHECK_INTERVAL))
+        .unwrap();
     let (mut other, _) = listener.accept().unwrap();
     other.set_nodelay(true).unwrap();
     let (stop, is_over) = std::sync::mpsc::channel::<()>();
@@ -156,7 +160,7 @@ fn a_line_that_trickles_in_ends_its_relay() {
         {}
     });
     let begin = clock::now();
-    let end = hand_lines_on(
+    let end = forward_answer(
         Wire::Clear(stream),
         "kvm-b",
         &Verb::Version,
@@ -178,7 +182,7 @@ fn a_client_that_left_ends_a_silent_relay() {
         gone: AtomicBool::new(true),
         ..Client::default()
     };
-    let end = hand_lines_on(Wire::Clear(stream), "kvm-b", &Verb::Version, &mut client);
+    let end = forward_answer(Wire::Clear(stream), "kvm-b", &Verb::Version, &mut client);
     assert!(matches!(end, End::ClientGone(_)), "{end:?}");
 }
 

@@ -2,6 +2,9 @@
 //!
 //! A key such as `nbd.socket-dir` takes effect at the next start, which may follow a power cut months later, on both
 //! hosts at once. A rehearsal finds out now.
+//!
+//! The *predecessor* is the running daemon, whose ports a real start would find free. A `Shortfall` is something
+//! optional that a start would lack, and its `Need` says what.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -32,10 +35,11 @@ const HELD_PORTS: &str = "TWINBLK_HELD_PORTS";
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Predecessor {
-    /// The addresses that it releases before the start, for each protocol. `None`: any address may be one of them.
+    /// The TCP addresses that it releases before the start, and below the UDP ones. `None` if they are unknown; any
+    /// address in use is then assumed to be its own.
     tcp: Option<Vec<SocketAddr>>,
     udp: Option<Vec<SocketAddr>>,
-    /// What it runs without, so that a restart would not lose it.
+    /// What the running daemon already lacks. Lacking it after a restart, too, is no setback.
     lacking: Vec<Need>,
     /// The URI of its libvirt.
     libvirt: Option<String>,
@@ -65,7 +69,8 @@ impl Predecessor {
         }
     }
 
-    /// Whether it is a daemon before version 0.5.0. A rehearsal by hand knows no addresses.
+    /// Whether it is a daemon before version 0.5.0. `tcp` is `None` if an operator runs the rehearsal by hand, with no
+    /// daemon to judge.
     pub(crate) fn is_too_old(&self) -> bool {
         self.tcp.is_some() && !self.pauses_guests
     }
@@ -147,7 +152,8 @@ pub(crate) fn rehearse(
     shortfalls.into_iter().map(Setback::Shortfall).collect()
 }
 
-/// A start does not wait for libvirt, and the readiness check watches the one in use. So only another one is asked.
+/// Checks that libvirt answers, but only if `config` changes its URI and has libvirt guests. The one in use is
+/// monitored anyway.
 fn libvirt_shortfall(
     config: &Config,
     node: NodeId,
@@ -173,6 +179,7 @@ fn libvirt_shortfall(
     })
 }
 
+/// Takes each step of a start as a test, and releases at once what it has acquired.
 struct Rehearsal<'a> {
     predecessor: &'a Predecessor,
     /// The addresses on which the start would listen so far.

@@ -136,11 +136,11 @@ pub(crate) struct Beacon {
     prober: Prober,
     /// Filled by the controller, emptied here; kept for its capacity.
     actions: Vec<Action>,
-    /// The records of this turn.
+    /// The records that this turn has produced for the voter store.
     to_store: Vec<StoreRequest>,
     /// When the board last got snapshots of everything; `None`: it gets new ones in this turn.
     published: Option<Instant>,
-    /// Resources of which it gets new snapshots in this turn.
+    /// The resources whose snapshots on the board are renewed in this turn.
     stale: BTreeSet<ResourceId>,
     suspend: SuspendWatch,
     shard_liveness: LivenessCheck,
@@ -215,7 +215,7 @@ impl Beacon {
         &mut self,
         datagrams: impl FnOnce(&Carrier, &mut dyn FnMut(usize, &[u8])),
     ) -> bool {
-        if self.has_slept() || self.shard_hangs() || self.store_hangs() {
+        if self.was_suspended() || self.shard_hangs() || self.store_hangs() {
             return false;
         }
         self.look_at_isolation();
@@ -224,7 +224,7 @@ impl Beacon {
         for request in self.handles.quorum.requests().drain() {
             match request {
                 ControllerRequest::Stop => {
-                    self.hand_to_store();
+                    self.flush_to_store();
                     return false;
                 }
                 // Fails only if the client no longer waits for the answer.
@@ -233,7 +233,7 @@ impl Beacon {
                 }
                 ControllerRequest::Input(input) => {
                     self.step(input);
-                    self.renew_concerned();
+                    self.mark_concerned_stale();
                 }
                 ControllerRequest::Parked(is_parked) => {
                     set_parked(&mut self.controller, is_parked);
@@ -249,7 +249,7 @@ impl Beacon {
                 ControllerRequest::Persisted(answers) => {
                     let input = |(op, ok)| Input::Persisted { op, ok };
                     self.step_all(answers.into_iter().map(input));
-                    self.renew_concerned();
+                    self.mark_concerned_stale();
                 }
             }
         }
@@ -262,7 +262,7 @@ impl Beacon {
             self.step(Input::Tick);
         }
         self.publish();
-        self.hand_to_store();
+        self.flush_to_store();
         // Last, so that the work of this turn does not count as a round trip.
         self.probe();
         true
@@ -279,7 +279,7 @@ impl Beacon {
     }
 
     /// Hands over the records of a turn together. One by one, the first would begin a sync that the others miss.
-    fn hand_to_store(&mut self) {
+    fn flush_to_store(&mut self) {
         let mut records = core::mem::take(&mut self.to_store);
         self.handles.quorum.store().push_all(&mut records);
         for refused in records {
@@ -334,7 +334,7 @@ impl Beacon {
 
     /// Whether the machine was suspended; then the process ends. The clock stood still meanwhile, so every lease and
     /// grant is void. The next process starts with a boot wait like any other.
-    fn has_slept(&mut self) -> bool {
+    fn was_suspended(&mut self) -> bool {
         let Some(slept) = self.suspend.look(clock::suspended()) else {
             return false;
         };
@@ -375,7 +375,8 @@ impl Beacon {
             return;
         }
         if let Some(resource) = cut {
-            // No renewal of its lease follows that would carry this news.
+            // Tell the warden to ignore this resource's lease (`NEVER` expires), so that the drill does not reset the
+            // host. No lease renewal follows that would tell it.
             self.handles.warden.tell(&[(resource, Instant::NEVER)]);
         }
         if let Some(shard) = self.handles.shards.get() {
@@ -420,9 +421,11 @@ impl Beacon {
         hangs
     }
 
+    /// Authenticates and decodes the datagrams that have arrived, and passes them to the prober or the controller.
+    /// Refused ones are diagnosed.
     fn receive(&mut self, datagrams: impl FnOnce(&Carrier, &mut dyn FnMut(usize, &[u8]))) {
         let mut arrived = Vec::new();
-        let mut strange = Vec::new();
+        let mut refused_datagrams = Vec::new();
         let mut probes = Vec::new();
         let keys = self.keys.as_deref();
         let (cluster, node) = (self.handles.daemon.cluster(), self.handles.daemon.node());
@@ -460,7 +463,7 @@ impl Beacon {
             }
             let from = named_sender(bytes).filter(|from| *from != node);
             if from.is_some_and(|from| mismatches.may_look(clock::now(), from)) {
-                strange.extend(Mismatch::of(bytes, keys, cluster, node));
+                refused_datagrams.extend(Mismatch::of(bytes, keys, cluster, node));
             }
         });
         for probe in &probes {
@@ -471,7 +474,7 @@ impl Beacon {
             self.step(input);
         }
         // Afterwards: while keys are replaced, a datagram comes in two copies, and one of them may be understood.
-        for (header, what) in strange {
+        for (header, what) in refused_datagrams {
             self.note_mismatch(header, what);
         }
     }
@@ -501,7 +504,8 @@ impl Beacon {
                 }
             }
         }
-        // An arbitrator only speaks when it answers. So it does that now, and the other node can say why, too.
+        // An arbitrator sends datagrams only in reply. Have it reply now, so that the other node can diagnose the
+        // mismatch, too.
         self.step(Input::NotUnderstood { header });
     }
 
@@ -515,10 +519,13 @@ impl Beacon {
         self.step_all([input]);
     }
 
+    /// Feeds `inputs` to the controller, and carries out its actions. Guardians learn of changed leases before any
+    /// datagram is sent.
     fn step_all(&mut self, inputs: impl IntoIterator<Item = Input>) {
         let mut actions = core::mem::take(&mut self.actions);
         (self.controller).handle_all(clock::now(), inputs, &mut actions);
-        // A guest's machine must know what came before an activation when it learns of the activation.
+        // First pass: record how the Primary has changed. A guest's supervisor must know that by the time it learns of
+        // the activation (this node's promotion).
         for action in &actions {
             match action {
                 Action::Event(ControllerEvent::ViewChanged { resource, view }) => {
@@ -538,13 +545,13 @@ impl Beacon {
             }
         }
         self.tell_guardians();
-        if actions.iter().any(is_told) {
-            self.renew_concerned();
+        if actions.iter().any(wakes_board_readers) {
+            self.mark_concerned_stale();
         }
         for action in actions.drain(..) {
             self.perform(action);
         }
-        // An arbitrator would keep that room for each of hundreds of clusters.
+        // Reuse the buffer only on a data node. An arbitrator would keep one for each of hundreds of clusters.
         if self.handles.daemon.node().is_data() {
             self.actions = actions;
         }
@@ -561,6 +568,8 @@ impl Beacon {
             let all = resources.guards().into_iter();
             let unwatched = self.handles.isolation.unwatched();
             let leases = all.filter_map(|(it, guards)| {
+                // `NEVER` means that the warden need not watch this lease: no guest depends on it, or a drill lets it
+                // lapse on purpose.
                 match guards.is_released() || Some(it) == unwatched {
                     true => Some((it, Instant::NEVER)),
                     false => Some((it, self.controller.serves_until(it)?)),
@@ -571,7 +580,7 @@ impl Beacon {
     }
 
     /// Has the board get new snapshots of the resources that the newest input concerned.
-    fn renew_concerned(&mut self) {
+    fn mark_concerned_stale(&mut self) {
         self.stale.extend(self.controller.concerned());
     }
 
@@ -623,6 +632,7 @@ impl Beacon {
         }
     }
 
+    /// Updates the failover metrics. `Sealed` marks the start of a takeover, and `Activated` its end.
     fn count(&self, event: &ControllerEvent) {
         let now = clock::now();
         let engines = &self.handles.shards.engines;
@@ -659,7 +669,8 @@ impl Beacon {
         let handles = &self.handles;
         handles.publisher.publish(|step| {
             handles.fences.note_predecessor(step, resource, predecessor);
-            // After a lossy view a running guest may rely on writes that are lost, so it is restarted (R17).
+            // After a view that may have lost acknowledged writes, a running guest may rely on them, so it is restarted
+            // (R17).
             if step.record_activation(
                 resource,
                 view.number,
@@ -689,7 +700,7 @@ impl Beacon {
 
     /// Tells the shard on which paths the peer's beacons no longer arrive, since the data link uses one of the same
     /// paths.
-    fn tell_of_paths(&self, seen: &NodeSnapshot) {
+    fn publish_silent_paths(&self, seen: &NodeSnapshot) {
         let node = self.handles.daemon.node();
         let Some(shard) = self.handles.shards.get().filter(|_| node.is_data()) else {
             return;
@@ -741,7 +752,8 @@ impl Beacon {
             true => self.handles.daemon.resources().among(stale),
             false => {
                 self.published = Some(now);
-                // A guardian that was stopped waits for this before it kills its guest.
+                // Repeat the lease ends. A guardian that was itself stopped for a while waits for such a message before
+                // it kills its guest.
                 for (_, guards) in self.handles.daemon.resources().guards() {
                     guards.repeat();
                 }
@@ -750,7 +762,7 @@ impl Beacon {
             }
         };
         let node = self.controller.node_snapshot(now);
-        self.tell_of_paths(&node);
+        self.publish_silent_paths(&node);
         let paths = self.grade_paths(now);
         let resources: Vec<_> = due
             .into_iter()
@@ -784,14 +796,15 @@ impl Beacon {
             let (life, at) = self.peer_life?;
             self.handles.fences.note_heard(step, life, at)
         });
+        // The peer was believed to be fenced, but has been heard again.
         if let Some(witness) = refuted {
             note_alive(&self.handles.daemon, &self.handles.history, witness);
         }
     }
 }
 
-/// Whether somebody may look at the board because of this action.
-fn is_told(action: &Action) -> bool {
+/// Whether the action may make another thread read the board, which must then be current.
+fn wakes_board_readers(action: &Action) -> bool {
     matches!(action, Action::OrderDone { .. } | Action::Event(_))
 }
 

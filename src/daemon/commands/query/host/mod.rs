@@ -56,7 +56,7 @@ pub(crate) fn describe_host(daemon: &Daemon, reporter: &Reporter) -> Outcome {
     }
     let unflushed = disks
         .iter()
-        .filter(|disk| is_unflushed(Path::new(SYS), disk));
+        .filter(|disk| has_unflushed_cache(Path::new(SYS), disk));
     let definitions = next_definitions(daemon);
     Ok(Reply::Host(Box::new(HostReport {
         schema: HOST_SCHEMA.to_owned(),
@@ -122,18 +122,19 @@ fn thin_disks(daemon: &Daemon) -> Vec<String> {
     if !daemon.node().is_data() || daemon.resync().checksum_first {
         return Vec::new();
     }
-    let is_crowded = |disk: &&PathBuf| {
+    let may_fill_pool = |disk: &&PathBuf| {
         let found = fs::metadata(disk).ok();
         let device = found.filter(|it| it.file_type().is_block_device());
-        // A volume that can free chunks gets no zeroes where it reads as zeroes already.
+        // Only a thin volume that cannot unmap is at risk: a resync allocates none of the zero ranges of the others.
         device.map(|it| it.rdev()).is_some_and(|it| {
-            is_in_crowded_pool(&place_of(it)) && unmapping::of_device(it) == Unmapping::Nothing
+            is_in_overcommitted_pool(&place_of(it))
+                && unmapping::of_device(it) == Unmapping::Nothing
         })
     };
     let resources = daemon.resources().all();
     let volumes = resources.iter().flat_map(|it| &it.volumes);
     let disks = volumes.map(|it| &it.replica(daemon.node()).disk);
-    let crowded = disks.filter(is_crowded);
+    let crowded = disks.filter(may_fill_pool);
     crowded.map(|it| it.display().to_string()).collect()
 }
 
@@ -155,7 +156,8 @@ fn lvm_findings(daemon: &Daemon) -> Vec<ErrorReport> {
     findings.collect()
 }
 
-/// The guests' definitions by name. The board has a running guest as it runs, and learns of an edit only within a minute.
+/// The libvirt XML with which each guest would start next, by domain name. It is read from libvirt, because the board
+/// describes a running guest as it was started, and sees an edit only within a minute.
 fn next_definitions(daemon: &Daemon) -> BTreeMap<String, String> {
     let resources = daemon.resources().all();
     let domains = resources.iter().filter_map(|it| libvirt_domain(it));
@@ -224,7 +226,7 @@ fn cards(sys: &Path) -> Vec<String> {
 }
 
 /// Whether the disk says that it has a write cache, and the kernel does not flush it.
-fn is_unflushed(sys: &Path, disk: &str) -> bool {
+fn has_unflushed_cache(sys: &Path, disk: &str) -> bool {
     let place = sys.join("block").join(disk);
     let kernel = read_trimmed(place.join("queue/write_cache"));
     kernel.as_deref() == Some("write through") && driver_has_cache(&place)
@@ -232,7 +234,7 @@ fn is_unflushed(sys: &Path, disk: &str) -> bool {
 
 /// Whether the device described at `place` is a volume in a thin pool of LVM that has less room than all its volumes
 /// need together.
-fn is_in_crowded_pool(place: &Path) -> bool {
+fn is_in_overcommitted_pool(place: &Path) -> bool {
     let listed = |list: PathBuf| {
         let entries = fs::read_dir(list).into_iter().flatten().flatten();
         entries.map(|it| it.path())
@@ -271,13 +273,13 @@ mod tests {
                 fs::create_dir_all(&scsi).unwrap();
                 fs::write(scsi.join("cache_type"), format!("{own}\n")).unwrap();
             }
-            is_unflushed(&sys, name)
+            has_unflushed_cache(&sys, name)
         };
         assert!(!disk("sda", "write back", Some("write back")));
         assert!(disk("sdb", "write through", Some("write back")));
         assert!(!disk("sdc", "write through", Some("write through")));
         assert!(!disk("nvme0n1", "write through", None));
-        assert!(!is_unflushed(&sys, "absent"));
+        assert!(!has_unflushed_cache(&sys, "absent"));
     }
 
     #[test]
@@ -294,15 +296,15 @@ mod tests {
         device("dm-4/slaves/dm-2", "p0-tpool", 1000);
         device("dm-4/slaves/dm-2/holders/dm-3", "p0-pool", 1000);
         device("dm-4/slaves/dm-2/holders/dm-4", "web", 600);
-        assert!(!is_in_crowded_pool(&volume));
+        assert!(!is_in_overcommitted_pool(&volume));
         device("dm-4/slaves/dm-2/holders/dm-5", "db", 400);
-        assert!(!is_in_crowded_pool(&volume), "everything fits");
+        assert!(!is_in_overcommitted_pool(&volume), "everything fits");
         device("dm-4/slaves/dm-2/holders/dm-6", "log", 1);
-        assert!(is_in_crowded_pool(&volume));
+        assert!(is_in_overcommitted_pool(&volume));
         // Below a thick volume is a disk.
         device("dm-4/slaves/dm-2", "p0", 1000);
-        assert!(!is_in_crowded_pool(&volume));
-        assert!(!is_in_crowded_pool(&sys.join("absent")));
+        assert!(!is_in_overcommitted_pool(&volume));
+        assert!(!is_in_overcommitted_pool(&sys.join("absent")));
     }
 
     /// docs/concepts.md names these two seconds for two votes.

@@ -7,6 +7,9 @@
 //!
 //! Invariant: a running workload is stopped only on answers that the peer has given for this move. Somebody may have
 //! undefined the domain there since its last periodic check.
+//!
+//! A hold-down is the time for which the peer must have been healthy before a resource fails back. Both nodes ping the
+//! same addresses, and the results (`Seen`) show which has the better network.
 
 mod failback;
 mod refusal;
@@ -41,8 +44,9 @@ pub(crate) struct Destination<'a> {
     /// Whether the peer was seen out of standby during this command. A standby that begins later refuses the move,
     /// whereas the operator knew of an earlier one.
     was_in_service: bool,
-    /// `None` until it was asked.
+    /// The answer of the peer's hook `pre-promote`. `None` until it was asked.
     hook: Option<Result<(), RpcError>>,
+    /// The peer's assessment of whether it can run the workload. `None` until it was asked.
     readiness: Option<Result<ReadinessReport, RpcError>>,
 }
 
@@ -66,7 +70,8 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Whether a move is worth preparing, by a status that may serve many resources.
+    /// Whether the move is worth preparing, judged by a peer status that the caller has fetched once for many
+    /// resources.
     pub(crate) fn is_candidate(&self, view: &PeerView) -> bool {
         self.decide(Load::Volume, view).is_ok()
     }
@@ -82,7 +87,8 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Refuses by a fresh status, and by the answers so far. Questions that were not asked yet do not count.
+    /// Fetches the peer's status, and refuses if it or an earlier answer rules the move out. The hook and the readiness
+    /// count only once [`Self::confirm`] has asked for them.
     pub(crate) fn check(&mut self, load: Load) -> Result<(), ErrorReport> {
         if self.resource.guest.is_none()
             && matches!(self.reason, Reason::Move | Reason::Drain)
@@ -110,7 +116,7 @@ impl<'a> Destination<'a> {
                 // The peer's last probe may be older than a `virsh define`. The question causes another.
                 Err(Objection::Unmet(Requirement::CanStart))
                     if has_memory && next_probe.pause().is_ok() => {}
-                // Its daemon has just started.
+                // The peer's daemon has just started, and has not probed its hypervisor yet.
                 Err(Objection::Unknown(Requirement::CanStart)) if first_probe.pause().is_ok() => {}
                 Err(objection) => return Err(refusal::report(self, objection, load, &view)),
             }
@@ -155,6 +161,7 @@ impl<'a> Destination<'a> {
         self.mover.peers.view(Some(&self.resource.name))
     }
 
+    /// Combines the peer's status with the answers so far, and returns the first requirement that is unmet or unknown.
     fn decide(&self, load: Load, view: &PeerView) -> Result<(), Objection> {
         let mut facts = self.facts_of_status(view);
         let agrees = match &self.hook {
@@ -177,6 +184,7 @@ impl<'a> Destination<'a> {
         may_receive(self.reason, load, &facts)
     }
 
+    /// The requirements that the peer's status answers. All stay unknown if the peer is silent.
     fn facts_of_status(&self, view: &PeerView) -> PeerFacts {
         use Requirement as R;
 
@@ -220,6 +228,7 @@ impl<'a> Destination<'a> {
         facts
     }
 
+    /// Why the peer would not accept a failback, such as a different preference or policy there. `None` if it would.
     fn declines_failback(&self, view: &PeerView) -> Option<Away> {
         let daemon = &self.mover.daemon;
         let Some(shown) = view.resource(&self.resource.name) else {
@@ -237,7 +246,7 @@ impl<'a> Destination<'a> {
         self.readiness.as_ref()?.as_ref().ok()
     }
 
-    /// Those of the peer's assessment, or else those of the last periodic check.
+    /// What prevents a live migration, by the peer's fresh assessment or else by the last periodic check.
     fn migration_blockers(&self) -> Vec<Problem> {
         let fresh = self
             .assessment()

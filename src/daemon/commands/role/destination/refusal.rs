@@ -14,6 +14,7 @@ use twinblk_host::config::GuestConfig;
 use twinblk_host::rpc::RpcError;
 use twinblk_policy::reception::{Load, Objection, Reason, Requirement};
 
+/// The error for `objection`. `load` says what was to move: only the volume, a workload that restarts, or a live guest.
 pub(super) fn report(
     destination: &Destination<'_>,
     objection: Objection,
@@ -25,13 +26,13 @@ pub(super) fn report(
     let (daemon, name) = (&destination.mover.daemon, &destination.resource.name);
     let (here, there) = (daemon.name(), daemon.peer_name());
     let stays = format!("{name} stays on {here}");
-    let regardless = step_to_move_regardless(daemon, name);
-    let unanswered = |id: Code, why: String, error: Option<&RpcError>| {
+    let override_step = step_to_move_regardless(daemon, name);
+    let no_answer_error = |id: Code, why: String, error: Option<&RpcError>| {
         let cause = error.map_or_else(String::new, |error| format!(" ({error})"));
         id.error(&stays, why + &cause)
             .next(format!("check {there}, then run the command again"))
     };
-    let drained = |how: &str| {
+    let standby_error = |how: &str| {
         Code::NotDrained
             .error(&stays, format!("{there} {how}"))
             .next(format!(
@@ -51,11 +52,11 @@ pub(super) fn report(
     match (objection, &destination.resource.guest) {
         (Unknown(Requirement::Answers), _) => {
             let why = format!("{there} does not answer");
-            unanswered(Code::PeerCannotFollow, why, view.status().err())
+            no_answer_error(Code::PeerCannotFollow, why, view.status().err())
         }
         (Unknown(Requirement::HookAgrees), _) => {
             let why = format!("it is not known whether the hook pre-promote on {there} agrees");
-            unanswered(Code::PeerCannotFollow, why, hook_error)
+            no_answer_error(Code::PeerCannotFollow, why, hook_error)
         }
         (Unknown(Requirement::CanStart | Requirement::Ready), Some(guest)) => {
             let id = match load {
@@ -65,18 +66,21 @@ pub(super) fn report(
             let why = format!("it is not known whether {there} can run {}", guest.domain);
             let answer = destination.readiness.as_ref();
             let error = answer.and_then(|answer| answer.as_ref().err());
-            // The peer knows what is wrong with its libvirt, and its remedy restarts no guest.
+            // If libvirt has failed on the peer, pass on the peer's own advice first: it does not require restarting a
+            // guest.
             let theirs = error.filter(|error| error.is(Code::LibvirtFailed));
             let remedies = theirs.iter().flat_map(|error| &error.report().next);
-            unanswered(id, why, error).steps(remedies).next(regardless)
+            no_answer_error(id, why, error)
+                .steps(remedies)
+                .next(override_step)
         }
         (Unmet(Requirement::NotDrainedMeanwhile), _) => {
-            drained("was drained while this command was waiting")
+            standby_error("was drained while this command was waiting")
         }
         (Unmet(Requirement::InService), _)
             if matches!(destination.reason, Reason::Drain | Reason::Evacuation) =>
         {
-            drained("is in standby, or shuts down, too")
+            standby_error("is in standby, or shuts down, too")
         }
         (Unmet(requirement @ (Requirement::Configured | Requirement::CanStart)), Some(guest)) => {
             let theirs = view
@@ -93,7 +97,7 @@ pub(super) fn report(
                 what,
                 obstacles.unwrap_or_default(),
             )
-            .next(regardless)
+            .next(override_step)
         }
         (Unmet(Requirement::CanMigrate), Some(GuestConfig { domain, .. })) => {
             let blockers = destination.migration_blockers();
@@ -109,7 +113,8 @@ pub(super) fn report(
     }
 }
 
-/// `theirs`: the peer's status of the workload, unless its configuration lacks that.
+/// The error for a workload that the peer cannot start. `theirs` is the peer's status of that workload, or `None` if
+/// the peer's configuration lacks it. `here` and `there` are the node names.
 fn cannot_start(
     name: &str,
     guest: &GuestConfig,
@@ -132,6 +137,7 @@ fn cannot_start(
         return report(why.unwrap_or("its log says why")).next(format!("fix that on {there}"));
     }
     let why = why.unwrap_or("libvirt there does not know it, or does not answer");
+    // `step_to_room` is the advice for a peer that lacks only free memory.
     let report = if let Some(step) = theirs.step_to_room(there) {
         report(why).next(step)
     } else if let Some(qemu) = &guest.qemu {

@@ -46,12 +46,15 @@ pub(crate) struct GuestRiskMonitor {
 /// What is known of a guest's disks on one resource. It holds until a client comes or goes, so libvirt is rarely asked.
 struct Disks {
     clients: Arc<[NbdClient]>,
+    /// The worst reaction of any of these disks to a lost connection.
     worst: OnDisconnect,
     is_safe_after_restart: bool,
-    /// Each connection is explained. That is not so while a disk is being plugged in or copied.
+    /// Whether a disk was found for each volume that the guest has open. That is not so while one is being plugged in
+    /// or copied, and the result is then not reused.
     is_complete: bool,
 }
 
+/// The resources on which `guest protect` or `guest release` is running.
 fn switching(board: &BoardState) -> impl Iterator<Item = &String> {
     let running = board
         .operations
@@ -79,6 +82,7 @@ impl GuestRiskMonitor {
         }
     }
 
+    /// How the guest's disks react to a lost connection. Reuses `known` while the resource's clients are the same.
     fn disks_of(
         &self,
         node: &Node,
@@ -108,6 +112,7 @@ impl GuestRiskMonitor {
             })
     }
 
+    /// Whether the guest would not fail over although the operator seems to expect that.
     fn is_unprotected(&self, node: &Node, guest: &RunningGuest, resource: &ResourceConfig) -> bool {
         let is_left_off = guest.management == Management::Managed
             && resource.guest.iter().any(|table| !table.start_on_failover);
@@ -136,6 +141,7 @@ impl GuestRiskMonitor {
         users.filter(|pid| shard::is_guest(*pid)).collect()
     }
 
+    /// Returns the risks of all guests, after giving a reconnect delay to those whose disks can take one.
     fn check(&mut self, node: &Node, switching: &[String]) -> Vec<Problem> {
         let daemon = &node.daemon;
         let (host, libvirt) = (daemon.name(), daemon.libvirt());
@@ -183,6 +189,8 @@ impl GuestRiskMonitor {
             self.disks.insert(key, disks);
         }
         for resource in daemon.resources().all() {
+            // Guests that use a mapped block device are not NBD clients themselves. The flag `true` below selects the
+            // wording for them.
             let guests = self
                 .on_devices(node, &resource)
                 .into_iter()
@@ -198,6 +206,8 @@ impl GuestRiskMonitor {
         problems
     }
 
+    /// Lowers the problem to a note for a resource from before version 0.5.0, which could not declare its guest
+    /// unmanaged.
     fn downgrade_if_exempt(
         &self,
         guest: &RunningGuest,

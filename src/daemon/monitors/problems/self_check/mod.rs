@@ -45,7 +45,7 @@ const RECHECK_DELAY: Duration = Duration::from_millis(250);
 /// Where the kernel lists watchdogs.
 const WATCHDOGS: &str = "/sys/class/watchdog";
 
-/// All that shows of `ipmi_watchdog`, which is not listed there.
+/// The only trace of the driver `ipmi_watchdog`, which is not listed in [`WATCHDOGS`].
 const LEGACY_WATCHDOG: &str = "/dev/watchdog";
 
 /// Publishes what would go wrong at a restart.
@@ -82,13 +82,14 @@ impl Monitor for SelfCheck {
             found.retain(|it| again.contains(it));
         }
         self.publisher.set(|step| step.self_check(), found);
+        // Unsound replicas are those that something else writes to, or that a pending LVM merge will roll back.
         for resource in self.storage.take_unsound() {
             unsound::take_out(node, &resource);
         }
     }
 }
 
-/// Stops missing the file of a resource that `remove` has ended.
+/// Stops reporting a missing configuration file once its resource has been removed, or is configured again.
 fn forget_removed(daemon: &Daemon, quorum: &QuorumHandle) {
     for (id, _) in daemon.read(|board| board.without_file.clone()) {
         let has_ended = match quorum.ask(Question::Why(id)) {
@@ -102,14 +103,17 @@ fn forget_removed(daemon: &Daemon, quorum: &QuorumHandle) {
 }
 
 impl SelfCheck {
+    /// Runs all checks, and returns their problems. An arbitrator runs only those about the node itself.
     fn check(&mut self, node: &Node) -> Vec<Problem> {
         let mut of_node = self.next_start.check(&node.daemon);
         of_node.extend(caches::unflushed(&node.daemon));
         of_node.extend(self.storage.check(&node.daemon, &mut self.direct_writes));
-        of_node.extend(of_lost_records(&node.daemon));
+        of_node.extend(lost_record_problems(&node.daemon));
         if !node.daemon.node().is_data() {
             return of_node;
         }
+        // Direct writes are those that bypassed twinblk. Use the status of both nodes to find out whether their
+        // warnings can end.
         self.direct_writes.settle(|| {
             let of_peer = node.peers.view(None).status().ok().cloned();
             Vec::from_iter(of_peer.into_iter().chain([node.reporter.status(None)]))
@@ -136,16 +140,16 @@ impl SelfCheck {
             );
             Problem::new(Code::RestartUnsafe, what).steps([harm.next])
         }));
-        found.extend(of_watchdog(&node.daemon, &node.reporter));
+        found.extend(watchdog_problem(&node.daemon, &node.reporter));
         found.extend(apply::send::problems(&node.daemon));
-        found.extend(of_fence_hook(&node.daemon));
+        found.extend(fence_hook_problem(&node.daemon));
         found.extend(backup::problems(&node.daemon));
         found
     }
 }
 
 /// The resources whose verifies have unknown results, and the state files that were set aside.
-fn of_lost_records(daemon: &Daemon) -> Vec<Problem> {
+fn lost_record_problems(daemon: &Daemon) -> Vec<Problem> {
     let (node, mut problems) = (daemon.name(), Vec::new());
     for resource in daemon.resources().all() {
         if is_result_lost(&daemon.board, resource.id()) {
@@ -157,8 +161,8 @@ fn of_lost_records(daemon: &Daemon) -> Vec<Problem> {
     problems
 }
 
-/// After a takeover, guests would wait for a hook that never succeeds.
-fn of_fence_hook(daemon: &Daemon) -> Option<Problem> {
+/// Reports a hook `fence` that cannot run. After a takeover, guests would wait for it for ever.
+fn fence_hook_problem(daemon: &Daemon) -> Option<Problem> {
     let found = fence_hook_finding(daemon)?;
     let what = format!("{}: {}", found.what, found.why);
     Some(Problem::new(Code::HookUnusable, what).why("no guest would start there after a takeover"))
@@ -166,7 +170,7 @@ fn of_fence_hook(daemon: &Daemon) -> Option<Problem> {
 
 /// A watchdog that should be armed, but cannot be. With `"auto"` none is expected unless the host has one and the
 /// timing is long enough for it.
-fn of_watchdog(daemon: &Daemon, reporter: &Reporter) -> Option<Problem> {
+fn watchdog_problem(daemon: &Daemon, reporter: &Reporter) -> Option<Problem> {
     let quorum = &daemon.config().quorum;
     let is_required = quorum.watchdog == WatchdogMode::Required;
     let has_device = || {

@@ -1,4 +1,8 @@
 //! Checks whether the next start would succeed, on a data node and on an arbitrator alike.
+//!
+//! It reloads the configuration files when they change, and *rehearses* a start with them: it tries the steps of a
+//! start without keeping anything. It also checks the systemd unit, the host name, and the voter store, the file with
+//! this node's quorum votes. Each finding is a problem in `status`.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -22,7 +26,8 @@ use twinblk_host::voter_store::STORE_FILE;
 /// How often the files are read although none seems to have changed.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(300);
 
-/// How often a start is rehearsed while it would only take what the running daemon has.
+/// How often a start is rehearsed while it needs only the ports and devices that this daemon holds. Otherwise each
+/// check rehearses.
 const REHEARSAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What the last check has found.
@@ -34,12 +39,13 @@ pub(super) struct NextStart {
     loaded: Option<Loaded>,
 }
 
-/// What a start would make of the files.
+/// The configuration as a start would load it. `stamp` identifies the version of the files.
 struct Loaded {
     stamp: u64,
     /// When they are read again in any case.
     reload_at: Instant,
-    /// `None` if the daemon would refuse them, or has no use for them until then.
+    /// `None` if a start would refuse the files, or if an arbitrator has dropped the configuration to save memory until
+    /// the next rehearsal.
     config: Option<Box<Config>>,
     problems: Vec<Problem>,
     /// When they are rehearsed again.
@@ -64,6 +70,7 @@ impl NextStart {
         self.loaded.as_ref()?.config.as_deref()
     }
 
+    /// Returns the problems that the next start would have.
     pub(super) fn check(&mut self, daemon: &Daemon) -> Vec<Problem> {
         let (stamp, now) = (stamp(daemon), clock::now());
         let is_fresh = |it: &Loaded| it.stamp == stamp && now < it.reload_at;
@@ -72,17 +79,21 @@ impl NextStart {
         let mut found = loaded.problems.clone();
         if let Some(files) = loaded.config.as_ref().filter(|_| now >= loaded.rehearse_at) {
             let setbacks = rehearse_restart(daemon, files);
-            if setbacks.is_empty() && !needs_more(daemon, files) {
+            if setbacks.is_empty() && !needs_unheld_resources(daemon, files) {
                 loaded.rehearse_at = now.plus(REHEARSAL_INTERVAL);
             }
-            found.extend(setbacks.into_iter().map(|it| of_setback(daemon.name(), it)));
+            found.extend(
+                setbacks
+                    .into_iter()
+                    .map(|it| setback_problem(daemon.name(), it)),
+            );
         }
         // An arbitrator may have hundreds of clusters, and little memory.
         if !daemon.node().is_data() && loaded.rehearse_at > now {
             (loaded.config, loaded.reload_at) = (None, loaded.rehearse_at);
         }
         self.loaded = Some(loaded);
-        found.extend(self.of_store(daemon));
+        found.extend(self.store_problem(daemon));
         let (name, program) = (daemon.name(), daemon.program());
         found.extend(self.service.as_ref().and_then(|it| it.problem(name)));
         found.extend(
@@ -93,7 +104,8 @@ impl NextStart {
         found
     }
 
-    fn of_store(&self, daemon: &Daemon) -> Option<Problem> {
+    /// Reports a voter store whose path no longer leads to the file that this process has open.
+    fn store_problem(&self, daemon: &Daemon) -> Option<Problem> {
         let path = daemon.state_dir().join(STORE_FILE);
         if number_of(&path) == self.store {
             return None;
@@ -131,7 +143,7 @@ impl NextStart {
 
 /// Whether a start with `files` would need something that this process does not hold, so that another program can
 /// take it at any time.
-fn needs_more(daemon: &Daemon, files: &Config) -> bool {
+fn needs_unheld_resources(daemon: &Daemon, files: &Config) -> bool {
     let (running, node) = (daemon.config(), daemon.node());
     let addresses = |config: &Config| config.node(node).map(|it| it.written_addresses.clone());
     addresses(running) != addresses(files)
@@ -140,7 +152,7 @@ fn needs_more(daemon: &Daemon, files: &Config) -> bool {
         || running.quorum != files.quorum
 }
 
-fn of_setback(node: &str, setback: Setback) -> Problem {
+fn setback_problem(node: &str, setback: Setback) -> Problem {
     let what = match &setback {
         Setback::NoStart(_) => format!("the daemon of {node} would not start again"),
         Setback::Shortfall(_) => format!("after a restart {node} would {}", setback.consequence()),
@@ -174,14 +186,17 @@ fn stamp(daemon: &Daemon) -> u64 {
 
 fn load(daemon: &Daemon, stamp: u64, now: Instant) -> Loaded {
     let usable = match daemon.node().is_data() {
-        // As after a reboot, when no earlier text stands in for a file that has an error.
+        // Load as after a reboot, when the last valid version of a broken file is no longer available as a fallback.
         true => config::load_usable(daemon.config_dir(), Earlier::default()),
         false => config::load_cluster(daemon.config_dir()),
     };
     let (config, problems) = match usable {
-        Err(errors) => (None, of_errors(daemon, &errors).into_iter().collect()),
-        Ok(usable) => match of_names(daemon, &usable.checked.config) {
-            None => of_usable(daemon, usable),
+        Err(errors) => (
+            None,
+            config_error_problem(daemon, &errors).into_iter().collect(),
+        ),
+        Ok(usable) => match renamed_node_problem(daemon, &usable.checked.config) {
+            None => refused_file_problems(daemon, usable),
             Some(problem) => (None, vec![problem]),
         },
     };
@@ -196,7 +211,7 @@ fn load(daemon: &Daemon, stamp: u64, now: Instant) -> Loaded {
 
 /// Reports the resource files that have an error. Their resources stay in the configuration as they run, or each would
 /// be reported once more, as having no file.
-fn of_usable(daemon: &Daemon, usable: Usable) -> (Option<Config>, Vec<Problem>) {
+fn refused_file_problems(daemon: &Daemon, usable: Usable) -> (Option<Config>, Vec<Problem>) {
     let name = daemon.name();
     let reported = daemon.read(|board| board.unused_files.clone());
     let is_new = |file: &&RefusedFile| reported.iter().all(|it| it.file != file.path);
@@ -226,7 +241,7 @@ fn check_step(node: &str) -> String {
     format!("correct that; to see all errors, on {node}: twinadm check")
 }
 
-fn of_errors(daemon: &Daemon, errors: &[Diagnostic]) -> Option<Problem> {
+fn config_error_problem(daemon: &Daemon, errors: &[Diagnostic]) -> Option<Problem> {
     let error = errors.iter().find(|it| !it.id.is_warning())?;
     let place = error.place.as_ref();
     let place = place.map_or_else(String::new, |it| format!("{}:{}: ", it.path, it.line));
@@ -239,7 +254,7 @@ fn of_errors(daemon: &Daemon, errors: &[Diagnostic]) -> Option<Problem> {
 }
 
 /// Reports files in which this node or its cluster has another name, or the node another role.
-fn of_names(daemon: &Daemon, files: &Config) -> Option<Problem> {
+fn renamed_node_problem(daemon: &Daemon, files: &Config) -> Option<Problem> {
     let (name, cluster) = (daemon.name(), &daemon.config().cluster);
     let is_data = daemon.node().is_data();
     if files.cluster == *cluster
@@ -253,5 +268,5 @@ fn of_names(daemon: &Daemon, files: &Config) -> Option<Problem> {
     let why = format!("it has no {role} {name} in a cluster {cluster}");
     let cause = Code::UnknownNode.error("twinblk.toml does not describe this node", why);
     let cause = cause.next("restore the names of the node and the cluster");
-    Some(of_setback(name, Setback::NoStart(cause)))
+    Some(setback_problem(name, Setback::NoStart(cause)))
 }

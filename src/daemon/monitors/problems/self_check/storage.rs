@@ -1,6 +1,9 @@
 //! Reports storage that was made unsafe after its replica was attached, as by `lvchange -Zn` or a loop mount.
 //!
 //! LVM and ZFS may hang, so a thread asks them, and the other checks go on meanwhile.
+//!
+//! A replica is *unsound* if its content can change behind twinblk's back: through a *direct writer*, a guest or loop
+//! device that has the backing disk open, or through an LVM snapshot merge that is postponed to the next activation.
 
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
@@ -20,7 +23,8 @@ use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// `lvs` reads the label of every disk, so it does not run more often.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// How often it runs while some disk is meant to spin down, unless the storage changes or has a problem.
+/// How often `lvs` runs if a disk has probes switched off so that it can spin down, unless the storage changes or has a
+/// problem.
 const INTERVAL_UNPROBED: Duration = Duration::from_secs(24 * 3600);
 
 /// The storage that a node uses.
@@ -33,7 +37,8 @@ struct Storage {
     mapped: Vec<Mapped>,
 }
 
-/// Inspects the storage periodically, and whenever a disk is attached or detached.
+/// Inspects the storage periodically, and whenever a disk is attached or detached. `inspected` is the storage of the
+/// newest inspection, and `found` the problems of the last finished one.
 #[derive(Default)]
 pub(super) struct StorageCheck {
     inspected: Storage,
@@ -49,7 +54,7 @@ struct Findings {
     problems: Vec<Problem>,
     /// The resource that has a direct writer.
     written: Option<String>,
-    /// That one, and those with a postponed merge.
+    /// The resources with a direct writer or a postponed merge.
     unsound: Vec<String>,
 }
 
@@ -59,7 +64,7 @@ impl StorageCheck {
         std::mem::take(&mut self.unsound)
     }
 
-    /// The problems of the last inspection that has ended.
+    /// Starts an inspection if one is due, and returns the problems of the last one that has ended.
     pub(super) fn check(
         &mut self,
         daemon: &Daemon,
@@ -123,6 +128,7 @@ impl Storage {
         }
     }
 
+    /// Checks the state directory, each disk and each mapped device. May block. LVM is skipped unless `asks_lvm`.
     fn inspect(&self, asks_lvm: bool) -> Findings {
         let mut unsound = Vec::new();
         let mut inspection = Inspection::default();
@@ -158,7 +164,8 @@ impl Storage {
         }
     }
 
-    /// An attach refuses such a writer, but no lock keeps out one that comes later.
+    /// Reports a guest or loop device that has a backing disk open for writing. An attach refuses such a disk, but no
+    /// lock keeps out a writer that comes later.
     fn direct_writer(&self) -> Option<Problem> {
         let paths = Vec::from_iter(self.disks.iter().map(|(_, disk)| disk.clone()));
         let (path, writer) = (!paths.is_empty()).then(|| guest_or_loop(&paths))??;
