@@ -1,5 +1,5 @@
-//! `events2`, as in DRBD: the status as a stream. Events are the differences between two snapshots, so that a client that
-//! applies all of them always arrives at what `status` says.
+//! `events2`, as in DRBD: the status as a stream. Events are the differences between two snapshots, so that a client
+//! that applies all of them always arrives at what `status` says.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,8 @@
 //!
 //! Block replication does not cover these files, but the peer needs them to start the guest after a failover. So the
 //! Primary sends them separately ([`GuestStateStep`]). A host keeps the states that were replaced, and an operator can
-//! list, restore or reset them ([`GenerationStep`]); a restore or reset begins a new *generation* of the state. [`GuestPart`] is one host's share of renaming or deleting a guest.
+//! list, restore or reset them ([`GenerationStep`]); a restore or reset begins a new *generation* of the state.
+//! [`GuestPart`] is one host's share of renaming or deleting a guest.
 //!
 //! For each request, `access` says who may send it, and `work_time` how long the daemon may need, from which the caller
 //! derives its timeout. It is a sum of named timeouts such as `Peer` and `Disk`, one for each step of the work.

@@ -27,8 +27,8 @@ pub struct PartOrder {
     /// The node that serves the resource already, and whose data are copied to this disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<String>,
-    /// What the node remembers under that name, configured or not. Its daemon fills this in, and ignores what was
-    /// sent.
+    /// The newest view that the node remembers under this resource name, even if no such resource is configured. The
+    /// receiving daemon fills this in, and ignores the value that was sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remembered: Option<RememberedView>,
     /// The thin pool for the new disk of the node that carries it out, in the volume group of that disk.
@@ -98,11 +98,11 @@ pub struct NodePath {
 pub enum PartStep {
     /// Check whether it can be done, and change nothing.
     Look,
-    /// Write the resource's file and nothing else. From then on no order that contradicts it gets further.
+    /// Write only the resource's configuration file. From then on, the node refuses any order that contradicts it.
     Claim,
     /// Create what is missing, and bring the resource up.
     Make,
-    /// Once the resource is served: remove the marks of its volumes as new.
+    /// Once the resource is served: remove the markers that identify its disks as newly created.
     Finish,
 }
 

@@ -49,6 +49,7 @@ pub enum ReadinessStep {
 }
 
 impl ReadinessStep {
+    /// How long the daemon may need, as a sum of named timeouts. The caller derives its own timeout from it.
     pub(crate) fn work_time(&self) -> Duration {
         match self {
             Self::Fingerprints { .. } => Brief.get(),
@@ -70,7 +71,7 @@ pub struct ReadinessReport {
     pub warnings: Vec<Problem>,
     /// What the host could do about them, as the steps of a plan.
     pub remedies: Vec<String>,
-    /// Whether an obstacle would remain after those.
+    /// Whether an obstacle would remain after all `remedies`.
     pub needs_operator: bool,
     /// The unreplicated disks and directories that keep the guest on one host.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -100,7 +101,7 @@ pub struct HostProfile {
     pub migration_host: String,
     /// The major and minor version of its libvirt.
     pub libvirt_version: Option<(u32, u32)>,
-    /// The same of its QEMU.
+    /// The major and minor version of its QEMU.
     pub qemu_version: Option<(u32, u32)>,
     /// The security drivers of its libvirt.
     pub security_models: Vec<String>,

@@ -1,4 +1,7 @@
 //! The answers of a daemon.
+//!
+//! A daemon answers each request ([`Verb`]) with lines of JSON, one [`Reply`] on each. `adjust` is the command that
+//! puts edited configuration files into force. A *view* is the cluster's agreed record of a resource.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -17,21 +20,21 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "reply", rename_all = "kebab-case")]
 pub enum Reply {
-    /// The order is carried out, or there was nothing to do.
+    /// The request was carried out, or there was nothing to do.
     Done {
         /// `false` if it was so already.
         changed: bool,
         /// For a person, without a full stop: "vm-web is up", "already up".
         message: String,
     },
-    /// It was not done.
+    /// The request was refused or has failed.
     Error(ErrorReport),
     /// What is being waited for.
     Progress {
         /// For a person, without a full stop.
         message: String,
     },
-    /// The snapshot.
+    /// The answer to `status`.
     Status(Box<Status>),
     /// One event of `events2`; final only for `now`, after [`Event::end_of_snapshot`].
     Event(Event),
@@ -162,7 +165,7 @@ pub enum ChangeEffect {
     WaitsForReplaceDisk,
     /// It takes effect at the next start of the daemon.
     WaitsForRestart,
-    /// It applies to metadata created from now on; an existing volume is resized by order.
+    /// It applies to metadata created from now on. An existing volume changes only through `twinadm resize`.
     ForNewMetadata,
     /// It applies to metadata created from now on. Existing replicas cannot change: where each of their volumes
     /// starts is fixed.
@@ -276,7 +279,7 @@ pub struct NewDisk {
     pub disk: String,
     /// What is recognised on it, in words.
     pub content: Option<String>,
-    /// Checksum of some places of the disk: two disks with the same one seem to hold the same.
+    /// Checksum of a few sampled blocks. Two disks with the same checksum probably hold the same data.
     pub likeness: Option<u32>,
     /// Whether it still has only zeroes, if its metadata say that it had.
     pub still_zeroes: Option<bool>,

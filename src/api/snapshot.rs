@@ -20,8 +20,8 @@ pub fn is_snapshot_name(name: &str) -> bool {
         && (name.bytes()).all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it))
 }
 
-/// The id of a resource's `number`th snapshot. Older versions keep no other field for the number, and pass an id on as
-/// it is.
+/// The id of a resource's `number`th snapshot. The number is embedded in the id, because older versions pass an id on
+/// unchanged but would drop a separate field.
 pub fn snapshot_id(number: u32, random: u128) -> String {
     format!("{number:08x}{random:032x}")
 }
@@ -44,7 +44,8 @@ pub enum SnapshotStep {
     Show,
     /// To the Primary: take a snapshot.
     Create(NewSnapshot),
-    /// From the Primary: check that this node can take it, and record it as incomplete.
+    /// From the Primary: check that this node can take the snapshot, and record it as incomplete. The number is
+    /// [`NewSnapshot::room`], here and in `Take`.
     Prepare(SnapshotInfo, Option<u64>),
     /// From the Primary, while writes are suspended: take it.
     Take(SnapshotInfo, Option<u64>),
@@ -87,7 +88,7 @@ impl SnapshotStep {
             | Self::Remove { .. }
             | Self::Show
             | Self::Take(..) => Access::Configure,
-            // The peer reserves nothing with it, but learns where the command must run.
+            // The peer may send this, too. It gets no reservation, only the answer where the command must run.
             Self::Reserve => Access::Configure,
             Self::Begin { .. } | Self::End | Self::RestoreGuest { .. } | Self::Sync => {
                 Access::Local
@@ -95,6 +96,7 @@ impl SnapshotStep {
         }
     }
 
+    /// How long the daemon may need, as a sum of named timeouts. The caller derives its own timeout from it.
     pub(crate) fn work_time(&self) -> Duration {
         match self {
             Self::Follow => Peer.get(),
@@ -318,7 +320,8 @@ pub struct StorageOrder {
     pub snapshots: Vec<SnapshotInfo>,
     /// See [`NewSnapshot::room`].
     pub room: Option<u64>,
-    /// A directory to lock while anything is changed, so that a removal waits for an LVM that was given up.
+    /// A directory to lock during each change, so that a removal waits for an LVM command that has timed out but still
+    /// runs.
     pub lock: String,
 }
 

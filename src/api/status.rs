@@ -377,8 +377,8 @@ pub struct GuestStatus {
     /// For a guest that writes past its volume: which disk is which file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unmirrored_disk: Option<String>,
-    /// How this node freezes the guest if it loses its lease: `cgroup2`, `cgroup1`, or `signal` for SIGSTOP alone. `None`
-    /// unless the guest runs here.
+    /// How this node freezes the guest if it loses its lease: `cgroup2`, `cgroup1`, or `signal` for SIGSTOP alone.
+    /// `None` unless the guest runs here.
     pub freezer: Option<String>,
     /// Id of the guest's process. `None` unless it has one on this node.
     pub pid: Option<i32>,
@@ -744,7 +744,7 @@ impl ResyncStatus {
         held.is_some_and(|why| why.starts_with("paused:waiting"))
     }
 
-    /// The word for why it stands still, such as `paused`. A throttled resync does not.
+    /// The word for why the resync stands still, such as `paused`. `None` if it runs, even if throttled.
     pub fn standstill(&self) -> Option<&str> {
         let held = self.held.as_deref().filter(|why| !is_throttled(why))?;
         held.split([':', ' ']).next()
@@ -778,7 +778,7 @@ impl ResourceStatus {
     /// The first volume that is in the configuration, and waits for `volume add`.
     pub fn waiting_volume(&self) -> Option<u16> {
         let find = |disk| self.volumes.iter().find(|it| it.disk == Some(disk));
-        // The volumes of a replica attach together.
+        // The volumes of a replica attach together, so one that is Attaching beside an UpToDate one has not been added.
         let waiting = find(DiskState::UpToDate).and(find(DiskState::Attaching));
         waiting.map(|it| it.volume)
     }

@@ -226,20 +226,22 @@ impl TaskRequest {
             Self::List | Self::Refresh | Self::Background(BackgroundRequest::List { .. }) => {
                 Access::Read
             }
-            // Only `twinadm` can parse a command line, so the worker limits those of the arbitrator further.
+            // Only `twinadm` can parse a command line. So the process that runs a background command applies the
+            // further limits for requests from the arbitrator.
             Self::Background(
                 BackgroundRequest::Start(_)
                 | BackgroundRequest::Query { .. }
                 | BackgroundRequest::Log { .. }
                 | BackgroundRequest::Cancel { .. },
             ) => Access::Operate,
-            // Half-written volumes are served again afterwards.
+            // Abandoning a task releases its half-written volumes to guests, which amounts to accepting data loss.
             Self::Abandon { .. } => Access::Discard,
             Self::Probe { .. } => Access::Configure,
             Self::Begin { .. } | Self::Update { .. } => Access::Local,
         }
     }
 
+    /// How long the daemon may need, as a sum of named timeouts. The caller derives its own timeout from it.
     pub(crate) fn work_time(&self) -> Duration {
         match self {
             Self::List | Self::Background(BackgroundRequest::List { with_peer: false }) => AT_ONCE,
@@ -425,7 +427,7 @@ impl TaskRecord {
         !self.incomplete.is_empty() || !self.undo.is_empty()
     }
 
-    /// Whether it is more than history.
+    /// Whether it still runs, or waits to be resumed or cleaned up.
     pub fn is_unfinished(&self) -> bool {
         self.is_running() || self.is_interrupted() || self.needs_recovery()
     }

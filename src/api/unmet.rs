@@ -20,17 +20,17 @@ pub enum PairWork {
 pub enum Unmet<'a> {
     /// The resource is down.
     NotUp,
-    /// The command names this node as the peer.
+    /// The command names this node as the peer, but it is not.
     NoSuchPeer(&'a str),
-    /// The command names this volume.
+    /// The command names this volume, which is not configured.
     NoSuchVolume(u16),
     /// No Primary is known.
     NoPrimary(PairWork),
     /// The Primary has no connection.
     Disconnected(PairWork),
-    /// The replicas do not mirror; with the Primary's disk and its peer's.
+    /// Not both replicas are up to date. The states are those of the Primary's disk and of its peer's.
     NotInSync(PairWork, [DiskState; 2]),
-    /// A repair would overwrite the copy of this node, which is to be kept.
+    /// A repair would overwrite the copy of the named node, which the operator asked to keep.
     OverwritesKept(&'a str),
     /// The Primary's replica would be invalidated.
     InvalidatesPrimary,
@@ -108,7 +108,7 @@ impl Unmet<'_> {
         }
     }
 
-    /// What meets the precondition.
+    /// The steps by which an operator can meet the precondition.
     pub fn advice(self, name: &str, peer: &str) -> Vec<String> {
         match self {
             Self::NotUp => vec![format!("twinadm up {name}")],

@@ -88,7 +88,7 @@ verbs! {
     /// The snapshot of one resource or of all; answered by [`Reply::Status`].
     Status { resource: Option<String> } => access Read, time AT_ONCE, about resource;
 
-    // It waits for other commands, for the disk, and for the voters.
+    // The time of `Up` covers waits for other commands, for the disk, and for the voters.
     /// Attach, connect and export the resource. Also ends a hold by an operator.
     Up { resource: String } => access Operate, time Change + Change + Peer, about resource, history "up";
 
@@ -268,7 +268,7 @@ verbs! {
     /// Tell the resource's guest on this node the present size of a volume.
     RefreshGuest { resource: String, volume: u16 } => access Operate, time Storage + Change, about resource;
 
-    /// Remove a volume of a resource: the last one, or one with a tombstone in the files. Its disks keep their data.
+    /// Remove a volume of a resource: the last one, or one that the files mark as removed. Its disks keep their data.
     VolumeDel { resource: String, volume: u16 }
         => access Configure, time Storage + Change, about resource, history format!("volume del {volume}");
 
@@ -317,7 +317,7 @@ allows_overwrite: bool,
         force: bool,
     } => access Configure, time (Self::FetchFiles.work_time() + Peer) * 4, about resource;
 
-    // The arbitrator fetches `twinblk.toml` with it, and the answer has no other file then.
+    // `Operate` suffices, so that the arbitrator may ask. Its answer contains only `twinblk.toml`.
     /// Sent by another daemon: describe the configuration files; answered by [`Reply::Files`].
     ListFiles => access Operate, time Thread;
 
@@ -430,7 +430,7 @@ allows_overwrite: bool,
         force: bool,
     } => access Daemon, time Self::FetchFiles.work_time(), about resource;
 
-    /// Ends the warning about a lossy view, and its hold on failback.
+    /// Accept that acknowledged writes may be lost: ends the warning about that, and allows failback again.
     AcceptLoss { resource: String } => access Discard, time Peer + Peer + Disk, about resource;
 
     /// A node's part in `node replace`.
@@ -476,7 +476,8 @@ allows_overwrite: bool,
     /// List or change the records of operations.
     Operation { request: TaskRequest } => access request.access(), time request.work_time();
 
-    /// Confirm that `count` forwarded clients of `resource` have finished their handshakes.
+    /// Confirm that `count` forwarded clients of `resource` have finished their handshakes. A *forwarded* client is
+/// one whose NBD connection the Secondary relays to the Primary.
     CheckForwarded { resource: String, count: usize } => access Read, time AT_ONCE, about resource;
 
     /// Between daemons: pause the forwarded guests of `resources` that need it, until this connection ends.

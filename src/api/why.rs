@@ -76,7 +76,7 @@ pub struct WhyReport {
     pub peer: Option<PeerReport>,
     /// What would be lost if the node were made Primary by force now, in words.
     pub force_loses: String,
-    /// How many bytes of that are known; more than these may be lost.
+    /// The known part of `force_loses` in bytes; more may be lost.
     pub force_loses_bytes: Option<u64>,
     /// How the resource stands to its preferred node; `None` without one.
     pub placement: Option<PlacementStatus>,
@@ -151,9 +151,9 @@ pub struct LeaseReport {
 /// The grant that a node has given to its peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GrantReport {
-    /// How long the peer may still rely on this node not to take over; `None` if it may not.
+    /// How long this node has still promised its peer not to take over; `None` if there is no such promise.
     pub remaining_seconds: Option<f64>,
-    /// Whether it may have been given before the daemon started.
+    /// Whether the grant is only assumed, because the daemon has just started and may have given one before.
     pub boot_wait: bool,
     /// Views up to this one are refused.
     pub seal: u64,

@@ -642,8 +642,8 @@ impl MessageHeader {
 
 impl Pending {
     /// Leaves a read or write to a worker if `errno` only refuses its NOWAIT; returns whether it did. The block layer
-    /// refuses before the disk sees the request, so no failed write is repeated, which could hide its error. The same error from a
-    /// worker is the disk's own.
+    /// refuses before the disk sees the request, so no failed write is repeated, which could hide its error. The same
+    /// error from a worker is the disk's own.
     fn reroute(&mut self, errno: Errno) -> bool {
         let Some(nowait) = self.op.nowait().filter(|_| !self.by_worker) else {
             return false;

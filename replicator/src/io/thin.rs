@@ -93,8 +93,8 @@ pub(super) fn device_number(word: &str) -> Option<u64> {
     Some(makedev(major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// Length in bytes of a pool's chunks, from its table: `thin-pool METADATA DATA CHUNK_SECTORS LOW_WATER COUNT FEATURE…`.
-/// `None` for other tables, and for a pool that does not zero new chunks or frees none.
+/// Length in bytes of a pool's chunks, from its table: `thin-pool METADATA DATA CHUNK_SECTORS LOW_WATER COUNT
+/// FEATURE…`. `None` for other tables, and for a pool that does not zero new chunks or frees none.
 fn chunk_len_of_pool(table: &str) -> Option<u64> {
     const SECTOR_LEN: u64 = 512;
     let words: Vec<&str> = table.split_whitespace().collect();

@@ -81,7 +81,7 @@ impl Zeroed {
     pub(super) fn end_survey(&mut self, holes: Option<&Holes>) {
         if let (Some(changed), Some(Holes(holes))) = (self.changed.take(), holes) {
             let mut holes = holes.clone();
-            changed.for_each_run(BitSet::ALL, |leading_run| holes.remove(leading_run));
+            changed.for_each_run(BitSet::ALL, |run| holes.remove(run));
             holes.clone().move_to(BitSet::ALL, &mut self.zero);
             holes.move_to(BitSet::ALL, &mut self.unmapped);
         }

@@ -45,8 +45,8 @@ impl MetaOptions {
         }
     }
 
-    /// The options that metadata with the options `found` are to have. A log of [`SLOTS_DEFAULT`] is not made elastic, so
-    /// that metadata stay as they are unless an administrator changes an option.
+    /// The options that metadata with the options `found` are to have. A log of [`SLOTS_DEFAULT`] is not made elastic,
+    /// so that metadata stay as they are unless an administrator changes an option.
     #[must_use]
     pub fn for_area_with(self, found: Self) -> Self {
         match (self.al_slots, found.al_slots) {

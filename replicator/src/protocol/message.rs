@@ -224,9 +224,11 @@ pub enum Message {
         /// Blocks of the request.
         range: BlockRange,
     },
-    /// Primary → Secondary: record durably "in sync from `view` on" (void unless the register
-    /// agrees, R19). To a Secondary that serves for a Primary without a replica of its own: that one
-    /// returns with `view`, so record that the marks are relative to it from now on.
+    /// Primary → Secondary, at the end of a resync: record durably "in sync from `view` on". The record is void unless
+    /// the voters commit that view (R19).
+    ///
+    /// If the resync went to the Primary's own disk, that replica rejoins with `view`. The Secondary then records that
+    /// its bitmap is relative to that replica from now on.
     PrepareAdd {
         /// The view that will name the receiver in `in_sync`.
         view: ViewNumber,

@@ -83,7 +83,8 @@ id!(
     SessionId(u64)
 );
 id!(
-    /// Identity of one I/O operation that the replication engine requested. Its completion carries the same id, exactly once.
+    /// Identity of one I/O operation that the replication engine requested. Its completion carries the same id, exactly
+    /// once.
     OpId(u64)
 );
 id!(

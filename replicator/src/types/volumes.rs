@@ -19,7 +19,8 @@ use super::units::{BlockCount, BlockIndex, BlockRange, ByteOffset};
 
 /// A volume's position among all that its row ever had. The engine, its I/O thread and the metadata use it.
 ///
-/// Of the volumes 0, 1 and 5, after 1 was removed, the last has the [`VolumeId`] 5, the place 2 and the [`DiskIndex`] 1.
+/// Of the volumes 0, 1 and 5, after 1 was removed, the last has the [`VolumeId`] 5, the place 2 and the [`DiskIndex`]
+/// 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VolumePlace(pub usize);
 
@@ -397,8 +398,8 @@ impl VolumeRow {
         ByteOffset(BlockCount(self.start(place).0).bytes().0)
     }
 
-    /// Blocks of the first segment of the volume at `place` if the row has `total` blocks; empty if the volume starts at
-    /// or beyond them.
+    /// Blocks of the first segment of the volume at `place` if the row has `total` blocks; empty if the volume starts
+    /// at or beyond them.
     ///
     /// # Panics
     /// If there is no such place.

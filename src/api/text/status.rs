@@ -62,7 +62,7 @@ fn push_problem(problem: &Problem, lines: &mut Vec<String>) {
 
 /// A resource on one line, without numbers that change all the time: there is one line for each real change.
 pub fn resource_line(resource: &ResourceStatus) -> String {
-    let mut words = vec![own_words(resource, Detail::default())];
+    let mut words = vec![local_state_words(resource, Detail::default())];
     // One that is down knows nothing of its peers.
     for peer in resource.peers.iter().filter(|_| resource.up) {
         words.push(format!("| {}", peer_words(peer, false)));
@@ -70,6 +70,7 @@ pub fn resource_line(resource: &ResourceStatus) -> String {
     words.join(" ")
 }
 
+/// The first line: the cluster's name, its quorum and any unusual modes.
 fn header(status: &Status) -> String {
     let ClusterStatus {
         name,
@@ -136,7 +137,7 @@ fn problems_word(status: &Status) -> String {
 }
 
 fn push_resource(resource: &ResourceStatus, detail: Detail, lines: &mut Vec<String>) {
-    lines.push(own_words(resource, detail));
+    lines.push(local_state_words(resource, detail));
     let mapped = resource.volumes.iter().filter_map(|it| it.mapped.as_ref());
     lines.extend(mapped.map(mapped_line));
     if resource.up {
@@ -161,7 +162,8 @@ fn push_resource(resource: &ResourceStatus, detail: Detail, lines: &mut Vec<Stri
     }
 }
 
-fn own_words(resource: &ResourceStatus, detail: Detail) -> String {
+/// The first line of a resource: its name, and its role, disk, flags and guest on this node.
+fn local_state_words(resource: &ResourceStatus, detail: Detail) -> String {
     let mut words = vec![resource.name.clone()];
     if !resource.up {
         words.push("up:no".to_owned());
@@ -198,10 +200,12 @@ fn own_words(resource: &ResourceStatus, detail: Detail) -> String {
     if let Some(prefer) = &resource.prefer {
         words.push(format!("prefer:{prefer}"));
     }
+    // The snapshot from before a resync shows its time only if it is usable, which `why` would deny.
     if let Some(kept) = &resource.resync_snapshot {
         let taken = kept.taken.as_deref().filter(|_| kept.why.is_none());
         words.push(format!("resync-snapshot:{}", taken.unwrap_or("none")));
     }
+    // Show the failback state only if this node serves the resource away from its preferred node.
     let placement = resource.placement.as_ref().map(|it| it.word.as_str());
     if let Some(word) = placement.filter(|word| !["home", "not-here", "none"].contains(word)) {
         words.push(format!("failback:{word}"));
@@ -284,6 +288,7 @@ fn push_exports(resource: &ResourceStatus, lines: &mut Vec<String>) {
 }
 
 fn push_peer(peer: &PeerStatus, lines: &mut Vec<String>) {
+    // `true`, here and below: the full status includes the counters that change all the time.
     lines.push(format!("  {}", peer_words(peer, true)));
     let several = peer.volumes.len() > 1;
     for volume in &peer.volumes {
@@ -301,15 +306,15 @@ fn push_peer(peer: &PeerStatus, lines: &mut Vec<String>) {
     }
 }
 
-/// Describes a connected peer by its role, any other by its connection. `numbers`: include those that change all
+/// Describes a connected peer by its role, any other by its connection. `with_counters`: include those that change all
 /// the time.
-fn peer_words(peer: &PeerStatus, numbers: bool) -> String {
+fn peer_words(peer: &PeerStatus, with_counters: bool) -> String {
     let mut words = vec![peer.node.clone()];
     if peer.connection == ConnectionState::Connected {
         words.push(format!("role:{}", peer.role));
     } else {
         words.push(format!("connection:{}", peer.connection));
-        if let Some(seconds) = peer.last_seen_seconds.filter(|_| numbers) {
+        if let Some(seconds) = peer.last_seen_seconds.filter(|_| with_counters) {
             #[allow(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
@@ -327,15 +332,15 @@ fn peer_words(peer: &PeerStatus, numbers: bool) -> String {
     }
     if let [volume] = peer.volumes.as_slice() {
         if peer.connection == ConnectionState::Connected {
-            push_peer_volume(volume, numbers, &mut words);
+            push_peer_volume(volume, with_counters, &mut words);
         } else {
-            push_out_of_sync(volume, numbers, &mut words);
+            push_out_of_sync(volume, with_counters, &mut words);
         }
     }
     words.join(" ")
 }
 
-fn push_peer_volume(volume: &PeerVolumeStatus, numbers: bool, words: &mut Vec<String>) {
+fn push_peer_volume(volume: &PeerVolumeStatus, with_counters: bool, words: &mut Vec<String>) {
     if !matches!(
         volume.replication,
         ReplicationState::Established | ReplicationState::Off
@@ -347,14 +352,14 @@ fn push_peer_volume(volume: &PeerVolumeStatus, numbers: bool, words: &mut Vec<St
         words.push("equal:assumed".to_owned());
     }
     if volume.resync.is_none() {
-        push_out_of_sync(volume, numbers, words);
+        push_out_of_sync(volume, with_counters, words);
     }
 }
 
-fn push_out_of_sync(volume: &PeerVolumeStatus, numbers: bool, words: &mut Vec<String>) {
+fn push_out_of_sync(volume: &PeerVolumeStatus, with_counters: bool, words: &mut Vec<String>) {
     let bytes = volume
         .out_of_sync_bytes
-        .filter(|bytes| numbers && *bytes > 0);
+        .filter(|bytes| with_counters && *bytes > 0);
     words.extend(bytes.map(|bytes| format!("out-of-sync:{}", size_word(bytes))));
 }
 

@@ -53,17 +53,22 @@ pub(super) struct Cluster {
     pub(super) store: Mutex<Watched>,
     /// Its control socket, and the calls of its hosts.
     pub(super) entrance: Entrance,
+    /// Publishes the state of the system disk in this cluster's status.
     pub(super) disks: Publisher<subject::Disks>,
+    /// Watches the cluster's TLS keys for changes; `None` without keys.
     keys: Option<KeyMonitor>,
-    /// Has the metrics, which only the first cluster serves. `None` once the cluster is closed.
+    /// Keeps the optional listener for metrics open, which only the first cluster has. `None` once the cluster is
+    /// closed.
     listeners: Mutex<Option<ListenerMonitor>>,
-    /// With the time of its next pass.
+    /// The periodic check of this host, and the time of its next run.
     self_check: Mutex<(SelfCheck, Instant)>,
+    /// The lock on the run directory, which keeps a second daemon out.
     _run_lock: Flock<File>,
 }
 
 impl Cluster {
-    /// Acquires what the cluster needs; `flags` name its own directories. Nothing is answered yet.
+    /// Binds the cluster's ports, locks its run directory, opens its voter store, and builds its state. `flags` name
+    /// its own directories. Nothing is answered until the caller hands the returned [`Beacon`] to the voting thread.
     pub(super) fn open(
         further: Option<Arc<str>>,
         files: NodeFiles,
@@ -151,10 +156,10 @@ impl Cluster {
         self.node.daemon.read(|board| board.fatal.clone())
     }
 
-    /// Lets clients know that it is no longer served.
+    /// Stops the cluster, and removes its control socket so that clients see that it is no longer served.
     pub(super) fn close(&self) {
         self.node.shutdown.begin_stop();
-        // The path is still this cluster's, by the lock on its run directory.
+        // This cluster still holds the lock on its run directory, so the socket cannot be another daemon's.
         fs::remove_file(self.node.daemon.run_dir().join(CONTROL_SOCKET)).ok();
         drop(lock(&self.listeners).take());
     }

@@ -32,7 +32,8 @@ use twinblk_os::log::about_cluster;
 use twinblk_os::polling::poll_until;
 use twinblk_os::threads::STACK_LEN;
 
-/// How requests reach one cluster. The limits on their number are its own.
+/// How requests reach one cluster: its control socket and its incoming calls. Each cluster has its own connection
+/// limits.
 pub(super) struct Entrance {
     listener: UnixListener,
     clients: Arc<AtomicUsize>,
@@ -69,6 +70,8 @@ pub(super) fn start(shared: &Arc<Shared>) -> io::Result<()> {
     })
 }
 
+/// Accepts connections for `clusters` until the thread is woken, because the clusters have changed or the process
+/// stops.
 fn serve_until_woken(shared: &Arc<Shared>, clusters: &[Arc<Cluster>]) {
     let ports = ports_of(clusters.iter());
     let sockets = clusters.iter().map(|it| it.entrance.listener.as_fd());
@@ -77,6 +80,7 @@ fn serve_until_woken(shared: &Arc<Shared>, clusters: &[Arc<Cluster>]) {
     let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
     loop {
         poll_until(&mut fds, None);
+        // `ready` follows the order of `fds`: the control sockets, the TCP ports, and last the wake-up.
         let mut ready = fds.iter().map(|fd| fd.any() == Some(true));
         for entrance in clusters.iter().map(|it| &it.entrance) {
             if ready.next() == Some(true)
@@ -133,7 +137,8 @@ struct Handler {
 }
 
 impl Handler {
-    /// Whether this is `reexec`, by an asker that may not restart the arbitrator of other clusters.
+    /// Whether this is a `reexec` that must be refused, because it would also restart the arbitrator of other clusters.
+    /// Only a local client of the first cluster may do that. That cluster's hosts may only if it is the sole cluster.
     fn restarts_others(&self, request: &Request, asker: Asker) -> bool {
         let is_here = request
             .node

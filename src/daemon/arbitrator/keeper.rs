@@ -38,7 +38,7 @@ use twinblk_policy::notify::findings;
 use twinblk_policy::notify::incidents::Observation;
 
 /// How often the directories and the keys are checked.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time from a cluster's failure to the next try.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ pub(super) struct Keeper {
     ports: Ports,
     /// The clusters that are configured but not served: when to try again, and the reason that was logged.
     failed: BTreeMap<ClusterName, (Instant, String)>,
-    unlisted: LogRateLimiter,
+    list_error_limiter: LogRateLimiter,
     /// All clusters share the system disk, so it is probed only once.
     disks: Disks,
 }
@@ -71,7 +71,7 @@ impl Keeper {
             program_path,
             ports: Ports::default(),
             failed: BTreeMap::new(),
-            unlisted: LogRateLimiter::new(),
+            list_error_limiter: LogRateLimiter::new(),
             disks: Disks::default(),
         }
     }
@@ -87,7 +87,7 @@ impl Keeper {
                 self.run_periodic_work(is_hangup);
                 self.look();
                 let mut fds = [PollFd::new(shared.hangups.as_fd(), PollFlags::POLLIN)];
-                poll_until(&mut fds, Some(clock::now().plus(LOOK_EVERY)));
+                poll_until(&mut fds, Some(clock::now().plus(CHECK_INTERVAL)));
             }
         })
     }
@@ -109,14 +109,14 @@ impl Keeper {
             }
         }
         for name in missing {
-            let waits = self
+            let is_retry_pending = self
                 .failed
                 .get(&name)
                 .is_some_and(|(at, _)| clock::now() < *at);
-            if waits || self.shared.is_stopping() {
+            if is_retry_pending || self.shared.is_stopping() {
                 continue;
             }
-            let files = NodeFiles::read(Program::Arbitrator, &self.flags_of(&name));
+            let files = NodeFiles::read(Program::Arbitrator, &self.directories_of(&name));
             if let Err(failure) = files.and_then(|files| self.open(name.clone(), files)) {
                 self.note_failure(name, &failure);
             }
@@ -125,7 +125,7 @@ impl Keeper {
 
     /// Begins to serve a cluster.
     pub(super) fn open(&mut self, name: ClusterName, files: NodeFiles) -> Result<(), Failure> {
-        let flags = self.flags_of(&name);
+        let flags = self.directories_of(&name);
         self.check(&name, &files.checked.config.cluster, &flags)?;
         let (ports, path) = (&mut self.ports, self.program_path.clone());
         let open = || Cluster::open(name.clone(), files, &flags, ports, path);
@@ -140,7 +140,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Logs why a cluster is not served, unless that is known, and puts the next try off.
+    /// Logs why a cluster is not served, unless that reason was logged last time, and schedules the next attempt.
     pub(super) fn note_failure(&mut self, name: ClusterName, failure: &Failure) {
         let words: Vec<_> = failure.text.split_whitespace().collect();
         self.note_reason(name, words.join(" "));
@@ -164,7 +164,8 @@ impl Keeper {
             .insert(name, (clock::now().plus(RETRY_AFTER), why));
     }
 
-    /// Refuses a cluster, called `configured` in its file, that could be taken for another one or finds no room.
+    /// Refuses a cluster whose name in its file (`configured`) differs from its directory's or has the same hash as
+    /// another cluster's, and any cluster beyond the limit.
     fn check(
         &self,
         name: &ClusterName,
@@ -194,7 +195,10 @@ impl Keeper {
         match FurtherCluster::all(&self.flags.config) {
             Ok(all) => names.extend(all.into_iter().map(|it| Some(Arc::from(it.name)))),
             Err(error) => {
-                if self.unlisted.is_due(clock::now(), UNLISTED_LOGGED_EVERY) {
+                if self
+                    .list_error_limiter
+                    .is_due(clock::now(), UNLISTED_LOGGED_EVERY)
+                {
                     tracing::error!(%error, "the further clusters in clusters.d cannot be listed");
                 }
                 names.extend(self.shared.all().iter().map(|it| it.further.clone()));
@@ -203,7 +207,8 @@ impl Keeper {
         names
     }
 
-    fn flags_of(&self, name: &ClusterName) -> Flags {
+    /// The configuration, state and run directories of a cluster. Those of a further cluster lie below the first one's.
+    fn directories_of(&self, name: &ClusterName) -> Flags {
         let first = &self.flags;
         let Some(name) = name.as_deref().map(str::to_owned) else {
             return first.clone();
@@ -228,6 +233,7 @@ impl Keeper {
             if disks.is_some() {
                 cluster.disks.set(|step| step.disks(), disks.clone());
             }
+            // Tests whether the voter store can still be written.
             try_if_due(&cluster);
             cluster.logged(|| {
                 if is_hangup {

@@ -10,7 +10,7 @@
 //!   beacon ── UDP, all controllers (`voting`) ── records ──▶ store × up to 16 (`stores`)
 //! ```
 //!
-//! Invariant: the cluster that a message names only chooses whose keys judge it. No state is shared behind that.
+//! Invariant: the cluster name in a message only selects the keys that authenticate it. Clusters share no other state.
 //!
 //! [`Handles`]: crate::runtime::handles::Handles
 //!
@@ -48,7 +48,7 @@ use twinblk_os::threads::are_gone;
 
 /// Runs the arbitrator until a signal or an order ends it.
 pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
-    // Before a newer program takes the place of this one on the disk.
+    // Resolve the program's path for `reexec` now, before an upgrade replaces the file.
     let program = program_path(std::env::args_os().next(), std::env::current_exe());
     let has_further = FurtherCluster::all(&flags.config).is_ok_and(|all| !all.is_empty());
     let first = match NodeFiles::read(Program::Arbitrator, flags) {
@@ -75,9 +75,11 @@ pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
         }
         if shared.all().is_empty() {
             return Err(match has_further {
-                // systemd does not try again after a mistake in the configuration, but the others may only lack an address.
+                // Do not exit with a configuration error, after which systemd would not restart the process: the
+                // further clusters may have failed only because an address is not up yet.
                 true => {
-                    gone("it can vote in none of its clusters; the log says why".to_owned()).into()
+                    exit_error("it can vote in none of its clusters; the log says why".to_owned())
+                        .into()
                 }
                 false => failure,
             });
@@ -85,23 +87,23 @@ pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
     }
     keeper.start().map_err(failed("thread for the clusters"))?;
     tell_ready();
-    let again = wait_for_the_end(&shared, &signals).map_err(|why| {
+    let is_reexec = wait_for_the_end(&shared, &signals).map_err(|why| {
         // Removes the control sockets. Nothing is waited for: a disk may hang.
         drop(shared.stop());
-        gone(why)
+        exit_error(why)
     })?;
     tracing::info!("stopping");
-    let ended = are_gone(shared.stop(), Timeout::Disk.get());
+    let have_clusters_closed = are_gone(shared.stop(), Timeout::Disk.get());
     tracing::info!("stopped");
-    match again {
+    match is_reexec {
         false => Ok(End::Stopped),
-        true if ended => Ok(End::Again {
+        true if have_clusters_closed => Ok(End::Again {
             program,
             sockets: Vec::new(),
         }),
         true => {
             let why = "a disk does not answer, and a process that waits for a disk cannot start a new program";
-            Err(gone(why.to_owned()).into())
+            Err(exit_error(why.to_owned()).into())
         }
     }
 }
@@ -128,6 +130,7 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
             // If the mailbox is full, an earlier SIGHUP still waits, and will read the newest files.
             shared.hangups.push(()).ok();
         }
+        // A cluster's status board has `again` set once it has accepted `reexec`.
         if clusters
             .iter()
             .any(|it| it.node.daemon.read(|board| board.again))
@@ -141,7 +144,7 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
     }
 }
 
-fn gone(why: String) -> ErrorReport {
+fn exit_error(why: String) -> ErrorReport {
     let what = format!("{} ends", Program::Arbitrator.name());
     Code::DaemonGone.error(what, why)
 }

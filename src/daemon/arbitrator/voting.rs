@@ -30,10 +30,10 @@ use twinblk_os::threads::STACK_LEN;
 /// Most datagrams that are taken from one socket at a time: 2 MiB at worst.
 const DATAGRAMS_PER_SOCKET: usize = 1024;
 
-/// Most of them for one cluster; more are dropped unchecked. That is what a socket of its own would have held.
+/// Most datagrams for one cluster in a round; more are dropped unchecked. A socket of its own would hold about as many.
 const DATAGRAMS_PER_CLUSTER: usize = 256;
 
-/// Most mailboxes that are noticed at a time. The others are noticed next.
+/// Most epoll events of one round. The rest are reported in the next round.
 const EVENTS_MAX: usize = 64;
 
 /// Which clusters the thread serves.
@@ -72,7 +72,8 @@ struct Voter {
 }
 
 struct Voting {
-    /// A cluster's mailbox reports its key. Sockets and changes report 0: they are looked at in every round.
+    /// Epoll events carry the key of the cluster whose request queue is readable. Sockets and the queue of changes
+    /// carry 0, since they are read in every round anyway.
     ready: Epoll,
     /// What the kernel has refused to this thread: `memory` (locking) or `priority` (real-time scheduling). Each
     /// cluster's status shows it.
@@ -86,11 +87,11 @@ struct Voting {
 struct Turns(BTreeMap<u64, Vec<(usize, Vec<u8>)>>);
 
 impl Turns {
-    fn give(&mut self, key: u64) {
+    fn schedule(&mut self, key: u64) {
         self.0.entry(key).or_default();
     }
 
-    fn put(&mut self, key: u64, path: usize, datagram: &[u8]) {
+    fn add_datagram(&mut self, key: u64, path: usize, datagram: &[u8]) {
         let datagrams = self.0.entry(key).or_default();
         if datagrams.len() < DATAGRAMS_PER_CLUSTER {
             datagrams.push((path, datagram.to_vec()));
@@ -99,6 +100,7 @@ impl Turns {
 }
 
 impl Voting {
+    /// Waits for an event or the earliest deadline, and then runs each cluster that has work once.
     fn round(&mut self, shared: &Shared) {
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         let deadline = self.voters.values().filter_map(|it| it.deadline).min();
@@ -112,12 +114,12 @@ impl Voting {
         }
         let mut turns = Turns::default();
         for event in &events[..count] {
-            turns.give(event.data());
+            turns.schedule(event.data());
         }
         let now = clock::now();
         for (key, voter) in &self.voters {
             if voter.deadline.is_some_and(|at| at <= now) {
-                turns.give(*key);
+                turns.schedule(*key);
             }
         }
         for port in self.ports.values() {
@@ -132,6 +134,7 @@ impl Voting {
         }
     }
 
+    /// Reads the waiting datagrams of `port`. Drops those that name no cluster which uses this port.
     fn receive(&self, port: &Port, turns: &mut Turns) {
         let mut buffer = [0; DATAGRAM_LEN_MAX];
         for _ in 0..DATAGRAMS_PER_SOCKET {
@@ -146,7 +149,7 @@ impl Voting {
             };
             let mut own = voter.cluster.ports.iter();
             if let Some(path) = own.position(|it| it.address == port.address) {
-                turns.put(voter.cluster.key, path, datagram);
+                turns.add_datagram(voter.cluster.key, path, datagram);
             }
         }
     }
@@ -166,6 +169,7 @@ impl Voting {
         self.ports = ports;
     }
 
+    /// Starts to poll the cluster's sockets and request queue. Its first turn is due at once.
     fn add(&mut self, cluster: Arc<Cluster>, beacon: Box<Beacon>) {
         let node = &cluster.node;
         node.process.note_refused(&self.refused);
@@ -239,9 +243,9 @@ mod tests {
     fn a_flood_in_the_name_of_one_cluster_leaves_room_for_the_others() {
         let mut turns = Turns::default();
         for _ in 1..DATAGRAMS_PER_SOCKET {
-            turns.put(1, 0, b"flood");
+            turns.add_datagram(1, 0, b"flood");
         }
-        turns.put(2, 1, b"vote");
+        turns.add_datagram(2, 1, b"vote");
         assert_eq!(turns.0[&1].len(), DATAGRAMS_PER_CLUSTER);
         assert_eq!(turns.0[&2], [(1, b"vote".to_vec())]);
     }

@@ -48,7 +48,8 @@ fn time_file(daemon: &Daemon, resource: &str) -> StateFile<u64> {
         .at(daemon.state_dir(), &format!("backups/{resource}.time"))
 }
 
-/// Carries out [`Verb::BackupEvent`].
+/// Carries out [`Verb::BackupEvent`]. An event from the peer comes with its `stamp`, and is merged in that order. An
+/// event without one is new, and gets the present time.
 pub(crate) fn record_event(
     daemon: &Daemon,
     resource: &str,
@@ -75,7 +76,7 @@ pub(crate) fn forget(daemon: &Daemon, resource: &str) {
     }
 }
 
-/// In seconds since 1970-01-01 UTC.
+/// The time of the last good backup, in seconds since 1970-01-01 UTC.
 pub(crate) fn last_backup(daemon: &Daemon, resource: &str) -> Option<u64> {
     time_file(daemon, resource).read().ok()?
 }
@@ -84,7 +85,8 @@ pub(crate) fn last_backup(daemon: &Daemon, resource: &str) -> Option<u64> {
 pub(crate) fn pending(daemon: &Daemon, resource: &str, schedule: Schedule) -> Option<Pending> {
     let (log, now) = (read(daemon, resource).ok()?, clock::unix_millis());
     if log.fulfilled_until().is_none() {
-        // The next call tries again, and the peer sends its own event.
+        // The schedule has no starting point yet, so record one. A failure is ignored: the next call tries again, and
+        // the peer sends its own event.
         update(daemon, resource, |log| {
             log.record(BackupEvent::Planned, now)
         })
@@ -115,22 +117,26 @@ pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
     let problem = |name: &String| {
         let file = events_file(daemon, name);
         let log = match file.read() {
-            Ok(log) => log.unwrap_or_else(|| log_of_time(daemon, name)),
+            Ok(log) => log.unwrap_or_else(|| log_from_time_file(daemon, name)),
             Err(error) => {
                 return Some(unreadable(daemon.name(), &file.path(), &error).about(name));
             }
         };
         let plan = daemon.backup_of(name).plan(name);
         let is_scheduled = plan.is_some() || log.is_scheduled();
+        // In order of precedence: the `[backup]` table's schedule, failed or overdue backups, and damaged ones.
         plan.and_then(|(schedule, plan)| log.table_problem(schedule, &plan, now))
             .or_else(|| log.problem(name, last_backup(daemon, name), now))
             .or_else(|| log.damage(name).filter(|_| is_scheduled))
     };
-    recorded(daemon).iter().filter_map(problem).collect()
+    resources_with_backup_files(daemon)
+        .iter()
+        .filter_map(problem)
+        .collect()
 }
 
 /// The resources that have a file.
-fn recorded(daemon: &Daemon) -> BTreeSet<String> {
+fn resources_with_backup_files(daemon: &Daemon) -> BTreeSet<String> {
     let files = fs::read_dir(dir(daemon)).into_iter().flatten().flatten();
     let names = files.filter_map(|it| Some(it.path().file_stem()?.to_str()?.to_owned()));
     names
@@ -138,15 +144,15 @@ fn recorded(daemon: &Daemon) -> BTreeSet<String> {
         .collect()
 }
 
-/// A damaged log must not end the backups, so it begins again with the last good one.
+/// Reads the resource's log. A missing or damaged log must not stop the backups, so it restarts from `RES.time`.
 fn read(daemon: &Daemon, resource: &str) -> io::Result<BackupLog> {
-    let of_time = || log_of_time(daemon, resource);
+    let of_time = || log_from_time_file(daemon, resource);
     let log = events_file(daemon, resource).read_or(of_time)?;
     Ok(log.unwrap_or_else(of_time))
 }
 
 /// The log for a resource that has only `RES.time`. It counts as scheduled if its timer is enabled.
-fn log_of_time(daemon: &Daemon, resource: &str) -> BackupLog {
+fn log_from_time_file(daemon: &Daemon, resource: &str) -> BackupLog {
     let timer = Path::new(ENABLED_TIMERS).join(format!("twinblk-backup@{resource}.timer"));
     let of_time = |time| BackupLog::of_time(resource, time, timer.is_symlink());
     last_backup(daemon, resource)
@@ -183,13 +189,14 @@ fn update(
 /// Sends the peer the events that it may have missed.
 #[derive(Default)]
 pub(crate) struct BackupSender {
+    /// By resource, the log that the peer has last accepted in full.
     delivered: BTreeMap<String, BackupLog>,
 }
 
 impl BackupSender {
     /// Returns whether the peer could not be reached.
     pub(crate) fn send(&mut self, daemon: &Daemon, peers: &PeerClient) -> bool {
-        for resource in recorded(daemon) {
+        for resource in resources_with_backup_files(daemon) {
             let Ok(log) = read(daemon, &resource) else {
                 continue;
             };

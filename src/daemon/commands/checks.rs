@@ -43,6 +43,7 @@ pub(crate) fn asker_words(daemon: &Daemon, asker: Asker) -> String {
     }
 }
 
+/// Refuses a query about a named resource that is not configured here, or that is sent to the arbitrator.
 pub(crate) fn check_known(daemon: &Daemon, resource: Option<&str>) -> Result<(), ErrorReport> {
     match resource {
         Some(name) if !daemon.node().is_data() => {
@@ -79,6 +80,7 @@ pub(crate) fn holds_no_data(daemon: &Daemon) -> ErrorReport {
     Code::ArbitratorHoldsNoData.error(what, why)
 }
 
+/// Refuses if the command names a node that is not this node's peer. That refusal needs no resource name.
 pub(crate) fn check_peer(daemon: &Daemon, peer: Option<&str>) -> Result<(), ErrorReport> {
     require(
         daemon,
@@ -115,6 +117,7 @@ pub(crate) fn check_mirrored(
     require(local.daemon, local.name(), unmet)
 }
 
+/// Refuses if the command names a volume that the resource lacks. That refusal needs no node names.
 pub(crate) fn check_volume(
     resource: &ResourceConfig,
     volume: Option<u16>,
@@ -130,6 +133,7 @@ pub(crate) fn check_running(local: Local<'_>) -> Result<(), ErrorReport> {
     match local.presence() {
         Presence::Running => Ok(()),
         Presence::Away => not_up(),
+        // The resource was taken down, but operations on its disk still hang.
         Presence::Leaving => not_up().map_err(|report| ErrorReport {
             why: errors::STILL_LEAVING.to_owned(),
             next: vec![format!("fix the disk, then: twinadm up {name}")],
@@ -138,7 +142,10 @@ pub(crate) fn check_running(local: Local<'_>) -> Result<(), ErrorReport> {
     }
 }
 
-/// Turns the controller's answer to an order into what the client sees.
+/// Turns the controller's answer to an order into what the client sees. `outcome` is `None` after a timeout.
+///
+/// The controller's own advice is replaced where the daemon knows better: if neither node has a copy that could serve,
+/// or if the node with all data has lost its vote.
 pub(crate) fn order_result(
     local: Local<'_>,
     order: Command,
@@ -153,6 +160,7 @@ pub(crate) fn order_result(
     };
     let names = local.names();
     errors::order_outcome(outcome, order, timeout, names).map_err(|mut report| {
+        // If the `pre-promote` hook has refused, add its output, which the controller does not know.
         report.why = quote_hook(local, &report.why);
         if let Some(steps) = without_copy {
             report.next = steps;

@@ -56,8 +56,9 @@ pub(super) fn top_device(file: BorrowedFd<'_>) -> Result<u64, FlushReason> {
     }
 }
 
-/// Whether this kernel is known to commit the extent that a direct `RWF_DSYNC` write allocates or converts. Linux did not
-/// from commit d279c80e0bac (6.15) until 6b65028e2b51 (6.17-rc3). The number of an enterprise kernel hides its backports.
+/// Whether this kernel is known to commit the extent that a direct `RWF_DSYNC` write allocates or converts. Linux did
+/// not from commit d279c80e0bac (6.15) until 6b65028e2b51 (6.17-rc3). The number of an enterprise kernel hides its
+/// backports.
 fn syncs_new_extents(release: &str) -> bool {
     let mut numbers = release
         .split(['.', '-', '+'])

@@ -1,7 +1,7 @@
 //! Decides whether the event loop busy-polls io_uring before it sleeps, from the outcome of its recent waits.
 //!
-//! A guest that waits for each write wakes each daemon two or three times for it, which together takes as long as a fast
-//! disk. Polling saves that, but is a loss where the wait is long, or where another thread wants the core.
+//! A guest that waits for each write wakes each daemon two or three times for it, which together takes as long as a
+//! fast disk. Polling saves that, but is a loss where the wait is long, or where another thread wants the core.
 
 use std::time::Duration;
 
@@ -64,7 +64,8 @@ impl Load {
     }
 }
 
-/// What the loop waits for. Each is judged separately: a disk may be fast although the link is slow or the guest pauses.
+/// What the loop waits for. Each is judged separately: a disk may be fast although the link is slow or the guest
+/// pauses.
 #[derive(Clone, Copy)]
 pub(super) enum Awaited {
     Disk,

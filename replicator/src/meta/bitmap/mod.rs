@@ -16,8 +16,8 @@
 //! What goes to disk is marked | unsettled | settling, so a page may be written at any moment.
 //! In memory the marks cost space and time by their runs, not by the size of the volume (`types/bit_set.rs`).
 //!
-//! On the disk a bit may stand for several blocks ([`Granularity`]): it is set if any of them is. Memory stays exact, so
-//! that costs nothing until the bitmap is read again.
+//! On the disk a bit may stand for several blocks ([`Granularity`]): it is set if any of them is. Memory stays exact,
+//! so that costs nothing until the bitmap is read again.
 
 mod page;
 

@@ -492,8 +492,8 @@ impl PageBits {
     }
 }
 
-/// Whether a page begins like a page of an activity log, a bitmap or an integrity map, whole or not. Such pages are left when
-/// an area was erased only in part.
+/// Whether a page begins like a page of an activity log, a bitmap or an integrity map, whole or not. Such pages are
+/// left when an area was erased only in part.
 pub fn is_log_or_bitmap(page: &PageBytes) -> bool {
     activity_log::has_magic(page) || bitmap::has_magic(page) || integrity::has_magic(page)
 }

@@ -108,7 +108,8 @@ pub(super) fn ask_for_states(
     Ok(files)
 }
 
-/// Which way a file has to go, if the version of `ours` has this `text`.
+/// Compares the two nodes' versions of a file by their histories: send ours, take theirs, same, or conflict. `text` is
+/// our version; `None` if the file does not exist.
 pub(super) fn direction(text: Option<&str>, ours: &FileState, theirs: &FileState) -> Direction {
     let (own, other) = (digest(text), digest(theirs.text.as_deref()));
     decide((&own, &ours.bases), (&other, &theirs.bases))
@@ -156,7 +157,7 @@ pub(super) fn check(
     let changed = texts.iter().filter(|(name, _)| concerned(name));
     let changed = BTreeMap::from_iter(changed.map(|(name, text)| (path_of(name), text)));
     refused.retain(|file| !changed.contains_key(&file.path));
-    // `twinblk.toml` sorts last.
+    // Reversed, since `twinblk.toml` sorts last but must be parsed first.
     let sources = texts.iter().rev().map(|(name, text)| SourceFile {
         kind: match name.as_str() {
             CLUSTER_FILE => FileKind::Cluster,
@@ -169,9 +170,9 @@ pub(super) fn check(
     let checked = config::parse(&sources.collect::<Vec<_>>());
     let new = checked.map_err(|found| invalid(daemon, &found))?.config;
     let what = format!("the files are not applied on {}", daemon.name());
-    let is_kept = |id: &NodeId| new.node_name(*id) == daemon.node_name(*id);
+    let keeps_its_name = |id: &NodeId| new.node_name(*id) == daemon.node_name(*id);
     let places = [NodeId::A, NodeId::B, daemon.node()];
-    if new.cluster != daemon.config().cluster || !places.iter().all(is_kept) {
+    if new.cluster != daemon.config().cluster || !places.iter().all(keeps_its_name) {
         let why = "they give the cluster or one of its nodes another name";
         let next = "restore the name, or copy the file by hand and restart the daemons";
         return Err(Code::ClusterShape.error(what, why).next(next));
@@ -181,6 +182,7 @@ pub(super) fn check(
         let next = "copy the file there by hand, and restart the arbitrator";
         return Err(Code::ClusterShape.error(what, why).next(next));
     }
+    // A resource that is still up must not lose its definition. One whose file is invalid already is exempt.
     let lost = daemon.resources().all().into_iter().find(|it| {
         let is_left_out = refused.iter().any(|file| file.resources.contains(&it.name));
         new.resource(&it.name).is_none() && !is_left_out && !is_away(&daemon.board, it, true)
@@ -205,15 +207,18 @@ pub(super) fn check(
     )
 }
 
-/// Refuses files with which the next start would fail or lack something, unless it would without them, too: a host
-/// that has lost its keys must still take an urgent change.
+/// Refuses files with which the next start of the daemon would fail or lack a feature. A setback that the configuration
+/// in force has as well does not count: a host that has lost its keys must still accept an urgent change.
 fn check_start(daemon: &Daemon, new: &Config) -> Result<(), ErrorReport> {
     let setbacks = rehearse_restart(daemon, new);
     if setbacks.is_empty() {
         return Ok(());
     }
-    let known = rehearse_restart(daemon, &daemon.config_in_force());
-    let Some(setback) = setbacks.into_iter().find(|it| !known.contains(it)) else {
+    let existing_setbacks = rehearse_restart(daemon, &daemon.config_in_force());
+    let Some(setback) = setbacks
+        .into_iter()
+        .find(|it| !existing_setbacks.contains(it))
+    else {
         return Ok(());
     };
     let (name, consequence) = (daemon.name(), setback.consequence());
@@ -254,6 +259,7 @@ fn invalid(daemon: &Daemon, found: &[Diagnostic]) -> ErrorReport {
     first_mistake(what, found)
 }
 
+/// An error report for the first diagnostic that is not a warning.
 pub(crate) fn first_mistake(what: String, found: &[Diagnostic]) -> ErrorReport {
     let error = found.iter().find(|it| !it.id.is_warning());
     let id = error.map_or(Code::ConfigSyntax, |it| it.id);

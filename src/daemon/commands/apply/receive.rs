@@ -26,6 +26,7 @@ pub(crate) fn list_files(daemon: &Daemon, asker: Asker) -> Outcome {
     Ok(Reply::Files { files })
 }
 
+/// The data node that has sent the request. Refuses local clients and the arbitrator.
 fn sender(asker: Asker) -> Result<NodeId, ErrorReport> {
     asker.relayed_by.filter(|it| it.is_data()).ok_or_else(|| {
         let (what, why) = ("no files are taken", "only a data node may send them");
@@ -43,8 +44,9 @@ pub(crate) fn check_files(
 ) -> Outcome {
     let sender = sender(asker)?;
     if daemon.node().is_data() {
-        // Otherwise the sender would learn of a script's lock only after it has put its own files in force.
-        drop(ConfigEditor::lock(daemon.config_dir()).map_err(|it| not_written(daemon, it))?);
+        // Test the lock on the configuration directory now. If another process holds it, the sender must learn that
+        // before it puts its own files into force.
+        drop(ConfigEditor::lock(daemon.config_dir()).map_err(|it| write_error(daemon, it))?);
     }
     let mut theirs = files::ask_for_states(daemon, peers, sender)?;
     let before = files::read(daemon)?;
@@ -56,7 +58,8 @@ pub(crate) fn check_files(
     }
     for (name, file) in &mut theirs {
         if files::is_asked(resource, file.text.as_ref()) {
-            // As the sender will, so that a return to an older text counts as the newest version.
+            // Simulate the version and the offer that the sender will record, so that a return to an older text counts
+            // as the newest version.
             note_version(file, file.text.clone().as_deref());
             let replaces = force.then(|| digest(before.get(name).map(String::as_str)));
             file.offer = Some(FileOffer {
@@ -85,12 +88,12 @@ pub(crate) fn fetch_files(
     let daemon = adjuster.daemon;
     let sender = sender(asker)?;
     let theirs = files::ask_for_states(daemon, peers, sender)?;
-    let (before, after) = take(daemon, sender, &theirs)?;
+    let (before, after) = write_offered_files(daemon, sender, &theirs)?;
     let offered = |name: &String| theirs.get(name).is_some_and(|it| it.offer.is_some());
     if after.keys().all(|name| is_applied(&theirs, name, &after)) {
         return adjust_selected(adjuster, &Selection::All, false);
     }
-    // The other files may have edits that nobody has applied yet.
+    // Adjust only what the offered files define or used to define. Other files may have edits that nobody has applied.
     let defined = |texts: &Texts| -> Vec<String> {
         let texts = texts.iter().filter(|(name, _)| offered(name));
         texts.flat_map(|it| files::resources_in(it.1)).collect()
@@ -108,10 +111,11 @@ pub(crate) fn fetch_files(
     adjust_selected(adjuster, &Selection::Only { cluster, resources }, false)
 }
 
-/// Files to write, each with whether `--force` gives up an edit for it.
+/// Files to write, each with whether `--force` lets it overwrite a local edit.
 type Writes = Vec<(FileChange, bool)>;
 
-/// The files that result from the offers.
+/// Applies the sender's offers to this node's files `before`, in memory. Returns the resulting files and the writes
+/// that lead there. Fails if a file was edited on both nodes, unless its offer is forced.
 fn merge(
     daemon: &Daemon,
     sender: NodeId,
@@ -125,7 +129,9 @@ fn merge(
         let Some(offer) = file.offer.as_ref().filter(|_| own.text != file.text) else {
             continue;
         };
+        // `--force` covers only the version that the sender saw here, and no later edit.
         let is_forced = offer.replaces == Some(digest(own.text.as_deref()));
+        // The direction is the sender's: `Send` means that its version is newer, and `Take` that ours is.
         match files::direction_of_offer(offer, file, &own) {
             Direction::Same => continue,
             Direction::Send => {}
@@ -147,36 +153,38 @@ fn merge(
 }
 
 /// Writes what is offered. Returns this node's files before and after.
-fn take(
+fn write_offered_files(
     daemon: &Daemon,
     sender: NodeId,
     theirs: &FileStates,
 ) -> Result<(Texts, Texts), ErrorReport> {
-    // First, so that no `adjust` waits for another process.
-    let editor = ConfigEditor::lock(daemon.config_dir()).map_err(|it| not_written(daemon, it))?;
+    // Take the directory's lock before the daemon's, so that no `adjust` is blocked while this waits for another
+    // process.
+    let editor = ConfigEditor::lock(daemon.config_dir()).map_err(|it| write_error(daemon, it))?;
     let alone = daemon.lock_for_adjust();
     let before = files::read(daemon)?;
     let (after, mut writes) = merge(daemon, sender, &before, theirs)?;
     if !writes.is_empty() {
         files::check(daemon, &after, |name| before.get(name) != after.get(name))?;
     }
-    // After a crash in between, a resource that moves to another file is defined twice rather than not at all.
+    // Create, then change, then delete: after a crash in between, a resource that moves to another file is defined
+    // twice rather than not at all.
     writes.sort_by_key(|(it, _)| (it.to.is_none(), it.from.is_some()));
     for (change, is_forced) in &writes {
-        write(daemon, &editor, change, *is_forced).map_err(|it| not_written(daemon, it))?;
+        write(daemon, &editor, change, *is_forced).map_err(|it| write_error(daemon, it))?;
         let from = daemon.node_name(sender);
         tracing::info!("apply: {} is now as on {from}", change.name);
     }
     if daemon.node().is_data() {
         files::note_versions(daemon);
-        note_taken(daemon, sender, theirs, &after, &writes);
+        record_received_files(daemon, sender, theirs, &after, &writes);
     }
     drop(alone);
     Ok((before, after))
 }
 
 /// Records in the ledger which files now agree with the sender's, and offers a new `twinblk.toml` to the arbitrator.
-fn note_taken(
+fn record_received_files(
     daemon: &Daemon,
     sender: NodeId,
     theirs: &FileStates,
@@ -196,7 +204,7 @@ fn note_taken(
             let own = nodes[sender.index()].entry(change.name.clone());
             own.or_default().offer = None;
         }
-        // The sender may be gone when the arbitrator returns.
+        // Offer the file to the arbitrator from here, too: the sender may be down when an absent arbitrator returns.
         let has_arbitrator = daemon.config().arbitrator().is_some();
         if has_arbitrator && writes.iter().any(|(it, _)| it.name == CLUSTER_FILE) {
             let own = nodes[NodeId::ARBITRATOR.index()].entry(CLUSTER_FILE.to_owned());
@@ -205,6 +213,7 @@ fn note_taken(
     });
 }
 
+/// Writes or removes one file. Keeps a backup copy of a local edit that `--force` overwrites.
 fn write(
     daemon: &Daemon,
     editor: &ConfigEditor,
@@ -221,7 +230,7 @@ fn write(
     }
 }
 
-fn not_written(daemon: &Daemon, error: EditError) -> ErrorReport {
+fn write_error(daemon: &Daemon, error: EditError) -> ErrorReport {
     let what = format!("{error} on {}", daemon.name());
     match error {
         EditError::Io { source, .. } => Code::DirectoryUnusable.error(

@@ -61,7 +61,8 @@ pub(super) fn check<'a>(
         })?;
         match Wait::new(Timeout::Disk).recv(&verdict).result() {
             Ok(verdict) => verdict.map_err(|it| refusal(daemon, new, &it))?,
-            // The file may be the one that replaces the disk that hangs.
+            // The survey timed out, but the replica is detached: the new definition may replace the very disk that
+            // hangs.
             Err(_) if is_attached == Some(false) => {}
             Err(_) => {
                 let what = format!(
@@ -110,27 +111,35 @@ impl Survey {
         let (node, new) = (self.node, &self.new);
         let is_own = |it: &Superblock| it.node == node && self.recorded_row(it).is_some();
         let has_data = |it: &Superblock| it.state != ReplicaState::Blank;
-        let before = (self.old.as_ref())
+        let old_superblock = (self.old.as_ref())
             .and_then(|it| superblock_in(&it.meta(node)))
             .filter(is_own);
         let found = superblock_in(&new.meta(node));
-        let is_taken = |found: &Superblock| {
+        let is_of_other_resource = |found: &Superblock| {
             let mut others = self.in_force.iter().filter(|it| it.name != new.name);
             has_data(found) && others.any(|it| row_in(found, it).is_some())
         };
+        // The resource's size: as this node remembers it, or else from its old metadata.
         let blocks = self.known.blocks.map(BlockCount);
-        let Some(blocks) = blocks.or(before.as_ref().filter(|it| has_data(it)).map(|it| it.size))
+        let Some(blocks) = blocks.or(old_superblock
+            .as_ref()
+            .filter(|it| has_data(it))
+            .map(|it| it.size))
         else {
             // It has no data yet, unless it is another resource that was renamed.
             return found
-                .filter(is_taken)
+                .filter(is_of_other_resource)
                 .map_or(Ok(()), |_| Err(Misfit::ForeignMetadata));
         };
+        // The metadata are of this node and resource, and of the replica that was last attached or that the cluster's
+        // view names, if this node remembers one.
         let is_expected = |it: &Superblock| {
             let KnownReplicas { last, named, .. } = self.known;
             is_own(it) && (last.is_none() || [last, named].contains(&Some(it.replica)))
         };
-        let replica = self.replica(before.is_some());
+        let replica = self.replica(old_superblock.is_some());
+        // Classify what is at the new metadata location. Other data there may be overwritten only if this replica is
+        // being replaced anyway, and they belong to no other resource.
         let metadata = match &found {
             _ if self
                 .old
@@ -140,12 +149,14 @@ impl Survey {
                 Metadata::Own
             }
             Some(it) if is_expected(it) => Metadata::Own,
-            Some(it) if has_data(it) && (replica == Replica::Working || is_taken(it)) => {
+            Some(it)
+                if has_data(it) && (replica == Replica::Working || is_of_other_resource(it)) =>
+            {
                 Metadata::Foreign
             }
             _ => Metadata::Empty,
         };
-        let superblock = found.filter(is_expected).or(before);
+        let superblock = found.filter(is_expected).or(old_superblock);
         let (superblock, row) = (superblock.as_ref(), new.row());
         let running = self.old.as_ref().filter(|_| self.is_attached == Some(true));
         let recorded = superblock
@@ -166,10 +177,12 @@ impl Survey {
         })
     }
 
+    /// The row that `superblock` was written for, if it belongs to the new or the old definition.
     fn recorded_row(&self, superblock: &Superblock) -> Option<VolumeRow> {
         row_in(superblock, &self.new).or_else(|| row_in(superblock, self.old.as_ref()?))
     }
 
+    /// The state of the present replica. One that is not attached counts as lost if its metadata or a disk is missing.
     fn replica(&self, has_metadata: bool) -> Replica {
         let mut volumes = self.old.iter().flat_map(|it| &it.volumes);
         let is_whole = has_metadata && volumes.all(|it| it.replica(self.node).disk.exists());
@@ -206,17 +219,20 @@ impl Survey {
         let Some(len) = len_of(path) else {
             return Disk::Missing;
         };
+        // The number of volumes that are part of the resource already. Later ones wait for `volume add`.
         let joined = row.up_to(blocks).count();
         let devices = superblock.map_or(&[][..], |it| &it.devices[..joined.min(it.devices.len())]);
         let found = disk_identity::at(path);
-        let has_it = |old: &VolumeConfig| disk_users::is_same(&old.replica(self.node).disk, path);
+        let had_this_disk =
+            |old: &VolumeConfig| disk_users::is_same(&old.replica(self.node).disk, path);
+        // The identity that the metadata record for this volume decides. Without one, the old definition's path does.
         let is_own = match devices.get(place) {
             Some(known) if found.is_other_than(known) => false,
             Some(known) if found.is_known() && found == *known => true,
-            _ => self.old_volume(volume).is_some_and(has_it),
+            _ => self.old_volume(volume).is_some_and(had_this_disk),
         };
         if !is_own {
-            let is_held = |at: usize| {
+            let is_recorded_for_volume = |at: usize| {
                 row.disk_index(at).is_some() && found.is_known() && devices[at] == found
             };
             let mut others = self
@@ -224,8 +240,8 @@ impl Survey {
                 .volumes
                 .iter()
                 .filter(|it| it.id != volume.id && !found.is_known());
-            if (0..devices.len()).any(is_held)
-                || others.any(|it| self.old_volume(it).is_some_and(has_it))
+            if (0..devices.len()).any(is_recorded_for_volume)
+                || others.any(|it| self.old_volume(it).is_some_and(had_this_disk))
             {
                 return Disk::OfOtherVolume;
             }
@@ -238,7 +254,8 @@ impl Survey {
                 return Disk::OfResource(owner.to_owned());
             }
         }
-        // An attach needs all segments but the last one whole, also those that wait to join.
+        // Only the row's last segment is open-ended. The disk must hold all its earlier ones, even if not yet in
+        // effect.
         let needs = row.mapped_blocks(place, blocks.max(BlockCount(row.last_start().0)));
         let has = BlockCount::whole_blocks_in(len);
         if has < needs {

@@ -47,6 +47,7 @@ impl Apply<'_> {
         }
         let _alone = daemon.ledger().lock_for_sending();
         let texts = files::read(daemon)?;
+        // A dry run (`true`) first: nothing takes effect before every node has checked the files.
         let mut changes = adjust(self.adjuster, resource, true)?;
         let is_asked = |name: &str| files::is_asked(resource, texts.get(name));
         files::check(daemon, &texts, is_asked)?;
@@ -55,10 +56,10 @@ impl Apply<'_> {
             plans.extend(self.plan(other, &texts, &is_asked, dry_run, force)?);
         }
         for plan in &plans {
-            self.check_there(plan, resource, force)?;
+            self.check_on_other_node(plan, resource, force)?;
         }
         if !dry_run {
-            // In this order, so that what this node refuses never travels.
+            // Adjust before recording the offers, so that files which this node refuses are never sent.
             changes = adjust(self.adjuster, resource, false)?;
             self.record_offers(&plans)?;
         }
@@ -70,7 +71,7 @@ impl Apply<'_> {
         for mut plan in plans {
             if plan.report.delivery == Delivery::Reached && !plan.offers.is_empty() {
                 plan.report.changes = match dry_run {
-                    true => self.pending_there(&plan, resource),
+                    true => self.preview_remote_adjust(&plan, resource),
                     false => deliver(daemon, self.peers, plan.other)?,
                 };
             }
@@ -80,7 +81,7 @@ impl Apply<'_> {
     }
 
     /// Refuses files that the other node would refuse, before any node takes them.
-    fn check_there(
+    fn check_on_other_node(
         &self,
         plan: &Plan,
         resource: Option<&str>,
@@ -98,10 +99,10 @@ impl Apply<'_> {
             .ask_as(Asker::DAEMON, plan.other, rpc::verb(command))
         {
             Err(RpcError::Refused(it)) if it.id == Code::WouldNotStart => Err(it),
-            Err(RpcError::Refused(it)) if is_unreadable(&it) => {
+            Err(RpcError::Refused(it)) if is_parse_error(&it) => {
                 Err(refusal_of(&plan.report.node, it))
             }
-            // The arbitrator's other reasons do not hold the data nodes up.
+            // Any other refusal by the arbitrator must not keep the data nodes from getting the files.
             _ if !plan.other.is_data() => Ok(()),
             Err(RpcError::Refused(report)) => Err(refusal_of(&plan.report.node, report)),
             Err(RpcError::Unknown(_, report)) => Err(report),
@@ -110,7 +111,7 @@ impl Apply<'_> {
     }
 
     /// What `adjust` would do on a node that has the files already.
-    fn pending_there(&self, plan: &Plan, resource: Option<&str>) -> Vec<ConfigChange> {
+    fn preview_remote_adjust(&self, plan: &Plan, resource: Option<&str>) -> Vec<ConfigChange> {
         let has_them = plan.report.files.is_empty() && plan.report.kept.is_empty();
         let ask = || {
             self.peers
@@ -133,7 +134,7 @@ impl Apply<'_> {
         if !ours.keys().any(|it| is_asked(it)) {
             return Ok(None);
         }
-        let (delivery, theirs) = self.reach(other)?;
+        let (delivery, theirs) = self.fetch_file_states(other)?;
         let mut report = NodeApplied {
             node: daemon.node_name(other).to_owned(),
             arbitrator: !other.is_data(),
@@ -177,7 +178,7 @@ impl Apply<'_> {
     }
 
     /// The files of `other`; none if it cannot be asked.
-    fn reach(&self, other: NodeId) -> Result<(Delivery, FileStates), ErrorReport> {
+    fn fetch_file_states(&self, other: NodeId) -> Result<(Delivery, FileStates), ErrorReport> {
         let report = match files::ask_for_states(self.adjuster.daemon, self.peers, other) {
             Ok(theirs) => return Ok((Delivery::Reached, theirs)),
             Err(report) => report,
@@ -208,14 +209,14 @@ impl Apply<'_> {
 }
 
 /// Whether a node cannot read files that this one has read.
-fn is_unreadable(report: &ErrorReport) -> bool {
+fn is_parse_error(report: &ErrorReport) -> bool {
     let ids = [Code::BadValue, Code::UnknownKey];
     ids.contains(&report.id)
 }
 
 /// Explains why `node` refuses files. The refusal may also be about one of its own files, so its words are kept.
 fn refusal_of(node: &str, report: ErrorReport) -> ErrorReport {
-    if !is_unreadable(&report) {
+    if !is_parse_error(&report) {
         return report;
     }
     let why = format!(
@@ -227,7 +228,7 @@ fn refusal_of(node: &str, report: ErrorReport) -> ErrorReport {
         .next(format!("if it has this version, correct what {node} names"))
 }
 
-/// The nodes that refuse the files which they are owed.
+/// A problem for each node that refuses the files on offer to it.
 pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
     let problem = |other| {
         let ErrorReport {
@@ -282,13 +283,13 @@ pub(crate) fn deliver(
         .ledger()
         .note_refusal(other, fetched.as_ref().err().cloned());
     let compared = files::ask_for_states(daemon, peers, other)
-        .and_then(|theirs| settle(daemon, other, &theirs, fetched.is_ok()));
+        .and_then(|theirs| reconcile_ledger(daemon, other, &theirs, fetched.is_ok()));
     fetched.and_then(|changes| compared.map(|()| changes))
 }
 
 /// Records in the ledger which files `other` has, and shows those that are in conflict. An offer ends only if `other`
 /// has also put its files into force (`has_adjusted`).
-fn settle(
+fn reconcile_ledger(
     daemon: &Daemon,
     other: NodeId,
     theirs: &FileStates,
@@ -306,13 +307,14 @@ fn settle(
                 Some(offer) => files::direction_of_offer(offer, file, &there),
                 None => files::direction(text, file, &there),
             };
-            // Files that are only edited on one node after the other are no conflict yet.
+            // Differing edits count as a conflict only once a node has applied one: the operator may still be editing.
             let was_applied = file.offer.is_some() || there.offer.is_some() || shown.contains(name);
             match direction {
                 Direction::Same => note_agreed(file, there.text.as_deref()),
                 Direction::Conflict if was_applied => conflicts.push(name.clone()),
                 _ => {}
             }
+            // Withdraw the offer once nothing is left to send, or if the arbitrator has its own version of the file.
             let keeps_its_own = direction == Direction::Conflict && !other.is_data();
             if has_adjusted && direction != Direction::Send || keeps_its_own {
                 file.offer = None;

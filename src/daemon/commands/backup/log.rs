@@ -16,7 +16,7 @@ use twinblk_api::{BackupEvent, BackupPlan, Code, Problem, rfc3339_seconds};
 
 use twinblk_host::config::{Schedule, last_due, shortest_interval};
 
-/// A table's backup is overdue this long after its time at the latest.
+/// The longest grace period before a table's backup counts as overdue.
 const DAY_SECONDS: u64 = 24 * 3600;
 
 /// A time further in the future comes from a wrong clock, and says nothing about the age of a backup.
@@ -25,7 +25,8 @@ const CLOCK_TOLERANCE_SECONDS: u64 = 3600;
 /// The `--scheduled` of the packaged timer, which is half of its period.
 const DEFAULT_AGE_SECONDS: u64 = 12 * 3600;
 
-/// A backup is overdue at this multiple of `--scheduled`, or of a table's interval. By then the Primary has stepped in.
+/// A backup is overdue at this multiple of `--scheduled`, or of a table's interval. By then the Primary has had time to
+/// make a backup that the Secondary has missed.
 const OVERDUE_AGE_FACTOR: u64 = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,7 +43,7 @@ pub(crate) struct Pending {
     pub(crate) has_failed: bool,
 }
 
-/// Oldest first.
+/// The newest entry of each kind of event, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BackupLog(Vec<Entry>);
 
@@ -74,7 +75,7 @@ impl BackupLog {
 
     /// Adds an event that happens now.
     pub(super) fn record(&mut self, event: BackupEvent, unix_millis: u64) {
-        // The stamp of a schedule says when it began.
+        // An unchanged schedule keeps its entry, whose stamp says when the schedule began.
         if self.0.iter().any(|it| it.event == event && is_schedule(it)) {
             return;
         }
@@ -83,7 +84,8 @@ impl BackupLog {
         self.merge(Entry { stamp, event });
     }
 
-    /// Adds an entry, unless a newer one supersedes it.
+    /// Adds an entry, unless a newer one supersedes it. An entry supersedes older ones of its kind, and `Unscheduled`
+    /// supersedes all older ones.
     pub(super) fn merge(&mut self, entry: Entry) {
         let supersedes = |new: &Entry, old: &Entry| {
             let is_same_kind = discriminant(&new.event) == discriminant(&old.event);
@@ -109,7 +111,8 @@ impl BackupLog {
         time.or(self.is_scheduled().then_some(0))
     }
 
-    /// Up to when a table asks for nothing more: the last due time that was fulfilled, or else when it came into force.
+    /// The time up to which a table needs no further backup: the last due time that was fulfilled, or else the time
+    /// when the table came into force (`Planned`). `None` if neither is recorded.
     pub(super) fn fulfilled_until(&self) -> Option<u64> {
         let fulfilled = self.0.iter().find_map(|it| match it.event {
             BackupEvent::Fulfilled { due_unix_seconds } => Some(due_unix_seconds),
@@ -167,7 +170,7 @@ impl BackupLog {
                 quoted(resource)
             ),
         };
-        self.stale(
+        self.failed_or_overdue_problem(
             resource,
             last_success,
             waited > age.saturating_mul(OVERDUE_AGE_FACTOR),
@@ -184,10 +187,13 @@ impl BackupLog {
     ) -> Option<Problem> {
         self.pending(schedule, unix_seconds)?;
         let (resource, last_success) = (&plan.resource, self.last_success());
+        // Overdue: no backup covers the last due time that lies at least `grace` in the past.
         let grace = DAY_SECONDS.min(OVERDUE_AGE_FACTOR * shortest_interval(schedule).as_secs());
         let expected = last_due(schedule, unix_seconds.saturating_sub(grace));
-        let done = [self.fulfilled_until(), last_success].into_iter().flatten();
-        let done = done.filter(|it| !is_in_future(*it, unix_seconds)).max();
+        let covered_until = [self.fulfilled_until(), last_success].into_iter().flatten();
+        let covered_until = covered_until
+            .filter(|it| !is_in_future(*it, unix_seconds))
+            .max();
         let guard = format!(
             "mountpoint {} && twinadm",
             quoted(&plan.mount_point.to_string_lossy())
@@ -200,10 +206,12 @@ impl BackupLog {
             check: "it needs a Primary, and waits for other backups: twinadm tasks".to_owned(),
             give_up: format!("twinadm set {resource}.backup.schedule="),
         };
-        self.stale(resource, last_success, expected > done, advice)
+        self.failed_or_overdue_problem(resource, last_success, expected > covered_until, advice)
     }
 
-    fn stale(
+    /// The problem for a failed backup, or else for an overdue one. A `last_success` of 0 means that none has
+    /// succeeded.
+    fn failed_or_overdue_problem(
         &self,
         resource: &str,
         last_success: Option<u64>,

@@ -30,6 +30,7 @@ use crate::tasks::claims::Claims;
 use twinblk_host::wait::{Deadline, Timeout};
 use twinblk_quorum::controller::Input;
 
+/// The command `attach`. A failed disk is released first, and then opened anew.
 pub(crate) fn attach(
     local: Local<'_>,
     claims: &Claims,
@@ -39,13 +40,14 @@ pub(crate) fn attach(
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let _claim = claim_running(local, claims, timeout)?;
     if local.engine(is_attached) {
+        // Clears the record that an operator wants the disk detached.
         shards.attachments.set_detached(local.name(), false);
         return done(false, format!("{} is already attached", local.name()));
     }
     // An earlier `attach` or `detach` may have begun to release it, and still waits for the disk.
     if local.engine(|it| matches!(it.disk, DiskState::Failed | DiskState::Detaching)) {
-        check_peer_is_no_help(local)?;
-        // If this attempt fails, the daemon makes the next ones.
+        check_reattach_is_safe(local)?;
+        // If this attempt fails, the daemon retries, unless an operator has detached the disk on purpose.
         if !shards.attachments.is_detached(local.name()) {
             shards.attachments.begin_retries(local.id());
         }
@@ -53,7 +55,7 @@ pub(crate) fn attach(
     }
     attach_disk(local, shards, timeout).map_err(|report| {
         let serves = local.is_primary();
-        or_another_disk(report, local.name(), serves)
+        with_advice_for_other_disk(report, local.name(), serves)
     })?;
     done(
         true,
@@ -83,7 +85,8 @@ pub(crate) fn make_whole(
     shards: &Shards,
     timeout: Duration,
 ) -> Result<bool, ErrorReport> {
-    // A Primary without a disk serves from its peer's, and this one may be dead: `attach` tries it.
+    // A diskless Primary is left alone: it serves from its peer's disk, and its own may be dead. Only `attach` tries
+    // it.
     let detached = local.engine(|it| it.disk == DiskState::Diskless && it.role != Role::Primary);
     if detached {
         attach_disk(local, shards, timeout)?;
@@ -100,7 +103,7 @@ pub(crate) fn make_whole(
 /// Guards the re-attach of a Primary's failed disk, which ends its role for a moment. Refuses if the peer may be about
 /// to serve from its own disk, if no majority could give the role back, or if only the peer may have some writes. If
 /// this is the only replica, its guests are held anyway, so nothing is refused.
-fn check_peer_is_no_help(local: Local<'_>) -> Result<(), ErrorReport> {
+fn check_reattach_is_safe(local: Local<'_>) -> Result<(), ErrorReport> {
     let (name, peer) = (local.name(), local.peer_name());
     let is_peer_lost = local.daemon.read(|board| {
         let node = board.node.as_ref();
@@ -120,6 +123,7 @@ fn check_peer_is_no_help(local: Local<'_>) -> Result<(), ErrorReport> {
             )));
     }
     let id = local.id();
+    // `failed_intact`: the disk's last failure is expected to have cost no acknowledged write.
     if !local.daemon.read(|board| board.known(id).failed_intact) {
         let why = format!("its disk may have lost unflushed writes that {peer} still has");
         return Err(Code::LastGoodCopy.error( what, why)
@@ -224,6 +228,7 @@ pub(crate) fn check_disk_is_here(local: Local<'_>) -> Result<(), ErrorReport> {
         .next(format!("then: twinadm disconnect {name}")))
 }
 
+/// The command `detach`. It also ends automatic attach retries, and records that the disk is to stay detached.
 pub(crate) fn detach(
     local: Local<'_>,
     claims: &Claims,
@@ -242,14 +247,17 @@ pub(crate) fn detach(
             false => done(false, format!("{name} is already detached")),
         };
     }
+    // Closing a disk file that was deleted would destroy its data, which may be the only copy.
     check_copy_outlasts_close(local, &format!("{name} stays attached"))?;
     let failed = local.engine(|it| it.disk == DiskState::Failed);
     let serves = local.is_primary();
     let serves_from_peer = serves_from_peer(local);
     let leaves_working_disk = serves && !failed && !serves_from_peer;
     let deadline = Deadline::after(timeout);
+    // A Primary must first take a working disk out of the view. It may release any other disk only if its guests use
+    // the peer's and no resync to it is finishing, or if it is the only replica and has failed anyway.
     if leaves_working_disk {
-        leave_guests_to_peer(local, quorum, shards, timeout)?;
+        switch_guests_to_peer_disk(local, quorum, shards, timeout)?;
     } else if serves
         && !(serves_from_peer && end_own_resync(local, shards) || failed && is_only_replica(local))
     {
@@ -295,7 +303,7 @@ fn end_own_resync(local: Local<'_>, shards: &Shards) -> bool {
 
 /// Has the guests of this Primary use the peer's disk, although the one here works. Refuses if they might have to
 /// wait for that.
-fn leave_guests_to_peer(
+fn switch_guests_to_peer_disk(
     local: Local<'_>,
     quorum: &QuorumHandle,
     shards: &Shards,
@@ -311,6 +319,7 @@ fn leave_guests_to_peer(
         let report = Code::IoSuspended.error(what, why);
         return Err(report.next(format!("twinadm resume-io {name}, then: {again}")));
     }
+    // The peer's copy must be known to be equal: not just declared so, and not found to differ by a verify.
     check_compared(local)?;
     let differs = |board: &BoardState| board.resources.get(&id).is_some_and(replicas::differs);
     if board.read(differs) {
@@ -328,7 +337,7 @@ fn leave_guests_to_peer(
             ))
             .next(format!("if that of {peer} is: twinadm move {name} {peer} --restart")));
     }
-    // It must be as ready as for a `move`.
+    // The peer must be as ready as for a `move`. Wait briefly while the obstacle is one that may clear by itself.
     quorum.tell(Input::PeerNeeded(id));
     let mut blocker = None;
     board.wait(Timeout::Peer.get().min(timeout / 2), |board| {
@@ -346,9 +355,11 @@ fn leave_guests_to_peer(
             .next(format!("then: {again}")));
     }
     local.check_peer_disk(&what)?;
+    // Throttles the guests' writes until the end of this function, if the peer lags far behind.
     let _hurried = let_peer_catch_up(local, shards, &again, deadline.left())?;
     shards.admin(local.resource, AdminRequest::Leave);
     let peer = local.daemon.peer();
+    // Wait until a view has only the peer in sync, and the engine acts on that view.
     let decided = board.wait(deadline.left(), |board| {
         let view = board.controller_state(id)?.view?;
         let engine = &board.shard_state(id)?.engine;
@@ -365,8 +376,9 @@ fn leave_guests_to_peer(
     })
 }
 
-/// Adds how to attach another disk instead. The files are read by `adjust`, and `up` would leave a Primary without one.
-fn or_another_disk(mut report: ErrorReport, name: &str, serves: bool) -> ErrorReport {
+/// Adds advice on how to attach a different disk. On a Primary (`serves`), advice to run `up` becomes `adjust` and
+/// `attach`, since `up` does not attach a Primary's disk.
+fn with_advice_for_other_disk(mut report: ErrorReport, name: &str, serves: bool) -> ErrorReport {
     if serves {
         let (up, attach) = (
             format!("twinadm up {name}"),
@@ -400,7 +412,7 @@ mod tests {
     fn a_primary_is_not_told_to_attach_its_disk_by_up() {
         let said = |serves| {
             let report = Code::DeviceInUse.error("", "it is mounted");
-            or_another_disk(report.next("then: twinadm up vm"), "vm", serves).next
+            with_advice_for_other_disk(report.next("then: twinadm up vm"), "vm", serves).next
         };
         assert_eq!(said(false), ["then: twinadm up vm"]);
         let steps = ["then: twinadm adjust vm, twinadm attach vm"];

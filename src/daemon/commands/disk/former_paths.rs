@@ -23,6 +23,7 @@ use twinblk_os::state_file::{Format, Kind, OnDamage, StateFile};
 /// Number, `disk` and `meta` of each volume.
 type Paths = Vec<(u16, PathBuf, Option<PathBuf>)>;
 
+/// The paths of the last attach, and the different ones that were in use before.
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
     last: Paths,
@@ -44,7 +45,8 @@ fn paths_of(daemon: &Daemon, resource: &ResourceConfig) -> Paths {
         .collect()
 }
 
-/// A failure is only logged: a full disk must not prevent an attach.
+/// Records the paths from which the resource has just been attached. A failure is only logged: a full state directory
+/// must not prevent an attach.
 pub(crate) fn note_attached(daemon: &Daemon, resource: &ResourceConfig) {
     let (file, last) = (file(daemon, &resource.name), paths_of(daemon, resource));
     let written = file.read_or(Record::default).and_then(|record| {
@@ -72,11 +74,14 @@ pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
         .collect()
 }
 
+/// The problem if this node has no up-to-date disk and cannot resync from its peer, but its former paths still hold the
+/// replica that the cluster knows.
 fn problem(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
     let (known, node) = (daemon.board.marks(resource.id()).known, daemon.node());
     let is_peer_failed = daemon.board.engine(resource, |engine| {
         matches!(engine.peer_disk, DiskState::Failed | DiskState::Diskless)
     });
+    // The peer can fill a new disk if it has a current copy on a working disk, and its heartbeats arrive.
     let has_source =
         !known.only_copy && !is_peer_failed && daemon.read(|board| is_heard(board, daemon.peer()));
     if has_source

@@ -24,13 +24,13 @@ use twinblk_policy::guests::Stop;
 use twinblk_policy::workloads::START_TIME_MAX;
 
 /// How often the other node is asked.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A guest counts as running once it was seen so this many times in a row: one that dies at once is seen only once.
 const RUNNING_POLLS_MIN: u32 = 2;
 
 /// While a guest is waited for, the client hears something at least this often.
-const SPEAKS_AFTER: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A resource that an order moves away, and whose guest is waited for. While this value lives, this node would take
 /// the resource back even if it is in standby.
@@ -43,7 +43,7 @@ pub(crate) struct Awaited<'a> {
     /// How many times in a row the guest was seen running.
     running_polls: u32,
     /// The obstacle that was last reported to the client.
-    told: Option<String>,
+    last_reported: Option<String>,
     /// Why the guest did not start on the other node, as that node said last.
     failed: Option<String>,
 }
@@ -104,17 +104,17 @@ impl Awaited<'_> {
 
     /// Reports to the client what keeps the guest from running, if that is new.
     fn tell(&mut self, why: Option<String>, peer: &str, progress: &mut Progress<'_>) {
-        if let Some(why) = why.filter(|why| self.told.as_ref() != Some(why)) {
+        if let Some(why) = why.filter(|why| self.last_reported.as_ref() != Some(why)) {
             progress.tell(format!(
                 "{} does not run on {peer} yet: {why}",
                 self.domain()
             ));
-            self.told = Some(why);
+            self.last_reported = Some(why);
         }
     }
 
     /// Judges by what both nodes say; `there` is the other node's status of the resource.
-    fn look(&mut self, there: Option<&ResourceStatus>) -> Arrival {
+    fn poll_arrival(&mut self, there: Option<&ResourceStatus>) -> Arrival {
         if there.is_some_and(|it| it.held) {
             return Arrival::Failed(Fate::Held);
         }
@@ -124,6 +124,7 @@ impl Awaited<'_> {
         }
         let (id, before) = (self.resource.id(), self.activation);
         let here = self.daemon.read(|board| here(board, id, before));
+        // An operator has stopped this guest or the whole cluster meanwhile.
         let is_stopped = self
             .daemon
             .read(|board| board.power.stays_off(&self.resource.name) || board.power.stop.is_on());
@@ -140,12 +141,13 @@ impl Awaited<'_> {
             (None, Some(guest)) => {
                 self.running_polls = 0;
                 let why = guest.why.clone();
+                // `Some(false)`: the peer has given up starting the guest, and will not hand the resource back.
                 match guest.goes_back {
                     Some(false) => {
                         let why = why.unwrap_or_else(|| guest.state.clone());
                         Arrival::Failed(Fate::Stays(why))
                     }
-                    // In other states it only waits for its turn.
+                    // Report a reason only after a failed start. In other phases the guest just waits for its turn.
                     _ => Arrival::Pending(
                         why.filter(|_| guest.phase() == GuestPhase::WaitingToRetry),
                     ),
@@ -208,10 +210,11 @@ impl Awaited<'_> {
 /// The guest's fate if the resource has come back: this node serves it in a later activation than `before`. Otherwise
 /// `None`.
 fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival> {
-    // Another order may have sent it there again.
+    // The resource must be served here now: another command may have moved it to the peer again.
     board.controller_state(resource).filter(|it| it.activated)?;
     let guest = &board.resources.get(&resource)?.guest;
     let activation = guest.activation.filter(|it| it.number > before)?;
+    // `shown` is the guest's last published state. It counts only if it belongs to this activation.
     let shown = guest.shown.as_ref();
     let shown = shown.filter(|it| it.activation == activation.number);
     let given_up = shown.and_then(|it| it.given_up.clone());
@@ -246,7 +249,7 @@ pub(crate) fn await_guest<'a>(
         resource: current,
         activation,
         running_polls: 0,
-        told: None,
+        last_reported: None,
         failed: None,
     })
 }
@@ -258,20 +261,22 @@ pub(crate) fn see_guests_start(
     progress: &mut Progress<'_>,
 ) -> AbsentGuests {
     let peer = mover.daemon.peer_name();
-    // If the other node cannot start a guest, it gives the resource back, and the guest starts here.
+    // Allow for two role changes: if the other node cannot start a guest, it gives the resource back.
     let (began, mut timeout) = (clock::now(), Timeout::Change + Timeout::Change);
     let mut absent = AbsentGuests::default();
     while !awaited.is_empty() {
-        let said = mover.peers.view(None);
-        let phases = awaited
-            .iter()
-            .filter_map(|awaited| said.guest(&awaited.resource.name).map(GuestStatus::phase));
+        let peer_status = mover.peers.view(None);
+        let phases = awaited.iter().filter_map(|awaited| {
+            peer_status
+                .guest(&awaited.resource.name)
+                .map(GuestStatus::phase)
+        });
         let waited = clock::now().since(began);
         timeout = arrival_timeout(timeout, waited, phases);
         let is_over = waited >= timeout || mover.daemon.read(|board| board.stopping);
         awaited.retain_mut(|it| {
-            let there = said.resource(&it.resource.name);
-            let fate = match it.look(there) {
+            let there = peer_status.resource(&it.resource.name);
+            let fate = match it.poll_arrival(there) {
                 Arrival::Runs => return false,
                 Arrival::Stopped => {
                     absent.stopped += 1;
@@ -292,12 +297,12 @@ pub(crate) fn see_guests_start(
             false
         });
         if let Some(first) = awaited.first() {
-            progress.remind_after(SPEAKS_AFTER, || {
+            progress.remind_after(PROGRESS_INTERVAL, || {
                 format!("waiting until {} runs on {peer}", first.domain())
             });
             mover
                 .daemon
-                .wait(ASK_EVERY, |board| board.stopping.then_some(()));
+                .wait(POLL_INTERVAL, |board| board.stopping.then_some(()));
         }
     }
     absent

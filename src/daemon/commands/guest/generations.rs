@@ -25,6 +25,8 @@ use twinblk_policy::guest_state::Parts;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::definition::with_name;
 
+/// Carries out one step of `guest state`. Changes run on the Primary, which then sends the new state to its peer. Only
+/// `FollowReset` changes the state of a Secondary.
 pub(crate) fn answer_generation(
     handles: &GuestStateSteps<'_>,
     name: &str,
@@ -44,30 +46,31 @@ pub(crate) fn answer_generation(
             });
         }
         GenerationStep::Fetch { copy } => {
-            return offer(guest, copy.as_deref());
+            return answer_fetch(guest, copy.as_deref());
         }
         GenerationStep::FollowReset { parts } if guest.view_as_primary().is_err() => {
             return begin(guest, history, parts);
         }
         _ if guest.view_as_primary().is_err() => {
             let why = format!("{} is not the Primary of {name}", guest.daemon.name());
-            return Err(unchanged(guest, why).next(format!(
+            return Err(refusal(guest, why).next(format!(
                 "repeat the command with --node {}",
                 guest.daemon.peer_name()
             )));
         }
         GenerationStep::Restore { copy } => restore(guest, history, copy.as_deref())?,
         GenerationStep::Begin { reset } => {
-            let begun = begin(guest, history, reset)?;
+            let reply = begin(guest, history, reset)?;
             if !reset.is_empty() {
-                // A transfer deletes no file. A peer that misses this gets the new files after the next start.
+                // Sending the state never deletes a file on the peer, so ask it to reset them, too. If it misses this
+                // request, it gets the new files after the guest's next start.
                 let (resource, parts) = (name.to_owned(), reset.clone());
                 let step = GenerationStep::FollowReset { parts };
                 ask(guest, rpc::verb(Verb::GuestGeneration { resource, step })).ok();
             }
-            begun
+            reply
         }
-        _ => return Err(unchanged(guest, "the resource is changing hosts")),
+        _ => return Err(refusal(guest, "the resource is changing hosts")),
     };
     handles.copies.note_problem(resource.id(), None);
     guest
@@ -83,6 +86,7 @@ pub(crate) fn answer_generation(
     })
 }
 
+/// This host's readable copies, each with the files that are intact in it.
 fn list(guest: &Transfer<'_>) -> Vec<KeptState> {
     let copies = guest.local().copies();
     let describe = |name: String| {
@@ -100,7 +104,7 @@ fn list(guest: &Transfer<'_>) -> Vec<KeptState> {
     copies.names().into_iter().filter_map(describe).collect()
 }
 
-/// A copy of this host, or without a name its record.
+/// Reads this host's copy named `copy`, or its record if no name is given. `None` if there is no such state.
 fn kept(guest: &Transfer<'_>, copy: Option<&str>) -> Result<Option<Parts>, StateError> {
     let local = guest.local();
     match copy {
@@ -110,10 +114,10 @@ fn kept(guest: &Transfer<'_>, copy: Option<&str>) -> Result<Option<Parts>, State
 }
 
 /// Answers the peer's [`fetch`].
-fn offer(guest: &Transfer<'_>, copy: Option<&str>) -> Outcome {
+fn answer_fetch(guest: &Transfer<'_>, copy: Option<&str>) -> Outcome {
     guest.check_private()?;
     let state = match kept(guest, copy) {
-        // Earlier versions have installed state without recording it.
+        // Without a record, send the present files: earlier versions installed state without recording it.
         Ok(None) if copy.is_none() => guest.local().capture().map(Some),
         state => state,
     };
@@ -142,7 +146,7 @@ fn ask<R>(guest: &Transfer<'_>, request: Rpc<R>) -> Result<R, ErrorReport> {
         .daemon
         .read(|board| is_heard(board, guest.daemon.peer()))
     {
-        return Err(unchanged(
+        return Err(refusal(
             guest,
             format!("{} does not answer", guest.daemon.peer_name()),
         ));
@@ -155,7 +159,8 @@ pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str
     let (domain, node, local) = (guest.domain, guest.daemon.name(), guest.local());
     let state = match kept(guest, copy).map_err(|error| failed(guest, &error))? {
         Some(own) if copy.is_some() || own.nvram.is_some() || own.tpm.is_some() => Some(own),
-        // A record without files may have been made only after the loss.
+        // This host's record has no files, perhaps because it was made after they were lost. Prefer the peer's record
+        // if that has other files, provided that this host's definition uses the resource's volume.
         Some(own) => {
             let of_peer = fetch(guest, None).ok().flatten();
             let uses_volume = own
@@ -167,25 +172,27 @@ pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str
                 .or(Some(own))
         }
         None => fetch(guest, copy).map_err(|report| {
-            unchanged(
+            refusal(
                 guest,
                 format!("{node} has no such state, and {}", report.why),
             )
         })?,
     };
     let mut state = state.ok_or_else(|| {
-        unchanged(guest, "neither host has such a state")
+        refusal(guest, "neither host has such a state")
             .next(format!("twinadm guest state {}", quoted(domain)))
     })?;
-    // A copy may be older than the guest's name.
+    // The guest may have been renamed since the copy was made.
     state.definition = state.definition.and_then(|xml| with_name(&xml, domain));
     let install = || {
         let lock = local.lock()?;
         let own = local.definition()?;
-        // Another disk may have newer data than the volume, or mark an unrelated domain.
+        // Both the present and the restored definition must use the resource's volume. Any other disk may have newer
+        // data, or show that this is an unrelated domain.
         for definition in own.iter().chain(&state.definition) {
             guest.check_disk(definition).map_err(StateError::Libvirt)?;
         }
+        // When the record is restored, surviving files that are newer than their recorded versions stay.
         let later = local.recorder().with_later_files(&state);
         let later = later.filter(|_| copy.is_none());
         local.replace(&lock, own, later.as_ref().unwrap_or(&state))
@@ -203,10 +210,11 @@ pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str
 fn begin(guest: &Transfer<'_>, history: &History, reset: &[StatePart]) -> Outcome {
     let (domain, local) = (guest.domain, guest.local());
     let change = || {
+        // Waits for an installation of state that is under way, or completes an interrupted one.
         local.settle()?;
         let lock = local.lock()?;
         let recorder = local.recorder();
-        // An installer starts a domain before it defines it.
+        // A reset falls back on the recorded definition, since an installer starts a domain before it defines it.
         let recorded = recorder
             .read()
             .state
@@ -239,14 +247,14 @@ fn begin(guest: &Transfer<'_>, history: &History, reset: &[StatePart]) -> Outcom
 }
 
 fn failed(guest: &Transfer<'_>, error: &StateError) -> ErrorReport {
-    let report = unchanged(guest, error.to_string());
+    let report = refusal(guest, error.to_string());
     match error {
         StateError::Active => report.next(format!("first: twinadm stop {}", guest.resource.name)),
         _ => report,
     }
 }
 
-fn unchanged(guest: &Transfer<'_>, why: impl Into<String>) -> ErrorReport {
+fn refusal(guest: &Transfer<'_>, why: impl Into<String>) -> ErrorReport {
     let what = format!("the state of {} cannot be changed", guest.domain);
     Code::GuestStateRefused.error(what, why)
 }

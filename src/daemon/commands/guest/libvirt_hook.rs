@@ -8,6 +8,9 @@
 //!
 //! libvirt has the domain locked until the hook ends, so a call to libvirt from here would deadlock. Only the repair of
 //! a lost UEFI or TPM state file waits for a thread that may call it.
+//!
+//! In the facts, `is_named` means that the domain has the name of the resource's guest, and `has_volume` that one of
+//! its disks is a socket of the resource. `Prepare` is the hook call before any start of a domain.
 
 use std::path::{Path, PathBuf};
 
@@ -34,7 +37,8 @@ use twinblk_policy::guests::definition::queue::usual_socket;
 use twinblk_policy::guests::definition::{Source, run_id, sources};
 use twinblk_policy::libvirt_hook::{Facts, HookDecision, HookRefusal, Served, decide};
 
-/// The daemon's answer.
+/// The daemon's answer to the hook. It checks the action against every resource with a libvirt guest, and the first
+/// refusal wins.
 pub(crate) fn answer_hook(
     daemon: &Daemon,
     peers: &PeerClient,
@@ -46,6 +50,7 @@ pub(crate) fn answer_hook(
             continue;
         };
         let id = resource.id();
+        // Saved memory may be restored only if the volumes are unchanged since it was saved.
         let is_save_current = action.operation == LibvirtOperation::Restore
             && facts.is_named
             && is_restorable(
@@ -60,6 +65,7 @@ pub(crate) fn answer_hook(
             is_awaited: (board.resources.get(&id)).is_some_and(|it| it.guest.incoming.is_some()),
             ..facts
         });
+        // No managed guest starts during a cluster stop.
         if action.operation == LibvirtOperation::Prepare && facts.is_named && facts.has_volume {
             check_not_stopped(&daemon.board, || {
                 format!("twinblk refuses to start {}", action.domain)
@@ -69,6 +75,7 @@ pub(crate) fn answer_hook(
                 ..report
             })?;
         }
+        // A managed guest that was renamed in libvirt would run without fencing.
         if action.operation == LibvirtOperation::Prepare
             && facts.has_volume
             && let Some(renamed) = Renamed::find(daemon, &resource)
@@ -86,14 +93,17 @@ pub(crate) fn answer_hook(
                         daemon,
                         resource: &resource,
                     };
+                    // Refuses if the data of one of its unreplicated disks are on the other host.
                     storage.check_hook(&action.domain, &action.stores)?;
                 }
                 if let Some(layout) = boot_layout(action, facts)
                     && let Some(guest) = Transfer::of(daemon, peers, &resource)
                 {
+                    // Restores lost UEFI variables or TPM state, or refuses the start.
                     prepare_start(&guest, history, layout)?;
                 }
             }
+            // Allowed. The supervisor must find the new process now, so that it is fenced if the lease expires.
             HookDecision::Guard => _ = daemon.workloads().send(id, WorkloadRequest::Started),
             HookDecision::Refuse(refusal) => {
                 let report = report(refusal, &resource.name, &action.domain);
@@ -160,7 +170,8 @@ fn boot_layout(action: &LibvirtAction, facts: Facts) -> Option<&StateLayout> {
         .filter(|_| boots && facts.is_named && facts.has_volume)
 }
 
-/// Without the daemon the start fails anyway, but only after libvirt has created blank files.
+/// Refuses a start if a replicated state file is missing or empty. Without the daemon the start would fail anyway, but
+/// only after libvirt has created a blank file.
 fn refusal_of_blank_state(
     resource: &ResourceConfig,
     domain: &str,

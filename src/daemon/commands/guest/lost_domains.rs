@@ -28,11 +28,12 @@ enum Loss<'a> {
     Restorable,
 }
 
+/// The check, with what it caches between runs.
 #[derive(Default)]
 pub(crate) struct LostDomains {
     /// The disk sockets of each defined domain. Kept while a guest is lost, so that libvirt is asked only once.
     sockets: BTreeMap<String, Vec<String>>,
-    /// For each guest without a [`mix_up`], the stamp of this host's definitions when that was checked.
+    /// For each guest without a [`rename_or_shared_nvram`], the stamp of this host's definitions when that was checked.
     checked_stamps: BTreeMap<String, Stamp>,
 }
 
@@ -48,6 +49,9 @@ impl LostDomains {
             unreplicated(daemon),
             std::mem::take(&mut self.checked_stamps),
         );
+        // Keep the guests whose definition file is missing. On the way, look for renames and shared UEFI variables,
+        // unless the definitions are unchanged since the last check. A stamp is *settled* once it is old enough that
+        // any further change alters it.
         lost.retain(|(resource, domain)| {
             let state = GuestState::new(daemon, &resource.name, domain);
             let stamp = state
@@ -55,7 +59,7 @@ impl LostDomains {
                 .stamp()
                 .filter(|stamp| stamp.is_settled(clock::unix_millis()));
             if (stamp.is_none() || stamp.as_ref() != checked_stamps.get(*domain))
-                && let Some(problem) = mix_up(daemon, resource, domain)
+                && let Some(problem) = rename_or_shared_nvram(daemon, resource, domain)
             {
                 found.push(problem.about(&resource.name));
                 return false;
@@ -69,6 +73,7 @@ impl LostDomains {
             true => Vec::new(),
             false => libvirt.names(Listed::Persistent).ok()?,
         };
+        // A domain that libvirt still lists is not lost: its file is just elsewhere.
         lost.retain(|(_, domain)| defined.iter().all(|it| it != domain));
         if lost.is_empty() {
             self.sockets.clear();
@@ -81,6 +86,7 @@ impl LostDomains {
         }
         let transient = libvirt.names(Listed::Transient).ok()?;
         let problems = lost.into_iter().filter_map(|(resource, domain)| {
+            // Another domain that uses the resource's volume is taken for the renamed guest.
             let mut others = self.sockets.iter();
             let user =
                 others.find(|it| has_volume(daemon.config(), daemon.run_dir(), resource, it.1));
@@ -94,8 +100,8 @@ impl LostDomains {
                 None => Loss::Undefined,
             };
             // A Secondary without a definition gets the Primary's, or reports that it could not take over.
-            let is_news = served == Served::Here || matches!(loss, Loss::Renamed(_));
-            is_news.then(|| problem(daemon, domain, &loss).about(&resource.name))
+            let is_reported = served == Served::Here || matches!(loss, Loss::Renamed(_));
+            is_reported.then(|| problem(daemon, domain, &loss).about(&resource.name))
         });
         Some(problems.chain(found).collect())
     }
@@ -103,7 +109,11 @@ impl LostDomains {
 
 /// The problem if the guest has another name in this host's libvirt, or if another domain uses its UEFI variables. The
 /// latter happens when a new guest is given the old name of a renamed one.
-fn mix_up(daemon: &Daemon, resource: &ResourceConfig, domain: &str) -> Option<Problem> {
+fn rename_or_shared_nvram(
+    daemon: &Daemon,
+    resource: &ResourceConfig,
+    domain: &str,
+) -> Option<Problem> {
     let node = daemon.name();
     if let Some(renamed) = Renamed::find(daemon, resource) {
         let is_primary =

@@ -58,7 +58,7 @@ use twinblk_quorum::controller::{Automation, Blocker};
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// How often the client hears how far it is.
-const SPEAKS_AFTER: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time for each step while the guest is paused: for its process to begin to exit, and for the volume to move. If one
 /// takes longer, the guest boots. That takes about as long, and costs its memory.
@@ -83,29 +83,31 @@ struct Departure<'a> {
     vhost_disks: VhostDisks,
     /// What the migration was decided on.
     before: Circumstances,
-    /// Under protocols A and B the memory competes with the writes for the link. What the peer lacks in the end is
-    /// sent while the guest is paused.
+    /// Throttles the guest's writes while the peer lags. Under protocols A and B the memory competes with the writes
+    /// for the link, and whatever the peer still lacks at the end must be sent while the guest is paused.
     hurried: Option<Hurried<'a>>,
+    /// The open request by which the other node awaits the guest.
     target: Target<'a>,
+    /// Keeps the stop request `Stop::Migrates` in force, so that this node does not restart the departed guest.
     _stopped: GuestStopped,
 }
 
 /// What a migration was decided on. It is given up when that changes for the worse.
 struct Circumstances {
-    /// What operators had switched off here.
+    /// The standby, maintenance and freeze settings of this node.
     automation: Automation,
     /// Only for a failback: the pinged addresses that this host had lost.
     failback: Option<Vec<IpAddr>>,
 }
 
 /// Why the other host does not have the guest.
-enum Unsent {
+enum SendFailure {
     /// The migration was cancelled, which says nothing about the next attempt.
     GivenUp(MigrationError),
     Failed(MigrationError),
 }
 
-impl From<Fault> for Unsent {
+impl From<Fault> for SendFailure {
     fn from(fault: Fault) -> Self {
         Self::Failed(MigrationError::Libvirt(fault))
     }
@@ -117,14 +119,14 @@ impl Drop for Departure<'_> {
     }
 }
 
-/// Migrates the guest, and moves its volume in the moment in which it is paused. `still` is the caller's last check,
-/// after the wait for readiness and before the migration begins.
+/// Migrates the guest, and moves its volume in the moment in which it is paused. `final_check` is the caller's last
+/// check, after the wait for readiness and before the migration begins.
 pub(crate) fn migrate(
     mover: &Mover,
     resource: &ResourceConfig,
     timeout: Duration,
     progress_out: &mut Progress<'_>,
-    still: impl FnOnce() -> Result<(), ErrorReport>,
+    final_check: impl FnOnce() -> Result<(), ErrorReport>,
 ) -> Outcome {
     let local = mover.local(resource);
     let guest = resource.guest.as_ref();
@@ -134,16 +136,16 @@ pub(crate) fn migrate(
     let stays = |why: MigrationError| not_migrated(local, guest, &why);
     let (pid, condition) = match wait_until_ready(local, guest, timeout) {
         Ok(ready) => ready,
-        // Another order has moved it meanwhile.
+        // The peer reports that it serves: another command has moved the resource meanwhile.
         Err(_) if peer_claim(&local.daemon.board, resource).is_some_and(|it| it.active) => {
             let (name, peer) = (&resource.name, local.peer_name());
             return done(false, format!("{name} is Primary on {peer} already"));
         }
         Err(why) => return Err(stays(why)),
     };
-    // Read first, so that whatever `still` misses counts as a change.
+    // Read first, so that whatever `final_check` misses counts as a change.
     let before = circumstances(local);
-    still()?;
+    final_check()?;
     let is_paused = condition == Condition::Paused;
     let departure = begin_departure(mover, resource, guest, pid, is_paused, before);
     let mut departure = departure.map_err(stays)?;
@@ -181,7 +183,7 @@ fn begin_departure<'a>(
     before: Circumstances,
 ) -> Result<Departure<'a>, MigrationError> {
     let local = mover.local(resource);
-    // QEMU flushes the disks before it sends the last pages.
+    // QEMU flushes the disks before it sends the last pages, so they must be connected.
     if !await_connections(&local.daemon.board, resource.id()) {
         return Err(MigrationError::DiskDisconnected);
     }
@@ -206,14 +208,14 @@ fn begin_departure<'a>(
 /// as `stop` says.
 pub(crate) fn migrate_or(local: Local<'_>, stop: Stop) -> Stop {
     let guest = local.guest().filter(|it| it.migration.is_some());
-    let (is_here, in_force) = local.daemon.read(|board| {
+    let (is_here, current_stop) = local.daemon.read(|board| {
         (
             has_guest(board, local.id()),
             board.known(local.id()).guest.stop,
         )
     });
-    // The guest is exiting because another command has migrated it. A stop would make that one give its copy up.
-    if guest.is_some() && in_force == Stop::Migrates {
+    // Another command is migrating the guest. A stop request now would make that command abandon the migrated copy.
+    if guest.is_some() && current_stop == Stop::Migrates {
         return Stop::Migrates;
     }
     let Some(guest) = guest.filter(|_| is_here) else {
@@ -242,6 +244,7 @@ fn condition_now(local: Local<'_>, guest: &GuestConfig) -> Option<Condition> {
     if pid.is_some_and(|pid| !is_alive(pid)) {
         return Some(Condition::Exiting);
     }
+    // A guest is *halted* if twinblk has frozen it or holds its I/O. Its QEMU may not answer then.
     let is_halted = local
         .daemon
         .read(|board| halt_of(board, local.id()).is_some());
@@ -268,17 +271,17 @@ pub(crate) fn await_old_process(
     let Some(guest) = local.guest().filter(|it| it.migration.is_some()) else {
         return;
     };
-    let lingers = || {
+    let lingering_pid = || {
         let view = peers.view(Some(local.name()));
         let there = view.guest(local.name())?;
-        // With any other process, a node names itself as the guest's host.
+        // A process on the peer is such a leftover only if the peer names this node as the guest's host.
         there
             .pid
             .filter(|_| there.node.as_deref() == Some(local.node_name()))
     };
     let mut wait = while_running(&local.daemon.board, memory_timeout(memory_of(local))).slow();
-    while lingers().is_some() && wait.pause().is_ok() {
-        progress_out.remind_after(SPEAKS_AFTER, || {
+    while lingering_pid().is_some() && wait.pause().is_ok() {
+        progress_out.remind_after(PROGRESS_INTERVAL, || {
             let (domain, peer) = (&guest.domain, local.peer_name());
             format!("waiting until {peer} has freed the memory that {domain} had there")
         });
@@ -333,7 +336,7 @@ fn wait_until_ready(
         }
         Err(MigrationError::Condition(condition))
     };
-    // A pause for a restart of the daemon must not travel with the guest.
+    // A guest that was paused for a restart of the daemon must resume first, or it would stay paused on the target.
     if local.daemon.read(|board| is_resuming(board, local.id())) {
         await_connections(&local.daemon.board, local.id());
     }
@@ -399,9 +402,10 @@ impl Departure<'_> {
                 record.forget();
                 Ok(confirmed)
             }
-            Err(Unsent::GivenUp(why)) => Err(why),
-            Err(Unsent::Failed(why)) => {
-                // The loss of the peer says nothing about the next attempt.
+            Err(SendFailure::GivenUp(why)) => Err(why),
+            Err(SendFailure::Failed(why)) => {
+                // Record the failure only if the migration itself was at fault. If `check` finds an outside cause, such
+                // as the loss of the peer, the next attempt may well succeed.
                 if self.is_here() {
                     self.check()?;
                     record.record(&why.to_string());
@@ -415,7 +419,7 @@ impl Departure<'_> {
         &mut self,
         options: &[String],
         progress_out: &mut Progress<'_>,
-    ) -> Result<Confirmed, Unsent> {
+    ) -> Result<Confirmed, SendFailure> {
         let tunnel = Tunnel {
             daemon: self.local.daemon,
             peers: &self.mover.peers,
@@ -424,12 +428,12 @@ impl Departure<'_> {
             ticket: self.target.ticket(),
         };
         match tunnel.carry(options, |target| self.send_to(target, progress_out)) {
-            // Either may have caused the other.
-            Ok((Err(Unsent::Failed(why)), Some(error @ TunnelError::Broken(_)))) => Err(
-                Unsent::Failed(MigrationError::WithTunnel(why.into(), error)),
+            // Report both errors: the failed migration may have broken the tunnel, or the other way round.
+            Ok((Err(SendFailure::Failed(why)), Some(error @ TunnelError::Broken(_)))) => Err(
+                SendFailure::Failed(MigrationError::WithTunnel(why.into(), error)),
             ),
-            Ok((Err(Unsent::Failed(_)), Some(error))) | Err(error) => {
-                Err(Unsent::Failed(MigrationError::Tunnel(error)))
+            Ok((Err(SendFailure::Failed(_)), Some(error))) | Err(error) => {
+                Err(SendFailure::Failed(MigrationError::Tunnel(error)))
             }
             Ok((ended, _)) => ended,
         }
@@ -440,7 +444,7 @@ impl Departure<'_> {
         &mut self,
         target: &[String],
         progress_out: &mut Progress<'_>,
-    ) -> Result<Confirmed, Unsent> {
+    ) -> Result<Confirmed, SendFailure> {
         let (domain, peer) = (&self.guest.domain, self.local.peer_name());
         let memory_bytes = memory_of(self.local);
         let guest = SourceGuest {
@@ -458,7 +462,7 @@ impl Departure<'_> {
                 here_at = clock::now();
                 let progress = migration.check().map_err(MigrationError::Stuck);
                 if let Err(why) = progress.and_then(|()| self.check()) {
-                    return migration.abort().ok_or(Unsent::GivenUp(why));
+                    return migration.abort().ok_or(SendFailure::GivenUp(why));
                 }
                 if self.hurried.is_none() {
                     self.hurried = hurry_if_behind(self.local, &self.mover.shards);
@@ -466,7 +470,7 @@ impl Departure<'_> {
             } else if clock::now().since(here_at) >= memory_timeout(memory_bytes) {
                 break;
             }
-            progress_out.remind_after(SPEAKS_AFTER, || match migration.line() {
+            progress_out.remind_after(PROGRESS_INTERVAL, || match migration.line() {
                 Some(line) => format!("{domain} {line}"),
                 None => format!("waiting until {peer} takes {domain}"),
             });
@@ -474,7 +478,7 @@ impl Departure<'_> {
         migration
             .end()
             .map_err(|failure| match failure.was_cancelled {
-                true => Unsent::GivenUp(MigrationError::Libvirt(failure.fault)),
+                true => SendFailure::GivenUp(MigrationError::Libvirt(failure.fault)),
                 false => failure.fault.into(),
             })
     }
@@ -502,6 +506,8 @@ impl Departure<'_> {
         self.local.daemon.read(|board| {
             self.check_still_wanted(board)?;
             self.vhost_disks.check(board, self.local.resource)?;
+            // Cancel if an operator has since ended the standby that drained this node, or switched automatic moves
+            // off.
             let (before, now) = (self.before.automation, board.automation);
             if before.standby && !now.standby || now.keeps_places() && !before.keeps_places() {
                 return Err(MigrationError::AutomationChanged);
@@ -511,11 +517,13 @@ impl Departure<'_> {
         self.target.check_awaits()
     }
 
+    /// Cancels an automatic failback if this host loses more of its guest network, or an operator chooses to keep the
+    /// resource here.
     fn check_failback(&self) -> Result<(), MigrationError> {
         let Some(lost) = &self.before.failback else {
             return Ok(());
         };
-        // Automatic moves take turns, and this one must not keep the other guests from leaving.
+        // Automatic moves run one at a time, and this one must not delay the evacuation of the other guests.
         if lost_addresses(&self.local.daemon.board)
             .iter()
             .any(|it| !lost.contains(it))
@@ -537,7 +545,7 @@ impl Departure<'_> {
         }
     }
 
-    /// Moves the volume of the guest, which has left. What is in the way may pass, so this is repeated.
+    /// Hands the Primary role to the peer, now that the guest has left. Retries while the obstacle may clear by itself.
     fn hand_over(
         &self,
         timeout: Duration,
@@ -559,7 +567,7 @@ impl Departure<'_> {
             if !(self.local.is_primary() && may_pass) || wait.pause().is_err() {
                 return Err(MigrationError::Refused(report.into()));
             }
-            progress_out.remind_after(SPEAKS_AFTER, || {
+            progress_out.remind_after(PROGRESS_INTERVAL, || {
                 format!("{} is paused until its volume has moved", self.guest.domain)
             });
         }
@@ -573,11 +581,12 @@ impl Departure<'_> {
         progress_out: &mut Progress<'_>,
     ) -> Result<(), Unreleased> {
         let (board, resource, before) = (&self.local.daemon.board, self.local.resource, self.taken);
-        let is_taken = || board.read(|board| taken(board, resource)) != before;
-        if is_taken() {
+        let has_volume_changed = || board.read(|board| taken(board, resource)) != before;
+        if has_volume_changed() {
             // Acknowledged writes may be missing from the volume, and the guest would take them for durable (R17).
             return Err(Unreleased::Lost(MigrationError::WritesLost));
         }
+        // An operator has stopped the guest by force during the migration.
         if self.local.read(|known| known.guest.stop == Stop::Forced)
             && board.read(|board| board.power.stays_off(&resource.name))
         {
@@ -588,13 +597,13 @@ impl Departure<'_> {
         let (domain, peer) = (&self.guest.domain, self.local.peer_name());
         let mut wait = while_running(board, FOREVER);
         self.target.release(view, is_paused, || {
-            progress_out.remind_after(SPEAKS_AFTER, || {
+            progress_out.remind_after(PROGRESS_INTERVAL, || {
                 format!("waiting until {domain} continues on {peer}")
             });
             if wait.pause().is_err() {
                 return Err(Unreleased::Unknown(MigrationError::Stopping));
             }
-            match is_taken() {
+            match has_volume_changed() {
                 true => Err(Unreleased::Lost(MigrationError::VolumeLost(peer.into()))),
                 false => Ok(()),
             }

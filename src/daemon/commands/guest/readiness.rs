@@ -45,11 +45,13 @@ pub(crate) fn check_nothing_stays_behind(
         Ok(own) if own.ties.is_empty() => return Ok(()),
         Ok(own) => {
             let what = format!("{name} stays on {here}: data of {domain} would stay behind");
-            // After a move by other means, the peer would not start the guest.
+            // Do not suggest moving it regardless: the peer would not start the guest. The last step of a tie says
+            // how to allow the move.
             let to_allow = own.ties.iter().filter_map(|tie| tie.next.last()).take(1);
             return Err(refusal_for(Code::PeerCannotRunGuest, what, &own.ties).steps(to_allow));
         }
-        // The guest has nothing to lose. libvirt answers nothing while it waits for a process to exit.
+        // libvirt has not answered, which is normal while a process exits. Allow the move if the host is shutting down
+        // anyway, or the guest no longer runs.
         Err(_)
             if reason == Reason::Evacuation || !shown.runs || !shown.pid.is_some_and(is_alive) =>
         {
@@ -66,6 +68,7 @@ pub(crate) fn check_nothing_stays_behind(
     Err(report.next(step_to_move_regardless(local.daemon, name)))
 }
 
+/// Advice on how to move the resource without the checks of `move`.
 pub(crate) fn step_to_move_regardless(daemon: &Daemon, name: &str) -> String {
     let (here, there) = (daemon.name(), daemon.peer_name());
     format!(
@@ -145,13 +148,13 @@ pub(crate) fn answer_readiness(
         }
         ReadinessStep::MigrationSource { domains } => {
             let mut domains: Vec<_> = domains.iter().map(String::as_str).collect();
-            // The QEMU of a halted guest would delay the answer about all others.
+            // Skip guests that twinblk has frozen or whose I/O it holds: their QEMU would delay the whole answer.
             for resource in daemon.resources().all() {
                 if daemon.read(|board| halt_of(board, resource.id())).is_some() {
                     domains.retain(|domain| Some(*domain) != libvirt_domain(&resource));
                 }
             }
-            // The caller's deadline limits the wait.
+            // `patient` allows libvirt a long time. The caller's deadline limits the wait.
             let source = HostCheck::patient(daemon).describe(&domains);
             let source = source.map_err(|fault| libvirt_failed(daemon, &fault))?;
             Ok(Reply::MigrationSource(Box::new(source)))

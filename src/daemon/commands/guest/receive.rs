@@ -99,7 +99,8 @@ pub(crate) fn receive_guest(
             Ok(reception) => reception,
             Err(why) => return answers.send(&Reply::Error(not_received(daemon, name, why))),
         };
-    // QEMU must not open a file that is about to be replaced. No further installation begins now.
+    // Wait for any installation of replicated UEFI or TPM files, since QEMU must not open a file that is about to be
+    // replaced. No further installation begins while the guest is awaited.
     let guest = resource.guest.as_ref();
     if let Some(Err(error)) = guest.map(|it| GuestState::new(daemon, name, &it.domain).settle()) {
         let report = not_received(daemon, name, error);
@@ -147,6 +148,8 @@ pub(crate) fn set_paused(daemon: &Daemon, name: &str, ticket: u64, paused: bool)
     }
 }
 
+/// Checks that a guest can be received, has the guest's state machine expect it, and only then lets the data path admit
+/// its QEMU.
 fn begin_reception<'a>(
     board: &Board,
     workloads: &'a WorkloadHandle,
@@ -161,9 +164,9 @@ fn begin_reception<'a>(
         return Err(NotReady::NotSecondary);
     }
     // What is left of a migration that has just failed may take a moment to end.
-    let is_free = |board: &BoardState| check_free(&board.known(id).guest).ok();
+    let is_free = |board: &BoardState| check_can_receive(&board.known(id).guest).ok();
     board.wait(Timeout::Brief, is_free);
-    workloads.expect_incoming(id, ticket, check_free)?;
+    workloads.expect_incoming(id, ticket, check_can_receive)?;
     let reception = Reception {
         workloads,
         shards,
@@ -198,10 +201,10 @@ pub(crate) fn release_guest(local: Local<'_>, ticket: u64, view: ViewNumber) -> 
     let activation = |board: &BoardState| activation_for(&board.known(id).guest, ticket, view);
     match daemon.wait(deadline, activation) {
         Some(Ok(number)) => daemon.workloads().release_incoming(id, ticket, number),
-        Some(Err(why)) if daemon.read(|board| !was_taken(&board.known(id).guest, ticket)) => {
+        Some(Err(why)) if daemon.read(|board| !is_adopted(&board.known(id).guest, ticket)) => {
             return Err(refused(why));
         }
-        // This repeats a release that has had its effect.
+        // The request is a repeat, and the guest was released before.
         Some(Err(_)) => {}
         None => return Err(pending("that node does not serve the volume")),
     }
@@ -215,7 +218,7 @@ pub(crate) fn release_guest(local: Local<'_>, ticket: u64, view: ViewNumber) -> 
     }
 }
 
-/// A guest that is resumed activates its disks itself.
+/// Has QEMU activate the disks of a guest that stays paused after the migration. A resumed guest does that by itself.
 fn activate_if_paused(local: Local<'_>) {
     let daemon = local.daemon;
     let received = local.read(|known| known.guest.received);
@@ -236,10 +239,12 @@ fn activate_if_paused(local: Local<'_>) {
 enum Fate {
     /// It is this node's guest, with its memory.
     Continues,
+    /// Its process has ended, or was replaced by a new boot.
     Lost,
 }
 
-/// `None` while that is open. A guest that runs in another process than that of the migration has booted.
+/// The outcome of the migration `ticket`; `None` while it is undecided. A guest that runs in another process than that
+/// of the migration has booted, so its memory is lost.
 fn fate_of(guest: &GuestBoard, ticket: u64) -> Option<Fate> {
     let is_awaited = guest.incoming.is_some_and(|it| it.ticket == ticket);
     let pid = received_process(guest, ticket);
@@ -253,7 +258,7 @@ fn fate_of(guest: &GuestBoard, ticket: u64) -> Option<Fate> {
         {
             Some(Fate::Continues)
         }
-        _ if was_taken(guest, ticket) => None,
+        _ if is_adopted(guest, ticket) => None,
         Some(shown) if is_awaited && shown.phase() == GuestPhase::Incoming => None,
         None if is_awaited && pid.is_none() => None,
         _ => Some(Fate::Lost),
@@ -261,7 +266,7 @@ fn fate_of(guest: &GuestBoard, ticket: u64) -> Option<Fate> {
 }
 
 /// Whether the process of the migration `ticket` has become this node's guest, and still is.
-fn was_taken(guest: &GuestBoard, ticket: u64) -> bool {
+fn is_adopted(guest: &GuestBoard, ticket: u64) -> bool {
     let pid = received_process(guest, ticket);
     let shown = guest
         .shown
@@ -280,7 +285,7 @@ fn not_received(daemon: &Daemon, name: &str, why: impl Display) -> ErrorReport {
 }
 
 /// Why no guest can be migrated here now.
-fn check_free(guest: &GuestBoard) -> Result<(), NotReady> {
+fn check_can_receive(guest: &GuestBoard) -> Result<(), NotReady> {
     let why = match guest.shown.as_ref() {
         None => NotReady::NoGuestTable,
         Some(shown) if !shown.looked => NotReady::NotProbed,
@@ -304,6 +309,7 @@ fn activation_for(
     let Some(incoming) = guest.incoming.filter(|it| it.ticket == ticket) else {
         return Some(Err(NOT_AWAITED));
     };
+    // `incoming.after` is the number of the last activation before the migration.
     let activation = guest.activation.filter(|it| it.number > incoming.after)?;
     // The request may be late. Had the source served again meanwhile, that would have taken one view, and its end
     // another. So at most one further view proves that it has not.
@@ -331,7 +337,8 @@ impl MigrationWatch {
             return true;
         };
         let Some(activation) = guest.activation.filter(|it| it.number > incoming.after) else {
-            // An operator who has drained this host since may be about to switch it off.
+            // This node does not serve yet. Give up if an operator has since put it in standby or switched automatic
+            // moves off: the host may be about to be shut down.
             let (before, now) = (self.automation, board.automation);
             return now.standby && !before.standby || now.keeps_places() && !before.keeps_places();
         };
@@ -340,6 +347,7 @@ impl MigrationWatch {
         let voters = board.node.as_ref().map(|it| &it.voters);
         let is_heard = voters.is_some_and(|it| it[self.source.index()].seen);
         match incoming.arrival {
+            // The volume may lack acknowledged writes, so the guest's memory no longer fits it.
             _ if activation.lossy => true,
             Arrival::Released { .. } => {
                 let is_found = received_process(guest, incoming.ticket).is_some();

@@ -30,8 +30,9 @@ use twinblk_policy::guests::Fault;
 
 /// Why a guest is not started.
 enum StartRefusal {
-    /// The file is nowhere to be had; with the reason if the peer has not answered.
+    /// Neither host has the file. With the error if the peer has not answered.
     Missing(StatePart, Option<ErrorReport>),
+    /// An installation of replicated state was interrupted, so the files may not belong together.
     HalfInstalled,
     State(StateError),
 }
@@ -42,7 +43,8 @@ impl<E: Into<StateError>> From<E> for StartRefusal {
     }
 }
 
-/// The guard for the daemon's own starts, which do not rely on libvirt's hook.
+/// The guard for the daemon's own starts, which do not rely on libvirt's hook. It gets the domain's definition, or
+/// `None` if libvirt has no domain of that name.
 pub(crate) fn start_guard(
     daemon: &Arc<Daemon>,
     peers: &Arc<PeerClient>,
@@ -59,6 +61,7 @@ pub(crate) fn start_guard(
                 daemon: &daemon,
                 resource,
             };
+            // Refuses if the data of one of its unreplicated disks are on the other host.
             storage.check_start(definition)?;
         }
         let guest = resource
@@ -70,6 +73,8 @@ pub(crate) fn start_guard(
                     Fault::Said(format!("{}; {}", report.why, report.next.join("; ")))
                 })
             }
+            // The domain is missing. It may exist under another name, and is then renamed. Otherwise the next arm
+            // defines it again from the record.
             (Some(guest), None)
                 if take_recorded_name(&guest, &history)
                     .map_err(|error| Fault::Said(error.to_string()))? =>
@@ -97,6 +102,8 @@ pub(super) fn prepare_start(
     complete(guest, history, layout).map_err(|refusal| report(guest, &refusal))
 }
 
+/// Finds each state file that is lost, first in this host's record and then in the peer's. Only when every file is
+/// accounted for does it write them back.
 fn complete(
     guest: &Transfer<'_>,
     history: &History,
@@ -108,12 +115,14 @@ fn complete(
     }
     local.naming().update_record(None, &layout.uuid)?;
     let recorder = local.recorder();
-    // Such files, links for example, exist but are not replicated. Status reports that.
+    // This fails for files that exist but cannot be replicated, such as links. Allow the start; `status` reports them.
     let Ok(present) = recorder.present(layout) else {
         return Ok(());
     };
     let record = recorder.read();
     let recorded = unit_of(&record.state).unwrap_or_default();
+    // `lost`: files that a record can restore. `absent`: files that this host's record lacks too, and that were not
+    // reset.
     let (mut lost, mut absent) = (Vec::new(), Vec::new());
     for part in StatePart::ALL {
         match recorder.examine(part, &present, &recorded)? {
@@ -127,20 +136,21 @@ fn complete(
         // Well below the time for which libvirt's hook waits.
         false => wait::within(Timeout::Peer, || fetch(guest, None)),
     };
-    let silence = answer.as_ref().err().cloned();
-    let of_peer = answer.ok().flatten().unwrap_or_default();
-    let peer_unit = unit_of(&of_peer)?;
+    let peer_error = answer.as_ref().err().cloned();
+    let peer_record = answer.ok().flatten().unwrap_or_default();
+    let peer_unit = unit_of(&peer_record)?;
     for part in absent {
         if let FileCondition::Lost(content) = recorder.examine(part, &present, &peer_unit)? {
-            lost.push((part, content, &of_peer));
+            lost.push((part, content, &peer_record));
             continue;
         }
         let is_first_use = match present.file(part) {
             Some(_damaged) => Fact::No,
             None => recorder.is_first_use(part, has_taken_over(guest)),
         };
-        if !may_start_blank(is_first_use, silence.is_none().then_some(true).into()) {
-            return Err(StartRefusal::Missing(part, silence));
+        // A blank file needs evidence that the guest never had one: from this host, or from a peer that has answered.
+        if !may_start_blank(is_first_use, peer_error.is_none().then_some(true).into()) {
+            return Err(StartRefusal::Missing(part, peer_error));
         }
     }
     for (part, content, source) in lost {
@@ -161,6 +171,7 @@ fn complete(
 fn has_taken_over(guest: &Transfer<'_>) -> bool {
     let id = guest.resource.id();
     let activation = guest.daemon.read(|board| board.known(id).guest.activation);
+    // `taken` numbers the latest such period as Primary, and is 0 if there was none.
     activation.is_some_and(|activation| activation.taken > 0)
 }
 

@@ -58,7 +58,9 @@ pub(crate) struct GuestStateSteps<'a> {
     pub(crate) daemon: &'a Daemon,
     pub(crate) peers: &'a PeerClient,
     pub(crate) history: &'a History,
+    /// Publishes in `status` what has happened to each guest's replicated state.
     pub(crate) copies: &'a StateCopies,
+    /// Records the guests whose newest data are outside the volume on the peer, and which must not start here.
     pub(crate) newer_there: &'a NewerThere,
 }
 
@@ -140,7 +142,7 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    fn unrecorded(&self, error: std::io::Error) -> ErrorReport {
+    fn state_dir_error(&self, error: std::io::Error) -> ErrorReport {
         self.failure(&StateError::File(self.daemon.state_dir().to_owned(), error))
     }
 
@@ -150,12 +152,12 @@ impl<'a> Transfer<'a> {
         let domain = self.domain.to_owned();
         let request = rpc::guest_state_step(&self.resource.name, GuestStateStep::Pull { domain });
         let sent = self.ask(request).map(Reply::from);
-        sent.inspect_err(|_| self.tell_of_overlay())
+        sent.inspect_err(|_| self.notify_peer_of_overlay())
     }
 
     /// Has the peer note at once that the guest writes to an external snapshot, if it does. The peer's own questions
     /// would take a minute, and a failover meanwhile would boot the guest without those writes.
-    fn tell_of_overlay(&self) {
+    fn notify_peer_of_overlay(&self) {
         let (id, domain) = (self.resource.id(), self.domain.to_owned());
         let definition = self.local().definition().ok().flatten();
         let checked = definition.map(|definition| self.check_disk(&definition));
@@ -204,7 +206,7 @@ impl<'a> Transfer<'a> {
     /// Sends what the guest wrote while it shut down, if that is possible.
     pub(crate) fn after_demotion(&self) {
         if self.daemon.read(|it| is_heard(it, self.daemon.peer())) {
-            // The monitor reports a failure, and tries again.
+            // If this fails, the periodic check of guest state reports it and tries again.
             self.send().ok();
         }
     }
@@ -231,7 +233,8 @@ impl<'a> Transfer<'a> {
         local.recorder().update(definition)
     }
 
-    /// Parts that do not fit the record never reach the peer, but a backup takes them as they are.
+    /// On the Primary: answers a fetch with the present state. Files that contradict the record, for example of another
+    /// firmware, never go to the peer (`is_for_peer`). A backup takes them as they are.
     fn read(&self, is_for_peer: bool) -> Outcome {
         let view = self.view_as_primary()?;
         let local = self.local();
@@ -247,12 +250,14 @@ impl<'a> Transfer<'a> {
         };
         let state = state.map_err(|error| self.failure(&error))?;
         let runs = self.daemon.read(|it| has_guest(it, self.resource.id()));
+        // The guest does not run here, and its files are still those that the peer sent.
         let is_unused = !runs && local.has_received_files(&state);
         let uses_volume = self.check_disk(state.definition.as_deref().unwrap_or_default());
         uses_volume.map_err(|fault| self.failure(&StateError::Libvirt(fault)))?;
         let mut local_stores = None;
         if let Some(definition) = state.definition.as_deref().filter(|_| is_for_peer) {
-            (self.own_storage().note_sent(definition)).map_err(|error| self.unrecorded(error))?;
+            (self.own_storage().note_sent(definition))
+                .map_err(|error| self.state_dir_error(error))?;
             local_stores = self.own_storage().local_stores(definition);
         }
         Ok(Reply::GuestState(Box::new(GuestStateReport {
@@ -310,7 +315,7 @@ impl<'a> Transfer<'a> {
     pub(crate) fn pull(&self, history: &History, copies: &StateCopies) -> Outcome {
         self.check_private()?;
         let table = self.resource.guest.as_ref();
-        // A replaced host gets its first definition even so.
+        // Without `replicate-state`, only a host that has no definition yet takes one, such as a replaced host.
         let is_undefined = || matches!(self.local().definition(), Ok(None));
         if table
             .is_some_and(|it| it.domain != self.domain || !it.replicate_state && !is_undefined())
@@ -326,23 +331,24 @@ impl<'a> Transfer<'a> {
         let report = self.ask(rpc::guest_state(&self.resource.name, self.domain))?;
         let (view, is_unused) = (ViewNumber(report.view), report.is_unused);
         let on_peers_disks = report.local_stores.clone();
-        let known_there = report.received_definition.clone();
+        let last_received_by_peer = report.received_definition.clone();
         let peers_sockets = [report.nbd_socket.clone(), report.vhost_socket.clone()];
         let incoming = self.parts_of(report);
         self.check_disk(incoming.definition.as_deref().unwrap_or_default())
             .map_err(|_| failure(StateError::Malformed))?;
-        // Earlier versions send whatever they find.
+        // Check for truncated files here, since earlier versions send them unchecked.
         let unit = unit_of(&incoming).map_err(failure)?;
         let is_truncated = |part: &StatePart| unit.file(*part) != unit.whole_file(*part);
         if let Some(part) = StatePart::ALL.into_iter().find(is_truncated) {
             return Err(failure(StateError::Truncated(part)));
         }
-        // From here on, a takeover waits with the start of the guest, and a migration with its beginning.
+        // While this lock is held, no guest starts here and no incoming migration begins.
         let lock = local.lock().map_err(failure)?;
         if !may_install(self.daemon.peer(), view, before, self.receiver()) {
             return Err(self.refusal("the resource is changing hosts"));
         }
         let (mut own, uuid) = (local.definition().map_err(failure)?, &unit.layout.uuid);
+        // The guest may be defined here under another name. Then it is renamed, and this host's record follows.
         if own.is_none() && take_name(self, history, &lock, uuid).map_err(failure)? {
             own = local.definition().map_err(failure)?;
         }
@@ -361,13 +367,15 @@ impl<'a> Transfer<'a> {
         }
         let definition = incoming.definition.as_deref().unwrap_or_default();
         let noted = (self.own_storage()).note_received(definition, on_peers_disks.as_deref());
-        noted.map_err(|error| self.unrecorded(error))?;
+        noted.map_err(|error| self.state_dir_error(error))?;
+        // This host's definition is the one that the Primary last received from here if their digests are equal, with
+        // the Primary's socket paths.
         let as_received =
             |own: &String| digest_of(&with_sockets(own, &self.sockets(), &peers_sockets));
         let sender = Sender {
             is_unused,
-            has_received_definition: known_there.is_some()
-                && own.as_ref().map(as_received) == known_there,
+            has_received_definition: last_received_by_peer.is_some()
+                && own.as_ref().map(as_received) == last_received_by_peer,
         };
         let installed = local.install(&lock, own, &incoming, sender);
         Ok(self.announce(history, copies, installed.map_err(failure)?))
@@ -414,7 +422,8 @@ impl<'a> Transfer<'a> {
         if let Some(own) = local.definition().map_err(failure)? {
             check(&own).map_err(failure)?;
             drop(lock);
-            // That of a bound guest is replaced together with its disks.
+            // If the resource has a `[guest]` table, the guest's state is restored together with its disks, and not
+            // here.
             let is_unbound = self.resource.guest.is_none();
             let restored =
                 is_unbound.then(|| local.restore(self.daemon, self.parts_of(report), false));
@@ -476,6 +485,8 @@ impl<'a> Transfer<'a> {
         }
     }
 
+    /// This node's role as far as it matters for an installation. It is compared before and after the fetch, to detect
+    /// a change of Primary.
     fn receiver(&self) -> Receiver {
         self.daemon.read(|board| {
             let guest = board.resources.get(&self.resource.id()).map(|it| &it.guest);
@@ -525,7 +536,8 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// The cause may be the peer's libvirt, and `secondary` stops the guest without asking whether the peer can start it.
+/// The refusal of a move whose state could not be sent. Its advice warns that `secondary` stops the guest without
+/// checking the peer, whose libvirt may be the cause.
 fn move_refusal(name: &str, node: &str, peer: &str, cause: ErrorReport) -> ErrorReport {
     let what = format!("{name} stays on {node}: {}", cause.what);
     Code::GuestStateRefused.error( what, cause.why)
