@@ -19,8 +19,8 @@ use super::units::{BlockCount, BlockIndex, BlockRange, ByteOffset};
 
 /// A volume's position among all that its row ever had. The engine, its I/O thread and the metadata use it.
 ///
-/// Of the volumes 0, 1 and 5, after 1 was removed, the last has the [`VolumeId`] 5, the place 2 and the [`DiskIndex`]
-/// 1.
+/// Of the volumes 0, 1 and 5, after 1 was removed, the last has the [`VolumeId`] 5, the place 2
+/// and the [`DiskIndex`] 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VolumePlace(pub usize);
 
