@@ -24,8 +24,8 @@ use twinblk_os::polling::poll_until;
 /// Large enough for few system calls, and small enough that its copies stay in the processor's cache.
 const CHUNK_LEN: usize = 128 << 10;
 
-/// The kernel doubles this. It fills 25 Gbit/s at a round trip of 0.3 ms, and bounds what a beacon or a replicated write
-/// finds ahead of it in any queue: 8 ms at 1 Gbit/s.
+/// The kernel doubles this. It fills 25 Gbit/s at a round trip of 0.3 ms, and bounds what a beacon or a replicated
+/// write finds ahead of it in any queue: 8 ms at 1 Gbit/s.
 const SEND_BUFFER_LEN: usize = 512 << 10;
 
 /// `TC_PRIO_BULK` (linux/pkt_sched.h).

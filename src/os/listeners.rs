@@ -378,10 +378,7 @@ impl KeptListeners {
         let store_limit = std::env::var(MANAGER_STORE).unwrap_or_default();
         Self {
             manager: std::env::var_os(sd_notify::VARIABLE),
-            manager_keeps: kept_some
-                || store_limit
-                    .parse()
-                    .is_ok_and(|store_limit: u64| store_limit > 0),
+            manager_keeps: kept_some || store_limit.parse().is_ok_and(|limit: u64| limit > 0),
             kept: Guarded::default(),
         }
     }

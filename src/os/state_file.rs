@@ -279,8 +279,7 @@ impl<T> StateFile<T> {
     /// Whether the present file is already preserved by its `unreadable.` hard link.
     fn is_set_aside(&self) -> bool {
         let inode = |path| fs::symlink_metadata(path).ok().map(|file| file.ino());
-        inode(self.set_aside_path())
-            .is_some_and(|set_aside_path| inode(self.path()) == Some(set_aside_path))
+        inode(self.set_aside_path()).is_some_and(|link| inode(self.path()) == Some(link))
     }
 }
 

@@ -111,7 +111,8 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
         emergency_log::say("error: no program to become\n");
         return ExitCode::from(CANNOT_RUN);
     };
-    // Reset the I/O flusher flag, the signal mask, the OOM score and the nice value. The program runs even if that fails.
+    // Reset the I/O flusher flag, the signal mask, the OOM score and the nice value. The program runs even if that
+    // fails.
     rustix::process::configure_io_flusher_behavior(false).ok();
     SigSet::empty().thread_set_mask().ok();
     fs::write("/proc/self/oom_score_adj", "0").ok();

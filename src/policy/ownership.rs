@@ -140,7 +140,8 @@ impl Ownership {
         generation: Option<DataGeneration>,
     ) -> Self {
         for claim in &mut claims {
-            // The restart has ended the forwarding. Meanwhile another process may have written to the volume on the peer.
+            // The restart has ended the forwarding. Meanwhile another process may have written to the volume on the
+            // peer.
             if claim.state == ClaimState::Forwarded {
                 claim.state = ClaimState::Stale(Staleness::ServedElsewhere);
             }
@@ -356,7 +357,8 @@ impl LossDetector {
             return None;
         }
         let before = core::mem::replace(&mut self.lossy_view, view.number);
-        // A lossy view only repeats an earlier loss if it directly follows that view, and no node begins to serve by it.
+        // A lossy view only repeats an earlier loss if it directly follows that view, and no node begins to serve by
+        // it.
         let begins_to_serve = matches!(view.cause, Recovered | TookOver | Claimed | Forced);
         match !is_other_generation && view.number == before.next() && !begins_to_serve {
             true => Some(Loss::Inherited),

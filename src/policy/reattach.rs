@@ -197,7 +197,8 @@ impl Reattach {
             }
             Replica::Hanging => {
                 self.outage.get_or_insert_default().is_failure = true;
-                // A disk that hangs for the first time may rejoin by itself. After a relapse it is closed, and gets a probation.
+                // A disk that hangs for the first time may rejoin by itself. After a relapse it is closed, and gets a
+                // probation.
                 (self.returns > 0).then_some(Step::Release)
             }
             Replica::Failed(stake) => self.next_attempt(now, Some(stake), is_full),
@@ -235,8 +236,8 @@ impl Reattach {
                 let since = *outage.works_since.get_or_insert(now);
                 return (now.since(since) >= probation).then_some(Step::Attach);
             }
-            // A vanished device is normally closed and attached anew, since it cannot return under its old name while it
-            // is open. But a Primary that closes an in-sync replica stops serving, although its peer may still take
+            // A vanished device is normally closed and attached anew, since it cannot return under its old name while
+            // it is open. But a Primary that closes an in-sync replica stops serving, although its peer may still take
             // over the I/O. So keep probing.
             (Some(Stake::Stranded | Stake::StrandedWithLoss), Some(Outcome::Gone)) => {
                 outage.works_since = None

@@ -1,7 +1,7 @@
 //! Extends thick snapshots before they overflow.
 //!
-//! A thick snapshot becomes invalid when its space is used up, even beside a volume group with gigabytes free. LVM's own
-//! extension is off by default, and depends on `dmeventd`, which looks only every ten seconds.
+//! A thick snapshot becomes invalid when its space is used up, even beside a volume group with gigabytes free. LVM's
+//! own extension is off by default, and depends on `dmeventd`, which looks only every ten seconds.
 //!
 //! A `Listing` is the output of `lvs` for one volume group, and a `Row` is one logical volume in it. *Headroom* is a
 //! snapshot's unused space. *Announced* bytes are writes that the caller knows to be coming.
@@ -72,8 +72,8 @@ fn grow_in(
     })
 }
 
-/// The free space of the group, less a fifth of each thin pool that is filling up. LVM may be set to extend such a pool by
-/// that much, and a full pool stops its guests, which is worse than the loss of a snapshot.
+/// The free space of the group, less a fifth of each thin pool that is filling up. LVM may be set to extend such a pool
+/// by that much, and a full pool stops its guests, which is worse than the loss of a snapshot.
 fn spare_bytes(listing: &Listing, snapshot: &Row) -> u64 {
     let is_filling = |row: &&Row| {
         row.is_thin_pool() && row.usage() >= Some(Usage::from_percent(POOL_FILLING_PERCENT))

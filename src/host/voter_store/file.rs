@@ -604,7 +604,8 @@ impl VoterStore {
     }
 
     /// Finds out whether the store can still be written, at times without other writes. This is as much work as a vote
-    /// on every resource, and the records stay the same, even if it fails. A success ends the failure of an earlier write.
+    /// on every resource, and the records stay the same, even if it fails. A success ends the failure of an earlier
+    /// write.
     ///
     /// # Errors
     /// If it cannot.

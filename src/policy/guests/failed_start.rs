@@ -12,8 +12,8 @@
 //! - It periodically observes the guest on the Primary ([`Attempt`]), and updates the guest's start history on this
 //!   node ([`Trial`]), which is stored across restarts.
 //! - Once the start has been given up, it collects that history, the node's state and the peer's answer ([`PeerSays`])
-//!   in a [`WayBack`]. If [`WayBack::obstacle`] finds no [`MoveBackBlocker`], the daemon moves the resource as `twinadm move`
-//!   does, with the same checks.
+//!   in a [`WayBack`]. If [`WayBack::obstacle`] finds no [`MoveBackBlocker`], the daemon moves the resource as `twinadm
+//!   move` does, with the same checks.
 //!
 //! Invariant: a resource does not bounce between the nodes for ever. A node that failed to start the guest answers
 //! [`PeerSays::CouldNot`] until the guest has run there, or an operator wants the resource there again. No resource is

@@ -544,7 +544,8 @@ impl Guest {
             return;
         }
         let kill = self.authority.lease_kill(self.now);
-        // A process that was frozen, or was past its kill deadline, was killed for its expired lease and has not crashed.
+        // A process that was frozen, or was past its kill deadline, was killed for its expired lease and has not
+        // crashed.
         let is_fenced =
             self.authority.end_freeze() || self.authority.is_past_kill_deadline(self.now);
         self.exits.note_gone(self.now, is_fenced.then_some(kill));
@@ -574,7 +575,8 @@ impl Guest {
             (GuestAction::Inspect, Err(_), Some(_)) if self.probe.has_seen_domain() => {
                 self.stopping.note_failed_inspection()
             }
-            // No process uses the resource after the start. If the hypervisor reported success, the guest has another disk.
+            // No process uses the resource after the start. If the hypervisor reported success, the guest has another
+            // disk.
             (GuestAction::Create, result, None) => {
                 let fault = result.err().unwrap_or(Fault::OtherDisk);
                 self.starts.fail(now, fault, self.probe.is_unresponsive());
@@ -794,8 +796,8 @@ impl Guest {
         let may_create = may_run || self.conditions.is_service && self.authority.is_serving(now);
         let is_stopped = self.conditions.hold == Hold::Stopped && !self.conditions.is_service;
         match &self.process {
-            // A hung start has produced a paused process after `stop --force`. Kill it, but only once the hypervisor has
-            // confirmed that the guest has never run.
+            // A hung start has produced a paused process after `stop --force`. Kill it, but only once the hypervisor
+            // has confirmed that the guest has never run.
             Some(process) if is_stopped && process.is_unbooted() && process.is_guarded() => {
                 let has_never_run = self.probe.has_seen_domain();
                 if has_never_run {

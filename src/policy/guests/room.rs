@@ -115,7 +115,8 @@ impl Room {
         self.footprints = footprints.collect();
         for tenant in tenants.iter() {
             let share = match tenant.guest.need() {
-                // Without a limit, a guest that is not arriving is never refused. Reserve its memory before that of others.
+                // Without a limit, a guest that is not arriving is never refused. Reserve its memory before that of
+                // others.
                 MemoryNeed::Soon if self.limit_bytes.is_none() && !tenant.footprint.is_arriving => {
                     Some(tenant.memory_bytes)
                 }

@@ -223,7 +223,8 @@ impl<M: Clone> Outbox<M> {
         let mut may_clear_error = self.dropped == 0;
         self.queue.retain_mut(|entry| {
             let round = core::mem::take(&mut entry.round);
-            // The receiver has just accepted an operator's test, and still rejects this message. Drop it without a warning.
+            // The receiver has just accepted an operator's test, and still rejects this message. Drop it without a
+            // warning.
             if round.is_rejected && round.follows_test {
                 return false;
             }

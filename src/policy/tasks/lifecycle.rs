@@ -8,8 +8,8 @@
 //!
 //! The list has the records of both nodes, in the order in which this node learned of them.
 //!
-//! A record's `data` is what the command has saved in order to resume. A task *resumes* an earlier one if it repeats
-//! the same work, and *needs recovery* while clean-up or incomplete volumes are pending.
+//! A record's `data` is what the command has saved in order to resume. A task *resumes* an earlier one if it continues,
+//! reverses or overwrites the same work, and *needs recovery* while clean-up or incomplete volumes are pending.
 
 use twinblk_api::{TaskChange, TaskKind, TaskRecord, TaskState, UndoAction};
 

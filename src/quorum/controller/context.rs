@@ -35,6 +35,7 @@ pub(super) struct Me {
     pub(super) timing: Timing,
     /// The longest timing under which this node may have answered beacons before this start.
     pub(super) answered: Timing,
+    /// One switch for each safety rule. All are on, except in tests.
     pub(super) rules: Rules,
     pub(super) has_arbitrator: bool,
     /// Until this time both hosts may still be booting after a common power cut.
@@ -45,12 +46,13 @@ pub(super) struct Me {
     pub(super) needs_consent: bool,
     /// The whole cluster is being stopped, so this node must not become Primary (`Controller::set_parked`).
     pub(super) is_parked: bool,
+    /// The periods in which this node had no majority. After one, a takeover is delayed.
     pub(super) outages: Outages,
 }
 
 impl Me {
-    /// The timing of the grant after a start: it must also cover beacons that were answered before, under a longer
-    /// timing.
+    /// The timing for the *grant* (the promise not to take over) that this node assumes to have given just before its
+    /// start. The grant must also cover beacons that were answered under an earlier, longer timing.
     pub(super) fn at_start(&self) -> Timing {
         self.timing.granting_to(self.answered.relied_on())
     }
@@ -76,8 +78,10 @@ pub(super) struct Context<'a> {
     pub(super) now: Instant,
     pub(super) resource: ResourceId,
     pub(super) me: &'a Me,
+    /// The liveness of each node, by [`NodeId`].
     pub(super) peers: &'a [Peer; 3],
     pub(super) random: &'a mut Random,
+    /// The counter from which [`OpId`]s are taken.
     pub(super) ops: &'a mut u64,
     pub(super) outbox: &'a mut Outbox,
 }
@@ -86,6 +90,7 @@ pub(super) struct Context<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(super) actions: Vec<Action>,
+    /// The messages for each node, by [`NodeId`].
     pub(super) parts: [Vec<Part>; 3],
     /// Resources to report to the peer at once, not with the next beacon.
     pub(super) urgent: Vec<ResourceId>,

@@ -7,6 +7,9 @@
 //! of record*) and the in-sync replicas (`in_sync`). An Add puts a replica into `in_sync`, and a Leave takes out the
 //! Primary's own. A *hold* is a view in which no node promotes itself. A *session* is one replication connection. R19
 //! and the like cite docs/dev/rules.md.
+//!
+//! An *order* is one issued [`Command`]. The *seal* is the highest view number that this node refuses for good, once it
+//! has begun a takeover. Replicas are *equal* if they hold the same data.
 
 use replicator::types::{
     AddId, Instant, NodeId, OpId, QuiesceId, ReplicaId, ResourceId, ViewNumber,
@@ -99,7 +102,7 @@ pub struct Automation {
 }
 
 impl Automation {
-    /// Whether resources change their node only by hand.
+    /// Whether automatic failovers and moves are disabled, so that only an operator moves a resource.
     pub fn keeps_places(self) -> bool {
         self.maintenance || self.frozen
     }

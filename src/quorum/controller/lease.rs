@@ -12,6 +12,9 @@
 //! on its own clock. The granter (the peer, the only possible successor) promises no takeover until *receipt of that
 //! beacon + G*, on its own clock. The two clocks are never compared; each rate is only assumed to be off by at most
 //! [`RATE_ERROR_PERCENT`].
+//!
+//! [`Rules`] has one switch for each safety rule. All are on in production; tests turn one off to show that it is
+//! needed.
 
 use core::time::Duration;
 
@@ -210,7 +213,8 @@ impl Grant {
         self.until = self.until.max(now.plus(timing.grant));
     }
 
-    /// Ends the long grant of a planned restart: only the beacon that is answered now is relied on (P4).
+    /// Ends the extended grant that covers a planned restart of the peer's daemon. The peer is back, and relies only on
+    /// the beacon that is answered now (P4).
     pub(super) fn shorten(&mut self, now: Instant, timing: &Timing) {
         self.until = self.until.min(now.plus(timing.grant));
     }

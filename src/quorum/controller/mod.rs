@@ -43,6 +43,9 @@
 //!
 //! Invariant: at any time at most one node has an activation whose gate can be open, and that node has every
 //! acknowledged write. `crate::explorer` checks this exhaustively on the same functions.
+//!
+//! For speed, deadlines are cached in a [`Schedule`]. `concern` and `concern_all` mark resources whose state may have
+//! changed, and `settle` recomputes their deadlines. A *part* is one message within a datagram.
 
 pub mod consensus;
 mod context;
@@ -372,7 +375,7 @@ impl Controller {
                 seen,
                 from_copy: !seen && peer.is_from_copy(now, window),
                 last_seen: self.last_seen(node).map(|at| now.since(at)),
-                // The arbitrator knows one only from its last challenge.
+                // The arbitrator sends no periodic beacons, so its round-trip time would be stale.
                 rtt: peer.rtt().filter(|_| self.me.node.is_data()),
                 paths_up: peer.paths_up(now, window),
                 paths_silent: peer.paths_silent(window),
@@ -495,11 +498,13 @@ impl Controller {
         }
     }
 
+    /// Checks that a datagram is for this node and not stale, updates the sender's liveness, and handles each part.
     fn on_datagram(&mut self, path: u8, datagram: Datagram, outbox: &mut Outbox) {
         let header = datagram.header;
         if !self.is_for_us(&header) {
             return;
         }
+        // The send time of the newest beacon of this process that the datagram acknowledges, which proves it recent.
         let answers = datagram.parts.iter().filter_map(|part| match part {
             Part::BeaconAck {
                 sent, incarnation, ..
@@ -507,13 +512,15 @@ impl Controller {
             _ => None,
         });
         let answers = answers.max();
+        // A new or restarted arbitrator may lack committed views. They are replayed with beacons, so send one at once.
         if !header.from.is_data() && self.replay.note_identity(&header, self.resources.len()) {
             self.peers[header.from.index()].beacon_at = self.now;
         }
-        let mut arrives = !self.sees(self.now, header.from);
+        let mut has_just_appeared = !self.sees(self.now, header.from);
         let peer = &mut self.peers[header.from.index()];
         match peer.note_datagram(self.now, path, &header, answers) {
             Freshness::Stale => return,
+            // The sender's voter store seems to have been replaced by another one. Ask it to prove that it is alive.
             Freshness::Retired => return self.challenge(&header, &datagram.parts, outbox),
             Freshness::OldCopy { first } => {
                 // An arbitrator restored from a memory snapshot looks like the same process, but has lost every view
@@ -525,7 +532,7 @@ impl Controller {
                 return;
             }
             Freshness::Restarted => {
-                arrives = true;
+                has_just_appeared = true;
                 if header.from.is_data() {
                     for resource in self.resources.values_mut() {
                         resource.on_peer_restart();
@@ -535,7 +542,7 @@ impl Controller {
             }
             Freshness::New => {}
         }
-        if arrives && self.me.node.is_data() {
+        if has_just_appeared && self.me.node.is_data() {
             // A node that has just come back should learn at once which node is Primary.
             self.peers[header.from.index()].beacon_at = self.now;
             for resource in self.resources.values_mut() {
@@ -552,7 +559,8 @@ impl Controller {
         }
     }
 
-    /// Notes that `from` answers, which may end an outage.
+    /// Notes that `from` answers, so that this node is part of a majority again. If that ends an outage, the takeover
+    /// deadlines of all resources change.
     fn note_majority(&mut self, from: NodeId) {
         let round_trip = self.peers[NodeId::ARBITRATOR.index()]
             .rtt()
@@ -574,11 +582,12 @@ impl Controller {
                 entries,
             } => {
                 let relied_on = Duration::from_millis(relied_on_ms.into());
-                let announces = relied_on == RESTART_GRANT;
-                if !announces {
+                // A beacon announces a planned restart of its daemon by asking for this special, long grant.
+                let announces_restart = relied_on == RESTART_GRANT;
+                if !announces_restart {
                     self.peers[from.index()].relied_on = Some(relied_on);
                 }
-                self.on_beacon(header, sent, announces, entries, outbox);
+                self.on_beacon(header, sent, announces_restart, entries, outbox);
             }
             Part::BeaconAck {
                 sent,
@@ -635,6 +644,7 @@ impl Controller {
         }
     }
 
+    /// Lets every resource act on the present time and settings.
     fn drive_all(&mut self, outbox: &mut Outbox) {
         self.schedule.note_all_driven(self.now);
         let ids: Vec<_> = self.resources.keys().copied().collect();

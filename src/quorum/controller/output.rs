@@ -8,6 +8,9 @@
 //! right to serve while its peer has promised not to take over. A node that takes over *seals* the old view, and
 //! refuses it for good. A *beacon* is a heartbeat, and an *order* is an operator's command. R8, F18 and the like cite
 //! docs/dev/rules.md.
+//!
+//! A resource is *founded* by its first view, and *held* while an operator has stopped it. The voters keep the view in
+//! a Paxos-style *register*. A node is *active* while it really serves as Primary.
 
 use core::time::Duration;
 
@@ -411,7 +414,7 @@ pub enum Blocker {
         /// What is known about the peer's replica.
         keeper: Keeper,
     },
-    /// Guests' writes are still being made durable.
+    /// The flush before a step-down has not finished: guests' writes are still being made durable.
     NotQuiet,
     /// The voter store has not written yet.
     StoreSlow,

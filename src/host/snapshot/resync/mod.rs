@@ -71,8 +71,8 @@ pub fn health(volumes: &[Volume]) -> Result<Health, SnapshotError> {
     Ok(health)
 }
 
-/// Takes a snapshot of each volume, or of none, for a resync of `copied` bytes. Nothing writes to them meanwhile, so all
-/// are of the same moment.
+/// Takes a snapshot of each volume, or of none, for a resync of `copied` bytes. Nothing writes to them meanwhile, so
+/// all are of the same moment.
 pub fn take(volumes: &[Volume], copied: u64) -> Result<(), SnapshotError> {
     remove_all(volumes)?;
     let taken = volumes.iter().try_for_each(|volume| {

@@ -131,8 +131,8 @@ impl Downtime {
         has_stop: bool,
         was_given_up: bool,
     ) {
-        // Whether a command has stopped the guest, such as a failed move or `twinadm secondary`. A guest whose start had been
-        // given up was not running, so the command did not stop it.
+        // Whether a command has stopped the guest, such as a failed move or `twinadm secondary`. A guest whose start
+        // had been given up was not running, so the command did not stop it.
         let was_stopped = (has_stop || self.stopped_on_request) && !self.ended && !was_given_up;
         if change != PrimaryChange::None {
             self.late = None;

@@ -4,8 +4,8 @@
 //! With the default steps, `twinadm move` first checks that the guest really writes to the replicated disks, since the
 //! other host would otherwise lack data. It then asks the guest to shut down, and repeats that every 15 s. After five
 //! minutes the stop fails. With a further step `destroy`, the hypervisor ends the guest instead, and if that takes over
-//! 20 s, the process is killed. An automatic move (`Stop::Graceful`) never uses force, and `Stop::KeptOff` fails as soon
-//! as it finds the guest running.
+//! 20 s, the process is killed. An automatic move (`Stop::Graceful`) never uses force, and `Stop::KeptOff` fails as
+//! soon as it finds the guest running.
 //!
 //! The guest's condition comes first: one that is paused or asleep would not notice the request, so it is resumed or
 //! woken, and one that has crashed is killed at once.

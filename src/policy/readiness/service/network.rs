@@ -494,7 +494,8 @@ impl Network {
             Some(holder) => {
                 let at = holder.position_of(ip)?;
                 let assigned = holder.addresses[at];
-                // The floating address precedes the host's own, so the kernel would use it as the source of the host's packets.
+                // The floating address precedes the host's own, so the kernel would use it as the source of the host's
+                // packets.
                 let is_source =
                     ip.is_ipv4() && own.and_then(|host| holder.position_of(host.ip)) > Some(at);
                 let is_outdated = is_source || assigned.has_prefix_route != has_prefix_route;

@@ -87,8 +87,9 @@ impl Step {
             .is_some_and(|active| number(current) > active.number);
         match read {
             Read::Chosen(committed) if own => Self::Resolved(committed),
-            // Another node's view that is known to be committed need not be finished, even if these promises do not prove
-            // that it is chosen. A newer view ends the activation, unless it is this node's own and keeps it Primary.
+            // Another node's view that is known to be committed need not be finished, even if these promises do not
+            // prove that it is chosen. A newer view ends the activation, unless it is this node's own and keeps it
+            // Primary.
             Read::Unfinished(view) if own || known.committed != Some(view) => Self::Finish {
                 view,
                 own,

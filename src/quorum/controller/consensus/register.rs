@@ -171,7 +171,8 @@ impl Round {
             // Every voter counts only here, where no view exists yet that could list the voters.
             return (promises().count() >= VoterSet::MAJORITY).then_some(Read::Empty);
         };
-        // A promise counts only if it comes from the store that the view lists. A recreated store has forgotten its votes.
+        // A promise counts only if it comes from the store that the view lists. A recreated store has forgotten its
+        // votes.
         let counts = |node: &NodeId| {
             self.promises[node.index()].is_some_and(|promise| {
                 !rules.known_voters || view.voters.recognises(*node, promise.voter)

@@ -10,6 +10,9 @@
 //! Invariant: one failback at a time, with a pause after each; and at most [`FAILBACKS_MAX`] of a resource in
 //! [`FLAP_WINDOW`], failed ones included. Otherwise a host that fails whenever it becomes Primary would get the
 //! resource back again and again.
+//!
+//! A guest shuts down *late* if it obeys a move's request only after the move has stopped waiting. The move may then
+//! continue at once, without a back-off and without counting twice.
 
 pub mod reach;
 
@@ -358,7 +361,7 @@ impl Placement {
             return None;
         }
         let refused_at = |id: ResourceId| Some(self.histories.get(&id)?.refusal?.at);
-        // Of equal ones the first in the given order.
+        // Ties go to the first resource in `due`.
         due.min_by_key(|(id, priority)| (!self.is_late(*id), refused_at(*id), *priority))
             .map(|(id, _)| id)
     }
@@ -397,6 +400,8 @@ impl Placement {
         !is_pause && self.may_go(id, policy, facts, now)
     }
 
+    /// The conditions that all automatic moves other than a failback share. The peer must have been ready for
+    /// [`DOUBT`], so that a brief recovery causes no move.
     fn may_go(
         &self,
         id: ResourceId,
@@ -405,7 +410,7 @@ impl Placement {
         now: Instant,
     ) -> bool {
         let history = self.histories.get(&id);
-        let failed = history.and_then(History::retry_at);
+        let back_off_end = history.and_then(History::retry_at);
         let has_been_ready = |since: Instant| now.since(since) >= DOUBT;
         // Missing writes and differing copies are left to an operator. Repeatable work may be interrupted: a verify,
         // and a resync from the peer to a new disk here. While the peer is stale, there is a `blocker`.
@@ -414,7 +419,7 @@ impl Placement {
             && facts.peer_well_since.is_some_and(has_been_ready)
             && facts.blocker.is_none()
             && facts.busy.is_none_or(Busy::may_be_interrupted)
-            && failed.is_none_or(|until| now >= until)
+            && back_off_end.is_none_or(|until| now >= until)
     }
 
     /// Notes the answer of the preferred node: why it refuses the resource, or `None` if it takes it.
@@ -472,7 +477,8 @@ impl Placement {
             _ => None,
         };
         if ended == (Ended::Asked { counts: true }) {
-            // A guest that ignores shutdown requests is not asked again after a few.
+            // Count the request towards the daily limit, so that a guest which ignores such requests is soon left
+            // alone.
             history.note_failback(clocks.unix_seconds);
         }
         match ended {
@@ -480,6 +486,7 @@ impl Placement {
                 history.failures = 0;
                 history.retry_at = None;
             }
+            // Nothing was moved, so take back the count from `begin`.
             Ended::Idle if counted => drop(history.went.pop()),
             Ended::Idle => {}
             Ended::Asked { .. } | Ended::Failed => {

@@ -10,6 +10,10 @@
 //!
 //! Invariant: a node proposes to serve only if all preconditions hold. The exceptions are the majority and the
 //! replica's identity, which the consensus round checks itself.
+//!
+//! In a claim, `attached` says that the peer has its disk, `eligible` that its metadata allow a promotion, `kept` that
+//! it has lost no acknowledged writes, `blank` that it was never used, and `active` that the peer serves. In this
+//! node's [`ReplicaFacts`], `lost_volatile` says that the disk may have lost its write cache.
 
 use core::time::Duration;
 
@@ -183,7 +187,7 @@ impl Precondition {
     ];
 
     /// Whether the node proposes nothing while this precondition does not hold.
-    fn decides(self) -> bool {
+    fn blocks_proposal(self) -> bool {
         !matches!(self, Self::SameReplica | Self::Majority)
     }
 
@@ -215,6 +219,8 @@ impl Precondition {
         }
     }
 
+    /// The checks that apply before the first view: an operator has asked for the promotion, and neither replica holds
+    /// data of an earlier resource.
     fn check_founding(self, s: &Situation<'_>) -> Check {
         let Some(replica) = s.replica else {
             return Check::NotAsked;
@@ -242,6 +248,7 @@ impl Precondition {
         }
     }
 
+    /// The checks against the newest view. A forced promotion skips all that only protect data.
     fn check_view(self, s: &Situation<'_>, view: &View) -> Check {
         match self {
             Self::InSync
@@ -276,6 +283,7 @@ impl Precondition {
         }
     }
 
+    /// The checks of the attached replica: its identity, its own metadata, and writes that it may have lost.
     fn check_replica(self, s: &Situation<'_>, view: &View, replica: &ReplicaFacts) -> Check {
         let named = view.replicas[s.node.index()] == Some(replica.replica);
         match self {
@@ -299,6 +307,7 @@ impl Precondition {
                 Check::met(whole && !forbidden, Blocker::Ineligible)
             }
             Self::KeptEverything => {
+                // Under protocol A, this replica may also have writes that the peer never received.
                 let ahead = replica.ahead && view.primary == s.node;
                 match s.waits_for_kept(view, replica) {
                     Some(keeper) => Check::Unmet(Blocker::PeerKeptMore { ahead, keeper }),
@@ -346,7 +355,7 @@ impl Situation<'_> {
     /// Whether nothing keeps the node from proposing to serve.
     pub(crate) fn allows(&self) -> bool {
         Precondition::ALL.into_iter().all(|precondition| {
-            !precondition.decides() || precondition.check(self).blocker().is_none()
+            !precondition.blocks_proposal() || precondition.check(self).blocker().is_none()
         })
     }
 
@@ -356,7 +365,9 @@ impl Situation<'_> {
         use Precondition::{Consented, PeerGone, PeerMet};
         Precondition::ALL.into_iter().all(|precondition| {
             let is_settled = matches!(precondition, PeerMet | PeerGone | Consented);
-            is_settled || !precondition.decides() || precondition.check(self).blocker().is_none()
+            is_settled
+                || !precondition.blocks_proposal()
+                || precondition.check(self).blocker().is_none()
         })
     }
 
@@ -364,7 +375,8 @@ impl Situation<'_> {
     /// run the hook: it may take something, such as a licence, from a healthy Primary.
     pub(crate) fn is_time_to_ask(&self) -> bool {
         let counts = |precondition: &Precondition| {
-            *precondition != Precondition::Consented && (precondition.decides() || !self.ordered)
+            *precondition != Precondition::Consented
+                && (precondition.blocks_proposal() || !self.ordered)
         };
         let mut others = Precondition::ALL.into_iter().filter(counts);
         self.consent != Consent::NotNeeded
@@ -414,6 +426,8 @@ impl Situation<'_> {
         Check::met(remaining.is_zero(), Blocker::LeaseWait { remaining })
     }
 
+    /// Whether an automatic takeover is permitted now, by the operator's settings and by the head start that a
+    /// returning or booting Primary gets.
     fn check_allowed(&self, view: &View) -> Check {
         if view.primary == self.node || view.held {
             return Check::NotAsked;
@@ -455,6 +469,8 @@ impl Situation<'_> {
             && self.claim.is_none_or(|(_, claim)| may_resume(claim))
     }
 
+    /// Whether the old Primary certainly serves no more: it has handed over, an operator has confirmed its death, or
+    /// the grant has expired.
     fn check_peer_gone(&self, view: &View) -> Check {
         let stopped = self.peer_has_stopped(view);
         let over = stopped || self.now >= self.grant_until || !self.grant_counts;
@@ -517,6 +533,8 @@ impl Situation<'_> {
         }
         // The Primary of record may serve without a vote of its own. It would then be the resync source, and its old
         // data would be copied over the newer data of the peer.
+        // `unvouched` is set if the voter store cannot confirm that the disk is current, and names the view in which
+        // the replica last served before a clean close, if any.
         let may_be_old = replica
             .unvouched
             .is_some_and(|last| last < served_last(view));

@@ -8,6 +8,9 @@
 //!
 //! Invariant: the hook is asked before the consensus round begins. So a veto seals nothing, and the old Primary may
 //! still return.
+//!
+//! An [`Occasion`] is the reason for a promotion: a takeover, a handover by the peer, or an operator's command
+//! (`Order`). `Consent::Open` means that the hook has not been asked yet.
 
 use core::time::Duration;
 
@@ -146,12 +149,12 @@ impl Resource {
             self.consent.reset_for(due);
         }
         let Some(occasion) = due else { return };
-        let is_open = self.consent.question.is_none()
+        let needs_question = self.consent.question.is_none()
             && self
                 .consent
                 .answer
                 .is_none_or(|answer| cx.now >= answer.until);
-        if is_open && self.consent(cx, self.commands.wants_primary()) != Consent::Given {
+        if needs_question && self.consent(cx, self.commands.wants_primary()) != Consent::Given {
             let number = cx.next_op().0;
             self.consent.question = Some(Question { number, occasion });
             cx.event(ControllerEvent::ConsentWanted { resource: self.id });
@@ -173,6 +176,7 @@ impl Resource {
     fn occasion(&self, cx: &Context<'_>, ordered: bool) -> Option<Occasion> {
         match self.record().standing() {
             Some(view) if view.primary == cx.me.node => {
+                // The Primary of record needs consent only if `primary` ends a hold, not if `up` has already ended it.
                 (ordered && view.held && !self.commands.ends_hold()).then_some(Occasion::Order)
             }
             _ if ordered => Some(Occasion::Order),

@@ -60,17 +60,28 @@ pub(super) struct Resource {
     /// When this process started, or the resource was added to its configuration. Timeouts for reports of other nodes
     /// count from then.
     takes_part_since: Instant,
+    /// The durable voter record, and the replies that wait for its write.
     store: Store,
     grant: Grant,
+    /// What the engine has reported about the local replica.
     replica: LocalReplica,
+    /// The state of the replication connection.
     session: PeerSession,
+    /// What the peer's heartbeats report about this resource.
     peer: PeerClaims,
+    /// Whether this node serves, and its lease.
     role: Role,
+    /// View changes that the engines have prepared.
     prepared: PreparedChanges,
+    /// The consensus round in progress.
     proposer: Proposer,
+    /// The operator's running command.
     commands: Commands,
+    /// The answers of the `pre-promote` hook.
     consent: ConsentState,
+    /// A planned restart of this daemon, for which the peer postpones its takeover.
     own_restart: Option<OwnRestart>,
+    /// The same for the peer's daemon.
     peer_restart: Option<PeerRestart>,
 }
 
@@ -101,7 +112,8 @@ impl Resource {
         let cache_lost = record.lost_cache_before(me.life());
         let mut store = Store::new(record);
         if cache_lost {
-            // This process counts as the one that opened the disk.
+            // The host went down with the disk in use, so the disk's write cache may be lost. Record this process as
+            // its user, so that the loss is still known after another power cut.
             store.change(|record| record.begin_without_cache(me.life()));
         }
         Self {
@@ -213,7 +225,7 @@ impl Resource {
             EngineReport::Drained { seal, ok } => self.on_drained(cx, seal, ok),
             EngineReport::Quiesced(order) => self.on_quiesced(cx, order),
             EngineReport::Mark { op, mark } => self.on_mark(cx.me, op, mark),
-            // Listed in full, since the parts pass over a report that they do not know.
+            // No wildcard: the parts ignore unknown reports, so a new variant must cause a compile error here.
             EngineReport::NotActivated { .. }
             | EngineReport::PeerLostWrites
             | EngineReport::DiskFailed
@@ -239,6 +251,7 @@ impl Resource {
             cx.engine(EngineCommand::Learned(view));
         }
         let seal = self.grant.seal();
+        // A takeover has sealed the newest view. The engine must close that view's sessions and flush (`Drain`).
         if seal > ViewNumber::NONE && seal >= self.committed_number() {
             cx.engine(EngineCommand::Drain { seal });
         }
@@ -309,11 +322,13 @@ impl Resource {
                 }
                 Dependent::Reply { to, part } => cx.send(to, part),
                 Dependent::Mark { op } => cx.engine(EngineCommand::MarkDone { op, ok: true }),
+                // `false`: the command has changed something.
                 Dependent::UpRecorded => self.complete_command(cx, false),
             }
         }
     }
 
+    /// Collects the timeouts of all parts, so that the controller knows when to call [`Self::drive`] again.
     pub(super) fn waits(&self, now: Instant, me: &Me) -> Waits {
         let retry_at = self.store.next_deadline();
         if !self.takes_part() || !me.node.is_data() {

@@ -55,6 +55,7 @@ pub(super) struct PreparedChanges {
     /// commits this view or a newer one (R4). Another node's report of the commit is not enough, since the engine does
     /// not act on it.
     undecided_add: Option<ViewNumber>,
+    /// The view number for which a Leave is prepared.
     leave: Option<ViewNumber>,
     /// A larger volume, in blocks, that both replicas are prepared for as this view.
     growth: Option<(ViewNumber, u64)>,
@@ -119,7 +120,8 @@ impl PreparedChanges {
         }
     }
 
-    /// `change` was never sent, or a newer view outranks it: the engine may prepare again.
+    /// Notes that `change` will never be committed, because it was never sent or a newer view outranks it. The engine
+    /// may then prepare it again.
     pub(super) fn note_abort(&mut self, cx: &mut Context<'_>, change: Change) {
         match change {
             Change::Leave { .. } => {
@@ -185,6 +187,8 @@ impl Resource {
         let Some(view) = self.role.view() else { return };
         let free = self.proposer.is_idle(cx.now) && self.next_proposal(cx).is_none();
         let peer_there = self.session.is_up() && !cx.peer_is_suspect();
+        // The peer must also have outlasted flap damping, and be able to grant a lease, which a replaced voter store
+        // cannot. The lease must already hold, or guests would stall as soon as the Add begins.
         if self.prepared.is_resynced()
             && view.in_sync != InSync::BOTH
             && free
@@ -206,12 +210,14 @@ impl Resource {
         }
     }
 
+    /// Drops the prepared Leave and Add when the replication connection ends.
     pub(super) fn on_session_end(&mut self, cx: &mut Context<'_>) {
         // The peer may come back without the data that it vouched for: it is asked again in each session.
         self.prepared.leave = None;
         self.forget_add(cx, AddStage::Idle);
     }
 
+    /// Aborts the Add, and retries it after one heartbeat interval.
     fn try_add_later(&mut self, cx: &mut Context<'_>) {
         self.proposer.pause(cx.now.plus(cx.me.timing.beacon));
         self.forget_add(cx, AddStage::Resynced);

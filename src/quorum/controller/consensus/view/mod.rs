@@ -11,6 +11,9 @@
 //! A proposal contains what the proposer knows about itself. It is applied to the view that the register really
 //! holds, read by the same round that will write the successor, so nothing can change unnoticed in between. The
 //! arbitrator never proposes; a data node proposes only itself; only the Primary changes which replicas are in sync.
+//!
+//! To *found* a resource is to commit its first view. [`Rules`] has one switch for each safety rule. All are on in
+//! production; tests turn one off to show that it is needed.
 
 mod force;
 
@@ -372,6 +375,7 @@ impl Proposal {
                 ends_hold,
             } => recover(view, node, replica, lossy, ends_hold, rules),
             Change::Takeover { replica, lossy } => {
+                // A node with a new voter store has forgotten its promises and seals, so it must not take over (R11).
                 if !view.voters.recognises(node, self.voter) && rules.voting_successor {
                     return Err(Abort::NoVote { view: view.number });
                 }
@@ -414,6 +418,7 @@ impl Proposal {
     }
 }
 
+/// The first view of a resource: `node` is Primary, and has the only in-sync replica.
 fn found(
     node: NodeId,
     replica: ReplicaId,
@@ -469,6 +474,7 @@ fn end(view: &View, node: NodeId) -> Result<View, Abort> {
     })
 }
 
+/// The view in which the Primary of record serves again. It ends a hold only if an operator has asked for that.
 fn recover(
     view: &View,
     node: NodeId,
@@ -489,6 +495,7 @@ fn recover(
     })
 }
 
+/// The view of a failover: `node` becomes Primary, and the old Primary's replica is outdated.
 fn takeover(
     view: &View,
     node: NodeId,
@@ -509,6 +516,8 @@ fn takeover(
     })
 }
 
+/// The view in which the Primary continues without its peer. With `ends_add` it is allowed even if the peer is not in
+/// sync, so that an undecided Add can never be committed.
 fn remove(view: &View, node: NodeId, ends_add: bool) -> Result<View, Abort> {
     require_primary(view, node)?;
     if !view.in_sync.contains(node) {
@@ -524,6 +533,7 @@ fn remove(view: &View, node: NodeId, ends_add: bool) -> Result<View, Abort> {
     })
 }
 
+/// The view in which both replicas are in sync again. `number` is the view for which the engines have prepared that.
 fn add(view: &View, node: NodeId, replica: ReplicaId, number: ViewNumber) -> Result<View, Abort> {
     require_primary(view, node)?;
     if view.in_sync == InSync::BOTH {
@@ -543,6 +553,7 @@ fn add(view: &View, node: NodeId, replica: ReplicaId, number: ViewNumber) -> Res
     Ok(next)
 }
 
+/// The view in which the Primary, whose own disk has failed, serves from the peer's replica.
 fn leave(view: &View, node: NodeId, number: ViewNumber) -> Result<View, Abort> {
     require_primary(view, node)?;
     if !view.in_sync.contains(node) {
@@ -570,6 +581,7 @@ fn hold(view: &View, node: NodeId, lossy: bool) -> Result<View, Abort> {
     })
 }
 
+/// The view in which `node` ends a hold, and becomes Primary in place of its peer.
 fn claim(
     view: &View,
     node: NodeId,
@@ -625,6 +637,7 @@ fn dismiss_voter(view: &View, node: NodeId, voter: NodeId, id: VoterId) -> Resul
 /// since either may be promoted later. The Primary proposes it, whose engine has prepared that. While no node
 /// serves, either may propose the removal of a volume.
 fn resize(view: &View, node: NodeId, size_blocks: u64, number: ViewNumber) -> Result<View, Abort> {
+    // A smaller size in a held view removes the last volume.
     if view.held && (1..view.size_blocks).contains(&size_blocks) {
         if view.in_sync != InSync::BOTH {
             return Err(Abort::PeerNotInSync { view: view.number });
@@ -696,6 +709,7 @@ fn require_whole(
     Ok(())
 }
 
+/// Requires that `number`, for which a proposal was prepared, directly follows `view`.
 fn require_number(view: &View, number: ViewNumber) -> Result<(), Abort> {
     if view.number.next() == number {
         Ok(())

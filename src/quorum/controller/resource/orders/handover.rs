@@ -7,6 +7,11 @@
 //! Invariant: a move never leaves a resource without a Primary. If the peer falls silent or does not take over within
 //! the takeover delay (`timing.grant`), this node proposes to serve again, in a newer view. If the peer then takes over
 //! after all, the voters decide for one of the two.
+//!
+//! The stages are `AwaitingQuorum`, `Quiescing`, `Leaving` (stepped down, waiting for the peer) and, if a move fails,
+//! `Returning`. The peer's *claim* is its last beacon: it can take over if the resource is `up` there, its disk is
+//! `attached`, its metadata make it `eligible`, and it has `kept` all acknowledged writes. `complete_command(cx,
+//! false)` reports a success that has changed something.
 
 use core::time::Duration;
 
@@ -120,7 +125,8 @@ impl Resource {
         if quiescing && blockers.is_empty() && self.commands.stage_is_over(cx) {
             blockers.push(Blocker::NotQuiet);
         }
-        // A beacon from before the command may be outdated, so guests are not held before the next one.
+        // A beacon from before the command may be outdated. So wait for the next one before suspending guest I/O, and
+        // before refusing because the resource is down on the peer.
         let since = self.commands.since().unwrap_or(cx.now);
         let heard = self.peer.is_heard_since(since);
         let is_permanent = blockers
@@ -138,6 +144,7 @@ impl Resource {
         }
     }
 
+    /// Resumes the guest I/O that the running command has suspended.
     pub(super) fn unquiesce(&mut self, cx: &mut Context<'_>) {
         if let Some(command) = self.commands.running.filter(|_| self.role.is_active()) {
             cx.engine(EngineCommand::Unquiesce(command.quiesce));
@@ -153,8 +160,8 @@ impl Resource {
                 return self.fail_command(cx, blockers);
             }
         }
-        let is_followed = self.role.peer_is_in_sync(cx.me) && !self.awaits_view(cx);
-        if kind == Command::HandOver && !is_followed {
+        let peer_can_take_over = self.role.peer_is_in_sync(cx.me) && !self.awaits_view(cx);
+        if kind == Command::HandOver && !peer_can_take_over {
             replicator::rare!("a stop waits for the next view (R20)");
             // Another view may be chosen already, and then no node might take over. Guests are served until that is
             // known.
@@ -166,6 +173,8 @@ impl Resource {
         self.commands.set_stage(cx, Stage::Leaving);
     }
 
+    /// After the step-down: completes the command once a view names the peer. A move that the peer does not take up
+    /// goes on to `Returning`.
     pub(super) fn progress_leaving(&mut self, cx: &mut Context<'_>, kind: Command) {
         if self
             .committed()
@@ -184,6 +193,8 @@ impl Resource {
         }
     }
 
+    /// Ends a move whose peer did not take over in time: it fails if this node serves again, and succeeds if the peer
+    /// has taken over after all.
     pub(super) fn progress_returning(&mut self, cx: &mut Context<'_>) {
         if self.role.is_active() {
             replicator::rare!("a Primary serves again after a move that was not taken");
@@ -191,7 +202,7 @@ impl Resource {
         } else if self.names_peer(cx) {
             self.complete_command(cx, false);
         } else if self.commands.stage_is_over(cx) {
-            // This node goes on trying by itself, since there is no hold.
+            // Only the command ends. No operator has stopped the resource, so this node keeps trying to serve again.
             let mut blockers = self.blockers(cx);
             blockers.push(Blocker::Undecided);
             self.fail_command(cx, blockers);

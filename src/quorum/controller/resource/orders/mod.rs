@@ -232,6 +232,7 @@ impl Resource {
             let result = self.note_fenced(cx);
             return cx.command_done(id, result);
         }
+        // Only a pending promotion can be superseded, and not by another promotion, a move or a removal.
         if let Some(running) = self.commands.running {
             let promotes = |command| matches!(command, Command::Primary | Command::Force);
             let may_overrule =
@@ -248,6 +249,7 @@ impl Resource {
         // An earlier `up` counts until a majority can record it, unless this command says the contrary.
         self.commands.ends_hold &= !matches!(kind, Command::Secondary | Command::Down);
         match self.first_stage(cx, kind) {
+            // `true`: the resource is already as the command wants it.
             None => cx.command_done(id, Ok(self.done(true))),
             Some(stage) => {
                 self.consent.begin_command(is_waived);
@@ -283,6 +285,7 @@ impl Resource {
         let recorded = self.store.is_durable(self.commands.up_version);
         match kind {
             Command::Primary => (!active).then_some(Stage::Promoting),
+            // An active Primary can be forced, too, if it cannot get on without a quorum.
             Command::Force => (!active || self.is_stuck(cx)).then_some(Stage::Promoting),
             Command::Up => (!up || !recorded || self.is_held_here(cx)).then_some(Stage::Recording),
             Command::Secondary | Command::Down if active => Some(Stage::AwaitingQuorum),
@@ -293,6 +296,7 @@ impl Resource {
             }
             Command::HandOver if cx.me.is_parked => active.then_some(Stage::AwaitingQuorum),
             Command::HandOver => {
+                // Hand over only if the peer is in sync or about to be, and neither maintenance nor a freeze is on.
                 let follows = self.role.peer_is_in_sync(cx.me) || (active && self.may_rejoin(cx));
                 let moves = follows && !cx.me.automation.keeps_places();
                 moves.then_some(Stage::AwaitingQuorum)
@@ -329,6 +333,7 @@ impl Resource {
                 waited: Duration::ZERO,
             });
         }
+        // The confirmation matters only while a takeover waits for the peer's lease or for its head start.
         let is_founded = self.record().newest().is_some();
         let wait_ends = [
             self.grant.until(),
@@ -343,6 +348,7 @@ impl Resource {
         Ok(self.done(!waits))
     }
 
+    /// Writes `up` or `down` to the voter record. The command completes when that is durable.
     fn record_up(&mut self, kind: Command) {
         let up = kind == Command::Up;
         self.commands.ends_hold = up;
@@ -375,8 +381,8 @@ impl Resource {
                 };
                 self.commands.set_stage(cx, next);
             }
-            // The engine would wait for ever. Acknowledged writes stay where they are, as after a crash of this
-            // process.
+            // Without any usable replica, the flush would never end. Acknowledged writes stay where they are, as after
+            // a crash of this process.
             Stage::Quiescing if command.kind != Command::HandOver && self.has_no_copy(cx) => {
                 self.step_down(cx, StepDownReason::Ordered);
                 self.commands.set_stage(cx, Stage::Holding);
@@ -427,6 +433,7 @@ impl Resource {
         }
     }
 
+    /// Completes `primary` once this node serves. Refuses it early if a blocker cannot clear by waiting.
     fn progress_promotion(&mut self, cx: &mut Context<'_>) {
         if self.role.is_active() {
             if !self.progress_forced_primary(cx) {
@@ -441,17 +448,20 @@ impl Resource {
             .peer
             .is_heard_since(self.commands.since().unwrap_or(cx.now));
         let newest = self.record().newest();
-        let counts = newest.is_some_and(|view| view.in_sync.contains(cx.me.node));
+        let is_in_sync = newest.is_some_and(|view| view.in_sync.contains(cx.me.node));
         let serves = |blocker: &Blocker| matches!(blocker, Blocker::PeerActive { .. });
         // The beacon may also describe a replica that was removed a moment ago, and has a blank successor by now. No
         // other reason goes away with the peer's silence.
         let has_old_data = blockers.contains(&Blocker::LeftOver { here: false });
-        let claim_may_be_stale = !heard && (has_old_data || counts && blockers.iter().any(serves));
+        let claim_may_be_stale =
+            !heard && (has_old_data || is_in_sync && blockers.iter().any(serves));
         if !claim_may_be_stale && blockers.iter().any(|blocker| !blocker.may_pass()) {
             self.fail_command(cx, blockers);
         }
     }
 
+    /// Waits until a committed view is held or names the peer, and no proposal of this node is undecided. `down` then
+    /// goes on to record that the resource is down.
     fn progress_hold(&mut self, cx: &mut Context<'_>, kind: Command) {
         let held_or_not_ours = self
             .committed()
@@ -497,6 +507,7 @@ impl Resource {
         }
     }
 
+    /// Ends the running command with success. `already` says that there was nothing to change.
     pub(super) fn complete_command(&mut self, cx: &mut Context<'_>, already: bool) {
         if let Some(command) = self.commands.running.take() {
             cx.command_done(command.id, Ok(self.done(already)));

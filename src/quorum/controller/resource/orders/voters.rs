@@ -14,6 +14,9 @@
 //!
 //! Invariant: after the first of these views nothing is decided without at least one of the two voters that accepted
 //! it.
+//!
+//! `voter_there` is the id of the store with which a voter answers now, or `None` if it is silent. `replaced` is set
+//! for `voter replace`, which revokes a vote even if no successor answers yet, and clear for `voter readmit`.
 
 use replicator::types::{NodeId, View, ViewCause, VoterId, VoterSet};
 
@@ -32,6 +35,8 @@ impl Resource {
             && let Some(id) = voters.0[voter.index()]
         {
             let there = cx.voter_there(voter);
+            // The recorded store is lost if another one answers in its place, or if the operator replaces a silent
+            // voter.
             let lost = there.map_or(replaced, |there| there != id);
             if lost {
                 return Some(Change::DismissVoter { voter, id });
@@ -88,10 +93,10 @@ impl Resource {
             return self.complete_command(cx, already);
         }
         let blockers = self.voter_change_blockers(cx);
-        // A view that is being withdrawn is waited for, so that the refusal is final.
+        // Do not refuse while a proposed dismissal is undecided, since it could still take effect afterwards.
         let dismisses = |view: View| view.cause == ViewCause::VoterDismissed;
-        let is_open = self.proposer.undecided_view().is_some_and(dismisses);
-        if !is_open && blockers.iter().any(|blocker| !blocker.may_pass()) {
+        let is_dismissal_undecided = self.proposer.undecided_view().is_some_and(dismisses);
+        if !is_dismissal_undecided && blockers.iter().any(|blocker| !blocker.may_pass()) {
             self.fail_command(cx, blockers);
         }
     }
@@ -123,7 +128,8 @@ impl Resource {
             return vec![Blocker::NobodyServes];
         }
         if !self.role.is_active() {
-            // If nothing prevents it, this node will soon serve, and can change the votes then.
+            // If nothing prevents it, this node will soon serve, and can change the votes then. `false` checks an
+            // automatic promotion, not one by command.
             let mut blockers = self.situation(cx, false).blockers();
             if blockers.iter().any(|blocker| !blocker.may_pass()) {
                 blockers.insert(0, Blocker::NobodyServes);
@@ -139,11 +145,11 @@ impl Resource {
         if there.is_none() && !replaced {
             blockers.push(Blocker::VoterSilent);
         }
-        let votes = |node: &NodeId| {
+        let can_vote = |node: &NodeId| {
             let id = cx.voter_there(*node);
             *node != voter && id.is_some_and(|id| view.voters.recognises(*node, id))
         };
-        if NodeId::ALL.iter().filter(|node| votes(node)).count() < VoterSet::MAJORITY {
+        if NodeId::ALL.iter().filter(|node| can_vote(node)).count() < VoterSet::MAJORITY {
             let left = view.voters.0.iter().enumerate();
             let left = left.filter(|(node, id)| *node != voter.index() && id.is_some());
             let gone = left.count() < VoterSet::MAJORITY;

@@ -8,6 +8,9 @@
 //! A *view* is the voters' numbered record of the Primary (the *Primary of record*) and the in-sync replicas. The *boot
 //! wait* is the takeover delay (`timing.grant`) that a node observes after its start. R16 and R17 cite
 //! docs/dev/rules.md.
+//!
+//! In a [`BeaconEntry`], `attached` says that the peer has its disk, `eligible` that its metadata allow a promotion,
+//! `blank` that the replica was never used, and `active` that the peer serves.
 
 use core::time::Duration;
 
@@ -95,6 +98,7 @@ impl PeerClaims {
         if is_recent || self.disk_away.is_none() || away == Some(DiskAway::MayHaveKept) {
             self.disk_away = away;
         }
+        // Likewise, only a recent entry shows that the peer has no data: its disk is blank, or its resource is down.
         let holds_data = entry.attached && !entry.blank;
         if holds_data || (is_recent && (entry.attached || !entry.up)) {
             self.holds_data = holds_data;
@@ -110,6 +114,7 @@ impl PeerClaims {
         self.fenced = None;
     }
 
+    /// Forgets that the peer holds data, after `down` on this node.
     pub(crate) fn forget_data(&mut self) {
         self.holds_data = false;
     }
@@ -159,6 +164,7 @@ impl PeerClaims {
         self.holds_data
     }
 
+    /// The newest view in which the peer has said that it will never serve again.
     pub(crate) fn left(&self) -> Option<ViewNumber> {
         self.left
     }
@@ -180,6 +186,7 @@ impl PeerClaims {
     pub(crate) fn head_start_until(&self, started: Instant, me: &Me) -> Instant {
         let silent = self.last.map(|(at, _)| at.plus(me.timing.suspicion));
         let from = |since: Instant| since.plus(me.timing.grant + HEAD_START);
+        // A host that has just booted waits until `starting_until`, but only briefly once it has heard the peer.
         let booted = self
             .first_at
             .map_or(me.starting_until, |at| me.starting_until.min(from(at)));

@@ -45,6 +45,7 @@ pub(crate) struct PeerSession {
     /// Since when the engine has been waiting for a peer that does not answer or is not connected.
     lost_at: Option<Instant>,
     fault: Option<PeerFault>,
+    /// Recent losses of the link, for flap damping.
     losses: Losses,
     /// The view lists the peer as in sync through an Add of which the peer has no record.
     unprepared: bool,
@@ -55,6 +56,7 @@ pub(crate) struct PeerSession {
 }
 
 impl PeerSession {
+    /// Updates the session's state from a report of the engine.
     pub(crate) fn on_report(&mut self, now: Instant, role: &Role, report: &EngineReport) {
         match report {
             EngineReport::Connected { peer_replica } => {
@@ -92,7 +94,8 @@ impl PeerSession {
         }
     }
 
-    /// An activation begins, or goes on without the peer: earlier faults do not concern it.
+    /// Forgets earlier faults, when an activation begins or continues without the peer. `unclean` says that the
+    /// replicas may differ, so that the peer must be removed and resynced.
     pub(crate) fn reset_faults(&mut self, unclean: bool) {
         self.lost_at = None;
         self.fault = None;
@@ -104,7 +107,7 @@ impl PeerSession {
         self.unclean = false;
     }
 
-    /// This active node has committed `view`, by `change` if it was its own.
+    /// Notes that this active node has committed `view`. `change` is set if it was this node's own proposal.
     pub(crate) fn note_own_commit(
         &mut self,
         cx: &Context<'_>,
@@ -112,8 +115,8 @@ impl PeerSession {
         view: &View,
         change: Option<Change>,
     ) {
-        // Even if this round only finished an undecided view: the flag is about a view that is over, and must not
-        // remove the peer from a later one.
+        // Clear the flag with any view that lacks a replica, even one that this round only finished. Otherwise it would
+        // remove the peer from a later view.
         self.unprepared &= view.in_sync == InSync::BOTH;
         match change {
             Some(Change::Remove { .. }) => {
@@ -125,7 +128,7 @@ impl PeerSession {
                 }
                 self.reset_faults(false);
             }
-            // The flag concerned the local replica that has left. Its successor gets a full copy from the peer.
+            // `unclean` concerned the local replica, which has left. Its successor gets a full copy from the peer.
             Some(Change::Leave { .. }) => self.unclean = false,
             _ => {}
         }
@@ -135,6 +138,8 @@ impl PeerSession {
         self.compared_at = now;
     }
 
+    /// Tracks since when the peer could have taken over without interruption. `could_follow` is what the view and its
+    /// beacons say.
     pub(super) fn note_ready(&mut self, now: Instant, could_follow: bool) {
         let is_ready = could_follow && self.is_connected() && self.fault.is_none();
         self.ready_since = self.ready_since.or(Some(now)).filter(|_| is_ready);
@@ -175,7 +180,7 @@ impl PeerSession {
         self.deadline(cx.me).is_some_and(|at| cx.now >= at) || self.fault.is_some() || self.unclean
     }
 
-    /// Until when this session must last before the peer is added; `None` if it need not wait.
+    /// Flap damping: until when this session must last before the peer is added; `None` if it need not wait.
     pub(super) fn hold_off_end(&self, me: &Me) -> Option<Instant> {
         let wait = self.losses.wait(self.since, me.timing.grant)?;
         Some(self.since.plus(wait))
