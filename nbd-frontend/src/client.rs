@@ -171,18 +171,18 @@ impl Client {
     /// which informs a server that refused, and close the connection.
     pub fn handle_bytes(&mut self, bytes: &[u8]) -> Result<(), ClientError> {
         self.input.extend_from_slice(bytes);
-        let mut taken = 0;
+        let mut parsed_len = 0;
         let result = loop {
-            match self.step(taken) {
+            match self.step(parsed_len) {
                 Ok(0) => break Ok(()),
-                Ok(len) => taken += len,
+                Ok(len) => parsed_len += len,
                 Err(error) => {
                     self.state = State::Done;
                     break Err(error);
                 }
             }
         };
-        self.input.drain(..taken);
+        self.input.drain(..parsed_len);
         result
     }
 
@@ -272,16 +272,16 @@ impl Client {
                 offset: 0,
                 length: 0,
             };
-            // Its length is 0, which every format can say.
-            let said = put_header(header, info.style, &mut self.output);
-            debug_assert_eq!(said, Ok(()), "a goodbye fits every format");
+            // A length of 0 fits every header format, so this cannot fail.
+            let encoded = put_header(header, info.style, &mut self.output);
+            debug_assert_eq!(encoded, Ok(()), "a goodbye fits every format");
             self.state = State::Done;
         }
     }
 
-    /// Parses one message at `taken`; returns its length, or 0 if it is not complete yet.
-    fn step(&mut self, taken: usize) -> Result<usize, ClientError> {
-        let bytes = &self.input[taken..];
+    /// Parses one message at `parsed_len`; returns its length, or 0 if it is not complete yet.
+    fn step(&mut self, parsed_len: usize) -> Result<usize, ClientError> {
+        let bytes = &self.input[parsed_len..];
         match &mut self.state {
             State::Handshake(handshake) => {
                 let (len, attached) = handshake.step(bytes, &mut self.output)?;
@@ -319,6 +319,7 @@ fn put_header(
     Ok(())
 }
 
+/// Builds the header of a request, and returns it with the payload that follows it on the wire.
 fn encode(request: ClientCommand<'_>, cookie: u64) -> Result<(RequestHeader, &[u8]), ClientError> {
     let header = |command, flags, offset, length: u64| RequestHeader {
         flags,

@@ -97,7 +97,7 @@ impl Export {
         base | access | df
     }
 
-    fn is_called(&self, name: &str) -> bool {
+    fn has_name(&self, name: &str) -> bool {
         self.name == name || self.aliases.iter().any(|alias| alias == name)
     }
 
@@ -229,7 +229,7 @@ impl ExportList {
         }
         self.exports
             .iter()
-            .position(|export| export.is_called(name))
+            .position(|export| export.has_name(name))
             .map(ExportIndex)
     }
 

@@ -58,8 +58,8 @@ pub trait BufferPool {
         true
     }
 
-    /// Bytes of that room which this connection has now. The session pauses with [`Pause::Unsent`] if its unsent
-    /// replies exceed them by [`limits::UNRESERVED_BYTES_MAX`]. A pool that keeps no count has room for all.
+    /// Bytes that this connection holds through [`Self::reserve_read`]. The session pauses with [`Pause::Unsent`] if
+    /// its unsent replies exceed them by [`limits::UNRESERVED_BYTES_MAX`]. The default, `usize::MAX`, means no limit.
     fn reserved(&self) -> usize {
         usize::MAX
     }
@@ -231,6 +231,7 @@ struct Attachment {
 pub struct Session<B> {
     exports: ExportList,
     state: State<B>,
+    /// Bytes of output that the caller has not yet reported as sent to the client.
     unsent: usize,
     pause: Option<Pause>,
 }
@@ -327,8 +328,8 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
         export.refusal.as_ref()
     }
 
-    /// Notes that the server is shutting down. From now on this is the answer to a client that has not attached
-    /// to an export, until it leaves.
+    /// Notes that the server is shutting down. A client that is still in the handshake gets ERR_SHUTDOWN for further
+    /// options.
     pub const fn note_shutdown(&mut self) {
         if let State::Negotiating(negotiation) = &mut self.state {
             negotiation.note_shutdown();
@@ -350,13 +351,13 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
                 out,
             };
             let step = match &mut self.state {
-                State::Negotiating(negotiation) => contained(|| {
+                State::Negotiating(negotiation) => catch_panic(|| {
                     negotiation
                         .advance(&self.exports, &mut input, pool.reserved(), &mut wire)
                         .into()
                 }),
                 State::Transmitting(transmission) => {
-                    contained(|| transmission.advance(&mut input, pool, &mut wire).into())
+                    catch_panic(|| transmission.advance(&mut input, pool, &mut wire).into())
                 }
                 State::Closed => return bytes.len(),
             };
@@ -371,7 +372,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     pub fn handle_eof<R>(&mut self, out: &mut Outbox<B, R>) {
         let step = match &mut self.state {
             State::Negotiating(_) => Step::Close(CloseReason::PeerClosed),
-            State::Transmitting(transmission) => contained(|| transmission.handle_eof().into()),
+            State::Transmitting(transmission) => catch_panic(|| transmission.handle_eof().into()),
             State::Closed => return,
         };
         self.apply(step, out);
@@ -393,7 +394,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
         };
         let step = match &mut self.state {
             State::Transmitting(transmission) => {
-                match contained(|| transmission.complete(handle, completion, &mut wire).into()) {
+                match catch_panic(|| transmission.complete(handle, completion, &mut wire).into()) {
                     Step::Close(reason) => Step::Close(reason),
                     // A completion does not lift a pause by itself: the kept bytes come first.
                     _ => return,
@@ -420,7 +421,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
             return None;
         };
         let mut lent = None;
-        let step = contained(|| {
+        let step = catch_panic(|| {
             lent = transmission.begin_direct_receive();
             Step::Stay(lent.as_ref().map(|_| Pause::DirectReceive))
         });
@@ -444,7 +445,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
             out,
         };
         let step = match &mut self.state {
-            State::Transmitting(transmission) => contained(|| {
+            State::Transmitting(transmission) => catch_panic(|| {
                 transmission
                     .end_direct_receive(receive, received, &mut wire)
                     .into()
@@ -541,8 +542,8 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
 }
 
 /// Carries out a step. A panic in it is a bug that closes this connection, and no other.
-fn contained(step: impl FnOnce() -> Step) -> Step {
-    // If the step left its state inconsistent, that goes when the session closes.
+fn catch_panic(step: impl FnOnce() -> Step) -> Step {
+    // Unwind safety: the state that a panic leaves inconsistent is dropped when the session closes.
     catch_unwind(AssertUnwindSafe(step))
         .unwrap_or(Step::Close(CloseReason::Bug("the session panicked")))
 }

@@ -22,7 +22,9 @@ const REPLY_LEN_MAX: usize = 16 << 10;
 pub(super) struct Handshake {
     stage: Stage,
     name: String,
+    /// The reply style that the caller has asked for.
     wanted: ReplyStyle,
+    /// The reply style that the server has acknowledged so far.
     agreed: ReplyStyle,
     /// Size in bytes and transmission flags, once the server has sent them.
     export: Option<(u64, u16)>,
@@ -123,6 +125,8 @@ impl Handshake {
         self.stage = Stage::Go;
     }
 
+    /// Handles one option reply, and sends the next option if the current one is finished. Returns the export once GO
+    /// is acknowledged.
     fn on_reply(
         &mut self,
         reply: &Reply<'_>,

@@ -27,6 +27,7 @@ pub(super) enum Expected {
     Done,
 }
 
+/// The requests that await a reply, by cookie, and the complete replies that the caller has not fetched yet.
 #[derive(Debug)]
 pub(super) struct Replies {
     style: ReplyStyle,
@@ -134,11 +135,11 @@ impl Replies {
         head_len: usize,
         bytes: &[u8],
     ) -> Result<usize, ClientError> {
-        let spoken = match header.offset {
+        let chunk_style = match header.offset {
             None => ReplyStyle::Structured,
             Some(_) => ReplyStyle::Extended,
         };
-        if self.style != spoken {
+        if self.style != chunk_style {
             return protocol_error("chunk of a kind that was not agreed");
         }
         let Some(partial) = self.outstanding.get_mut(&header.cookie) else {
@@ -216,6 +217,7 @@ impl PartialReply {
         }
     }
 
+    /// Parses the extents of a block status chunk. Only one such chunk is accepted, for the selected metadata context.
     fn take_extents(&mut self, kind: u16, mut reader: ByteReader<'_>) -> Result<(), ClientError> {
         let mut left = match self.expected {
             Expected::Extents { context, len }
@@ -230,6 +232,7 @@ impl PartialReply {
             return protocol_error("wrong number of extents");
         }
         while !reader.is_empty() {
+            // An extended extent has a 64-bit length and a 64-bit status, whose upper half is skipped.
             let extent = match is_wide {
                 true => (reader.u64(), reader.u32().and(reader.u32())),
                 false => (reader.u32().map(u64::from), reader.u32()),
@@ -276,6 +279,7 @@ impl PartialReply {
         Ok(start)
     }
 
+    /// The outcome after the last chunk. The outer error is a protocol violation; the inner one is the server's answer.
     fn result(&mut self) -> Result<Result<Vec<u8>, NbdError>, ClientError> {
         if let Some(error) = self.error {
             return Ok(Err(error));

@@ -312,6 +312,7 @@ pub(crate) fn export_name_answer(size: u64, transmission_flags: u16, no_zeroes: 
     ])
 }
 
+/// Encodes a string with its 32-bit length in front.
 fn counted(text: &[u8]) -> Vec<u8> {
     let len = u32::try_from(text.len()).expect("strings are at most 4096 bytes");
     [len.to_be_bytes().as_slice(), text].concat()

@@ -137,11 +137,18 @@ impl ReplyStyle {
         }
     }
 
-    /// A chunk of `parts`, after which `more` bytes of payload follow.
-    fn chunk(self, to: ReplyTo, flags: u16, kind: u16, parts: [&[u8]; 3], more: u32) -> WireBytes {
+    /// A chunk of `parts`, after which `trailing_len` bytes of payload follow.
+    fn chunk(
+        self,
+        to: ReplyTo,
+        flags: u16,
+        kind: u16,
+        parts: [&[u8]; 3],
+        trailing_len: u32,
+    ) -> WireBytes {
         let [a, b, c] = parts;
-        let own = u32::try_from(a.len() + b.len() + c.len()).expect("payloads are bounded");
-        let payload_len = own.saturating_add(more);
+        let parts_len = u32::try_from(a.len() + b.len() + c.len()).expect("payloads are bounded");
+        let payload_len = parts_len.saturating_add(trailing_len);
         if self == Self::Extended {
             WireBytes::from_parts(&[&extended_head(to, flags, kind, payload_len), a, b, c])
         } else {

@@ -45,6 +45,7 @@ pub(super) enum Progress {
 pub(super) struct Negotiation {
     stage: Stage,
     security: Security,
+    /// Collects the bytes of the message that `stage` waits for.
     part: Gather,
     option_count: u32,
     /// Bytes of options that were too long, so far.
@@ -56,7 +57,7 @@ pub(super) struct Negotiation {
     /// The export that was last refused, until the caller asks for it.
     refused: Option<ExportIndex>,
     /// The server is shutting down.
-    is_over: bool,
+    is_shutting_down: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -93,12 +94,12 @@ impl Negotiation {
             style: ReplyStyle::Simple,
             contexts: None,
             refused: None,
-            is_over: false,
+            is_shutting_down: false,
         }
     }
 
     pub(super) const fn note_shutdown(&mut self) {
-        self.is_over = true;
+        self.is_shutting_down = true;
     }
 
     pub(super) fn take_refused(&mut self) -> Option<ExportIndex> {
@@ -117,7 +118,7 @@ impl Negotiation {
             option_count: self.option_count,
             skipped: self.skipped,
             client: self.client,
-            is_over: self.is_over,
+            is_shutting_down: self.is_shutting_down,
             ..Self::new(Security::Secured)
         };
     }
@@ -220,8 +221,9 @@ impl Negotiation {
             OptionHeader::parse(part).ok_or(HandshakeEnd::Close(CloseReason::BadOptionMagic))?;
         self.option_count += 1;
         let exports = u32::try_from(offer.iter().len()).unwrap_or(u32::MAX);
-        let most = OPTION_COUNT_MAX.saturating_add(exports.saturating_mul(OPTION_COUNT_PER_EXPORT));
-        if self.option_count > most {
+        let option_count_max =
+            OPTION_COUNT_MAX.saturating_add(exports.saturating_mul(OPTION_COUNT_PER_EXPORT));
+        if self.option_count > option_count_max {
             return Err(HandshakeEnd::Close(CloseReason::TooManyOptions));
         }
         if !self.client.fixed_newstyle && header.option != option::EXPORT_NAME {
@@ -231,7 +233,8 @@ impl Negotiation {
         if len > OPTION_LEN_MAX {
             self.skipped = self.skipped.saturating_add(len);
         } else if len == 0 || self.security != Security::TlsWanted {
-            // No answer before TLS depends on the data, so a stranger gets no memory for it.
+            // The data are buffered. Before TLS they are skipped instead: no answer depends on them then, and an
+            // unauthenticated client must not be able to occupy memory.
             return Ok(Stage::OptionData(header));
         }
         match usize::try_from(len) {
@@ -257,6 +260,7 @@ impl Negotiation {
             wire,
         };
         if self.security == Security::TlsWanted {
+            // `true`: the option has data.
             return before_tls(number, true, &mut answer);
         }
         match number {
@@ -268,7 +272,7 @@ impl Negotiation {
             option::STARTTLS if self.security != Security::Clear => {
                 answer.error(option_reply::ERR_INVALID, "option takes no data");
             }
-            _ if self.is_over => answer.shutdown(),
+            _ if self.is_shutting_down => answer.shutdown(),
             option::SET_META_CONTEXT | option::LIST_META_CONTEXT => {
                 // A selection is replaced even when the new one fails.
                 if number == option::SET_META_CONTEXT {
@@ -283,7 +287,7 @@ impl Negotiation {
                     answer.error(malformed.reply_type(), &malformed.to_string());
                 }
             }
-            // A name with a request for every piece of information that there could be is shorter.
+            // Even the longest name with a request for every information type is below the limit.
             option::INFO | option::GO => {
                 answer.error(option_reply::ERR_INVALID, "option has too much data");
             }
@@ -310,8 +314,10 @@ impl Negotiation {
             return before_tls(number, !data.is_empty(), &mut answer);
         }
         match number {
-            option::EXPORT_NAME if self.is_over => Some(HandshakeEnd::Close(CloseReason::Refused)),
-            _ if self.is_over && number != option::ABORT => {
+            option::EXPORT_NAME if self.is_shutting_down => {
+                Some(HandshakeEnd::Close(CloseReason::Refused))
+            }
+            _ if self.is_shutting_down && number != option::ABORT => {
                 answer.shutdown();
                 None
             }

@@ -26,6 +26,8 @@ use crate::proto::reply::{Content, ReplyStyle, ReplyTo};
 use crate::proto::request::RequestHeader;
 use crate::proto::wire::Gather;
 
+/// The transmission phase of one connection. `attachment` is what the handshake negotiated, and `header` collects the
+/// bytes of the next request header.
 #[derive(Debug)]
 pub(super) struct Transmission<B> {
     attachment: Attachment,
@@ -34,6 +36,8 @@ pub(super) struct Transmission<B> {
     in_flight: InFlight,
 }
 
+/// How far the current request has been received; see the diagram above. In `Held` it is valid, and waits for a slot or
+/// for memory. In `Lent` the caller has the payload buffer, and receives into it without a copy.
 #[derive(Debug)]
 enum Stage<B> {
     Header,
@@ -160,11 +164,11 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
         self.header.clear();
         match parsed {
             Err(magic) => Turn::Stop(Progress::Close(CloseReason::BadRequestMagic { magic })),
-            Ok(header) => self.judge(&header, wire),
+            Ok(header) => self.validate_request(&header, wire),
         }
     }
 
-    fn judge<R>(&mut self, header: &RequestHeader, wire: &mut Wire<'_, B, R>) -> Turn {
+    fn validate_request<R>(&mut self, header: &RequestHeader, wire: &mut Wire<'_, B, R>) -> Turn {
         if header.command == command::DISC {
             self.stage = Stage::Draining(CloseReason::Disconnected);
             return Turn::Again;
@@ -181,6 +185,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
             offset: header.offset,
         };
         match validate::plan(header, &self.attachment) {
+            // There is nothing to execute, as for an empty range or CACHE.
             Ok(None) => wire.send(self.attachment.style.done(to)),
             Ok(Some(plan)) => self.stage = Stage::Held { to, plan },
             Err(fault) => {
@@ -194,13 +199,13 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
         Turn::Again
     }
 
-    /// Admits a request once a slot, its bytes and a buffer or room are available. `here`: bytes behind its
+    /// Admits a request once a slot, its bytes and a buffer or room are available. `arrived_len`: bytes behind its
     /// header that have already arrived.
     fn on_held<P: BufferPool<Buffer = B>, R>(
         &mut self,
         to: ReplyTo,
         plan: Plan<B>,
-        here: usize,
+        arrived_len: usize,
         pool: &mut P,
         wire: &mut Wire<'_, B, R>,
     ) -> Turn {
@@ -214,7 +219,8 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
         let len = usize::try_from(bytes).unwrap_or(usize::MAX);
         match plan {
             Plan::Write(write) => {
-                let data = match here >= len {
+                // If the payload is incomplete, a slow client may hold the buffer for long, which the pool must know.
+                let data = match arrived_len >= len {
                     true => pool.take(len),
                     false => pool.take_ahead(len),
                 };
@@ -321,11 +327,11 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
         input: &mut &[u8],
         wire: &mut Wire<'_, B, R>,
     ) -> Turn {
-        let here = u64::try_from(input.len()).unwrap_or(u64::MAX).min(missing);
-        *input = &input[usize::try_from(here).unwrap_or(input.len())..];
-        if here < missing {
+        let arrived_len = u64::try_from(input.len()).unwrap_or(u64::MAX).min(missing);
+        *input = &input[usize::try_from(arrived_len).unwrap_or(input.len())..];
+        if arrived_len < missing {
             self.stage = Stage::Skip {
-                missing: missing - here,
+                missing: missing - arrived_len,
                 to,
                 fault,
             };
@@ -403,6 +409,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
         }
     }
 
+    /// Sends the reply for a request that the caller has executed. Closes a draining connection after its last request.
     pub(super) fn complete<R: AsRef<[u8]> + Clone>(
         &mut self,
         handle: RequestHandle,
@@ -422,6 +429,8 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
                 }
                 // After a last chunk with content, QEMU 10.0 completes the read only with the next reply, which may wait
                 // for the link. An empty last chunk avoids that, but would cost a queue of reads a sixth of its rate.
+                // So it is sent only while a write, flush or trim is in flight, whose reply may wait for the
+                // replication peer.
                 let ends_empty = style != ReplyStyle::Simple && self.in_flight.has_updates();
                 send_content(style, to, &data, whole, ends_empty, wire);
             }
@@ -443,8 +452,8 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
     }
 }
 
-/// Answers a read. Only chunks can describe zeroes instead of sending them, and only a reply of chunks can have
-/// several parts.
+/// Sends the reply to a read. With structured replies, runs of zeroes become hole chunks, unless the client wants the
+/// data `whole` (the DF flag). `ends_empty`: DONE goes into an extra, empty chunk.
 fn send_content<B, R: AsRef<[u8]> + Clone>(
     style: ReplyStyle,
     to: ReplyTo,

@@ -134,7 +134,7 @@ const UNKNOWN_COMMAND: Fault = fault(NbdError::Invalid, "unknown command");
 /// Checks the flags. FUA is allowed with every command; any other flag only where it was negotiated.
 fn check_flags(header: &RequestHeader, attachment: &Attachment) -> Result<(), Fault> {
     let extended = attachment.style.request_format() == HeaderFormat::Extended;
-    let of_command = match header.command {
+    let allowed_flags = match header.command {
         command::READ if attachment.style >= ReplyStyle::Structured => flag::DF,
         command::WRITE if extended => flag::PAYLOAD_LEN,
         command::READ | command::WRITE | command::FLUSH | command::TRIM | command::CACHE => 0,
@@ -144,7 +144,7 @@ fn check_flags(header: &RequestHeader, attachment: &Attachment) -> Result<(), Fa
         command::BLOCK_STATUS => flag::REQ_ONE,
         _ => return Err(UNKNOWN_COMMAND),
     };
-    if header.flags & !(flag::FUA | of_command) != 0 {
+    if header.flags & !(flag::FUA | allowed_flags) != 0 {
         return Err(fault(
             NbdError::Invalid,
             "flag not allowed for this command",
