@@ -89,10 +89,11 @@ pub struct BufferPool {
     shared: Arc<Shared>,
 }
 
+/// The state that all handles of a pool share.
 #[derive(Default)]
 struct Shared {
     idle: Mutex<[Shelf; SHELVES.len()]>,
-    /// Changed under the lock only, read without it.
+    /// Bytes handed out and not yet returned. Changed only under the lock of `idle`, but read without it.
     out_bytes: AtomicUsize,
 }
 
@@ -129,7 +130,7 @@ impl BufferPool {
             let lender = None;
             Arc::new(Memory { pages, lender })
         });
-        unshared(&mut memory).lender = Some(Arc::clone(&self.shared));
+        exclusive_mut(&mut memory).lender = Some(Arc::clone(&self.shared));
         let memory = Some(memory);
         AlignedBuf { memory, len }
     }
@@ -179,7 +180,7 @@ impl Shared {
 }
 
 /// Memory that has no other handle: it is idle, being filled, or being returned.
-fn unshared(memory: &mut Arc<Memory>) -> &mut Memory {
+fn exclusive_mut(memory: &mut Arc<Memory>) -> &mut Memory {
     Arc::get_mut(memory).expect("only payloads share memory")
 }
 
@@ -188,15 +189,17 @@ impl Loan for Memory {
         self.pages.as_bytes()
     }
 
+    /// Called when the last handle is dropped: returns the memory to its pool.
     fn end(mut self: Arc<Self>) {
-        if let Some(lender) = unshared(&mut self).lender.take() {
+        if let Some(lender) = exclusive_mut(&mut self).lender.take() {
             lender.take_back(self.len(), Some(self));
         }
     }
 }
 
 impl Drop for Memory {
-    /// It is still lent if its last two handles were dropped at the same moment.
+    /// Corrects the pool's count if the memory is freed without being returned. That happens when its last two handles
+    /// are dropped at the same moment, so that neither sees itself as the last.
     fn drop(&mut self) {
         if let Some(lender) = &self.lender {
             lender.take_back(self.len(), None);
@@ -252,7 +255,7 @@ impl AsRef<[u8]> for AlignedBuf {
 
 impl AsMut<[u8]> for AlignedBuf {
     fn as_mut(&mut self) -> &mut [u8] {
-        let memory = self.memory.as_mut().map(unshared);
+        let memory = self.memory.as_mut().map(exclusive_mut);
         memory.map_or(&mut [], |it| &mut it.pages.as_mut_bytes()[..self.len])
     }
 }

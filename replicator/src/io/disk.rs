@@ -155,7 +155,7 @@ impl OpenError {
         matches!(self, Self::InUse { .. } | Self::WrittenTo { .. })
     }
 
-    /// Whether only people can say what the disk is, so that trying again does not help.
+    /// Whether an administrator must decide what the disk holds, so that a retry cannot help.
     pub fn is_for_people(&self) -> bool {
         matches!(self, Self::OfOther { .. } | Self::Exchanged { .. })
     }
@@ -220,6 +220,7 @@ pub struct Disk {
     /// The part of the device that this is about: all of it, unless it was [split](Self::split_off).
     origin: ByteOffset,
     limit: ByteLen,
+    /// Whether and how the device frees the space of trimmed blocks.
     unmapping: Unmapping,
     /// As last determined; never true of a file, whose flushes commit allocations.
     pub(super) is_write_through: bool,
@@ -255,13 +256,15 @@ impl Disk {
             DiskKind::BlockDevice => libc::LOCK_SH,
         };
         sys::try_lock(&file, lock).map_err(|errno| error(&errno.into()))?;
-        // Where this fails, QEMU's own locks fail, too, so it would protect a plain guest's image no better.
+        // A failure is only logged. QEMU's own locks fail on such a filesystem, too, so a plain image would be no
+        // safer.
         if let Err(error) =
             qemu_lock::deny_writers(&file).and_then(|()| qemu_lock::announce_writer(&file))
         {
             tracing::warn!(%error, "{} cannot be locked against QEMU's tools", path.display());
         }
-        // The time of the last access tells a `touch` from a write, so reads leave it alone. Only the owner may ask for that.
+        // Reads must not update the atime, by which a `touch` is later told from a write by another program. Only the
+        // file's owner may set `O_NOATIME`, so a failure is ignored.
         if let Ok(flags) = fcntl(&file, FcntlArg::F_GETFL) {
             let flags = OFlag::from_bits_retain(flags) | OFlag::O_NOATIME;
             fcntl(&file, FcntlArg::F_SETFL(flags)).ok();
@@ -274,6 +277,8 @@ impl Disk {
             }
         };
         let number = DiskNumber::of(&found);
+        // Choose how operations are run (io_uring, inline for a file in memory, or worker threads), and whether a
+        // non-blocking attempt with `RWF_NOWAIT` comes first.
         let (route, nowait) = match number {
             DiskNumber::BlockDevice(number) => (FileRoute::Ring, Nowait::of_device(number)),
             DiskNumber::File { .. } if in_memory => (FileRoute::Inline, Nowait::trusted()),
@@ -358,6 +363,7 @@ impl Disk {
         let stat = fstat(&self.file)?;
         let old = stat.st_size;
         let has_holes = stat.st_blocks.saturating_mul(512) < old;
+        // A sparse file is allocated from the start of this part, any other only behind its end.
         let from = if has_holes { origin } else { old.max(origin) };
         if from >= new {
             return Ok(());
@@ -406,6 +412,7 @@ impl Disk {
         Ok(())
     }
 
+    /// Whether the filesystem has enough free space to allocate `len` bytes, counting those that this file has already.
     fn has_space_for(&self, len: ByteLen) -> Result<bool, Errno> {
         /// Bytes in a unit of `st_blocks`.
         const UNIT: u64 = 512;
@@ -413,7 +420,7 @@ impl Disk {
         let unit = u64::try_from(filesystem.block_size()).unwrap_or(0);
         let free = filesystem.blocks_available().saturating_mul(unit);
         let own = u64::try_from(fstat(&self.file)?.st_blocks).unwrap_or(0) * UNIT;
-        // With internal metadata most of the file's blocks are the volume's.
+        // With metadata in the same file, most of the file's blocks belong to the data, not to this part of it.
         let own = own.min(self.measure()?.0);
         Ok(len.0.saturating_sub(own) <= free)
     }

@@ -39,16 +39,20 @@ pub struct DiskQueue {
     /// By place; `None` for a removed volume whose disk is released.
     devices: Vec<Option<Device>>,
     pool: BufferPool,
+    /// The first of this queue's tokens. An operation's token is this plus its index in `commands`.
     base: Token,
     commands: Vec<Option<Command>>,
+    /// Unused indices of `commands`.
     free: Vec<u32>,
     /// Commands in several pieces: flushes of several devices, and ranges that cross from one volume into the
     /// next. There are never many.
     split: Vec<Option<Split>>,
+    /// A buffer of zeroes for devices that need them written out, allocated at its first use.
     zeroes: Option<Payload>,
     failed: Option<usize>,
     /// Number of operations begun so far; orders them by age.
     begun: u64,
+    /// A device has refused to unmap since the last [`Self::take_refusal`].
     unmapping_refused: bool,
 }
 
@@ -64,7 +68,7 @@ struct Device {
 /// How far the pool of a thin volume was asked for its holes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survey {
-    /// It has not named them, and may be asked from this time on.
+    /// The pool has not reported them yet, and may be asked from this time on.
     Due(Instant),
     /// It is being asked.
     UnderWay {
@@ -73,7 +77,7 @@ pub enum Survey {
         /// When it began.
         since: Instant,
     },
-    /// It has named them. What has changed since is known without it.
+    /// The pool has reported them. The queue tracks later changes itself.
     Done,
 }
 
@@ -134,6 +138,8 @@ enum PieceOwner {
     Split { index: usize, at: usize },
 }
 
+/// A command in several pieces. `left` counts the pieces in flight, `failed` is the place of the first that failed, and
+/// `read` collects the data of a read.
 struct Split {
     /// `None`: it has been reported already, as a flush that failed.
     op: Option<OpId>,
@@ -154,6 +160,8 @@ enum Stage {
     WriteZeroes { at: u64, end: u64, len: u64 },
 }
 
+/// The ways to make zeroes that a device has refused: unmapping (`punch_refused`), and `FALLOC_FL_ZERO_RANGE`
+/// (`zero_refused`).
 #[derive(Clone, Copy, Default)]
 struct Zeroing {
     punch_refused: bool,
@@ -219,9 +227,13 @@ impl DiskQueue {
         })
     }
 
-    fn may_land(&self, is_meant: impl Fn(usize) -> bool) -> bool {
+    /// Whether an operation in flight may still access data on one of the wanted devices. Flushes and the empty reads
+    /// for holes, both of length 0, do not count.
+    fn may_land(&self, is_wanted_place: impl Fn(usize) -> bool) -> bool {
         let mut commands = self.commands.iter().flatten();
-        commands.any(|it| is_meant(it.piece.place) && !matches!(it.stage, Stage::Only { len: 0 }))
+        commands.any(|it| {
+            is_wanted_place(it.piece.place) && !matches!(it.stage, Stage::Only { len: 0 })
+        })
     }
 
     fn device(&self, place: usize) -> Option<&Device> {
@@ -229,7 +241,7 @@ impl DiskQueue {
     }
 
     /// Each device with its place.
-    fn placed(&self) -> impl Iterator<Item = (usize, &Device)> {
+    fn devices_with_places(&self) -> impl Iterator<Item = (usize, &Device)> {
         (0..self.devices.len()).filter_map(|place| Some((place, self.device(place)?)))
     }
 
@@ -252,7 +264,10 @@ impl DiskQueue {
 
     /// The devices, in the order of the row.
     pub fn disks(&self) -> impl ExactSizeIterator<Item = &Disk> {
-        let disks: Vec<_> = self.placed().map(|(_, device)| &device.disk).collect();
+        let disks: Vec<_> = self
+            .devices_with_places()
+            .map(|(_, device)| &device.disk)
+            .collect();
         disks.into_iter()
     }
 
@@ -263,9 +278,11 @@ impl DiskQueue {
 
     /// Places of the devices on which trims free space.
     pub fn unmaps(&self) -> Places {
-        let those = self.placed().filter(|(place, device)| {
+        let unmapping_devices = self.devices_with_places().filter(|(place, device)| {
+            // All segments of the volume. The size is just an upper bound.
             let all = self.row.ranges(*place, BlockCount(u64::MAX / BLOCK_LEN));
-            // Where the disk would start in the row, as each of its segments has it.
+            // For each segment, the offset in the row at which byte 0 of the device would lie. Trims are cut at
+            // boundaries of the row, so they free a thin pool's chunks only if each such offset is aligned.
             let mut origins = all.scan(0, |before, range| {
                 let origin = range.offset().0 - *before;
                 *before += range.len().0;
@@ -273,7 +290,7 @@ impl DiskQueue {
             });
             device.unmaps() && origins.all(|it| device.disk.unmapping().frees(it))
         });
-        those.map(|(place, _)| place).collect()
+        unmapping_devices.map(|(place, _)| place).collect()
     }
 
     /// Whether a device has refused to unmap since the last call. [`Self::unmaps`] already leaves it out.
@@ -306,15 +323,17 @@ impl DiskQueue {
 
     /// Whether none of the devices had a volatile cache when they were last checked.
     pub fn is_write_through(&self) -> bool {
-        self.placed().all(|(_, it)| it.disk.is_write_through)
+        self.devices_with_places()
+            .all(|(_, it)| it.disk.is_write_through)
     }
 
     /// Numbers of those devices that are block devices.
     pub fn block_devices(&self) -> impl Iterator<Item = u64> {
-        self.placed().filter_map(|(_, it)| match it.disk.number() {
-            DiskNumber::BlockDevice(number) => Some(number),
-            DiskNumber::File { .. } => None,
-        })
+        self.devices_with_places()
+            .filter_map(|(_, it)| match it.disk.number() {
+                DiskNumber::BlockDevice(number) => Some(number),
+                DiskNumber::File { .. } => None,
+            })
     }
 
     /// Takes what [`super::write_cache::is_write_through`] has found for the block device with this number.
@@ -421,7 +440,7 @@ impl DiskQueue {
                 return self.begin_piece(backend, whole(0), command, durable);
             }
             DiskCommand::Flush => {
-                let index = self.begin_split(op, true, self.placed().count(), None);
+                let index = self.begin_split(op, true, self.devices_with_places().count(), None);
                 let of = PieceOwner::Split { index, at: 0 };
                 for place in 0..self.devices.len() {
                     if self.device(place).is_some() {
@@ -654,8 +673,8 @@ impl DiskQueue {
         }
         split.left -= 1;
         let is_over = split.left == 0;
-        let has_lost = split.flushes && split.result.is_err();
-        if !is_over && !has_lost {
+        let is_failed_flush = split.flushes && split.result.is_err();
+        if !is_over && !is_failed_flush {
             return None;
         }
         let (op, read) = (split.op.take(), split.read.take());

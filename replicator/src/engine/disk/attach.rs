@@ -16,6 +16,13 @@
 //! it has committed until it steps down or restarts. A *mark* is a dirty bit in the bitmap. A *Leave* is the view
 //! change that drops the Primary's own replica, so that it serves from the peer's disk. An *Add* is the view change
 //! that lists a replica as in sync. Numbered rules and promises are in docs/dev/rules.md.
+//!
+//! The *rules* cited here: a Primary's failed replica counts again without a resync only if nothing was acknowledged
+//! without it (D1). A failed disk has lost at most its unflushed writes, unless it was truncated (D2). A peer that
+//! lacks acknowledged writes gets them again or leaves the view (R16). A view in which such writes may be missing is
+//! *lossy*, and guests must be restarted (R17). A replica is *doubted* if its disk may not be the one that its metadata
+//! describe. `self.missed` lists in memory the writes that a Primary's failed disk misses, so that only those are
+//! copied back to it.
 
 use super::failure::{Cache, Failure};
 use super::ops::{DiskOp, EndedMeta, MetaThen};
@@ -66,6 +73,8 @@ impl Engine {
         self.disk.evidence = Some(evidence);
     }
 
+    /// Begins to attach a replica: flushes its metadata, then reads them (`load.rs` continues). Does nothing if a
+    /// replica is attached already.
     pub(crate) fn attach(&mut self, request: AttachRequest, out: &mut Outbox) {
         let evidence = self.disk.evidence.take();
         if request.filled {
@@ -82,6 +91,8 @@ impl Engine {
         ) {
             return;
         }
+        // This Primary's view still lists the failed replica as in sync, or an Add of it is under way. The new disk
+        // must not be mistaken for that replica.
         if self.authority.own_in_sync() || self.authority.adds_own() {
             // The view counts on the replica that failed, or may soon: this one must not be taken for it.
             out.push(Action::Event(Event::Attached(Err(AttachError::Serving))));
@@ -101,6 +112,7 @@ impl Engine {
         self.disk.sampler = evidence.map(Sampler::new);
         self.disk.note_devices(&self.config, &request.devices);
         self.authority.raise_seal(request.seal);
+        // A lost cache is known either in memory, which is newer, or from the voter store.
         let recorded = request.known.last.zip(request.known.cache_lost);
         crate::rare!(
             "only this process knows of a lost cache (R17)",
@@ -153,10 +165,11 @@ impl Engine {
         out.push(Action::Event(Event::Attached(Err(error))));
     }
 
-    /// Lets go of the device without writing to it: a newer view shows that it holds no replica of the resource.
+    /// Undoes an attach without writing to the device, because a newer view shows that it holds no replica of the
+    /// resource.
     pub(crate) fn give_back(&mut self, error: AttachError, out: &mut Outbox) {
         self.end_session(CloseReason::DiskChanged, out);
-        self.let_go(out);
+        self.release_device(out);
         out.push(Action::Event(Event::Attached(Err(error))));
     }
 
@@ -178,14 +191,15 @@ impl Engine {
 
     /// Takes a working disk out of use. It is needed again if the peer's disk fails before the Leave.
     pub(crate) fn give_up_local_disk(&mut self, out: &mut Outbox) {
+        // `true`: the disk has every acknowledged write. A flush is started to save its cache.
         self.judge_cache(true, Some(Cache::Flushing), out);
         self.stop_local_disk(DiskError::Gone, out);
     }
 
     /// Notes whether a disk that goes out of use still has every acknowledged write, so that it can serve again without
-    /// a restart of the guests (D1). `had_all`: it had them all until now. `cache`: what is known of its volatile cache
+    /// a restart of the guests (D1). `had_all_writes`: it had them all until now. `cache`: what is known of its volatile cache
     /// from the cause of the failure.
-    fn judge_cache(&mut self, had_all: bool, cache: Option<Cache>, out: &mut Outbox) {
+    fn judge_cache(&mut self, had_all_writes: bool, cache: Option<Cache>, out: &mut Outbox) {
         let disk = &mut self.disk;
         let is_empty = match self.authority.is_active() {
             true => disk.shared_flush.is_clean(&disk.ops),
@@ -195,7 +209,7 @@ impl Engine {
         let cache = is_empty
             .then_some(Cache::Empty)
             .or(cache)
-            .filter(|_| had_all && disk.kept_volatile());
+            .filter(|_| had_all_writes && disk.kept_volatile());
         disk.failure = Failure::new(disk.replica_id().zip(cache));
         if cache == Some(Cache::Flushing) {
             self.submit_io(DiskOp::RescueFlush, DiskCommand::Flush, out);
@@ -205,20 +219,24 @@ impl Engine {
     /// Records a disk error as a failure or a lost cache, and takes the replica out of use. `cache`: what the kind of
     /// error says about the disk's volatile cache; `None`: it may be lost.
     fn fail_replica(&mut self, error: DiskError, cache: Option<Cache>, out: &mut Outbox) {
-        let only_for_peer = !self.authority.is_active() && self.is_only_for_peer();
+        // This Secondary's disk is the only one that takes writes, because the Primary's has failed.
+        let serves_diskless_primary = !self.authority.is_active() && self.is_only_for_peer();
         // A truncated disk has lost flushed data, too.
         let keeps_flushed = error != DiskError::Short;
+        // A Secondary whose unflushed writes the Primary's bitmap covers, so that a partial resync repairs a lost
+        // cache.
         let is_follower = !self.authority.is_active()
             && self.disk.is_attached()
             && self.disk.is_covered_by_peer();
         // Under protocols A and B, a Secondary acknowledges writes that its disk has not got yet.
-        let waits_for_disk = self.disk.superblock().is_some_and(|superblock| {
+        let acks_after_write = self.disk.superblock().is_some_and(|superblock| {
             superblock.boot_id == self.config.boot_id && !superblock.may_be_behind
         });
-        let had_all =
-            self.authority.own_in_sync() || only_for_peer || is_follower && waits_for_disk;
+        let had_all_writes = self.authority.own_in_sync()
+            || serves_diskless_primary
+            || is_follower && acks_after_write;
         if self.disk.is_attached() {
-            self.judge_cache(had_all && keeps_flushed, cache, out);
+            self.judge_cache(had_all_writes && keeps_flushed, cache, out);
             self.mark_missed_writes();
         } else if cache.is_none() {
             self.disk.failure.note_error();
@@ -246,7 +264,8 @@ impl Engine {
         // that were not flushed may be lost, as after a power cut: the boot id is cleared, so the next activation
         // counts as lossy (R17). The same holds for a replica that alone has some acknowledged writes (protocol A),
         // until the peer has them, too (`pump_leave`).
-        if self.authority.is_only_in_sync() || only_for_peer || self.alone_has_answered() {
+        if self.authority.is_only_in_sync() || serves_diskless_primary || self.alone_has_answered()
+        {
             crate::rare!("the disk of the only replica fails (R17)");
             (self.disk).record_lost_cache(self.now, CacheLoss::WritesAndMarks, out);
         } else if is_follower && keeps_flushed {
@@ -262,7 +281,8 @@ impl Engine {
         self.stop_local_disk(error, out);
     }
 
-    /// This Primary's disk goes out of use. Notes from now on what it misses, if the peer is known to be its equal.
+    /// Starts to list the writes that this Primary's disk misses from now on. That is possible only if both replicas
+    /// are in sync and equal; otherwise the disk needs a full resync.
     pub(crate) fn mark_missed_writes(&mut self) {
         let authority = &self.authority;
         match authority.own_in_sync() && authority.peer_in_sync() && self.peer.is_equal() {
@@ -309,7 +329,7 @@ impl Engine {
 
     /// Stops using the disk until the next attach.
     pub(crate) fn stop_local_disk(&mut self, error: DiskError, out: &mut Outbox) {
-        let was_copied_to = self.own_resync.is_running();
+        let was_resync_target = self.own_resync.is_running();
         self.forget_own_resync(out);
         self.disk.set_state(AttachState::Failed, out);
         out.push(Action::Event(Event::DiskFailed(error)));
@@ -320,12 +340,13 @@ impl Engine {
         if let Some(view) = self.authority.activation() {
             self.on_activation_recorded(view, out);
         }
-        // A Primary leaves (`pump_leave`), also once the Add is decided that makes the peer count. The only replica can
-        // flush nothing, so no mark may be cleared for the peer: it is no resync source any more. A replica that was
-        // still copied to is not there any more, which the peer learns from the next hello. A Secondary reports the
-        // failure.
+        // A Primary normally keeps the session, and serves from the peer's disk after a Leave (`pump_leave`); so does
+        // one whose Add of the peer may be decided. It ends the session in two cases. If its replica is the only one in
+        // sync, it can flush nothing, and so cannot go on as a resync source. If its replica was a resync target, the
+        // peer must learn from the next hello that it is gone. A Secondary reports the failure with a `NegAck` for
+        // `WriteId(0)`, which names no write.
         let is_only = self.authority.is_primary_alone_in_sync() && !self.peer_may_count();
-        if self.authority.is_active() && (is_only || was_copied_to) {
+        if self.authority.is_active() && (is_only || was_resync_target) {
             self.end_session(CloseReason::DiskChanged, out);
         } else if !self.authority.is_active() & self.peer.session().is_some() {
             self.peer.send(
@@ -353,12 +374,12 @@ impl Engine {
             // A failed disk is not flushed, but its operations under way may still land.
             AttachState::Failed => {
                 self.reinstate(out);
-                self.let_go(out);
+                self.release_device(out);
             }
             // Nothing relies on this replica yet. Its last metadata operation may hang, and is waited for.
             AttachState::Attaching => {
                 self.disk.attaching = None;
-                self.let_go(out);
+                self.release_device(out);
             }
             AttachState::Diskless => out.push(Action::Event(Event::Detached)),
             AttachState::Attached | AttachState::Detaching | AttachState::LettingGo => {}
@@ -407,11 +428,13 @@ impl Engine {
         }
     }
 
-    fn let_go(&mut self, out: &mut Outbox) {
+    fn release_device(&mut self, out: &mut Outbox) {
         self.forget_replica();
         self.disk.set_state(AttachState::LettingGo, out);
     }
 
+    /// The final flush of a detach has ended. Writes the remaining metadata, and records the replica as closed, or as
+    /// failed if the flush has failed.
     pub(super) fn on_detach_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
         self.disk.persist_bitmap(self.now, out);
         let clean = result.is_ok();
@@ -424,7 +447,8 @@ impl Engine {
         let whole = cached && !self.disk.detach_failed;
         let only = self.authority.is_only_in_sync() || self.alone_has_answered();
         if !clean {
-            // In the voter store, too: the metadata may be on the same disk (R23).
+            // The final flush has failed. Record that in the voter store, too: the metadata may be on the same disk
+            // (R23).
             let mark = match only {
                 true => ReplicaMark::LostCache(CacheLoss::WritesAndMarks),
                 false => ReplicaMark::Failed,
@@ -447,9 +471,12 @@ impl Engine {
         );
     }
 
-    /// Ends a detach, unless another record is under way, of a view for example. The last mark must count that, too.
+    /// The superblock says "closed". Ends the detach once no other superblock write is in flight, because the voter
+    /// store must be told the final number of superblock writes.
     pub(super) fn on_close_recorded(&mut self, out: &mut Outbox) {
         let superblock = self.disk.replica.as_ref().map(|it| &it.superblock);
+        // The sequences differ while a later superblock write is in flight. An empty change queues behind that write,
+        // and leads here again.
         match superblock.is_some_and(|it| it.written() != it.current().sequence) {
             true => self.disk.record(self.now, |_| {}, MetaThen::Closed, out),
             false => self.on_closed(out),
@@ -459,8 +486,8 @@ impl Engine {
     pub(super) fn on_closed(&mut self, out: &mut Outbox) {
         self.disk.detach_flushing = false;
         self.disk.note_written(out);
-        // `let_go` waits for the record of a failure during the detach.
-        self.let_go(out);
+        // `release_device` waits for the record of a failure during the detach.
+        self.release_device(out);
     }
 
     /// Checks the disks again when this node hears of a view that may include a further volume, or count on no other
@@ -473,14 +500,17 @@ impl Engine {
             // The peer's disk failed, and this node died before it heard that its own is the only one left.
             crate::rare!("a doubted replica hears that no other one counts");
             // An attach that knew no view has also doubted the disks of volumes that turn out not to have joined.
-            let judged = self
+            let size_at_attach = self
                 .disk
                 .replica
                 .as_ref()
                 .map_or(0, |replica| replica.view_size_at_attach.0);
             let error = self
                 .disk
-                .device_unknown_up_to(&self.config, BlockCount(judged.max(view.size_blocks)))
+                .device_unknown_up_to(
+                    &self.config,
+                    BlockCount(size_at_attach.max(view.size_blocks)),
+                )
                 .map_or(AttachError::PutBack, |device| AttachError::OtherDevice {
                     device,
                     blank: false,
@@ -496,6 +526,7 @@ impl Engine {
         }
         crate::rare!("the disk of a volume that has joined is another one");
         self.end_session(CloseReason::DiskChanged, out);
+        // The replica stays attached, but every block is compared with the peer's before it counts as in sync.
         self.disk.coarse = true;
         if let Some(replica) = &mut self.disk.replica {
             replica.doubted = true;

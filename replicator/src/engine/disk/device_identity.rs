@@ -64,7 +64,8 @@ pub(super) fn exchanged(
     })
 }
 
-/// The first of `count` volumes whose disk is among the `rejected` ones.
+/// The first of `count` volumes whose disk is among the `rejected` ones, whose content does not match the sample
+/// sectors in the metadata.
 pub(super) fn unproven(
     known: &[DeviceIdentity],
     found: &[DeviceIdentity],
@@ -108,12 +109,16 @@ pub(super) fn is_reverted(
 /// earlier attach.
 pub(super) fn is_put_back(request: &AttachRequest, found: &Recovered) -> bool {
     let superblock = found.superblock.current();
+    // `request.known` is what the voter store remembers: the replica attached `last`, how often its superblock was
+    // `written`, and the replica `named` in the newest view.
     let is_known = request.known.last == Some(superblock.replica);
-    // If only one copy is whole, the disk may have lost the newer one, with the last write. (An attach that finds this
-    // writes both copies, so a backup from before it is still too old.)
+    // If only one of the two superblock copies is valid, the lost one may have had one more write, so one is added. (An
+    // attach that finds this writes both copies, so a backup from before it is still too old.)
     let written = superblock.sequence + u64::from(found.one_copy);
-    // A view names a replica that joined another one only after its metadata have recorded the resync. But it names a
-    // founder at once, and a forced view still does if that one died before its first record. Then the count decides.
+    // Metadata that look new, although the view names their replica, were restored: a view names a resynced replica
+    // only after its metadata have recorded the resync. The exception is the resource's first Primary, which a view
+    // names at once, and which may have died before its first superblock write. A forced view may still name it, so
+    // there only the number of writes decides.
     let may_be_unused = is_known && request.known.forced;
     let is_named = request.known.named == Some(superblock.replica) && !request.known.only_copy;
     let was_used = is_named && !may_be_unused && superblock.is_new();
@@ -133,8 +138,8 @@ pub(super) fn keep_age_visible(request: &AttachRequest, found: &mut Recovered) {
     }
 }
 
-/// Whether this node's voter store is new and knows of no replica, although this one was in use. Then nothing here
-/// could show that disk and metadata were put back to an older state together, so the replica's marks are not trusted.
+/// Whether this node's voter store is new and knows of no replica, although this one was in use. A restore of disk and
+/// metadata together cannot be detected then, so the replica's bitmap is not trusted.
 pub(super) fn is_unvouched(request: &AttachRequest, superblock: &Superblock) -> bool {
     request.known.last.is_none() && !superblock.is_new()
 }
@@ -191,14 +196,14 @@ impl LocalDisk {
         self.replica.as_ref().is_some_and(|it| it.doubted)
     }
 
-    /// A disk of the volumes that begin before block `reaches` that is not the one the metadata know.
+    /// A disk of the volumes that begin before block `view_size` that is not the one the metadata know.
     pub(super) fn device_unknown_up_to(
         &self,
         config: &EngineConfig,
-        reaches: BlockCount,
+        view_size: BlockCount,
     ) -> Option<OtherDevice> {
         let replica = self.replica.as_ref()?;
-        let volumes = config.row.up_to(reaches).count();
+        let volumes = config.row.up_to(view_size).count();
         let superblock = replica.superblock.current();
         self.other_device(
             &superblock.devices,
@@ -230,7 +235,11 @@ impl LocalDisk {
         }
     }
 
-    fn note_age(&mut self, mark: impl FnOnce(u64) -> ReplicaMark, out: &mut Outbox) {
+    fn record_superblock_sequence(
+        &mut self,
+        mark: impl FnOnce(u64) -> ReplicaMark,
+        out: &mut Outbox,
+    ) {
         let replica = self.replica.as_ref().filter(|it| !it.doubted);
         if let Some(written) = replica.map(|it| it.superblock.written()) {
             self.record_in_store(mark(written), out);
@@ -239,13 +248,13 @@ impl LocalDisk {
 
     /// Has the voter store remember how often the superblock was written, unless the replica is doubted.
     pub(crate) fn note_written(&mut self, out: &mut Outbox) {
-        self.note_age(ReplicaMark::Written, out);
+        self.record_superblock_sequence(ReplicaMark::Written, out);
     }
 
     /// Like [`Self::note_written`], after an attach or when everything is about to be copied to the disk: the voter
     /// store also remembers that the disk is in use.
     pub(crate) fn note_opened(&mut self, out: &mut Outbox) {
-        self.note_age(ReplicaMark::Opened, out);
+        self.record_superblock_sequence(ReplicaMark::Opened, out);
     }
 
     /// Takes note of the disks of further volumes, which wait to join.
@@ -258,12 +267,13 @@ impl LocalDisk {
         }
     }
 
-    /// Makes the present disks those of the metadata, in one record with `change`, which says that nothing on them is
-    /// believed.
+    /// Records the attached disks as this replica's own, which ends any doubt. `change` goes into the same superblock
+    /// write, and must declare their content invalid. `then` follows once that write is durable.
     ///
-    /// The samples of a doubted replica are those of its old disks, and the superblock says so until the new ones are
-    /// durable. Otherwise the peer could wait, after a crash, for a disk that the metadata no longer know. If the new
-    /// samples came first, a crash would leave a trusted disk.
+    /// The metadata also hold *samples*, sectors by which a disk is recognised. Those of a doubted replica describe its
+    /// old disks, so they are flagged as pending until the new ones are durable. Otherwise the peer could wait, after a
+    /// crash, for a disk that the metadata no longer know. If the new samples were written first, a crash would leave
+    /// the new disk trusted.
     pub(crate) fn take_devices(
         &mut self,
         now: Instant,
@@ -293,11 +303,12 @@ impl LocalDisk {
         }
     }
 
-    /// Removes from the metadata the disks of volumes that neither the view nor the configuration has. Others may use
-    /// them, and are refused a disk that some metadata know.
+    /// Removes from the metadata the disks of volumes that neither the view nor the configuration has, so that other
+    /// resources may use them: a disk that any metadata name is refused elsewhere.
     ///
-    /// After a start this waits for a view that the metadata had not heard of. Until then the volume may have joined
-    /// after all, with data on its disk, and the configuration may lack it by mistake.
+    /// `known` is the newest known view. Nothing is removed before it is newer than the metadata were at the attach.
+    /// Until then the volume may have joined after all, with data on its disk, and the configuration may lack it by
+    /// mistake.
     pub(crate) fn forget_devices(
         &mut self,
         now: Instant,

@@ -33,7 +33,8 @@ const MAP_READS_MAX: usize = 16;
 /// Pages that are closed at a time. Other metadata, and the guests that need them, wait for no more than these.
 const MAP_WRITES_MAX: usize = 32;
 
-/// Longest zeroes that a peer may ask for: their pages are in memory together. It asks for 4 MiB at a time.
+/// Longest range that the peer may zero in one request, since all its map pages must be in memory together. A correct
+/// peer asks for 4 MiB at a time.
 pub(crate) const MAP_ZEROES_MAX: BlockCount = BlockCount(1 << 14);
 
 /// The map of the replica that was attached last, and what is under way for it.
@@ -160,6 +161,7 @@ impl LocalDisk {
             && let Some(integrity) = &mut self.integrity
         {
             integrity.due = (integrity.map.has_changes()).then(|| now.plus(Engine::MAP_REST));
+            // Computes `now - MAP_REST` without underflow. One nanosecond is added, since the comparison is exclusive.
             let age = now.since(Instant::ZERO.plus(Engine::MAP_REST));
             self.begin_closing(
                 now,
@@ -171,6 +173,7 @@ impl LocalDisk {
         }
     }
 
+    /// Starts the metadata I/O that waiting operations need: opens pages for writes, and reads missing pages.
     pub(super) fn request_pages(
         &mut self,
         now: Instant,
@@ -191,7 +194,8 @@ impl LocalDisk {
             let request = MetaRequest::Read { offset, len };
             self.meta(now, request, MetaThen::MapRead(run), out);
         }
-        // Pages come into memory here, so here room is made for them. That never holds up the ones that wait.
+        // If most of the page cache has unwritten checksums, close the older half early. Waiting operations are not
+        // delayed by this.
         let may_close = self.integrity.as_ref().filter(|it| it.closing.is_none());
         if let Some(time) = may_close.and_then(|it| it.map.crowded_until()) {
             self.begin_closing(now, config, takes_over, time, out);
@@ -223,7 +227,8 @@ impl LocalDisk {
         ready
     }
 
-    /// The result of an operation after the map has seen it.
+    /// Passes the completion of a read or write to the map. Returns `result`, or [`DiskError::Corrupt`] if a block that
+    /// was read does not match its checksum. `row` maps blocks to volumes.
     pub(super) fn checked(
         &mut self,
         now: Instant,
@@ -239,7 +244,7 @@ impl LocalDisk {
             DiskReply::Data(data) => &data[..],
             DiskReply::Done => &[],
         });
-        // A removed volume keeps its checksums, but reads as zeroes.
+        // Blocks of a removed volume (holes) are not checked: they keep their old checksums, but read as zeroes.
         let corrupt = integrity.map.end(op, bytes, now, |it| !row.is_hole(it));
         if integrity.map.has_changes() {
             integrity.due.get_or_insert(now.plus(Engine::MAP_REST));
@@ -247,7 +252,7 @@ impl LocalDisk {
         let Some(block) = corrupt else {
             return result;
         };
-        // Of a disk that has failed this is no news: it may have lost its cache.
+        // Report a block only once, and not for a failed disk, which may have lost its cache.
         if self.state == AttachState::Attached
             && integrity.last_reported.replace(block) != Some(block)
         {
@@ -257,7 +262,7 @@ impl LocalDisk {
         Err(DiskError::Corrupt)
     }
 
-    /// Writes some more of the pages that the last flush was for, or ends that.
+    /// Writes back the next batch of pages that the last flush has covered. Ends the closing when none is left.
     pub(super) fn close_next_pages(&mut self, now: Instant, takes_over: bool, out: &mut Outbox) {
         let may_close = self.may_close_pages(takes_over);
         let Some(integrity) = &mut self.integrity else {

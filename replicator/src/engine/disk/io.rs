@@ -13,6 +13,9 @@
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A
 //! *session* is one replication connection to the peer; it begins with a *hello* from each side. A *flush round*
 //! flushes the local disk and, by a barrier, the peer's. Numbered rules and promises are in docs/dev/rules.md.
+//!
+//! A Primary is *strict* while the peer may be listed as in sync. The peer is *equal* if it holds the same data, apart
+//! from writes in flight. A *stranger* is a peer that the view lists as in sync, but whose replica cannot be relied on.
 
 use super::AttachState;
 use super::attach::Attaching;
@@ -29,6 +32,8 @@ use crate::types::slab::Key;
 use crate::types::{BlockCount, BlockRange, DiskError, InSync, Instant, OpId, Payload};
 
 impl Engine {
+    /// Starts a read, write or flush for the purpose `what`. Reads and writes pass the samples and the integrity map
+    /// first, and either may delay them.
     pub(crate) fn submit_io(&mut self, what: DiskOp, command: DiskCommand, out: &mut Outbox) {
         if matches!(command, DiskCommand::Flush) {
             return self.disk.flush(self.now, &self.config, what, out);
@@ -63,6 +68,8 @@ impl Engine {
         }
     }
 
+    /// Handles the completion of an operation on data. The first FUA write to a disk without a hardware identity is
+    /// held back until the samples record it, so that the disk cannot be mistaken for a blank one.
     pub(crate) fn handle_disk_done(
         &mut self,
         op: OpId,
@@ -85,11 +92,13 @@ impl Engine {
             return;
         };
         if what.resyncs() {
-            // The resync may end now, or wait for its pace: `pump.rs` must not skip the check.
+            // The resync may end now, or hit its rate limit. Zero turns off the fast path that skips such checks
+            // (`pump.rs`).
             self.calm_until = Instant::ZERO;
         }
         let ended = match what {
-            // A durable write that has only found the disk full. It says nothing about the flush beside it.
+            // `ended` matters only for FUA writes that a flush waits for. One that only found the disk full arrives
+            // here as a plain write, and does not mean that the cache was lost.
             DiskOp::Write(_) | DiskOp::PeerWrite(_) => Ok(()),
             _ => result.as_ref().map(|_| ()).map_err(|error| *error),
         };
@@ -118,9 +127,10 @@ impl Engine {
                     self.on_local_read_error(what, DiskError::Gone, out);
                 }
                 Ok(data) => self.on_guest_blocks(what, Ok(data), out),
-                // These are no bad sectors. A device that is too short ends before the volume does: a write would
-                // make it longer again, with zeroes where data were. One that is gone would go unnoticed while
-                // guests only read, since the peer answers, and the healthy peer could be removed in its favour.
+                // A truncated or vanished device fails the replica, unlike a bad sector, provided that the peer can
+                // serve. A write would extend a truncated file again, with zeroes where data were. A vanished device
+                // would go unnoticed while guests only read, since the peer answers, and the healthy peer could be
+                // removed in its favour.
                 Err(error @ (DiskError::Short | DiskError::Gone))
                     if self.strict() && self.peer.is_equal() =>
                 {
@@ -213,6 +223,7 @@ impl Engine {
         ended
     }
 
+    /// Continues after a successful metadata operation. A follow-up that belongs to an earlier session is dropped.
     fn on_meta(&mut self, then: MetaThen, reply: DiskReply, out: &mut Outbox) {
         let session = self.peer.session_id();
         match then {
@@ -230,7 +241,8 @@ impl Engine {
                 if self.disk.state == AttachState::Attaching
                     && let Some(replica) = self.disk.replica_id()
                 {
-                    // Only now: a voter store that knows the replica vouches for its marks (`is_unvouched`).
+                    // Only now is the replica entered in the voter store, this node's state on the root disk: from then
+                    // on later attaches trust its bitmap (`is_unvouched`).
                     self.disk
                         .record_in_store(ReplicaMark::Attached(replica), out);
                     if let Some(mark) = self.disk.mark_of_old_failure() {
@@ -404,7 +416,7 @@ impl Engine {
     /// Acts on late operations, after a short grace time. After a process was stopped, everything seems late
     /// while the answers are still unread: they are handled first.
     pub(crate) fn tick_disk(&mut self, out: &mut Outbox) {
-        self.try_peer_disk(out);
+        self.probe_peer_disk(out);
         let late = self
             .disk
             .late_at(&self.config)
@@ -432,6 +444,7 @@ impl Engine {
         } else if self.holds_up_primary() {
             crate::rare!("a Secondary says that its disk hangs");
             let error = DiskError::Timeout.into();
+            // Id 0 names no write: the `NegAck` is about the whole disk.
             let write = WriteId(0);
             self.peer.send(Message::NegAck { write, error }, out);
             self.end_session(CloseReason::DiskChanged, out);
@@ -451,8 +464,11 @@ impl Engine {
         let peer_disk_works =
             !self.write_log.owes_acks() && !self.rounds.owes_barrier() && self.peer_disk_answers();
         // Acknowledged writes that only this disk has cannot be served from anywhere else (R18).
-        let good = self.peer.is_equal() || (whole && !self.write_log.ahead_lost());
-        self.authority.peer_in_sync() && self.peer_is_recorded() && good && peer_disk_works
+        let peer_has_all_writes = self.peer.is_equal() || (whole && !self.write_log.ahead_lost());
+        self.authority.peer_in_sync()
+            && self.peer_is_recorded()
+            && peer_has_all_writes
+            && peer_disk_works
     }
 
     /// Whether the peer's disk has completed something since this disk fell silent. A peer that is greeting has
@@ -465,7 +481,7 @@ impl Engine {
     }
 
     /// Makes the peer show whether its disk works, before this disk is late: a peer that owes nothing proves nothing.
-    fn try_peer_disk(&mut self, out: &mut Outbox) {
+    fn probe_peer_disk(&mut self, out: &mut Outbox) {
         let is_needed = self.authority.is_active()
             && self.disk.is_doubtful(self.now, &self.config)
             && self.peer.is_equal()
@@ -478,8 +494,9 @@ impl Engine {
         }
     }
 
-    /// Asks the peer to read the first block of each volume. It has answered the barrier of the present round, but
-    /// before this disk fell silent, and the next barrier would say that this disk has flushed, too (promise 4).
+    /// Asks the peer to read the first block of each volume. A barrier cannot serve as the probe here: the peer
+    /// answered the current one before this disk fell silent, and the next one would tell it that this disk has
+    /// flushed, too.
     fn ask_for_signs_of_life(&mut self, out: &mut Outbox) {
         let session = self.peer.session_id();
         let (Some(session), Some(since)) = (session, self.disk.stall.oldest_op_began()) else {
@@ -498,8 +515,9 @@ impl Engine {
         }
     }
 
-    /// Takes the answer to a read, if that only asked for a sign of life.
+    /// Handles the peer's answer to a read if it was a probe of its disk, and returns whether it was.
     pub(crate) fn takes_sign_of_life(&mut self, read: WriteId, is_ok: bool) -> bool {
+        // The ids of probing reads fit in 32 bits. Those of guests' reads never do.
         let Ok(id) = u32::try_from(read.0) else {
             return false;
         };
@@ -512,14 +530,14 @@ impl Engine {
     /// Whether a Primary may be waiting for this Secondary's disk although it could go on without it.
     fn holds_up_primary(&self) -> bool {
         let only = InSync::only(self.config.node);
-        let needed = self
+        let is_only_copy = self
             .authority
             .view()
             .is_some_and(|view| view.in_sync == only);
         let phase = self.peer.phase();
         // During a resync, too: guests wait once too many of their writes wait for this disk.
         let waited_for = matches!(phase, Some(Phase::MirrorTarget | Phase::SyncTarget(_)));
-        !needed && waited_for
+        !is_only_copy && waited_for
     }
 
     /// Gives up all disk operations under way. Everything that waits for them gets a timeout error; when they
@@ -531,8 +549,9 @@ impl Engine {
         }
     }
 
-    /// Writes the next slice when the last one is durable. Only within a session: a greeting, a takeover and a detach
-    /// wait until no operation is under way.
+    /// Writes the next batch of changed bitmap pages. Once no dirty bit is missing on disk, a full resync can record
+    /// which replica the bitmap is relative to. Runs only within a session, since a handshake, a takeover and a detach
+    /// wait for an idle disk.
     pub(crate) fn pump_writeback(&mut self, out: &mut Outbox) {
         if self.peer.is_greeted() && self.disk.write_next_slice(self.now, out) {
             name_base(self.now, &mut self.peer, &mut self.disk, out);
@@ -545,6 +564,7 @@ impl Engine {
     }
 }
 
+/// The result of an operation that returns no data.
 fn done(result: Result<DiskReply, DiskError>) -> Result<(), DiskError> {
     result.map(|_| ())
 }

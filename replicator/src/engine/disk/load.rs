@@ -10,6 +10,10 @@
 //! The *voter store* is this node's quorum state, a file on the host's root disk. A *view* is the numbered,
 //! majority-agreed record of which node is Primary and which replicas are in sync. A *mark* is a dirty bit in the
 //! bitmap. The *row* is all volumes of the resource as one address space, and a *place* is a volume's position in it.
+//!
+//! `request.known` is what the voter store remembers of this node's replica. The superblock is stored in two *copies*,
+//! and its *sequence* counts its writes. *Samples* are sectors in the metadata by which a disk is recognised. A
+//! *conversion* rewrites the metadata for other configured options.
 
 use super::attach::{AttachStage, Attaching};
 use super::device_identity::{
@@ -89,15 +93,17 @@ impl Engine {
             Ok(judged) => judged,
             Err(error) => return self.refuse_attach(error, out),
         };
+        // The metadata were restored, and no other replica is in sync to supply the newer writes.
         if judged.put_back && request.known.only_copy {
             return self.refuse_put_back(found.superblock, request.known.written, out);
         }
-        // The age of such metadata is in question, and each record changes what it seems to be.
-        let is_plain = !judged.is_doubted() && !judged.one_copy && !found.pages_lost;
-        if conversion.is_some() && !is_plain {
+        // Doubtful metadata are not converted: each superblock write raises the sequence, by which a restore is
+        // detected.
+        let is_trusted = !judged.is_doubted() && !judged.one_copy && !found.pages_lost;
+        if conversion.is_some() && !is_trusted {
             tracing::warn!("the metadata is in doubt, and keeps its options until the next attach");
         }
-        if let Some(mut conversion) = conversion.filter(|_| is_plain) {
+        if let Some(mut conversion) = conversion.filter(|_| is_trusted) {
             if let Some(page) = conversion.next_page(&mut found) {
                 self.disk.counters.superblock_writes += 1;
                 self.disk
@@ -109,7 +115,7 @@ impl Engine {
             crate::rare!("metadata get other options");
             conversion.finish(&mut found);
         }
-        if let Some(pages) = self.disk.early_pages(&mut found, judged.put_back) {
+        if let Some(pages) = self.disk.pages_to_write_first(&mut found, judged.put_back) {
             self.disk
                 .meta_write(self.now, pages, MetaThen::LoadedMarks, out);
             let stage = AttachStage::Marking(found);
@@ -121,6 +127,8 @@ impl Engine {
             .record_attach(self.now, &self.config, &request, judged, out);
     }
 
+    /// Compares the metadata that were `found` with the configuration, the disks and the voter store. Returns the
+    /// findings, or the reason to refuse the attach.
     fn judge(&self, found: &Recovered, request: &AttachRequest) -> Result<Judgement, AttachError> {
         let superblock = found.superblock.current();
         let arrival = check_identity(&self.config, superblock, request)?;
@@ -154,6 +162,7 @@ impl Engine {
             known
         };
         let devices = devices_of(request, inherited, self.config.row.count());
+        // This process saw the disk fail, and knows that every acknowledged write had been flushed.
         let is_intact = self.disk.failure.is_intact(superblock.replica);
         Ok(Judgement {
             arrival,
@@ -186,6 +195,8 @@ impl Engine {
         let places = self.config.row.disk_places().filter(|it| *it < volumes);
         let is_same = are_recognised(&superblock.devices, &request.devices, places);
         let is_doubtful = doubted || judged.reverted || judged.unvouched || judged.one_copy;
+        // If this is a Primary's failed disk, and it returns unchanged, only the writes that it missed are copied to
+        // it.
         self.missed.note_back(superblock, is_same && !is_doubtful);
         let was_closed = judged.unvouched && !superblock.open;
         let unclean_end = superblock.open.then_some(match judged.lost_volatile {
@@ -252,8 +263,13 @@ impl Engine {
 
 impl LocalDisk {
     /// Pages to make durable before the replica is taken over; `None` if the rest fits into one request.
-    fn early_pages(&mut self, found: &mut Recovered, put_back: bool) -> Option<Vec<MetaPage>> {
-        // That metadata were put back shows in their sequence, which this raises: so it is recorded, too.
+    fn pages_to_write_first(
+        &mut self,
+        found: &mut Recovered,
+        put_back: bool,
+    ) -> Option<Vec<MetaPage>> {
+        // If bitmap pages were lost, a superblock write must precede their rewrite. It raises the sequence and so hides
+        // a restore, which is therefore recorded with it.
         if let Some(page) = found.expect_all_pages(|superblock| superblock.put_back |= put_back) {
             self.counters.superblock_writes += 1;
             return Some(vec![page]);
@@ -273,7 +289,7 @@ impl LocalDisk {
         known.map_or(request.marked_failed, |(_, failed)| failed)
     }
 
-    /// Records that the replica is in use, and what is no longer believed of it.
+    /// Writes the superblock for an attach: the replica is open, and whatever `judged` puts in doubt is invalidated.
     fn record_attach(
         &mut self,
         now: Instant,
@@ -291,6 +307,7 @@ impl LocalDisk {
         let may_differ = doubted || judged.unvouched || request.filled || request.reverting;
         let incarnation = config.incarnation;
         let missed_state = self.failure.missed_state().filter(|_| !doubted);
+        // With only one valid superblock copy, the attach completes after the second write below.
         let then = match judged.one_copy {
             true => MetaThen::Nothing,
             false => MetaThen::Attached,
@@ -330,8 +347,11 @@ impl LocalDisk {
                 if !doubted {
                     superblock.devices = judged.recorded;
                 }
-                if superblock.options.integrity && (may_differ || !is_map_believed(superblock)) {
-                    // A sequence alone may come again, once the copy that had it is lost.
+                if superblock.options.integrity
+                    && (may_differ || !is_integrity_map_valid(superblock))
+                {
+                    // A new era invalidates all stored checksums. It includes the process's random id, because a
+                    // sequence can repeat after the superblock copy that had it is lost.
                     superblock.map_era = incarnation ^ (u128::from(superblock.sequence) << 64);
                 }
             },
@@ -354,7 +374,7 @@ fn conversion(found: &Recovered, request: &AttachRequest, out: &mut Outbox) -> O
     let conversion = Conversion::of(found, options)?;
     let needs = conversion.needs();
     if needs > request.meta_len {
-        // No reason to do without the replica.
+        // The attach goes on with the old options.
         out.push(Action::Event(Event::NoRoomForOptions { needs }));
         return None;
     }
@@ -363,7 +383,7 @@ fn conversion(found: &Recovered, request: &AttachRequest, out: &mut Outbox) -> O
 
 /// Whether the metadata give no reason to think that blocks have changed without their checksums. If they have, good
 /// data would be refused.
-fn is_map_believed(superblock: &Superblock) -> bool {
+fn is_integrity_map_valid(superblock: &Superblock) -> bool {
     let is_failed = superblock.state == ReplicaState::Failed;
     superblock.map_era != 0 && !is_failed && !superblock.is_new()
 }

@@ -55,9 +55,10 @@ pub(crate) struct LocalDisk {
     replica: Option<Replica>,
     /// It outlives its replica until the next attach, since operations under way use it.
     integrity: Option<Box<Integrity>>,
-    /// What the executor has found out about the disks of the next attach.
+    /// The result of comparing the disks of the next attach with the sample sectors in their metadata.
     evidence: Option<Evidence>,
-    /// It lives as long as `integrity`. `None`: the executor has given no evidence.
+    /// Keeps those sample sectors up to date. Like `integrity`, it stays until the next attach. `None`: no `evidence`
+    /// was given.
     sampler: Option<Box<Sampler>>,
     /// The replica whose disk may have lost its cache, until it is attached again. The metadata and the voter store may
     /// both have been unable to record that yet.
@@ -74,9 +75,11 @@ pub(crate) struct LocalDisk {
     detach_failed: bool,
     /// The executor has found no volatile cache in the data devices.
     write_through: bool,
-    /// `None`: the executor allows no durable writes, unless the devices are write-through.
+    /// Decides whether a FUA write is sent to the device as such, or as a write and a flush. `None`: always the latter,
+    /// unless the devices are write-through.
     fua_trial: Option<Box<FuaTrial>>,
     shared_flush: SharedFlush,
+    /// Times the operations under way, to detect a disk that hangs.
     stall: Stall,
     ops: PendingOps,
     /// The counters of metadata writes and checksum errors. The engine keeps all others.

@@ -80,7 +80,7 @@ pub(crate) enum DiskOp {
 impl DiskOp {
     /// Whether this is a read of an online verify. It changes nothing, and no guest, resync or takeover waits for
     /// it, so a sector that takes very long to read does not delay any of them.
-    fn only_compares(self) -> bool {
+    fn is_verify_read(self) -> bool {
         matches!(self, Self::VerifyRead(_) | Self::DigestRead(_))
     }
 
@@ -109,7 +109,7 @@ impl DiskOp {
         )
     }
 
-    /// The plain write that a durable one stands for.
+    /// The same write without FUA. Other operations are returned unchanged.
     pub(super) fn plain(self) -> Self {
         match self {
             Self::DurableWrite(key) => Self::Write(key),
@@ -157,7 +157,7 @@ pub(crate) struct PendingOps {
 impl PendingOps {
     pub(super) fn begin_disk(&mut self, what: DiskOp, on: Devices) -> Key {
         self.disk_ops += 1;
-        self.comparing_ops += usize::from(what.only_compares());
+        self.comparing_ops += usize::from(what.is_verify_read());
         self.table.insert(Op::Disk {
             what,
             era: self.era,
@@ -171,7 +171,7 @@ impl PendingOps {
         };
         self.disk_ops -= 1;
         self.given_up -= usize::from(what == DiskOp::Late);
-        if what.only_compares() {
+        if what.is_verify_read() {
             self.comparing_ops -= 1;
         } else {
             self.old_ops -= usize::from(era < self.era);
@@ -240,7 +240,7 @@ impl PendingOps {
         let mut waiting = Vec::new();
         for key in self.table.keys() {
             match self.table.get_mut(key) {
-                Some(Op::Disk { what, .. }) if *what != DiskOp::Late && !what.only_compares() => {
+                Some(Op::Disk { what, .. }) if *what != DiskOp::Late && !what.is_verify_read() => {
                     waiting.push(core::mem::replace(what, DiskOp::Late));
                 }
                 Some(Op::Meta { then, .. }) if then.may_be_given_up() => {
@@ -272,10 +272,10 @@ impl PendingOps {
         }
     }
 
-    /// The operations on data whose purpose `is_meant`.
-    pub(super) fn keys_of(&self, is_meant: fn(DiskOp) -> bool) -> impl Iterator<Item = Key> {
+    /// The operations on data whose purpose `is_wanted`.
+    pub(super) fn keys_of(&self, is_wanted: fn(DiskOp) -> bool) -> impl Iterator<Item = Key> {
         let ops = self.table.iter().take(self.table.len());
-        ops.filter(move |(_, op)| matches!(op, Op::Disk { what, .. } if is_meant(*what)))
+        ops.filter(move |(_, op)| matches!(op, Op::Disk { what, .. } if is_wanted(*what)))
             .map(|(key, _)| key)
     }
 
@@ -318,9 +318,9 @@ impl PendingOps {
             match op {
                 Op::Disk { what, era, .. } => {
                     disk += 1;
-                    comparing += usize::from(what.only_compares());
+                    comparing += usize::from(what.is_verify_read());
                     given_up += usize::from(*what == DiskOp::Late);
-                    old += usize::from(*era < self.era && !what.only_compares());
+                    old += usize::from(*era < self.era && !what.is_verify_read());
                 }
                 Op::Meta { era, .. } => {
                     meta += 1;
@@ -351,6 +351,7 @@ impl PendingOps {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EndedMeta {
     pub(super) then: MetaThen,
+    /// The request wrote a copy of the superblock.
     pub(super) superblock: bool,
     /// It was queued behind a write that failed, and was not carried out.
     pub(super) was_dropped: bool,
@@ -360,11 +361,7 @@ pub(crate) struct EndedMeta {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Op {
     /// An operation on the data devices in places `on`. `era`: value of `PendingOps::era` when it began.
-    Disk {
-        what: DiskOp,
-        era: u64,
-        on: Devices,
-    },
+    Disk { what: DiskOp, era: u64, on: Devices },
     /// An operation on the metadata area. `failures`: value of `PendingOps::meta_failures` when it was requested.
     Meta {
         then: MetaThen,
@@ -372,6 +369,7 @@ enum Op {
         failures: u64,
         superblock: bool,
     },
+    /// A write to the voter store, this node's quorum state on the root disk.
     Mark,
 }
 
@@ -397,8 +395,9 @@ impl LocalDisk {
                 Err(_) => sampler.note_error(),
             }
         }
-        // A durable write fails as a flush does, unless the disk is only full and no cache had anything to lose. Two
-        // disks of one size run full at the same write, and must not both be written off.
+        // A failed FUA write counts like a failed flush, which fails the replica. If the disk is only full and its
+        // cache held nothing, it counts as a failed plain write: two disks of one size run full at the same write, and
+        // must not both be recorded as failed.
         let is_only_full =
             matches!(result, Err(DiskError::NoSpace)) && self.shared_flush.is_clean(&self.ops);
         let what = if is_only_full { what.plain() } else { what };
@@ -406,6 +405,7 @@ impl LocalDisk {
         Some((what, self.checked(now, row, op, result, out)))
     }
 
+    /// Requests one metadata operation. `then` follows once it has succeeded.
     pub(super) fn meta(
         &mut self,
         now: Instant,
@@ -439,7 +439,7 @@ impl LocalDisk {
         self.meta(now, MetaRequest::Write(rest), then, out);
     }
 
-    /// Gives a read or write to the disk, whose time for it begins now.
+    /// Hands a read or write to the executor, and starts its timeout.
     pub(super) fn submit(
         &mut self,
         now: Instant,
@@ -448,7 +448,7 @@ impl LocalDisk {
         command: DiskCommand,
         out: &mut Outbox,
     ) {
-        if !what.only_compares() {
+        if !what.is_verify_read() {
             self.stall.watch_disk_op(now, key, &command, on);
         }
         let op = OpId(key.to_u64());

@@ -109,6 +109,7 @@ impl LocalDisk {
             return false;
         };
         let superblock = replica.superblock.current();
+        // `in_sync_from` is set once a resync is complete, before the view that lists this replica again is known here.
         let whole = matches!(superblock.state, ReplicaState::InSync { .. })
             || (superblock.in_sync_from.is_some() && superblock.state != ReplicaState::Failed);
         self.is_attached() && whole && !replica.doubted
@@ -130,8 +131,10 @@ impl LocalDisk {
     /// resync, and an activation would erase the record of either.
     pub(crate) fn is_current_for(&self, view: &View) -> bool {
         self.replica.as_ref().is_some_and(|replica| {
-            let kept = self.eligible() && (view.lossy || !replica.lost_volatile);
-            kept || replica.superblock.current().is_new() || view.cause == ViewCause::Forced
+            let has_view_data = self.eligible() && (view.lossy || !replica.lost_volatile);
+            has_view_data
+                || replica.superblock.current().is_new()
+                || view.cause == ViewCause::Forced
         })
     }
 
@@ -197,6 +200,7 @@ impl LocalDisk {
                 let earlier = self
                     .lost_cache
                     .filter(|(replica, _)| Some(*replica) == self.replica_id());
+                // If this replica has a lost cache already, the worse of the two losses stays.
                 self.lost_cache = earlier.filter(|(_, earlier)| *earlier > loss).or(lost);
             }
             ReplicaMark::Attached(_) => {
@@ -236,7 +240,8 @@ impl LocalDisk {
         }
     }
 
-    /// Whether the Primary's marks say all that this replica would lack after a power cut (D2).
+    /// Whether the Primary's bitmap would cover all that this replica lacks after a power cut, so that a partial resync
+    /// suffices (D2). That is not so if this replica has served as Primary since they were last equal.
     pub(super) fn is_covered_by_peer(&self) -> bool {
         self.replica().is_some_and(|replica| {
             let superblock = replica.superblock.current();

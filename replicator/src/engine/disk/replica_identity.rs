@@ -20,7 +20,7 @@ use crate::types::{BlockCount, CacheLoss, DiskError, InSync, NodeId, ReplicaId, 
 pub struct KnownReplicas {
     /// The replica attached last; `None` if none is recorded.
     pub last: Option<ReplicaId>,
-    /// This node's replica in the newest view.
+    /// This node's replica, as the newest view names it.
     pub named: Option<ReplicaId>,
     /// Size of the resource in the newest view, in blocks; `None` if not known.
     pub blocks: Option<u64>,
@@ -76,7 +76,8 @@ impl KnownReplicas {
             Some(last) if last == replica => Ok(Arrival::Known),
             Some(_) if named && self.only_copy => Ok(Arrival::OnlyCopy),
             Some(_) if named => Ok(Arrival::Returned),
-            // Also if the whole host is new: the only copy may still be in the old one.
+            // A blank replica must not replace the only copy. That also holds on a new host: the copy may still be in
+            // the old one.
             _ if blank && self.only_copy && !named => Err(AttachError::OnlyCopyMissing),
             None => Ok(Arrival::Known),
             Some(_) if blank => Ok(Arrival::Successor),
@@ -103,6 +104,7 @@ pub(super) fn check_identity(
     superblock: &Superblock,
     request: &AttachRequest,
 ) -> Result<Arrival, AttachError> {
+    // The volumes in the metadata must match the configured ones, up to the size in the newest view.
     let blocks = request.known.blocks.map_or(superblock.size, BlockCount);
     let same_volumes = row_of_replica(config, superblock, blocks).is_some();
     let own = superblock.volume == config.volume && superblock.node == config.node;

@@ -12,6 +12,8 @@
 //! The first data on an anonymous disk count as durable only once a record distinguishes the disk from a blank one.
 //!
 //! The *row* is all volumes of the resource as one address space, and a *place* is a volume's position in it.
+//!
+//! `takes_over` parameters say that this node is about to become Primary, and waits for all disk operations to end.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -100,6 +102,7 @@ impl Sampler {
             true => INTERVAL,
             false => INTERVAL_ANONYMOUS,
         };
+        // Volumes beyond the end of the row were removed, so their samples are dropped.
         let gone = self.volumes.iter_mut().skip(row.count());
         gone.for_each(VolumeSamples::release);
     }
@@ -156,8 +159,8 @@ impl Sampler {
         self.volumes.iter().map(VolumeSamples::slot).collect()
     }
 
-    /// The newest record, with no more than the volumes still claim. It adds nothing, since a sector that is written
-    /// again and again would then cost a record each time.
+    /// The newest record, without the samples that writes in flight contradict. No new samples are added, unless a
+    /// volume would have none left: a sector that is written again and again would otherwise cost a record each time.
     fn weakened(&self) -> Slots {
         let mut slots = self.slots();
         for (slot, old) in slots
@@ -182,7 +185,8 @@ impl Sampler {
         slots
     }
 
-    /// A record has ended. Returns the writes that may go on, or all that waited if it has failed.
+    /// The oldest record in flight has been written, or has failed. Returns the waiting writes that may now be
+    /// submitted; after a failure, all of them, to be failed.
     pub(super) fn end_record(&mut self, row: &VolumeRow, is_ok: bool) -> Vec<(Key, DiskCommand)> {
         if is_ok {
             self.records.drain(..self.records.len() - self.writing);
@@ -196,7 +200,7 @@ impl Sampler {
 }
 
 impl LocalDisk {
-    /// The volumes whose disks have not shown that they are the replica's.
+    /// The volumes whose disks did not match their recorded samples at the attach.
     pub(super) fn rejected_places(&self) -> Places {
         let volumes = self.sampler.iter().flat_map(|sampler| &sampler.volumes);
         let rejected = volumes
@@ -212,6 +216,7 @@ impl LocalDisk {
         };
         for place in 0..count {
             if VolumeSamples::at(&mut sampler.volumes, place).accept() {
+                // `Instant::ZERO` lifts the rate limit, so the next record is due at once.
                 (sampler.has_unrecorded_samples, sampler.paced_until) = (true, Instant::ZERO);
             }
         }
@@ -239,8 +244,8 @@ impl LocalDisk {
         if !sampler.must_wait(row, &command) {
             return Some(command);
         }
-        let coming = sampler.records.back().filter(|_| sampler.writing > 0);
-        let needs_record = coming.is_none_or(|record| contradicts(row, &command, record));
+        let record_in_flight = sampler.records.back().filter(|_| sampler.writing > 0);
+        let needs_record = record_in_flight.is_none_or(|record| contradicts(row, &command, record));
         sampler.waiting.push((op, command));
         if needs_record {
             let slots = sampler.weakened();
@@ -256,6 +261,7 @@ impl LocalDisk {
         let [first, second] = samples::encode(&slots, sampler.replica);
         sampler.records.push_back(slots);
         sampler.writing += 1;
+        // The two copies are written one after the other, so a power cut can tear only one.
         self.meta_write(now, vec![first], MetaThen::Nothing, out);
         self.meta_write(now, vec![second], MetaThen::Samples, out);
     }
@@ -292,8 +298,8 @@ impl LocalDisk {
         true
     }
 
-    /// The operation `op` has ended well. Returns whether it is a durable write that waits for
-    /// [`Self::record_first_data`]; [`Sampler::take_held`] returns it after the next record.
+    /// Called when `op` has succeeded. Returns whether its completion must be held back: it is a FUA write, and waits
+    /// for [`Self::record_first_data`]. [`Sampler::take_held`] returns it after the next record.
     pub(super) fn hold_for_first_data(&mut self, now: Instant, op: Key, out: &mut Outbox) -> bool {
         let Some(sampler) = self
             .sampler

@@ -32,7 +32,7 @@ pub(crate) struct SharedFlush {
     /// The flush ended well, but a metadata write that ran beside it has not ended yet.
     unproven: bool,
     /// The flush ended well, but these durable writes that ran beside it have not ended yet.
-    beside: Vec<Key>,
+    concurrent_fua_writes: Vec<Key>,
     cache: Cache,
 }
 
@@ -62,31 +62,36 @@ impl SharedFlush {
         self.is_flushed() && ops.keys_of(DiskOp::writes_plainly).next().is_none()
     }
 
+    /// Whether `op` is the key of the flush under way.
     pub(super) fn is(&self, op: Key) -> bool {
         self.under_way == Some(op)
     }
 
-    /// The flush has ended well, but is not believed before the writes beside it that may flush, too.
+    /// The flush has succeeded, but counts only once the metadata writes and FUA writes now in flight have succeeded,
+    /// too. The disk may have reported a lost cache to one of them instead.
     pub(super) fn await_proof(&mut self, ops: &PendingOps) {
         self.unproven = ops.meta_ops() > 0;
-        self.beside.extend(ops.keys_of(DiskOp::writes_durably));
+        self.concurrent_fua_writes
+            .extend(ops.keys_of(DiskOp::writes_durably));
         crate::rare!("a flush waits for what the metadata write beside it says", if self.unproven);
-        crate::rare!("a flush waits for a durable write beside it", if !self.beside.is_empty());
+        crate::rare!("a flush waits for a durable write beside it", if !self.concurrent_fua_writes.is_empty());
     }
 
-    /// The flush has ended well, but waits for a record of what it has made durable.
+    /// The flush has succeeded, but counts only after one more metadata write: that of the sample sectors by which the
+    /// disk is recognised.
     pub(super) fn await_metadata(&mut self) {
         self.unproven = true;
     }
 
     pub(super) fn awaits_proof(&self) -> bool {
-        self.unproven || !self.beside.is_empty()
+        self.unproven || !self.concurrent_fua_writes.is_empty()
     }
 
     /// Whether a flush has waited for the operation on data that ends now.
     pub(super) fn take_beside(&mut self, op: Key) -> bool {
-        let at = self.beside.iter().position(|it| *it == op);
-        at.map(|at| self.beside.swap_remove(at)).is_some()
+        let at = self.concurrent_fua_writes.iter().position(|it| *it == op);
+        at.map(|at| self.concurrent_fua_writes.swap_remove(at))
+            .is_some()
     }
 
     /// Whether a flush has waited for the metadata operation that ends now.
@@ -97,7 +102,7 @@ impl SharedFlush {
     /// The operations that end with the flush under way. No other flush begins before [`Self::finish`].
     pub(super) fn take_ended(&mut self, failed: bool, ops: &PendingOps) -> Vec<Key> {
         self.unproven = false;
-        self.beside.clear();
+        self.concurrent_fua_writes.clear();
         if self.cache == Cache::Flushing {
             self.cache = if failed { Cache::Dirty } else { Cache::Clean };
         }
@@ -131,6 +136,7 @@ impl SharedFlush {
 }
 
 impl LocalDisk {
+    /// Starts one flush for all operations that wait, unless a flush is under way or none waits.
     pub(super) fn begin_shared_flush(
         &mut self,
         now: Instant,
@@ -154,11 +160,11 @@ impl LocalDisk {
         }
         let command = DiskCommand::Flush;
         // A volume may have been added since the flush was requested.
-        let now_on = Devices::of(&config.row, &command);
-        for rider in &self.shared_flush.served_ops {
-            self.ops.set_devices(*rider, now_on);
+        let devices = Devices::of(&config.row, &command);
+        for served_op in &self.shared_flush.served_ops {
+            self.ops.set_devices(*served_op, devices);
         }
-        self.stall.watch_disk_op(now, op, &command, now_on);
+        self.stall.watch_disk_op(now, op, &command, devices);
         out.push(Action::Disk {
             op: OpId(op.to_u64()),
             command,

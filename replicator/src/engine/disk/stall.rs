@@ -44,7 +44,8 @@ const BUSY_TIMEOUTS: u32 = 12;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OpTimes {
     /// Start times, oldest first. Some of these operations may have ended already, but never the first.
-    begun: VecDeque<(Instant, Key)>,
+    start_times: VecDeque<(Instant, Key)>,
+    /// When an operation of any kind last ended on the device.
     last_end: Instant,
     /// When an operation of this kind last ended.
     last_own_end: Instant,
@@ -54,30 +55,40 @@ pub(crate) struct OpTimes {
 }
 
 impl OpTimes {
-    /// `begun` is swept of ended operations when it is longer than twice the number under way plus this.
+    /// `start_times` is swept of ended operations when it is longer than twice the number under way plus this.
     const SWEEP_ABOVE: usize = 64;
 
     fn begin(&mut self, now: Instant, op: Key) {
-        self.begun.push_back((now, op));
+        self.start_times.push_back((now, op));
     }
 
-    /// An operation on the device has ended; `mine`: it was of this kind.
-    fn end(&mut self, now: Instant, mine: bool, under_way: usize, is_live: impl Fn(Key) -> bool) {
+    /// An operation on the device has ended; `is_this_kind`: it was of this kind.
+    fn end(
+        &mut self,
+        now: Instant,
+        is_this_kind: bool,
+        under_way: usize,
+        is_live: impl Fn(Key) -> bool,
+    ) {
         self.last_end = now;
-        if mine {
+        if is_this_kind {
             self.last_own_end = now;
-            self.overtaken = self.begun.front().is_some_and(|(_, op)| is_live(*op));
+            self.overtaken = self.start_times.front().is_some_and(|(_, op)| is_live(*op));
         }
-        while self.begun.front().is_some_and(|(_, op)| !is_live(*op)) {
-            self.begun.pop_front();
+        while self
+            .start_times
+            .front()
+            .is_some_and(|(_, op)| !is_live(*op))
+        {
+            self.start_times.pop_front();
         }
-        if self.begun.len() > 2 * under_way + Self::SWEEP_ABOVE {
-            self.begun.retain(|(_, op)| is_live(*op));
+        if self.start_times.len() > 2 * under_way + Self::SWEEP_ABOVE {
+            self.start_times.retain(|(_, op)| is_live(*op));
         }
     }
 
     fn oldest(&self) -> Option<Instant> {
-        self.begun.front().map(|(began, _)| *began)
+        self.start_times.front().map(|(began, _)| *began)
     }
 
     /// Start of the oldest operation, if a later one has ended before it.
@@ -150,7 +161,7 @@ struct DeviceWatch {
     /// any order. So neither the duration of one nor an overtaking says anything: they are late only together.
     zeroes: OpTimes,
     flushes: OpTimes,
-    /// When it was last seen to work for anybody.
+    /// When the device was last seen to complete a request of any program.
     busy_at: Instant,
 }
 
@@ -257,12 +268,12 @@ impl Stall {
         let (now, under_way) = (now, ops.disk_ops());
         for device in &mut self.devices[on.first..=on.last] {
             let is_data = !flushed && !on.zeroes;
-            for (watch, mine) in [
+            for (watch, is_this_kind) in [
                 (&mut device.data, is_data),
                 (&mut device.zeroes, on.zeroes),
                 (&mut device.flushes, flushed),
             ] {
-                watch.end(now, mine, under_way, |op| ops.contains(op));
+                watch.end(now, is_this_kind, under_way, |op| ops.contains(op));
             }
         }
     }
@@ -305,11 +316,11 @@ impl Stall {
     /// Stops watching the operations under way, which are given up.
     pub(super) fn forget_ops(&mut self) {
         for device in &mut self.devices {
-            device.data.begun.clear();
-            device.zeroes.begun.clear();
-            device.flushes.begun.clear();
+            device.data.start_times.clear();
+            device.zeroes.start_times.clear();
+            device.flushes.start_times.clear();
         }
-        self.meta.begun.clear();
+        self.meta.start_times.clear();
         self.late_since = None;
     }
 
@@ -349,6 +360,9 @@ impl LocalDisk {
         }
     }
 
+    /// When the disk becomes doubtful: after a fraction of the timeout without any completion, or after the whole
+    /// timeout for flushes and zeroes. It is doubtful at once if an operation from before the failure of the peer's
+    /// disk is still under way, since one cause may have hit both.
     fn doubtful_at(&self, config: &EngineConfig) -> Option<Instant> {
         let timeout = config.disk_timeout?;
         let time_limit = timeout / Engine::DISK_DOUBT_PARTS;
@@ -364,7 +378,8 @@ impl LocalDisk {
         earliest(at, with_peer).filter(|_| self.is_attached())
     }
 
-    /// Puts the disk in doubt until it has completed what is under way now (D3).
+    /// The peer's disk has failed. This disk counts as doubtful until it has completed what is under way now, since one
+    /// cause may have hit both (D3).
     pub(crate) fn note_peer_failure(&mut self, now: Instant) {
         self.stall.peer_failed_at = Some(now);
     }
@@ -398,6 +413,8 @@ impl LocalDisk {
         let short = config.disk_timeout?;
         let long = short * Engine::SLOW_DISK_TIMEOUTS;
         let meta = &self.stall.meta;
+        // Postpones the deadline `late` to one timeout after the device last worked for any program, but not beyond
+        // `BUSY_TIMEOUTS` timeouts after the start of the oldest operation.
         let unless_busy = |late: Option<Instant>, oldest: Option<Instant>, busy_at: Instant| {
             Some(late?.max(busy_at.plus(short).min(oldest?.plus(short * BUSY_TIMEOUTS))))
         };
@@ -410,6 +427,7 @@ impl LocalDisk {
             let slow = data
                 .oldest_overtaken()
                 .map(|began| began.max(trimmed).plus(long).min(began.plus(bound)));
+            // An older flush, trim or metadata write may block the reads and writes, so they get the long timeout.
             let is_behind =
                 self.is_attached() && earliest(device.oldest(), meta.oldest()) < data.oldest();
             let hung = earliest(slow, data.silent_at(if is_behind { long } else { short }));
@@ -427,6 +445,7 @@ impl LocalDisk {
                 of_data,
                 unless_busy(meta.silent_at(long), meta.oldest(), self.stall.meta_busy_at),
             ),
+            // On a failed disk, hanging metadata matter only if reads or writes wait for them.
             AttachState::Failed | AttachState::LettingGo if self.waits_for_map() => {
                 earliest(of_data, meta.silent_at(short))
             }
@@ -448,15 +467,16 @@ impl LocalDisk {
         earliest(doubtful, self.late_deadline(now, config))
     }
 
-    /// The row has `count` volumes now.
+    /// The resource has `count` volumes now.
     pub(crate) fn watch_devices(&mut self, count: usize) {
         self.stall.watch_devices(count);
     }
 }
 
 impl Engine {
-    /// Says that the device of the volume at `place`, or else that of the metadata, has just completed requests of any
-    /// program. The executor need only look while [`ReplicaFacts::doubtful`](crate::types::ReplicaFacts) holds.
+    /// Notes that a device has just completed requests of any program. `place` is the volume's position in the
+    /// resource; `None` means the metadata device. The engine's caller need only check while
+    /// [`ReplicaFacts::doubtful`](crate::types::ReplicaFacts) holds.
     pub fn note_device_busy(&mut self, now: Instant, place: Option<usize>) {
         let stall = &mut self.disk.stall;
         match place.and_then(|place| stall.devices.get_mut(place)) {

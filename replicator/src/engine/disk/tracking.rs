@@ -8,6 +8,9 @@
 //! may it be cleared on disk. A *flush round* flushes the local disk and, by a barrier, the peer's. An *epoch* is the
 //! writes between two barriers; they are *retired* once both disks have flushed them.
 //! An extent may leave the activity log only when its writes are retired, and its marks are on disk.
+//!
+//! `buggify!` marks a legal but unusual choice, which only the simulator takes. The comment "Allowed" says why it is
+//! legal.
 
 use core::time::Duration;
 
@@ -95,7 +98,8 @@ impl LocalDisk {
         }
     }
 
-    /// Settles all cleared marks: both replicas have flushed, and nothing was cleared since.
+    /// Settles all cleared marks, both those that the last flush has covered and newer ones. Both replicas must have
+    /// flushed, with nothing cleared since.
     pub(crate) fn settle(&mut self) {
         if let Some(replica) = &mut self.replica {
             replica.bitmap.end_settle();
@@ -128,6 +132,7 @@ impl LocalDisk {
         let Some(Replica { bitmap, .. }) = &self.replica else {
             return;
         };
+        // A bitmap page has "grown" if it has marks that are not on disk yet.
         let grown = |extent: &ExtentNr| bitmap.grown_pages_in(extent.blocks(bitmap.size()));
         let mut pages: Vec<_> = leaving.iter().flat_map(grown).collect();
         pages.sort_unstable();
@@ -144,6 +149,7 @@ impl LocalDisk {
         if replica.is_none_or(|it| it.activity_log.is_clean()) {
             return true;
         }
+        // If many marks of the logged extents are unwritten, a batch of them goes first, and the caller tries again.
         if !self.writes_logged_marks(now, out)
             && let Some(replica) = &mut self.replica
             && let Begin::Transaction(transaction) = replica.activity_log.begin_reset()
@@ -169,8 +175,8 @@ impl LocalDisk {
         replica.is_none_or(|it| it.activity_log.acquire(range) == Acquire::Hot)
     }
 
-    /// Begins a transaction for the writes that wait, or to drop old extents, unless one runs. Returns whether a flush
-    /// round has to free slots.
+    /// Begins an activity-log transaction that adds the extents of the `waiting` writes, or drops idle extents, unless
+    /// one is in flight. Returns whether a flush round is needed to free slots of the log.
     pub(crate) fn log_extents(
         &mut self,
         now: Instant,
@@ -187,6 +193,7 @@ impl LocalDisk {
             true => Ageing::at_once(now),
             false => Ageing::of(log.slots(), now),
         };
+        // An extent that is old enough to leave the log may still wait for a flush of its writes.
         let needs_round = log.awaits_retirement(ageing);
         match log.begin_prefetching(now, waiting, ageing) {
             Begin::Transaction(transaction) => {
@@ -226,8 +233,8 @@ impl LocalDisk {
         let Some(Replica { activity_log, .. }) = &self.replica else {
             return false;
         };
-        let most =
+        let extents_max =
             u64::from(activity_log.slots() / 2).min(Engine::UNRETIRED_BLOCKS_MAX / EXTENT_BLOCKS);
-        activity_log.slots_used() as u64 > most && !activity_log.is_in_flight()
+        activity_log.slots_used() as u64 > extents_max && !activity_log.is_in_flight()
     }
 }

@@ -60,7 +60,8 @@ fn pages_max(bitmap: &Bitmap) -> usize {
     (Engine::META_PAGES_MAX >> bitmap.granularity().shift()).max(1)
 }
 
-/// One request of dirty pages, if not all of them fit into one. For those who must write all pages and serve no guests.
+/// The first request's worth of dirty pages, or `None` if all fit into one request. An attach and a detach, which must
+/// write every page, repeat this until it returns `None`.
 pub(super) fn surplus(bitmap: &Bitmap) -> Option<Vec<BitmapPageNr>> {
     let mut dirty = bitmap.dirty_pages();
     let pages = dirty.by_ref().take(pages_max(bitmap)).collect();
@@ -107,7 +108,8 @@ impl LocalDisk {
         if replica.writeback.next.is_some() {
             return;
         }
-        // Allowed: in a large bitmap most pages are in later slices.
+        // Only the simulator takes this branch. The delay is legal: in a large bitmap most pages are in later slices
+        // anyway.
         if crate::buggify!("pages of the bitmap are written after the next record") {
             replica.writeback.next = replica.bitmap.dirty_pages().next();
             return;
@@ -116,8 +118,8 @@ impl LocalDisk {
         self.write_bitmap_pages(now, slice, out);
     }
 
-    /// Whether the marks of the extents in the activity log are too many to be written with the transaction that empties
-    /// it. If so, one slice of them is written.
+    /// Whether the extents in the activity log have too many grown pages to write them together with the transaction
+    /// that empties the log. If so, this also starts to write one slice of them.
     pub(super) fn writes_logged_marks(&mut self, now: Instant, out: &mut Outbox) -> bool {
         let Some(replica) = &self.replica else {
             return false;

@@ -29,6 +29,7 @@ const SEARCH_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub(crate) struct IntegrityMap {
     layout: Layout,
+    /// Stamped into each page, so that a page from another replica, or from an earlier use of the map, is ignored.
     owner: MapOwner,
     /// Pages that no operation uses are dropped beyond this number.
     pages_max: usize,
@@ -60,22 +61,26 @@ struct Page {
     changed: Option<Instant>,
 }
 
+/// What the metadata area holds for a page. `Opening`: the write that zeroes it is queued or under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OnDisk {
-    /// Checksums, or anything else but zeroes: two torn writes could make a whole old page of that.
+    /// Anything but zeroes. Even an invalid page must be zeroed before a write, since two torn writes could make a
+    /// valid, stale page of it.
     Closed,
     Opening,
     /// Zeroes, durably.
     Open,
 }
 
+/// A read or write of data, from its admission to its completion.
 #[derive(Clone, Copy, Debug)]
 struct Job {
     /// Its blocks, as far as the map has them.
     range: BlockRange,
     writes: bool,
     is_on_disk: bool,
-    /// A read beside a write of one of its blocks: it may see either content. Only reads that compare do that.
+    /// This is a read that overlaps a write in flight, so it may see either content, and is not checked. Only reads for
+    /// digests do that; all others hold a lock.
     raced: bool,
 }
 
@@ -159,14 +164,14 @@ impl IntegrityMap {
         writes.map(|(op, _)| op).collect()
     }
 
-    /// Ends an operation. `result`: the bytes that were read, none for a write; `None` if it failed. Returns the first
-    /// block that was read, `is_judged`, and is not what was written.
+    /// Ends an operation, and unpins its pages. `result` is the data of a read, empty for a write, and `None` after a
+    /// failure. Returns the first block whose checksum does not match, among those for which `is_checked` holds.
     pub(super) fn end(
         &mut self,
         op: Key,
         result: Option<&[u8]>,
         now: Instant,
-        is_judged: impl Fn(BlockIndex) -> bool,
+        is_checked: impl Fn(BlockIndex) -> bool,
     ) -> Option<BlockIndex> {
         let job = self.jobs.remove(&op.to_u64())?;
         let (mut blocks, mut corrupt) = (result.unwrap_or_default().chunks_exact(PAGE_LEN), None);
@@ -185,7 +190,7 @@ impl IntegrityMap {
                 let found = Checksum::of(bytes);
                 if *sum == Checksum::UNKNOWN {
                     (*sum, has_changed) = (found, true);
-                } else if *sum != found && is_judged(block) {
+                } else if *sum != found && is_checked(block) {
                     corrupt.get_or_insert(block);
                 }
             }
@@ -203,7 +208,8 @@ impl IntegrityMap {
         })
     }
 
-    /// The operation goes to the disk. A write's checksums count from now on, since no read beside it is judged.
+    /// Notes that the operation goes to the disk. A write's checksums are stored at once, which is safe because
+    /// overlapping reads are flagged as raced and not checked.
     fn start(&mut self, op: Key, command: &DiskCommand) {
         let mut job = self.jobs[&op.to_u64()];
         let mut blocks = match command {
@@ -235,7 +241,7 @@ impl IntegrityMap {
     /// Keeps a page in memory for one more read or write, and queues it to be read or zeroed on disk if necessary.
     fn pin(&mut self, nr: MapPageNr, writes: bool) {
         if !self.pages.contains_key(&nr) {
-            while self.pages.len() >= self.pages_max && self.drop_one() {}
+            while self.pages.len() >= self.pages_max && self.evict_one() {}
             self.unread.push_back(nr);
         }
         let page = self.pages.entry(nr).or_insert(Page {
@@ -253,9 +259,10 @@ impl IntegrityMap {
 
     /// Drops a page that is not in use; `false` if there is none among the next few. If the disk flushes too slowly, it may have to be one
     /// that has changed: what the disk lacks of it is unknown again.
-    fn drop_one(&mut self) -> bool {
+    fn evict_one(&mut self) -> bool {
         let is_full_of_changes = self.changed >= self.pages_max;
-        let may_go = |page: &Page| page.is_idle() && (page.changed.is_none() || is_full_of_changes);
+        let is_evictable =
+            |page: &Page| page.is_idle() && (page.changed.is_none() || is_full_of_changes);
         let round = self
             .pages
             .range(self.clock_hand..)
@@ -263,7 +270,7 @@ impl IntegrityMap {
         let mut looked_at = round
             .take(SEARCH_MAX)
             .inspect(|(nr, _)| self.clock_hand = **nr);
-        let Some((&nr, page)) = looked_at.find(|(_, page)| may_go(page)) else {
+        let Some((&nr, page)) = looked_at.find(|(_, page)| is_evictable(page)) else {
             return false;
         };
         self.changed -= usize::from(page.changed.is_some());
@@ -330,10 +337,13 @@ impl IntegrityMap {
 
     /// Whether [`Self::close`] would write anything.
     pub(super) fn has_changes_before(&self, time: Instant) -> bool {
-        self.pages.values().any(|page| page.rests_since(time))
+        self.pages
+            .values()
+            .any(|page| page.is_closable_before(time))
     }
 
-    /// If pages must be closed before they rest, to make room: a time that is later than the changes of half of them.
+    /// If three quarters of the cache have unwritten checksums: the median time of their changes. Closing the pages
+    /// that changed before it makes room.
     pub(super) fn crowded_until(&self) -> Option<Instant> {
         if self.changed * 4 < self.pages_max * 3 {
             return None;
@@ -351,7 +361,7 @@ impl IntegrityMap {
         let resting = self
             .pages
             .iter_mut()
-            .filter(|(_, page)| page.rests_since(time));
+            .filter(|(_, page)| page.is_closable_before(time));
         for (nr, page) in resting.take(count_max) {
             if let Some(sums) = &page.sums {
                 let bytes = integrity::encode(*nr, self.owner, sums);
@@ -398,7 +408,7 @@ impl Page {
     }
 
     /// Whether the page has unwritten checksums, last changed before `time`, and no write uses it.
-    fn rests_since(&self, time: Instant) -> bool {
+    fn is_closable_before(&self, time: Instant) -> bool {
         let is_written = self.writes > 0 || self.on_disk == OnDisk::Opening;
         !is_written && self.changed.is_some_and(|changed| changed < time)
     }
