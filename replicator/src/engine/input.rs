@@ -174,7 +174,7 @@ pub enum AdminRequest {
     Resync(ResyncOrder),
     /// Start or stop an online verify.
     Verify(VerifyOrder),
-    /// Whether a whole replica asks for a snapshot of its disk before a resync writes to it.
+    /// Whether a consistent replica asks for a snapshot of its disk before a resync makes it inconsistent.
     SnapshotFirst(bool),
     /// Answer to `Event::SnapshotWanted`: the snapshot was taken, or the resync goes on without it.
     SnapshotDone {
@@ -200,7 +200,8 @@ pub enum AdminRequest {
     Grow {
         /// Size of all volumes after that, in blocks.
         to: BlockCount,
-        /// [`VolumeRow::check`] of the row with the volumes that join; 0: none joins, and the last one grows.
+        /// Checksum ([`VolumeRow::check`]) of the volume layout after the growth, if volumes join. 0: none joins, and
+        /// the last one grows.
         joins: u32,
     },
     /// Let the last volume leave the resource that this node serves. `Snapshot::shortenings` grows when that has ended,
@@ -211,8 +212,8 @@ pub enum AdminRequest {
         /// The view in which no guest had the volume.
         view: ViewNumber,
     },
-    /// The volumes that the resource is configured with from now on. The devices of new volumes are open, but these
-    /// volumes are not served until [`AdminRequest::Grow`] has made them part of a view.
+    /// The configured volumes from now on, as a *row*: laid end to end in one address space. The devices of new volumes
+    /// are open, but these volumes are not served until [`AdminRequest::Grow`] has made them part of a view.
     Volumes(VolumeRow),
     /// The devices that the attached replica has now, in the order of the volumes: further ones were added.
     Devices(Vec<DeviceIdentity>),
@@ -222,7 +223,7 @@ pub enum AdminRequest {
     /// Another protocol is configured, and this node's controller knows it: guests' later writes are sent under it,
     /// as far as the peer agrees.
     Protocol(ReplicationProtocol),
-    /// New limits for how far guests may be ahead of the peer.
+    /// New limits for the peer's lag under protocol A, and the policy beyond them.
     AheadTerms(AheadTerms),
     /// Hold guests' writes, and make all earlier ones durable on every in-sync replica: done once
     /// `Snapshot::suspension` is `Settled`. Reads go on.
@@ -232,7 +233,8 @@ pub enum AdminRequest {
     /// Hold new requests, make everything acknowledged durable on every in-sync replica, and answer with
     /// `Event::Quiesced`. An orderly demotion begins with this.
     Quiesce(QuiesceId),
-    /// `true`: slow guests down until the peer has nearly everything; `false`: stop that.
+    /// `true`: slow guests down until the peer has nearly everything, to prepare a handover under protocol A or B.
+    /// `false`: stop that.
     Hurry(bool),
     /// Cancel this `Quiesce`: held requests go on, unless a later order holds them, too.
     Unquiesce(QuiesceId),
@@ -247,8 +249,8 @@ pub struct AttachRequest {
     pub devices: Vec<DeviceIdentity>,
     /// One of the devices is being put back to an older state, as when LVM merges a snapshot.
     pub reverting: bool,
-    /// Others may have written to the devices: those of a new replica, which were all zeroes when its metadata were
-    /// made, or those of a failed one.
+    /// Another program may have written to the devices. This concerns a new replica, whose disks were all zeroes when
+    /// its metadata were made, and a failed one.
     pub filled: bool,
     /// Length of the metadata area in bytes.
     pub meta_len: ByteLen,

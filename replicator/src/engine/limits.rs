@@ -14,8 +14,8 @@ use super::Engine;
 use crate::types::AheadTerms;
 
 impl Engine {
-    /// Parts of guests' writes in progress; more wait at the gate. This bounds the memory for payloads if the peer is
-    /// slow: 1,024 parts of at most 1 MiB, and NBD's own limit is far lower.
+    /// Most parts of guests' writes in progress; more wait at the gate. This bounds the memory for payloads if the peer
+    /// is slow: 1,024 parts of at most 1 MiB, and NBD's own limit is far lower.
     pub const WRITES_MAX: usize = 1024;
 
     /// Bytes acknowledged to guests before the peer has them on its disk (protocols A and B); more wait at the gate.
@@ -30,8 +30,8 @@ impl Engine {
     /// Guest reads in progress; more wait at the gate, like writes.
     pub const READS_MAX: usize = 1024;
 
-    /// If a peer answers pings but nothing that it owes for this long, its disk hangs, and it is lost. A healthy disk
-    /// writes back its whole cache in less.
+    /// If a peer answers pings, but no outstanding write, flush or read, for this long, its disk counts as hung and the
+    /// connection is closed. A healthy disk writes back its whole cache in less.
     pub const PEER_STALLED_AFTER: Duration = Duration::from_secs(20);
 
     /// How many disk timeouts a flush may take, or an operation that others overtake on the same disk.
@@ -55,16 +55,16 @@ impl Engine {
     /// Blocks of unretired writes that make a batch, too: 128 MiB, about a second of what a slow disk writes.
     pub(crate) const UNRETIRED_BLOCKS_MAX: u64 = 1 << 15;
 
-    /// Batches at which new writes wait, however fast they came. This bounds the marks after a lost session to less than
-    /// 2 GiB, and the list of the writes to 1 MiB, with room for those that are admitted already.
+    /// Number of unretired batches at which new writes wait. This bounds the blocks to resync after a lost connection
+    /// to less than 2 GiB, and the list of the writes to 1 MiB, with room for those that are admitted already.
     pub const UNRETIRED_BATCHES_MAX: u16 = 15;
 
     /// How long guests wait for a peer that is made equal after a crash, about as long as a takeover takes. Then it
     /// leaves the view, and gets the rest while guests go on.
     pub const EQUALISE_TIME: Duration = Duration::from_secs(3);
 
-    /// A round closes the last epoch after this much idle time, so that the activity log is not pinned for ever
-    /// (interleavings F19).
+    /// Idle time after which a flush round retires the last writes. Otherwise their extents would stay in the activity
+    /// log for ever.
     pub(crate) const IDLE_ROUND_AFTER: Duration = Duration::from_secs(1);
 
     /// The activity log outlasts this much idle time: longer than the pauses between a guest's writebacks.
@@ -76,7 +76,8 @@ impl Engine {
     /// Barriers from the peer that are not acknowledged. It has only one under way at a time.
     pub(crate) const PEER_EPOCHS_MAX: usize = 16;
 
-    /// Messages kept while a record is made durable: a window of writes, and some for control.
+    /// Most messages from the peer that are queued while this node waits for a superblock write: a window of writes,
+    /// and some control messages.
     pub const DEFERRED_MAX: usize = 2 * Self::WRITES_MAX + 64;
 
     /// Blocks in one resync request: 512 KiB, large enough for any disk, small enough that guest
@@ -124,7 +125,8 @@ impl Engine {
     /// to be read, sent and written.
     pub(crate) const RESYNC_BLOCKS_BESIDE_GUESTS: u64 = 3 * Self::RESYNC_REQUEST_BLOCKS;
 
-    /// For how long after a write guests count as writing. Those with longer pauses lose next to nothing anyway.
+    /// For how long after a write guests count as busy. Guests with longer pauses lose hardly any throughput to a
+    /// resync.
     pub(crate) const GUESTS_BUSY_FOR: Duration = Duration::from_millis(20);
 
     /// How often guests' latencies are judged while something is copied: long enough for a pace to take effect,

@@ -103,8 +103,8 @@ pub struct EngineConfig {
     pub resource: ResourceId,
     /// Number of the first volume.
     pub volume: VolumeId,
-    /// Where the volumes start. Each has its own device, and one may hang while the others answer. Volumes beyond the
-    /// end of the view wait to join.
+    /// The volumes, laid end to end in one address space. Each has its own device, and one may hang while the others
+    /// answer. Volumes beyond the size in the view are not served yet.
     pub row: VolumeRow,
     /// A session ends if the peer sends nothing for this long.
     pub timeout: Duration,
@@ -150,37 +150,45 @@ pub struct Engine {
     now: Instant,
     /// Whether that input is `Input::Tick`.
     is_tick: bool,
-    /// Until this time a mere stream of reads and writes needs no pump.
+    /// Until this time, plain reads and writes skip the *pump*, the checks that otherwise follow each input
+    /// (`pump.rs`).
     calm_until: Instant,
-    /// Without those that the disk keeps.
+    /// Statistics, except those of metadata writes and checksums, which `disk` keeps.
     counters: Counters,
 
     // request/
     guests: GuestIo,
     locks: RangeLocks,
+    /// Histograms of guests' latencies.
     waits: Box<Waits>,
 
     // replication/
     peer: PeerLink,
+    /// The writes that the peer has yet to complete or flush.
     write_log: WriteLog,
     rounds: FlushRounds,
     secondary: Secondary,
     congestion: Congestion,
+    /// Whether the superblock durably says that the peer may lack acknowledged writes (protocol A).
     ahead_record: AheadRecord,
 
     // disk/
     disk: LocalDisk,
 
+    /// The role, the newest view and the lease.
     // role/
     authority: Authority,
     quiesce: Quiesce,
     leave: Leave,
+    /// What the controller was last told, so that only changes are reported.
     reports: Reports,
 
     // resync/
     resync: Resync,
     throttle: Throttle,
+    /// The resync of a Primary's own disk from the peer.
     own_resync: OwnResync,
+    /// The writes that a Primary's failed or detached disk has missed.
     missed: MissedWrites,
     invalidate: Invalidate,
     target_snapshot: TargetSnapshot,
@@ -239,7 +247,7 @@ impl Engine {
         );
         self.now = now;
         self.is_tick = matches!(input, Input::Tick);
-        let (streams, before) = (is_of_stream(&input), out.len());
+        let (is_plain_io, first_action) = (is_of_stream(&input), out.len());
         match input {
             Input::Guest(guest) => self.handle_guest(guest, out),
             Input::GuestGone(request) => self.guests.forget_guest(request, out),
@@ -264,7 +272,7 @@ impl Engine {
             Input::Admin(request) => self.handle_admin(request, out),
             Input::Tick => {}
         }
-        self.finish_input(streams, before, out);
+        self.finish_input(is_plain_io, first_action, out);
         self.check_safety();
         if cfg!(debug_assertions) {
             self.check_invariants();
@@ -323,6 +331,7 @@ impl Engine {
         self.authority.check_safety();
         self.guests.check_safety(self.authority.is_active());
         self.rounds.check_safety();
+        // Writes that the peer has yet to complete or flush must have become marks when their session ended.
         let awaits_peer = self.owes_disk() || self.write_log.unretired_len() > 0;
         assert!(
             self.peer.session().is_some() || !awaits_peer,

@@ -46,7 +46,8 @@ pub enum Action {
         /// The operation.
         request: MetaRequest,
     },
-    /// Record this durably in the voter store on the root disk and answer with `Input::MarkDone`.
+    /// Record this state of the replica durably in the voter store, and answer with `Input::MarkDone`. (This is no
+    /// bitmap mark.)
     Mark {
         /// Echoed by the completion.
         op: OpId,
@@ -223,9 +224,9 @@ pub enum Event {
     /// An operator disconnects the nodes or discards the peer's data. The peer must leave `in_sync`, and stays
     /// equal until then.
     PeerGivesUpData,
-    /// The peer may lack acknowledged writes (protocol A), is too far behind, or has a whole replica whose marks
-    /// nothing vouches for. A resync would break what it holds, so it must leave `in_sync` first. If the local disk
-    /// fails before that, the peer is needed, and stays.
+    /// The peer may lack acknowledged writes (protocol A), lags too far, or has a whole replica whose bitmap cannot be
+    /// trusted. A resync would make it inconsistent, so it must leave `in_sync` first. If the local disk fails before
+    /// that, the peer is needed, and stays.
     PeerBehind,
     /// The peer that was too far behind has caught up before it was removed, and may stay.
     PeerCaughtUp,
@@ -427,7 +428,8 @@ pub enum VerifyEnd {
     Refuted,
 }
 
-/// Counters for status and metrics. They count since this engine was made, and only grow.
+/// Counters for status and metrics. They count since this engine was made, and only grow. `mended_blocks` are
+/// unreadable blocks that were rewritten with the peer's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     pub reads: u64,
@@ -542,8 +544,8 @@ pub struct Snapshot {
     pub integrity: bool,
     /// Progress of `suspend-io`; `None`: writes are not suspended.
     pub suspension: Option<Suspension>,
-    /// How many suspensions `resume-io` has ended since the engine was made, without another node having served during
-    /// one of them.
+    /// How many suspensions `resume-io` has ended since the engine was made. One during which another node may have
+    /// served is not counted.
     pub resumes: u64,
     /// Size of all volumes together in blocks; `None` while neither a replica nor a view says it.
     pub size_blocks: Option<u64>,

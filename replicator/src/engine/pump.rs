@@ -12,6 +12,11 @@
 //! The *stream* is the inputs of ordinary I/O: guests' reads and writes, successful disk completions, replicated writes
 //! and their acknowledgements. Steps named `pump_*` continue work that waits, `tick_*` act on deadlines, and `report_*`
 //! emit events for the quorum controller. In the table, `it` is the engine.
+//!
+//! Besides reads, writes and resyncs, the steps drive these procedures: `pump_serving` starts to serve after a
+//! promotion; `pump_give_up` and `pump_leave` move a Primary onto the peer's disk; `pump_exchange` sends the bitmap for
+//! a resync; `pump_switch` changes the protocol; `pump_drain` waits for the disk before a takeover; `pump_quiesce`
+//! flushes before a handover; `pump_greeting` sends the handshake.
 
 use core::time::Duration;
 
@@ -165,10 +170,10 @@ steps! {
 }
 
 impl Engine {
-    /// Pumps after an input that has led to the actions from `first` on, unless the engine stays calm. `streams`: see
+    /// Pumps after an input that has led to the actions from `first` on, unless the engine stays calm. `is_stream_input`: see
     /// [`is_of_stream`].
-    pub(super) fn finish_input(&mut self, streams: bool, first: usize, out: &mut Outbox) {
-        if streams && self.stays_calm(&out[first..]) {
+    pub(super) fn finish_input(&mut self, is_stream_input: bool, first: usize, out: &mut Outbox) {
+        if is_stream_input && self.stays_calm(&out[first..]) {
             #[cfg(test)]
             self.assert_calm();
             return;
@@ -179,22 +184,23 @@ impl Engine {
 
     /// Whether there is still nothing to check after an input of the stream that led to `actions`.
     fn stays_calm(&self, actions: &[Action]) -> bool {
-        let streams = |action: &Action| {
+        let is_plain_io = |action: &Action| {
             matches!(
                 action,
                 Action::Disk { .. } | Action::Send { .. } | Action::Complete { .. }
             )
         };
-        self.now < self.calm_until && !self.any_waits() && actions.iter().all(streams)
+        self.now < self.calm_until && !self.any_waits() && actions.iter().all(is_plain_io)
     }
 
-    /// After a pump: sets until when none is needed.
+    /// Sets `calm_until` after a pump: zero if any step has work, else the next deadline or the earliest time at which
+    /// the disk could count as slow, but at most [`CALM_TIME`] from now.
     fn note_calm(&mut self) {
         let calm = !self.any_waits() && !self.any_busy();
         self.calm_until = if calm {
-            let asked = earliest(self.next_deadline(), self.disk.prompt_until(&self.config));
+            let next_check = earliest(self.next_deadline(), self.disk.prompt_until(&self.config));
             let until = self.now.plus(CALM_TIME);
-            asked.map_or(until, |deadline| deadline.min(until))
+            next_check.map_or(until, |deadline| deadline.min(until))
         } else {
             Instant::ZERO
         };

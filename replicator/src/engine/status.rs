@@ -108,15 +108,17 @@ impl Engine {
         let superblock = replica.superblock.current();
         let own = replica.bitmap.size().0;
         let theirs = self.peer.claim().map(|claim| claim.size_blocks);
-        let founded = superblock.data_generation.is_some();
+        let has_lineage = superblock.data_generation.is_some();
         let is_in_sync = matches!(superblock.state, ReplicaState::InSync { .. });
+        // Only after a clean close is the disk known to hold every write up to the superblock's last view.
         let served_in = match replica.was_closed {
             true => superblock.last_view,
             false => ViewNumber::NONE,
         };
         let size_blocks = match theirs {
-            _ if founded => self.volume_blocks().0,
-            // The end of its data would be cut off. A smaller peer is refused instead (`replication/handshake.rs`).
+            _ if has_lineage => self.volume_blocks().0,
+            // A new resource gets the size of the smaller replica. Not if this disk holds existing data, whose end
+            // would be cut off: the handshake refuses a smaller peer then.
             Some(theirs) if !superblock.is_protected() => own.min(theirs),
             Some(_) | None => own,
         };
@@ -139,6 +141,7 @@ impl Engine {
             doubtful: self.disk.is_doubtful(self.now, &self.config),
             behind: superblock.may_be_behind,
             ahead: superblock.may_be_ahead,
+            // In sync, but with a bitmap that is relative to no replica, as after the loss of this node's quorum state.
             unvouched: (is_in_sync && superblock.bitmap_base.is_none()).then_some(served_in),
         })
     }
@@ -212,10 +215,10 @@ impl Engine {
     }
 
     fn attached_state(&self) -> DiskState {
-        let named = self.authority.view_names(self.config.node);
+        let is_listed_in_sync = self.authority.view_names(self.config.node);
         match self.disk.replica_state() {
             _ if self.disk.is_doubted() => DiskState::Inconsistent,
-            Some(ReplicaState::InSync { .. }) => match named {
+            Some(ReplicaState::InSync { .. }) => match is_listed_in_sync {
                 Some(true) => DiskState::UpToDate,
                 Some(false) => DiskState::Outdated,
                 None => DiskState::Consistent,
@@ -265,7 +268,8 @@ impl Engine {
 
     fn replication_state(&self) -> ReplicationState {
         match self.peer.phase() {
-            // Its turn has come, and must not go to another one meanwhile.
+            // The resync waits for a snapshot of this disk. It is shown as starting, so that the scheduler does not
+            // give its turn to another resource.
             None | Some(Phase::Greeting) if self.target_snapshot.is_awaited() => {
                 ReplicationState::WFBitMapT
             }
@@ -298,7 +302,7 @@ impl Engine {
         }
     }
 
-    /// Whether reads of the attached replica are checked against a map.
+    /// Whether reads of the attached replica are verified against stored checksums.
     pub fn checks_integrity(&self) -> bool {
         self.disk.has_integrity_map()
     }
@@ -308,7 +312,7 @@ impl Engine {
         self.guests.suspended_bytes()
     }
 
-    /// Whether the peer's disk of the volume at `place` frees space that is unmapped, as the peer last reported. Any
+    /// Whether the peer's disk of the volume at position `place` frees space on a trim, as the peer last reported. Any
     /// other disk may have to write zeroes out.
     pub fn peer_unmaps(&self, place: usize) -> bool {
         self.guests.peer_unmaps().has(place)

@@ -45,7 +45,7 @@ pub(crate) struct Congestion {
     is_old: bool,
     /// Two byte counts since `is_old` became true: what the peer has completed, and what was acknowledged to guests.
     /// The second may be at most half of the first, so that the lag shrinks.
-    since_old: [u64; 2],
+    bytes_since_too_old: [u64; 2],
     /// The session in which the controller was asked to remove the peer for its lag.
     leaving: Option<SessionId>,
     /// When the peer was left behind; `None` while it is not.
@@ -76,8 +76,8 @@ impl Congestion {
 
     /// Begins a pause. It is twice as long as the last one if that ended less than ten times its length ago.
     fn begin(&mut self, now: Instant) {
-        let soon = self.ended.is_some_and(|at| now < at.plus(self.pause * 10));
-        self.pause = match soon {
+        let is_relapse = self.ended.is_some_and(|at| now < at.plus(self.pause * 10));
+        self.pause = match is_relapse {
             true => (self.pause * 2).min(Self::PAUSE_MAX),
             false => Self::PAUSE_MIN,
         };
@@ -126,9 +126,9 @@ impl Congestion {
         let terms = self.ahead_terms(config);
         let bounded = protocol == ReplicationProtocol::A || self.hurried;
         let waits = bounded && terms.beyond == CongestionPolicy::Block;
-        let [taken, told] = self.since_old;
-        let young = !self.is_old || 2 * told < taken;
-        let within = !waits || (write_log.ahead_bytes() < terms.bytes && young);
+        let [completed_bytes, acknowledged_bytes] = self.bytes_since_too_old;
+        let is_age_acceptable = !self.is_old || 2 * acknowledged_bytes < completed_bytes;
+        let within = !waits || (write_log.ahead_bytes() < terms.bytes && is_age_acceptable);
         within && write_log.ahead_bytes() < Engine::AHEAD_BYTES_MAX
     }
 
@@ -139,7 +139,7 @@ impl Congestion {
             self.many_since = Some(now);
         }
         if self.is_old {
-            self.since_old[1] += bytes;
+            self.bytes_since_too_old[1] += bytes;
         }
     }
 
@@ -152,7 +152,7 @@ impl Congestion {
         // Guests may go on at half the peer's pace. Holding them until no write is too old would stop them for as
         // long as a slow link needs.
         if self.is_old {
-            self.since_old[0] += bytes;
+            self.bytes_since_too_old[0] += bytes;
         }
     }
 
@@ -176,7 +176,7 @@ impl Congestion {
 
     /// Whether there has been hardly any room for more writes for longer than a burst, so that guests go at the
     /// peer's pace.
-    fn lacks_many(&self, now: Instant) -> bool {
+    fn has_too_many_late_writes(&self, now: Instant) -> bool {
         self.burst_until().is_some_and(|at| now >= at)
     }
 
@@ -196,7 +196,7 @@ impl Congestion {
             && authority.peer_in_sync()
             && write_log.ahead_bytes() <= self.ahead_terms(config).bytes / 2
             && !self.is_old
-            && !self.lacks_many(now)
+            && !self.has_too_many_late_writes(now)
     }
 
     /// Ends the pause: the peer shall catch up from now on.
@@ -237,6 +237,7 @@ impl Engine {
     fn pump_lagging(&mut self, out: &mut Outbox) {
         while let Some(key) = self.congestion.waiting.front().copied() {
             let write = self.guests.submitted(key);
+            // Writes that the peer has completed meanwhile were answered already, and just leave the queue.
             let pending = write.filter(|submitted| submitted.peer == Leg::Pending);
             if pending.is_some_and(|it| {
                 !self
@@ -257,7 +258,7 @@ impl Engine {
         !self.config.ahead.flush_sync && self.protocol_now() == ReplicationProtocol::A
     }
 
-    /// Whether the lag must be checked after an input of the stream (see `pump.rs`).
+    /// Whether [`Self::pump_congestion`] has work after a plain read or write, for which it is otherwise skipped.
     pub(crate) fn lag_is_due(&self) -> bool {
         let old = self.congestion.is_old || self.now >= self.congestion.age_check_at;
         let lags = self.congestion.bounds_age(&self.config)
@@ -282,9 +283,11 @@ impl Engine {
             && self.authority.peer_in_sync()
             && (self.write_log.ahead_bytes() >= terms.bytes
                 || self.congestion.is_old
-                || self.congestion.lacks_many(self.now))
+                || self.congestion.has_too_many_late_writes(self.now))
     }
 
+    /// Runs after the engine's inputs: answers writes that the lag has held, tells the controller when the peer exceeds
+    /// the terms or is within them again, and begins or ends a pause.
     pub(crate) fn pump_congestion(&mut self, out: &mut Outbox) {
         self.check_lag_age();
         self.pump_lagging(out);
@@ -322,7 +325,7 @@ impl Engine {
                 .plus(age);
             let was_old = core::mem::replace(&mut self.congestion.is_old, self.now >= due);
             if !was_old {
-                self.congestion.since_old = [0; 2];
+                self.congestion.bytes_since_too_old = [0; 2];
             }
             // If it is too old already, check soon again whether the peer has caught up.
             self.congestion.age_check_at = due.max(self.now.plus(age / 32));
@@ -337,7 +340,7 @@ impl Engine {
             .as_ref()
             .is_some_and(|it| matches!(it.phase, Phase::SyncSource(_)));
         let behind = self.write_log.trailing_bytes() >= Self::TRAILING_BYTES_MAX / 2
-            || self.congestion.lacks_many(self.now);
+            || self.congestion.has_too_many_late_writes(self.now);
         let under_a = self.config.protocol == ReplicationProtocol::A;
         catching_up && behind && under_a && !self.strict()
     }
@@ -351,26 +354,30 @@ impl Engine {
                 self.end_session(CloseReason::LeftBehind, out);
             }
         }
-        if self.unneeded_until().is_some_and(|until| self.now >= until) {
+        if self
+            .stalled_peer_deadline()
+            .is_some_and(|until| self.now >= until)
+        {
             self.congestion.begin(self.now);
             self.end_session(CloseReason::LeftBehind, out);
         }
     }
 
-    /// When guests will have waited too long for a peer that the view does without; `None` if they do not wait. They
-    /// wait at the gate, because too much is on its way to the peer, for the activity log, which its flush has to free,
-    /// or for room for more zeroes.
-    fn unneeded_until(&self) -> Option<Instant> {
+    /// Deadline for a peer that is not in sync, but holds guests up because its disk completes nothing. `None` if no
+    /// guest waits. Guests may wait at the gate, for slots of the activity log that need the peer's flush, or for room
+    /// for more zeroes.
+    fn stalled_peer_deadline(&self) -> Option<Instant> {
         let session = self.peer.session.as_ref().filter(|it| it.is_replicating());
         let session = session.filter(|_| !self.strict() && self.owes_disk())?;
         let admitted = self.guests.blocked_since(self.quiesce.holds_guests());
         let waiting = earliest(self.throttle.busy_since(), admitted)?;
-        // Zeroes over a disk may have begun hours ago, before the peer returned or owed anything.
+        // Count from the later of the two: a request that zeroes a whole disk may be hours older than the peer's stall.
         let since = waiting.max(session.disk_idle_since());
         Some(since.plus(Congestion::TIMEOUT))
     }
 
-    /// The view does without the peer: leaves it behind if that is because of its lag.
+    /// The peer was removed from the view. If its lag was the reason, the policy decides whether it is left behind or
+    /// disconnected.
     pub(crate) fn note_removed(&mut self) {
         let session = self.peer.session_id();
         if session.is_some() && self.congestion.leaving == session {
@@ -391,6 +398,7 @@ impl Engine {
         self.authority.is_active() && self.congestion.since.is_some()
     }
 
+    /// Ends the pause when its time is up, and closes the idle session so that the next handshake starts the resync.
     fn end_pause(&mut self, out: &mut Outbox) {
         let until = self.congestion.until(self.write_log.last_write());
         if until.is_some_and(|until| self.now >= until) || !self.authority.is_active() {
@@ -409,7 +417,7 @@ impl Engine {
         let burst = self.congestion.burst_until().filter(|at| *at > self.now);
         let pause = earliest(pause, burst);
         earliest(
-            earliest(pause, self.unneeded_until()),
+            earliest(pause, self.stalled_peer_deadline()),
             lags.then_some(self.congestion.age_check_at),
         )
     }

@@ -17,6 +17,10 @@
 //! time. An *Add* is the view change that lists a replica as in sync. A *Remove* is the view change that drops the peer
 //! from the in-sync replicas. A *Leave* is the view change that drops the Primary's own replica, so that it serves from
 //! the peer's disk. Numbered rules and promises are in docs/dev/rules.md.
+//!
+//! The peer is *equal* if it holds the same data, apart from writes in flight. A Primary without a usable disk
+//! *forwards* its I/O to the peer. A *lineage* is a data generation; different ones mean a split brain. The
+//! *incarnation* is a random id of a process. To *drain* is to wait for all disk operations before a takeover.
 
 use core::time::Duration;
 
@@ -61,6 +65,8 @@ impl Engine {
             .session
             .as_ref()
             .is_some_and(|s| s.hello_sent.is_none());
+        // The hello also waits for a snapshot that must precede a resync, for the vote on an Add that an earlier
+        // session prepared, and for the back-off after repeated link failures.
         if !waiting
             || !self.is_drained()
             || !self.role_and_disk_are_settled()
@@ -178,11 +184,12 @@ impl Engine {
             Message::Ping => self.peer.send(Message::Pong, out),
             Message::Pong => self.on_pong(out),
             Message::Goodbye => {
-                self.leave_peer_out(out);
+                self.request_peer_removal(out);
                 self.end_session(CloseReason::Ordered, out);
             }
             Message::Refused(refusal) => self.on_refused(refusal, out),
             Message::Hello(hello) => self.on_hello(hello, out),
+            // A superblock write on which the session depends is in flight. Messages wait in order until it is durable.
             message if self.peer.recording => {
                 if session.deferred.len() < Self::DEFERRED_MAX {
                     session.deferred.push_back(message);
@@ -256,6 +263,8 @@ impl Engine {
         let (Some(own), Some(peer)) = (&session.hello_sent, &session.hello_received) else {
             return;
         };
+        // The peer is a diskless Primary with a newer view, without which its volumes cannot be compared with those
+        // here. Close instead of refusing: the nodes then reconnect by themselves, while a refusal needs an operator.
         if awaits_view_of(&self.config, own, peer) {
             // A refusal would last until an operator connects the nodes. They greet again by themselves.
             return self.end_session(CloseReason::RoleChanged, out);
@@ -264,6 +273,8 @@ impl Engine {
             true => handshake::decide(own, peer),
             false => (SyncDecision::Refuse(SessionRefusal::Foreign), Rule::Foreign),
         };
+        // A diskless Primary's hello has no lineage. But its view shows whether this replica was promoted by force
+        // since, which is a split brain.
         if decision == SyncDecision::ForwardTarget && was_forced_apart_from(&self.disk, peer) {
             // Without its disk the Primary does not say which history its guests know.
             (decision, rule) = (
@@ -272,6 +283,8 @@ impl Engine {
             );
         }
         let is_refused = matches!(decision, SyncDecision::Refuse(_));
+        // The peer serves in a view that contradicts what this node has recorded: a split brain that the lineages do
+        // not show. This replica gets a lineage of its own below, so that no resync overwrites it.
         let has_other_history =
             !is_refused && serves_in_other_view(&self.config, &self.authority, &self.disk, peer);
         if has_other_history {
@@ -282,7 +295,8 @@ impl Engine {
         }
         // The stricter of both, since only one side may have the new configuration yet.
         let agreed = own.protocol.stricter(peer.protocol);
-        // If the peer uses another resource id, it may still refuse, again and again.
+        // An earlier refusal is cleared only if both sides use the same resource id. Otherwise the peer may still
+        // refuse.
         let same_name = own.resource == peer.resource;
         let Some(session) = &mut self.peer.session else {
             return;
@@ -313,11 +327,11 @@ impl Engine {
             self.end_session(CloseReason::DiskChanged, out);
             return;
         }
-        self.begin_part(decision, rule, out);
+        self.apply_sync_decision(decision, rule, out);
     }
 
     /// Begins this side's part in the session.
-    fn begin_part(&mut self, decision: SyncDecision, rule: Rule, out: &mut Outbox) {
+    fn apply_sync_decision(&mut self, decision: SyncDecision, rule: Rule, out: &mut Outbox) {
         self.begin_resync_control(out);
         match decision {
             SyncDecision::Refuse(_) => unreachable!("a refused session has ended"),
@@ -328,7 +342,7 @@ impl Engine {
                     out.push(Action::Event(Event::PeerBehind));
                 }
                 self.enter(Phase::Idle, out);
-                // The turn may have come since the hello was sent.
+                // A resync that waited for those of other resources may have been released since the hello was sent.
                 self.begin_in_turn(out);
             }
             SyncDecision::MirrorSource => self.enter(Phase::MirrorSource, out),
@@ -336,8 +350,11 @@ impl Engine {
                 self.enter(Phase::MirrorTarget, out);
                 self.record_whole(out);
             }
+            // The peer has another replica than the view names, so it must not serve for this Primary.
             SyncDecision::ForwardSource if !self.peer_is_recorded() => self.enter(Phase::Idle, out),
             SyncDecision::ForwardSource => {
+                // The peer's disk may have changed between the sessions, so a resync of this Primary's own disk starts
+                // over.
                 if !self.missed.check_peer(&self.peer) {
                     self.copy_all_again();
                 }
@@ -493,7 +510,7 @@ impl Engine {
                 self.on_prepare_protocol(protocol, out);
             }
             Message::ProtocolReady { protocol } if source => self.on_protocol_ready(protocol, out),
-            Message::Invalidate if source => self.leave_peer_out(out),
+            Message::Invalidate if source => self.request_peer_removal(out),
             Message::Invalidate if target => self.on_equality_refuted(out),
             Message::PrepareAdd { view } if target => self.on_prepare_add(view, out),
             Message::LeaveMarks { view } if target => self.on_leave_marks(view, out),
@@ -521,17 +538,20 @@ impl Engine {
             .as_ref()
             .is_some_and(|session| session.id == id)
         {
-            self.judge_link(true);
+            // `true`: the link has ended the session, not this node.
+            self.record_link_outcome(true);
             self.forget_session(out);
         }
     }
 
     /// Records what the session that is ending has shown of the link; `lost`: the link has ended it.
-    fn judge_link(&mut self, lost: bool) {
-        let data_wait =
+    fn record_link_outcome(&mut self, lost: bool) {
+        let has_pending_data =
             self.owes_disk() || self.guests.reads_from_peer() || self.peer.resync().is_some();
-        let failed = lost && data_wait;
-        // A link that passes a few writes in each session would make guests wait for a timeout again and again.
+        let failed = lost && has_pending_data;
+        // A session counts as stalled if it was stuck for longer than it worked, or delivered little and was stuck for
+        // half the timeout. It must not reset the back-off: a link that passes a few writes in each session would make
+        // guests wait for a timeout again and again.
         let stalled = |it: &Session| {
             let (worked, stalled) = it.worked_and_stalled(self.now);
             let did_little = !self.peer.link_health.has_delivered();
@@ -556,7 +576,7 @@ impl Engine {
         if self.peer.session.as_ref().is_some_and(greeted) {
             self.peer.send(Message::Goodbye, out);
         }
-        self.leave_peer_out(out);
+        self.request_peer_removal(out);
         self.end_session(CloseReason::Ordered, out);
     }
 
@@ -573,7 +593,7 @@ impl Engine {
             session: session.id,
             reason,
         });
-        self.judge_link(matches!(
+        self.record_link_outcome(matches!(
             reason,
             CloseReason::Timeout | CloseReason::Replaced
         ));
@@ -637,8 +657,8 @@ impl Engine {
         }
     }
 
-    /// Whether guests wait for what is on the link, and could do without the peer. Under protocol A the terms for
-    /// congestion say how slow a link may be.
+    /// Whether the link's throughput is monitored: guests wait for the peer, and the local disk could serve alone.
+    /// Under protocol A the limits for the lag apply instead.
     fn watches_rate(&self) -> bool {
         self.owes_disk() && self.local_usable() && self.protocol_now() != ReplicationProtocol::A
     }
@@ -730,7 +750,8 @@ impl Engine {
 
     /// The peer reported that its disk failed, so it acknowledges nothing any more.
     pub(crate) fn on_peer_disk_failed(&mut self, out: &mut Outbox) {
-        // The controller must hear of the doubt first.
+        // The same cause may hit this disk. The controller must hear of that doubt first, or it would remove the peer
+        // at once.
         self.disk.note_peer_failure(self.now);
         self.report_facts(out);
         out.push(Action::Event(Event::PeerDiskFailed));
@@ -740,7 +761,7 @@ impl Engine {
 
     /// Primary: has the controller remove the Secondary from `in_sync`. It stays equal until then, or until its
     /// session ends.
-    fn leave_peer_out(&mut self, out: &mut Outbox) {
+    fn request_peer_removal(&mut self, out: &mut Outbox) {
         // A Secondary that the view leaves out already will hear of that. A Primary whose own disk failed has no
         // other replica, and cannot propose a Remove (R18).
         if self.authority.peer_in_sync() && self.local_usable() {

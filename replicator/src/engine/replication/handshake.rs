@@ -184,19 +184,20 @@ impl Side {
 /// Decides between a Primary and a Secondary that may work together, for the one on this `side`.
 fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision, Rule) {
     // Whether the Primary's view counts on the Secondary.
-    let counts = primary.in_sync.contains(secondary.node);
+    let is_listed_in_sync = primary.in_sync.contains(secondary.node);
     let Some(target) = &secondary.replica else {
         return (SyncDecision::Idle, Rule::SecondaryDiskless);
     };
-    // A replica that the Primary's own view leaves out is no source, even while it gets everything
-    // (`resync/primary_target.rs`).
+    // A replica that the Primary's own view leaves out is no resync source, even while it is resynced from the peer.
     let own = primary.replica.as_ref();
     let Some(source) = own.filter(|_| primary.in_sync.contains(primary.node)) else {
         // Only a peer on which the Primary's own view counts may serve for it (promise 3): with the replica that the
         // view means, and with every acknowledged write (F12).
         crate::rare!("a Primary has no disk");
+        // An unshared lineage exists only on this replica: another program wrote to its disk, or it served in a split
+        // brain.
         let is_unshared = |lineage| Superblock::is_unshared(lineage, target.replica);
-        if counts && target.data_generation.is_some_and(is_unshared) {
+        if is_listed_in_sync && target.data_generation.is_some_and(is_unshared) {
             // The Primary's hello does not say which history its guests know, but it is not this one.
             return (
                 SyncDecision::Refuse(SessionRefusal::Diverged),
@@ -204,7 +205,7 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
             );
         }
         let whole = !target.blank && !target.inconsistent && !target.lost_volatile;
-        let decision = if counts && whole {
+        let decision = if is_listed_in_sync && whole {
             side.pick(SyncDecision::ForwardSource, SyncDecision::ForwardTarget)
         } else {
             SyncDecision::Idle
@@ -227,11 +228,12 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
             Rule::Diverged,
         );
     }
-    // Also if its disk has failed since, so that it does not claim to be blank.
+    // A new replica that names itself as its base holds data that `create-md` found and protected. `blank` is not
+    // checked, since a disk failure clears it.
     let is_protected =
         target.data_generation.is_none() && target.bitmap_base == Some(target.replica);
     let is_new = target.blank || target.data_generation.is_none();
-    if is_protected || (is_new && !is_as_said(source, target)) {
+    if is_protected || (is_new && !matches_assume_clean(source, target)) {
         // `create-md --assume-clean` promised that nothing is copied to this replica, or its data are protected: it
         // may hold the newer data.
         return (
@@ -239,13 +241,14 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
             Rule::NotAsSaid,
         );
     }
-    if primary.defers_resync && !counts {
+    if primary.defers_resync && !is_listed_in_sync {
         // The peer could not keep up, and guests must not wait for it: it catches up later.
         crate::rare!("a peer is left behind for a while");
         return (SyncDecision::Idle, Rule::LeftBehind);
     }
-    // The view names nodes: in a node that it names, a blank or replaced disk is a stranger (R10).
-    let trusted = counts
+    // The view lists nodes, not disks. So a listed node's replica is trusted only if it is consistent, and both bitmaps
+    // are relative to each other (R10).
+    let trusted = is_listed_in_sync
         && !target.inconsistent
         && !target.blank
         && matches!(bitmap_base(source, target), Base::Same);
@@ -263,7 +266,7 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
         return (SyncDecision::Idle, Rule::PeerBehind);
     }
     let is_whole = target.data_generation.is_some() && !target.blank && !target.inconsistent;
-    if counts && !trusted && is_whole {
+    if is_listed_in_sync && !trusted && is_whole {
         // Its node may have begun a takeover before it lost its voter store, and the seal with it. If that takeover is
         // still decided, no other replica counts. So this one stays whole until the Primary's view leaves it out.
         crate::rare!("a whole replica leaves before it is compared");
@@ -272,7 +275,7 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
     let (sync, rule) = plan_sync(source, target, trusted);
     let to_copy = source.dirty_blocks.saturating_add(target.dirty_blocks);
     let is_brief = !sync.full && to_copy <= Engine::BRIEF_BLOCKS;
-    if secondary.defers_resync && !is_brief && !counts {
+    if secondary.defers_resync && !is_brief && !is_listed_in_sync {
         // Other resyncs go first. Until then the target stays whole, so it gets no new writes either.
         return (SyncDecision::Idle, Rule::AwaitsTurn);
     }
@@ -285,9 +288,9 @@ fn decide_pair(primary: &Hello, secondary: &Hello, side: Side) -> (SyncDecision,
     )
 }
 
-/// Whether nothing speaks against what was declared of a new target, if anything was: that it holds the same as the
-/// source, or an earlier session has begun with this very replica.
-fn is_as_said(source: &ReplicaClaim, target: &ReplicaClaim) -> bool {
+/// Whether a new target's `--assume-clean` declaration fits the source. It does if there is none, if both were given
+/// the same one, or if an earlier session has made this target the source's base.
+fn matches_assume_clean(source: &ReplicaClaim, target: &ReplicaClaim) -> bool {
     let base = source.bitmap_base;
     target.bitmap_base.is_none() || base == target.bitmap_base || base == Some(target.replica)
 }
@@ -336,6 +339,7 @@ enum Base {
     Unknown,
 }
 
+/// Finds out what the two bitmaps are relative to, and so whether copying only the marked blocks is enough.
 fn bitmap_base(source: &ReplicaClaim, target: &ReplicaClaim) -> Base {
     if target.blank && source.bitmap_base == Some(target.replica) {
         // An earlier session recorded the base at the source, and ended before the target recorded its own.

@@ -45,11 +45,12 @@ pub(crate) struct LinkHealth {
     delivered_at_ping: u64,
     /// The quickest answer of the present session: about what the link takes when nothing queues on it.
     least_rtt: Option<Duration>,
+    /// The running measurement of throughput, while pings are unanswered or late.
     window: Option<Window>,
     failures: Option<Failures>,
 }
 
-/// The rate is measured from a ping on, until one is answered promptly.
+/// A measurement of throughput. It begins with a ping, and ends when a ping is answered promptly.
 #[derive(Clone, Copy, Debug)]
 struct Window {
     since: Instant,
@@ -66,7 +67,7 @@ struct Failures {
     last: Instant,
     /// Zero until the link counts as stalled.
     backoff: Duration,
-    /// The peer's process in the last of these sessions.
+    /// Random id of the peer's process in the last of these sessions.
     incarnation: u128,
     /// How much longer than the timeout a guest had waited when that session ended.
     overdue: Duration,
@@ -137,8 +138,8 @@ impl LinkHealth {
         Some(since.plus(timeout).max(grace.unwrap_or(since)))
     }
 
-    /// Returns whether no ping was answered promptly for `timeout` while less than [`RATE_MIN`] got through. A link that
-    /// is only busy gets another `timeout`.
+    /// Returns whether the link is too slow: no ping was answered promptly for `timeout`, and less than [`RATE_MIN`]
+    /// got through. A link that is only busy is measured for another `timeout`.
     pub(super) fn judge_rate(&mut self, now: Instant, timeout: Duration) -> bool {
         let is_due = self.rate_due_at(timeout).is_some_and(|at| at <= now);
         let Some(window) = self.window.take_if(|_| is_due) else {
@@ -180,7 +181,8 @@ impl LinkHealth {
         left.max(EQUALISE_MIN)
     }
 
-    /// Another process of the peer explains the earlier failures better than the link does.
+    /// Forgets the failures if the peer's process has restarted since: its crash explains them better than the link
+    /// does.
     pub(super) fn note_incarnation(&mut self, incarnation: u128) {
         self.failures.take_if(|it| it.incarnation != incarnation);
     }

@@ -16,6 +16,9 @@
 //! A Primary is *strict* while the peer may be listed as in sync: it then needs the peer's acknowledgements, and a
 //! *lease*, the peer's promise not to take over before a given time. Numbered rules and promises are in
 //! docs/dev/rules.md.
+//!
+//! A session's *rule* is the handshake's reason for its decision. A *stranger* is a peer that the view lists as in
+//! sync, but whose replica cannot be relied on. A bitmap's *base* is the replica that its dirty bits are relative to.
 
 pub(super) mod congestion;
 pub(super) mod connection;
@@ -53,6 +56,7 @@ pub(crate) struct PeerLink {
     link_health: LinkHealth,
     /// Sessions are accepted. `false` is DRBD's StandAlone.
     connect_wanted: bool,
+    /// Why the last session was refused, by either side.
     refused: Option<SessionRefusal>,
     /// A record on which the session depends is being made durable; the peer's messages wait.
     recording: bool,
@@ -178,13 +182,15 @@ impl PeerLink {
         matches!(rule, Some(Rule::PeerBehind | Rule::LeavesFirst))
     }
 
-    /// Whether the resync of this session has not begun, because its target waits for its turn.
+    /// Whether the resync of this session has not begun, because its target lets the resyncs of other resources go
+    /// first.
     pub(crate) fn awaits_turn(&self) -> bool {
         let session = self.session.as_ref();
         session.is_some_and(|it| it.rule == Some(Rule::AwaitsTurn))
     }
 
-    /// Whether the Primary of this session leaves its peer behind.
+    /// Whether the Primary of this session postpones the resync, because the peer could not keep up (DRBD's Ahead and
+    /// Behind).
     pub(crate) fn is_left_behind(&self) -> bool {
         let session = self.session.as_ref();
         session.is_some_and(|it| it.rule == Some(Rule::LeftBehind))
@@ -295,8 +301,8 @@ impl PeerLink {
         decided.or_else(|| Rule::of_refusal(self.refused?))
     }
 
-    /// Whether data have got through in this session. While guests wait for the peer, some progress is not enough:
-    /// they must have been released.
+    /// Whether this session has shown that the link works. While the Primary is `strict`, guests wait for the peer, so
+    /// partial progress is not enough: the peer must be in sync, and its disk must have completed something.
     fn is_proven(&self, strict: bool) -> bool {
         self.session.as_ref().is_some_and(|session| {
             let mirrors = matches!(session.phase, Phase::MirrorTarget | Phase::ForwardTarget);
@@ -382,8 +388,8 @@ impl PeerLink {
         }
     }
 
-    /// The wanted protocol has changed. A round that runs for an earlier change may have begun before writes that
-    /// the new change has to wait for, so it does not count.
+    /// The configured protocol has changed again. A flush that runs for the previous change is disregarded, since it
+    /// may not cover the writes that the new change must wait for.
     fn restart_switch(&mut self) {
         if let Some(session) = &mut self.session
             && matches!(session.switch, Switch::Settling(_))
@@ -490,6 +496,7 @@ impl PeerLink {
         self.change_session(|session| (session.peer_paused, session.peer_waits) = (paused, waits));
     }
 
+    /// Stores the rate limit for this side's resync that the Primary has derived from its guests' latency.
     pub(crate) fn note_advice(&mut self, advice: Advice) {
         self.change_session(|session| session.advice = advice);
     }

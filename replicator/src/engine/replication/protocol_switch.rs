@@ -17,6 +17,10 @@
 //! A *flush round* flushes the local disk and, by a barrier, the peer's. A *view* is the numbered, majority-agreed
 //! record of which node is Primary and which replicas are in sync. The *controller* negotiates views with the other
 //! nodes. A *session* is one replication connection to the peer; it begins with a *hello* from each side.
+//!
+//! In the superblock, `may_be_ahead` says that this Primary may hold acknowledged writes that the peer lacks, and
+//! `may_be_behind` that this Secondary may lack some. `session.agreed` is the weakest protocol that the Secondary has
+//! recorded.
 
 use super::handshake::Rule;
 use super::session::{Phase, Session};
@@ -76,7 +80,8 @@ impl Engine {
         let protocol = session
             .agreed
             .stricter(wanted_protocol(&self.config, session));
-        // The peer's disk completes nothing before the peer's record of its protocol is durable.
+        // Protocol A needs both records to be durable; until then C applies. Any completion from the peer's disk
+        // (`disk_seen` is not zero) proves the peer's record, which precedes all its writes.
         let recorded = session.disk_seen != Instant::ZERO && self.ahead_record.durable;
         match protocol {
             ReplicationProtocol::A if !recorded => ReplicationProtocol::C,
@@ -87,9 +92,9 @@ impl Engine {
     /// The weakest protocol under which writes were acknowledged that the peer may still lack.
     pub(crate) fn protocol_in_force(&self) -> ReplicationProtocol {
         let session = self.peer.session.as_ref();
-        let met = session.filter(|it| !matches!(it.phase, Phase::Greeting | Phase::Idle));
+        let replicating = session.filter(|it| !matches!(it.phase, Phase::Greeting | Phase::Idle));
         let record = self.disk.superblock();
-        match met {
+        match replicating {
             // A Primary without a disk writes to the only disk there is.
             Some(session) if session.rule == Some(Rule::PrimaryDiskless) => ReplicationProtocol::C,
             Some(session) => session.agreed,
@@ -98,18 +103,19 @@ impl Engine {
         }
     }
 
+    /// Runs after the engine's inputs, and starts whichever step of a protocol change is due.
     pub(crate) fn pump_switch(&mut self, out: &mut Outbox) {
         if !self.authority.is_active() {
-            self.tell_configured(out);
+            self.send_configured(out);
         } else if self.may_switch() {
             self.begin_switch(out);
         } else {
-            self.forget_tail(out);
+            self.clear_ahead_record_if_alone(out);
         }
     }
 
     /// Secondary: reports a changed configuration to the Primary.
-    fn tell_configured(&mut self, out: &mut Outbox) {
+    fn send_configured(&mut self, out: &mut Outbox) {
         let (protocol, unmaps) = (self.config.protocol, self.disk_hints());
         let Some(session) = &mut self.peer.session else {
             return;
@@ -139,6 +145,9 @@ impl Engine {
             && self.peer.session.as_ref().is_some_and(idle)
     }
 
+    /// Starts a change if the configured protocol differs from the recorded one. For a weaker protocol the peer is
+    /// asked at once, but for A only after `may_be_ahead` is durable here. For a stricter one a flush round comes
+    /// first.
     fn begin_switch(&mut self, out: &mut Outbox) {
         let Some(session) = &self.peer.session else {
             return;
@@ -146,6 +155,7 @@ impl Engine {
         let (wanted, agreed) = (wanted_protocol(&self.config, session), session.agreed);
         let ahead = self.disk.may_be_ahead();
         if wanted == ReplicationProtocol::A && !ahead {
+            // Sets `may_be_ahead`.
             self.record_ahead(true, out);
         }
         let weaker = wanted.stricter(agreed) != wanted;
@@ -198,13 +208,14 @@ impl Engine {
     }
 
     /// Clears the record that only this disk may have some writes, once the view does without the peer.
-    fn forget_tail(&mut self, out: &mut Outbox) {
+    fn clear_ahead_record_if_alone(&mut self, out: &mut Outbox) {
         let alone = !self.strict();
         if alone && self.config.protocol != ReplicationProtocol::A && self.disk.may_be_ahead() {
             self.record_ahead(false, out);
         }
     }
 
+    /// Writes `ahead` as the superblock's `may_be_ahead`. Protocol A is off until a `true` is durable.
     fn record_ahead(&mut self, ahead: bool, out: &mut Outbox) {
         let change = self.ahead_record.change(false);
         self.disk.record(
@@ -247,7 +258,8 @@ impl Engine {
             self.peer.volatile_scope_id(&self.config),
             self.peer.takes_under_a(),
         );
-        // Writes that an earlier boot lost are still missing after this record.
+        // A stale `boot_id` shows that unflushed writes were lost in an earlier boot. It must stay while they are
+        // missing.
         let whole = self.disk.kept_volatile();
         self.disk.record(
             self.now,

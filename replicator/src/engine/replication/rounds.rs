@@ -36,8 +36,8 @@ pub(crate) struct FlushRounds {
 /// What the newest round does for a FLUSH that arrives now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Coverage {
-    /// Nothing: it was not offered, or a volatile write, the end of the session or a failure of the disk came after its
-    /// start (interleavings F23).
+    /// The FLUSH needs a new round. The newest one was not opened for sharing, or it was followed by a write without
+    /// FUA, the end of the session, or a disk failure.
     None,
     /// It is making every write durable on both replicas.
     Flushing,
@@ -134,7 +134,7 @@ impl FlushRounds {
         next.wanted || next.quiesce || next.suspend || next.add.is_some() || !next.guests.is_empty()
     }
 
-    /// Whether a round on these terms would be of use to anything that waits.
+    /// Whether a round that began now would serve anything that waits. See [`RoundTerms`] for the parameters.
     pub(crate) fn is_due(&self, can_answer: bool, can_close: bool) -> bool {
         let next = &self.next;
         next.wanted
@@ -174,8 +174,8 @@ impl FlushRounds {
         self.next.quiesce = false;
     }
 
-    /// A new order to quiesce begins. The round in progress may run for one that was taken back, and guests may have
-    /// written since it began.
+    /// A new quiesce begins, which the round in progress must not complete: that round may be for a cancelled quiesce,
+    /// and guests may have written since it began.
     pub(crate) fn outdate_quiesce(&mut self) {
         if let Some(round) = &mut self.running {
             crate::rare!("a flush is for an order that was taken back", if round.quiesce);
@@ -234,9 +234,9 @@ impl FlushRounds {
             writes: core::mem::take(&mut self.open_writes),
             // Before this Primary's own replica returns to the view, its disk is flushed, too.
             local: leg(terms.local_usable || (add.is_some() && terms.resyncs_own)),
-            local_started: false,
+            local_flush_started: false,
             peer: leg(terms.replicating),
-            passed: None,
+            overtaken_at: None,
             equal: terms.peer_is_equal,
             // Guests that this round cannot answer wait for one that can, and do not hold it up.
             guests: match terms.can_answer {
@@ -258,9 +258,9 @@ impl FlushRounds {
     /// The epoch for which this disk is to be flushed now: all its writes are over. Returns it once.
     pub(crate) fn begin_local_flush(&mut self) -> Option<WriteEpoch> {
         let is_due =
-            |it: &&mut Round| it.local == Leg::Pending && !it.local_started && it.writes == 0;
+            |it: &&mut Round| it.local == Leg::Pending && !it.local_flush_started && it.writes == 0;
         let round = self.running.as_mut().filter(is_due)?;
-        round.local_started = true;
+        round.local_flush_started = true;
         Some(round.epoch)
     }
 
@@ -283,7 +283,7 @@ impl FlushRounds {
     /// The peer acknowledged a write of `epoch`, which may have been sent after the barrier.
     pub(crate) fn note_barrier_passed(&mut self, now: Instant, epoch: WriteEpoch) {
         if let Some(round) = self.running.as_mut().filter(|it| epoch > it.epoch) {
-            round.passed.get_or_insert(now);
+            round.overtaken_at.get_or_insert(now);
         }
     }
 
@@ -293,7 +293,7 @@ impl FlushRounds {
         let round = self.running.as_ref().filter(|it| it.peer == Leg::Pending)?;
         Some(
             round
-                .passed?
+                .overtaken_at?
                 .plus(Engine::PEER_STALLED_AFTER * Engine::SLOW_DISK_TIMEOUTS),
         )
     }
@@ -320,7 +320,7 @@ impl FlushRounds {
         self.coverage = Coverage::None;
         if let Some(round) = &mut self.running
             && round.local == Leg::Pending
-            && !round.local_started
+            && !round.local_flush_started
         {
             crate::rare!("a disk fails before its round has flushed");
             round.local = Leg::Failed(error);
@@ -328,19 +328,21 @@ impl FlushRounds {
     }
 
     /// The guests' FLUSH requests that can be answered now, and the error that they get if their data did not become
-    /// durable. `strict`: the peer may be listed as in sync, so its flush is needed, too. `mine_counts`: the view lists
+    /// durable. `strict`: the peer may be listed as in sync, so its flush is needed, too. `own_in_sync`: the view lists
     /// this replica as in sync.
     pub(crate) fn take_answers(
         &mut self,
         strict: bool,
-        mine_counts: bool,
+        own_in_sync: bool,
     ) -> Option<(Vec<Key>, Option<DiskError>)> {
         let round = self.running.as_mut()?;
         let local_durable = match round.local {
             Leg::Done => true,
-            Leg::Failed(_) | Leg::Unneeded => !mine_counts,
+            Leg::Failed(_) | Leg::Unneeded => !own_in_sync,
             Leg::Pending | Leg::Lost => false,
         };
+        // Only without a peer does the guest get the error. After a timeout it waits, since the flush may still
+        // complete.
         let failed = match round.local {
             Leg::Failed(error) if !strict && error != DiskError::Timeout => Some(error),
             Leg::Unneeded if !strict => Some(DiskError::Gone),
@@ -373,7 +375,7 @@ impl FlushRounds {
         if let Some(round) = &self.running {
             assert!(round.epoch < self.epoch);
             assert!(
-                !round.local_started || round.writes == 0,
+                !round.local_flush_started || round.writes == 0,
                 "a flush began before the writes that it is for had ended"
             );
         }
@@ -387,10 +389,13 @@ pub(crate) struct RoundTerms {
     pub(crate) can_answer: bool,
     /// It makes everything acknowledged durable on every replica that counts.
     pub(crate) can_close: bool,
+    /// The local disk is attached and in sync.
     pub(crate) local_usable: bool,
     /// This Primary's own disk is being copied to.
     pub(crate) resyncs_own: bool,
+    /// Writes are sent to the peer, so the round includes a barrier.
     pub(crate) replicating: bool,
+    /// The peer holds the same data, apart from writes in flight.
     pub(crate) peer_is_equal: bool,
 }
 
@@ -401,10 +406,10 @@ pub(crate) struct Round {
     /// Writes of the epoch that are not over on both replicas.
     writes: usize,
     pub(crate) local: Leg,
-    local_started: bool,
+    local_flush_started: bool,
     pub(crate) peer: Leg,
     /// When the peer first acknowledged a write that was sent after the barrier.
-    passed: Option<Instant>,
+    overtaken_at: Option<Instant>,
     /// The peer was equal when the barrier was sent: only then does its answer mean that every acknowledged write is
     /// durable there (R15, R16).
     pub(crate) equal: bool,

@@ -97,7 +97,7 @@ struct PeerWork {
     stage: Stage,
     /// For a write: the turn in which it may begin, see [`PeerOrder`].
     turn: u64,
-    /// The Primary sent it to this replica alone.
+    /// The Primary's own disk has failed, so this replica alone gets the write.
     only_here: bool,
     arrived: Instant,
 }
@@ -257,6 +257,7 @@ impl PeerEpochs {
     }
 }
 
+/// One epoch: how many of its writes are `pending` on this disk, and the `barrier` that closed it.
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerEpoch {
     pending: usize,
@@ -264,6 +265,7 @@ struct PeerEpoch {
 }
 
 impl Engine {
+    /// Accepts a replicated write. An invalid range, or more work than the Primary may send, ends the session.
     pub(super) fn on_data(
         &mut self,
         id: WriteId,
@@ -357,6 +359,7 @@ impl Engine {
         leaves || self.peer.hello().is_some_and(|peer| peer.in_sync == only)
     }
 
+    /// The operation has the lock on its blocks. Submits it, unless it is a write whose turn has not begun.
     pub(crate) fn on_peer_locked(&mut self, key: Key, out: &mut Outbox) {
         let has_other_copy = !self.authority.is_only_in_sync();
         let Some(work) = self.secondary.work.get_mut(key) else {
@@ -374,8 +377,10 @@ impl Engine {
             PeerKind::Read => self.submit_io(DiskOp::PeerRead(key), DiskCommand::Read(range), out),
             PeerKind::Write { kind, .. } => {
                 let command = disk_command(range, kind.clone());
-                let suits = has_other_copy && work.suits_durable_write();
-                let what = match suits && self.disk.begin_fua(self.now, key, range) {
+                // A FUA write goes to the device as such only if another replica is in sync, because its failure fails
+                // this replica. Otherwise it is a plain write and then a flush.
+                let may_use_fua = has_other_copy && work.suits_durable_write();
+                let what = match may_use_fua && self.disk.begin_fua(self.now, key, range) {
                     true => DiskOp::PeerDurableWrite(key),
                     false => DiskOp::PeerWrite(key),
                 };
@@ -443,6 +448,7 @@ impl Engine {
         if !current {
             return;
         }
+        // At least one microsecond, since zero means "not measured" to the Primary.
         let took = self.now.since(work.arrived).max(Duration::from_micros(1));
         let write = work.id;
         self.peer.send(Message::WriteAck { write, took }, out);
@@ -479,7 +485,8 @@ impl Engine {
             }
             return;
         }
-        // Writes that have not begun are dropped below.
+        // If guests have an acknowledgement for this write or a queued one, the replica lacks acknowledged data and has
+        // failed. Otherwise a disk that is only full is taken out of use, but not recorded as failed.
         let others = self.secondary.work.iter();
         let promised = others.filter(|(_, other)| is_promised(&other.kind)).count();
         if is_promised(&work.kind) || promised > 0 {
@@ -489,7 +496,7 @@ impl Engine {
         } else {
             self.fail_peers_write(error, out);
         }
-        // End the turn only now: no later write passes the missing one, and none is left waiting.
+        // Drop all queued work before the turn ends, so that no later write is applied without the failed one.
         self.drop_unbegun_peer_work(|_| false, out);
         self.leave_turn(work.turn, out);
     }
@@ -567,13 +574,14 @@ impl Engine {
         let attached = self.disk.is_attached();
         let is_write = |work: &PeerWork| matches!(work.kind, PeerKind::Write { .. });
         let works = self.secondary.work.iter().map(|(_, work)| work);
-        let last = works
+        let last_promised_turn = works
             .filter(|it| is_promised(&it.kind))
             .map(|it| it.turn)
             .max();
-        let kept =
-            |work: &PeerWork| attached && is_write(work) && last.is_some_and(|it| work.turn <= it);
-        self.drop_unbegun_peer_work(kept, out);
+        let is_kept = |work: &PeerWork| {
+            attached && is_write(work) && last_promised_turn.is_some_and(|it| work.turn <= it)
+        };
+        self.drop_unbegun_peer_work(is_kept, out);
         crate::rare!(
             "writes of the peer outlive their session (R14)",
             if !self.secondary.is_empty()
@@ -581,11 +589,11 @@ impl Engine {
         self.secondary.epochs = PeerEpochs::default();
     }
 
-    fn drop_unbegun_peer_work(&mut self, kept: impl Fn(&PeerWork) -> bool, out: &mut Outbox) {
+    fn drop_unbegun_peer_work(&mut self, is_kept: impl Fn(&PeerWork) -> bool, out: &mut Outbox) {
         let dropped = self
             .secondary
             .work
-            .remove_where(|work| work.stage != Stage::Disk && !kept(work));
+            .remove_where(|work| work.stage != Stage::Disk && !is_kept(work));
         for work in dropped {
             crate::rare!("the unacknowledged tail of a session is dropped (R13)");
             if matches!(work.kind, PeerKind::Write { .. }) {

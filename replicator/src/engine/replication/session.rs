@@ -27,7 +27,8 @@ pub(crate) struct Session {
     /// What this side last reported to the peer: its configured protocol, and the volumes that unmapping frees
     /// space on.
     pub(super) reported: (ReplicationProtocol, Places),
-    /// The weakest protocol that the Secondary answers for in this session; see `protocol_switch.rs`.
+    /// The weakest replication protocol that the Secondary has agreed to record in its superblock. No write is sent
+    /// under a weaker one.
     pub(super) agreed: ReplicationProtocol,
     /// Progress of an online change of the replication protocol.
     pub(super) switch: Switch,
@@ -44,7 +45,8 @@ pub(crate) struct Session {
     pub(super) last_received: Instant,
     /// When the peer last did something that this side waited for, or began to owe something.
     pub(crate) last_peer_progress: Instant,
-    /// Everything sent before this time was answered, except writes sent during the last barrier.
+    /// The peer has answered all that was sent before this time, except writes sent while the last barrier was
+    /// outstanding.
     pub(super) debts_since: Instant,
     /// When the peer's disk is last known to have completed something; [`Instant::ZERO`]: not in this session.
     pub(crate) disk_seen: Instant,
@@ -58,11 +60,11 @@ pub(crate) struct Session {
     pub(super) peer_paused: bool,
     /// The peer is the target of the resync, and lets those of other resources go first.
     pub(super) peer_waits: bool,
-    /// The pace that the peer's guests leave for this side's resync.
+    /// The rate limit for this side's resync, which the peer derives from its guests' write latency.
     pub(crate) advice: Advice,
     /// The peer is Primary and runs an online verify.
     pub(super) peer_verifies: bool,
-    /// Messages that arrived while this side's record about the session was being made durable.
+    /// Messages that wait until a superblock write on which the session depends is durable.
     pub(crate) deferred: std::collections::VecDeque<Message>,
 }
 
@@ -138,6 +140,7 @@ impl Session {
     pub(super) fn is_replicating(&self) -> bool {
         match &self.phase {
             Phase::MirrorSource | Phase::ForwardSource => true,
+            // Writes are sent only after the whole bitmap; until then they are marked in it.
             Phase::SyncSource(source) => source.unsent.is_none(),
             _ => false,
         }
@@ -152,6 +155,7 @@ impl Session {
     pub(crate) fn is_replica(&self) -> bool {
         match &self.phase {
             Phase::MirrorTarget | Phase::ForwardTarget => true,
+            // `pulling`: the source's bitmap has arrived.
             Phase::SyncTarget(target) => target.pulling,
             _ => false,
         }

@@ -30,6 +30,7 @@ pub(crate) struct WriteLog {
     ahead_lost: bool,
     /// Writes the peer has not acknowledged in this session.
     owed_acks: usize,
+    /// The ranges of the writes that were sent, and that both disks have not flushed yet.
     unretired: Unretired,
     last_write: Instant,
 }
@@ -84,8 +85,8 @@ impl WriteLog {
         self.ahead_bytes -= bytes;
     }
 
-    /// A guest was answered without a peer that catches up. With a `turn`, later writes must not overtake this one
-    /// there.
+    /// A guest was answered before a resyncing peer has completed the write. With a `turn`, later writes must not
+    /// overtake this one on the peer's disk.
     pub(crate) fn answer_trailing(&mut self, turn: Option<Turn>, bytes: u64) {
         if let Some(turn) = turn {
             self.turns.note_answer(turn);
@@ -132,7 +133,7 @@ impl WriteLog {
         self.last_write
     }
 
-    /// When guests count as having stopped writing.
+    /// When guests count as idle, if no further write comes.
     pub(crate) fn idle_at(&self) -> Instant {
         self.last_write.plus(Engine::IDLE_ROUND_AFTER)
     }
@@ -144,7 +145,7 @@ impl WriteLog {
             || self.trailing_bytes >= Engine::TRAILING_BYTES_MAX
     }
 
-    /// Whether the peer is as many turns behind as guests may be ahead.
+    /// Whether so many turns are outstanding at the peer that new writes should wait.
     pub(crate) fn owes_many_turns(&self) -> bool {
         self.turns.are_many() && self.owes_acks()
     }

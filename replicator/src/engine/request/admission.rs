@@ -20,7 +20,7 @@ use crate::engine::{Action, Engine, GuestError, GuestKind, GuestReply, GuestRequ
 use crate::types::slab::Key;
 use crate::types::{ByteLen, ByteOffset, ByteRange, DiskError, Instant, Payload, RequestId};
 
-/// A request that was admitted and not answered yet.
+/// A request that was admitted and not answered yet. `failed` and `data` collect the results of its parts.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     id: RequestId,
@@ -74,8 +74,11 @@ impl Engine {
             Ok(()) if self.guests.queues.held.is_empty() => self.admit(guest, out),
             Err(Closed::NotPrimary) => out.push(Action::DropClients),
             Ok(()) | Err(Closed::Held(_)) => self.guests.queues.held.push_back(guest),
-            Err(Closed::Busy) if self.guests.passes_writes(&guest.kind) => self.admit(guest, out),
+            Err(Closed::Busy) if self.guests.may_overtake_held_writes(&guest.kind) => {
+                self.admit(guest, out)
+            }
             Err(Closed::Busy) => {
+                // The resync throttle counts the time for which the gate is full (`true`) as guests' latency.
                 self.guests.queues.held.push_back(guest);
                 self.throttle.note_gate(self.now, true);
             }
@@ -98,10 +101,12 @@ impl Engine {
         self.throttle.note_gate(self.now, false);
     }
 
+    /// Starts a request that has passed the gate, unless a suspension, unfinished zeroes or the backlog delay it.
     fn admit(&mut self, guest: GuestRequest, out: &mut Outbox) {
         let Some(guest) = self.guests.hold_if_suspended(guest) else {
             return;
         };
+        // Overlapping writes in the backlog must get their locks first. If they lack room, this request is held again.
         if !self.begin_overlapped(&guest.kind, out) {
             self.guests.queues.held.push_front(guest);
         } else if self.guests.queues.zeroing.must_wait(&guest.kind) {
@@ -148,6 +153,8 @@ impl Engine {
             }
             GuestKind::Trim { offset, len, fua } => {
                 self.counters.discarded_bytes += len.0;
+                // A trim is only a hint. It is skipped if a disk would free no space, and would have to write zeroes
+                // instead.
                 let trimmed = if self.guests.trims(&self.config, offset, len) {
                     len
                 } else {
@@ -281,6 +288,7 @@ impl Engine {
     /// Begins more parts of zeroes, and what waits for zeroes that have begun, as far as there is room.
     fn pump_zeroing(&mut self, out: &mut Outbox) {
         loop {
+            // Zeroes pause for a handover, and while this Primary's own resynced disk is being listed as in sync again.
             let is_held = self.quiesce.holds_guests() || self.authority.adds_own();
             match self
                 .guests
@@ -302,6 +310,7 @@ impl Engine {
 
     pub(crate) fn pump_suspend(&mut self, out: &mut Outbox) {
         let (has_lease, is_idle) = (self.lease_holds(), self.guests.writes_have_ended());
+        // All writes from before `suspend-io` have ended, so a flush round can make them durable.
         if self.guests.suspend.advance(has_lease, is_idle, out) {
             self.rounds.queue_suspend();
             self.pump_round(out);
@@ -312,6 +321,7 @@ impl Engine {
     /// for held requests.
     pub(crate) fn pump_requests(&mut self, out: &mut Outbox) {
         for _ in 0..2 {
+            // Writes whose connection to the peer ended before it answered.
             for key in core::mem::take(&mut self.guests.queues.lost_legs) {
                 self.settle_write(key, out);
             }
@@ -335,7 +345,7 @@ impl Engine {
 impl GuestIo {
     /// Whether this is a read that may pass the writes held at the gate. Under protocols A and B these may wait for
     /// the peer's disk, which no read needs.
-    fn passes_writes(&self, kind: &GuestKind) -> bool {
+    fn may_overtake_held_writes(&self, kind: &GuestKind) -> bool {
         matches!(kind, GuestKind::Read { .. })
             && self.reads.len() < Engine::READS_MAX
             && !self.queues.zeroing.is_full()
@@ -344,6 +354,7 @@ impl GuestIo {
             && !suspend::reads_what_is_written(kind, &self.queues.held)
     }
 
+    /// Registers an admitted request that is answered once `parts` parts have ended. The caller may add parts later.
     pub(super) fn begin_request(
         &mut self,
         now: Instant,
@@ -376,7 +387,8 @@ impl GuestIo {
         self.requests.get(request)?.failed
     }
 
-    /// Since when the oldest write under way has been waiting: since it was admitted, or zeroes last got on.
+    /// Since when the oldest write under way has been waiting: since its admission or, for zeroes, since its latest
+    /// part began.
     pub(crate) fn oldest_write(&self) -> Option<Instant> {
         let requests = self.requests.iter().map(|(_, it)| it);
         let writes = requests.filter(|it| it.asks == Asks::Write);

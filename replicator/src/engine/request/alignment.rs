@@ -1,7 +1,8 @@
-//! The guest's edge: turns requests of any byte alignment into whole blocks.
+//! Turns guests' requests of any byte alignment into whole blocks of 4 KiB, on which the rest of the replication engine
+//! works.
 //!
-//! A guest request becomes *parts*. A part that covers a block only partly reads its first and last block under its
-//! own lock and merges them (read-modify-write). All that follows in the engine works on whole blocks.
+//! A request becomes *parts*, which are locked and replicated on their own. An *edge* is a first or last block that a
+//! part covers only partly. It is read under the part's lock, and merged with the new bytes (read-modify-write).
 
 use core::ops::Range;
 
@@ -10,7 +11,7 @@ use crate::types::{
     BLOCK_LEN, BlockCount, BlockIndex, BlockRange, ByteLen, ByteOffset, ByteRange, Payload,
 };
 
-/// Largest data part: one frame's payload.
+/// Largest data part: the payload of one replication message.
 pub(crate) const PART_LEN_MAX: u64 = 1 << 20;
 /// Largest part of zeroes: one activity-log extent. ext4 takes some milliseconds for each piece of a file that it
 /// unmaps, and blocks the file meanwhile: if every other block is a piece, a part takes 2 s, and one of 64 MiB would
@@ -32,7 +33,8 @@ pub(crate) enum Content {
     Whole(Payload),
     /// Bytes to write from byte `skip` of the range on; the rest of the first and last block stays.
     Partial { skip: usize, bytes: Payload },
-    /// One block with its present content: read under the part's own lock, and written again.
+    /// Repairs one block: it is read under the part's own lock, from the peer if necessary, and written again to both
+    /// replicas.
     Reread(RepairReason),
     /// Zeroes over whole blocks.
     Zeroes { may_unmap: bool },
@@ -58,8 +60,8 @@ impl Part {
     }
 }
 
-/// Makes a write of whole blocks one part, if it need not be cut, as nearly every write. Returns the payload
-/// otherwise.
+/// The fast path for nearly every write: returns it as one part if it is block-aligned and needs no cut. Otherwise
+/// gives the payload back.
 pub(super) fn as_one_part(offset: ByteOffset, payload: Payload) -> Result<Part, Payload> {
     let len = payload.len() as u64;
     let is_whole = len > 0 && offset.0.is_multiple_of(BLOCK_LEN) && len.is_multiple_of(BLOCK_LEN);
@@ -78,7 +80,7 @@ pub(super) fn as_one_part(offset: ByteOffset, payload: Payload) -> Result<Part, 
 /// Cuts a write into parts of at most [`PART_LEN_MAX`] bytes, at multiples of it.
 pub(super) fn write_parts(offset: ByteOffset, payload: Payload) -> impl Iterator<Item = Part> {
     let end = offset.0 + payload.len() as u64;
-    cuts(offset.0, end, PART_LEN_MAX).map(move |asked| {
+    split_at_multiples(offset.0, end, PART_LEN_MAX).map(move |asked| {
         let at = asked.offset().0 - offset.0;
         let bytes = payload.slice(to_usize(at), to_usize(at + asked.len().0));
         let range = asked.blocks_outward();
@@ -166,7 +168,7 @@ pub(super) fn trim_parts(offset: ByteOffset, len: ByteLen) -> ZeroParts {
 }
 
 /// The bytes from `start` to `end`, cut at multiples of `len_max`.
-fn cuts(start: u64, end: u64, len_max: u64) -> impl Iterator<Item = ByteRange> {
+fn split_at_multiples(start: u64, end: u64, len_max: u64) -> impl Iterator<Item = ByteRange> {
     let mut at = start;
     core::iter::from_fn(move || {
         let from = at;

@@ -28,7 +28,7 @@ pub(crate) struct Backlog {
     /// The last part went to the oldest write.
     was_oldest: bool,
     /// By how many bytes the small writes that have passed exceed the parts that have begun.
-    owed: u64,
+    bypassed_bytes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ struct QueuedWrite {
     payload: Payload,
     fua: bool,
     since: Instant,
-    /// Length of the write, and of the run that it continued here when it arrived.
+    /// Length of this write, plus the run of the queued write that ended at its offset when it arrived.
     run: u64,
 }
 
@@ -104,28 +104,31 @@ impl Backlog {
 
     /// A small write of so many bytes has passed the backlog.
     pub(super) fn note_passed(&mut self, bytes: u64) {
-        self.owed = if self.is_empty() {
+        self.bypassed_bytes = if self.is_empty() {
             0
         } else {
-            self.owed + bytes
+            self.bypassed_bytes + bytes
         };
     }
 
-    /// Whether small writes are a whole part ahead. A flood of them would otherwise leave a stream only its window's
-    /// share of the link.
+    /// Whether small writes have bypassed the queue by a whole part, so that a part may begin even though the window is
+    /// full. A flood of small writes would otherwise starve a stream.
     pub(super) fn is_owed(&self, part_len: u64) -> bool {
-        self.owed >= part_len
+        self.bypassed_bytes >= part_len
     }
 
     /// The part whose turn it is. `part_len` is a power of two, and at most [`PART_LEN_MAX`].
     pub(super) fn cut_next(&mut self, part_len: u64) -> Option<Cut> {
         let runs = self.writes.iter().map(|it| it.run).zip(0..);
         let shortest = runs.filter(|(run, _)| *run <= SHORT_RUN_MAX).min();
+        // Every other part goes to the oldest write, at index 0.
         let at = shortest.filter(|_| self.was_oldest).map_or(0, |(_, at)| at);
         crate::rare!("a short run of large writes passes a stream", if at > 0);
         self.was_oldest = at == 0;
         let cut = self.cut(at, part_len)?;
-        self.owed = self.owed.saturating_sub(cut.part.content.payload_len());
+        self.bypassed_bytes = self
+            .bypassed_bytes
+            .saturating_sub(cut.part.content.payload_len());
         Some(cut)
     }
 
@@ -135,8 +138,8 @@ impl Backlog {
         self.cut(at, PART_LEN_MAX)
     }
 
-    /// Cuts the write at place `at` at the next multiple of `part_len`, so that parts fill the chunks and stripes of
-    /// what lies below.
+    /// Takes the next part from the write at index `at`. It ends at a multiple of `part_len`, so that parts line up
+    /// with thin-pool chunks and RAID stripes.
     fn cut(&mut self, at: usize, part_len: u64) -> Option<Cut> {
         let held = self.writes.get_mut(at)?;
         let left = held.payload.len();

@@ -22,6 +22,9 @@
 //! *Leave* is the view change that drops the Primary's own replica, so that it serves from the peer's disk. A *mark* is
 //! a dirty bit in the bitmap. A *session* is one replication connection to the peer; it begins with a *hello* from each
 //! side. Numbered rules and promises are in docs/dev/rules.md.
+//!
+//! The peer is *equal* if it holds the same data, apart from writes in flight. `buggify!` marks a legal but unusual
+//! choice, which only the simulator takes; the comment "Allowed" says why it is legal.
 
 use super::admission::Asks;
 use super::alignment::Content;
@@ -50,6 +53,8 @@ pub(super) enum Durability {
 }
 
 impl Engine {
+    /// Starts a guest's FLUSH. It goes to this disk alone under `flush-sync = false`, or if the peer is only being
+    /// resynced. Otherwise it shares the newest round if that covers all writes, or waits for the next one.
     pub(super) fn begin_flush(&mut self, id: RequestId, out: &mut Outbox) {
         self.counters.flushes += 1;
         self.guests.flush_predictor.note_flush();
@@ -64,7 +69,8 @@ impl Engine {
             Coverage::Durable if may_share => {
                 crate::rare!("a flush finds everything durable");
                 self.end_part(request, Ok(None), out);
-                // As a round would: a lost session then repeats none of these writes.
+                // Retire the writes as a round would, so that a lost session does not resync them. `true`: the peer has
+                // them, too.
                 if self.rounds.all_are_durable() && self.write_log.unretired_len() > 0 {
                     let epoch = self.rounds.close_epoch();
                     self.retire(epoch, true, out);
@@ -81,7 +87,8 @@ impl Engine {
         }
     }
 
-    /// Decides for the write that is about to be submitted.
+    /// Decides whether the write `key`, which is about to be submitted, gets FUA or a round right behind it. On
+    /// write-through disks it always gets FUA; otherwise only if a FLUSH is predicted to follow.
     pub(super) fn plan_durability(&mut self, key: Key) -> Durability {
         let Some(write) = self.guests.writes.get(key) else {
             return Durability::AsRequested;
@@ -114,7 +121,7 @@ impl Engine {
         }
     }
 
-    /// Starts a round if a stream has written as much as the disks flush in a moment.
+    /// Starts a round once a stream has written its stride, so that a guest's next FLUSH finds little to write back.
     pub(super) fn flush_stream(&mut self, out: &mut Outbox) {
         let is_due = self.unflushed_blocks() >= self.guests.flush_stride.blocks(self.now);
         if is_due && !self.rounds.is_running() && self.is_mirrored() {
@@ -151,13 +158,13 @@ impl Engine {
         if let Err(error) = result {
             self.fail_local_disk(error, out);
         }
-        let counts = self.flushes_here_only() || self.needs_no_peer();
-        if result.is_ok() && counts && self.may_reply() {
+        let is_enough = self.flushes_here_only() || self.needs_no_peer();
+        if result.is_ok() && is_enough && self.may_reply() {
             self.end_part(request, Ok(None), out);
         } else if self.guests.requests.get(request).is_some() {
             crate::rare!(
                 "a flush of this disk alone is no longer enough (R19)",
-                if result.is_ok() && !counts
+                if result.is_ok() && !is_enough
             );
             self.rounds.queue_guest(request);
             self.pump_round(out);
@@ -170,6 +177,7 @@ impl Engine {
         self.pump_round(out);
     }
 
+    /// Starts a round if none runs, and something waits that a round could serve now.
     pub(crate) fn pump_round(&mut self, out: &mut Outbox) {
         let waits = self.rounds.is_awaited() && !self.rounds.is_running();
         if waits
@@ -251,7 +259,8 @@ impl Engine {
     pub(crate) fn on_barrier_ack(&mut self, epoch: WriteEpoch, out: &mut Outbox) {
         if let Some(round) = self.rounds.end_barrier(epoch) {
             if round.equal {
-                // Not at the end of the round: the disk that is given up may be one that hangs in its flush.
+                // An operator's detach of the local disk waits for the peer's flush. It must not wait for the whole
+                // round, since the local disk may be hanging.
                 self.leave.note_peer_flushed(epoch);
             }
             self.peer.note_disk_answer(self.now);
@@ -282,6 +291,8 @@ impl Engine {
                 self.rounds.queue_guest(guest);
             }
         }
+        // Tell everything else that waited for this round: an Add, a resync, a handover, a protocol change,
+        // `suspend-io`.
         if let Some(view) = round.add {
             self.on_add_round(view, round.peer == Leg::Done && local_ok, out);
         }
@@ -294,9 +305,9 @@ impl Engine {
             self.on_switch_round(number, durable, out);
         }
         if round.suspend {
-            let there = round.peer == Leg::Done && round.equal;
+            let is_durable_on_peer = round.peer == Leg::Done && round.equal;
             self.guests
-                .on_suspend_round(retired && (there || !self.strict()), out);
+                .on_suspend_round(retired && (is_durable_on_peer || !self.strict()), out);
         }
     }
 
@@ -347,6 +358,7 @@ impl Engine {
     /// Starts a round when one is due although no guest flushes, so that memory and the activity log do not fill up.
     pub(super) fn round_when_due(&mut self, out: &mut Outbox) {
         let idle = self.now >= self.idle_round_at();
+        // A round is due if many writes are unretired, guests have gone idle, or the activity log has no free slot.
         let due = self.write_log.unretired_is_long()
             || (self.closes_when_idle() && idle)
             || self.rounds.take_starved();
@@ -381,7 +393,7 @@ impl Engine {
         self.pump_activity_log(out);
         if self.local_usable() && self.authority.is_serving() && self.guests.queues.cold.is_empty()
         {
-            // An elastic log also has to shrink while no write needs a new extent.
+            // No write waits for the activity log (the queue `cold` is empty), so this only lets idle extents leave it.
             self.disk.log_extents(self.now, core::iter::empty(), out);
         }
     }

@@ -55,9 +55,13 @@ pub(crate) struct GuestIo {
     reads: Slab<Read>,
     /// Reads that were sent to the peer.
     remote_reads: Slab<RemoteRead>,
+    /// Which disks of both nodes free space on a trim.
     unmapping: Unmapping,
+    /// Times the loss of quorum, after which guests may get errors.
     no_quorum: NoQuorum,
+    /// Guesses which writes a FLUSH will follow, so that the flush can start early.
     flush_predictor: FlushPredictor,
+    /// How much a sequential stream may write before it is flushed.
     flush_stride: FlushStride,
     pacing: Pacing,
 }
@@ -79,7 +83,7 @@ impl GuestIo {
             && self.queues.backlog.is_empty()
     }
 
-    /// Whether nothing is under way. The rest of long zeroes waits, like the requests at the gate.
+    /// Whether no I/O is in flight. Requests for zeroes that are paused between two parts do not count.
     pub(crate) fn is_quiet(&self) -> bool {
         self.requests.len() == self.queues.zeroing.unfinished_len()
             && self.writes.is_empty()
@@ -103,8 +107,8 @@ impl GuestIo {
             || self.reads.len() >= Engine::READS_MAX
     }
 
-    /// Since when the oldest write has been waiting, if writes wait for the activity log, or zeroes for room.
-    /// `is_quiescing`: zeroes wait by order.
+    /// Since when the oldest write has been waiting, if writes wait for the activity log (the queue `cold`), or zeroes
+    /// wait for room. `is_quiescing`: zeroes are paused for a handover, which does not count.
     pub(crate) fn blocked_since(&self, is_quiescing: bool) -> Option<Instant> {
         let zeroes = !self.queues.zeroing.is_empty() && !is_quiescing && !self.is_suspended();
         let waits = zeroes || !self.queues.cold.is_empty();

@@ -28,7 +28,7 @@ struct Entry<Owner> {
     range: BlockRange,
     access: Access,
     /// Number of earlier entries that conflict with this one. 0: it holds its blocks.
-    ahead: usize,
+    blockers: usize,
     owner: Owner,
 }
 
@@ -73,7 +73,7 @@ impl UsedBlocks {
     }
 
     /// `false`: no entry uses a block of the range. `true`: one may.
-    fn may_meet(&self, range: BlockRange) -> bool {
+    fn may_overlap(&self, range: BlockRange) -> bool {
         let is_known = self.long == 0 && !Self::is_long(range);
         !is_known || Self::groups(range).any(|group| self.counts[group] > 0)
     }
@@ -132,20 +132,20 @@ impl<Owner: Copy> Overlap<Owner> {
         let ticket = Ticket(self.next);
         self.next += 1;
         let in_the_way = |earlier: &&Entry<Owner>| earlier.conflicts(range, access);
-        let ahead = match self.used.may_meet(range) {
+        let blockers = match self.used.may_overlap(range) {
             true => self.entries.iter().filter(in_the_way).count(),
             false => 0,
         };
         self.used.add(range);
-        self.waiting += usize::from(ahead > 0);
+        self.waiting += usize::from(blockers > 0);
         self.entries.push_back(Entry {
             ticket,
             range,
             access,
-            ahead,
+            blockers,
             owner,
         });
-        (ticket, ahead == 0)
+        (ticket, blockers == 0)
     }
 
     /// Removes an entry, holding or waiting. Owners of entries that now hold their blocks are appended to
@@ -161,16 +161,16 @@ impl<Owner: Copy> Overlap<Owner> {
             return;
         };
         self.used.remove(gone.range);
-        crate::rare!("a lock is given up before it is held", if gone.ahead > 0);
-        self.waiting -= usize::from(gone.ahead > 0);
+        crate::rare!("a lock is given up before it is held", if gone.blockers > 0);
+        self.waiting -= usize::from(gone.blockers > 0);
         if self.waiting == 0 {
             return;
         }
         for entry in self.entries.range_mut(at..) {
             // An entry that already holds its blocks did not wait for the removed one.
-            if entry.ahead > 0 && entry.conflicts(gone.range, gone.access) {
-                entry.ahead -= 1;
-                if entry.ahead == 0 {
+            if entry.blockers > 0 && entry.conflicts(gone.range, gone.access) {
+                entry.blockers -= 1;
+                if entry.blockers == 0 {
                     self.waiting -= 1;
                     granted.push_back(entry.owner);
                 }
@@ -179,7 +179,10 @@ impl<Owner: Copy> Overlap<Owner> {
     }
 }
 
-/// What holds a range of blocks, or waits for it.
+/// The operation that holds a range of blocks or waits for it, by its key in its own table: a guest's `Write` or
+/// `Read`; an operation for the Primary (`Peer`); a resync's read (`Source`) or write (`Target`); a copy to the
+/// Primary's own disk (`OwnCopy`); or a read for an online verify on the Primary (`Verify`) or the Secondary
+/// (`Digests`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockOwner {
     Write(Key),
@@ -214,7 +217,8 @@ impl RangeLocks {
         self.overlap.acquire(range, access, owner)
     }
 
-    /// Returns whether the caller must start what [`Self::next_granted`] returns; otherwise one of its callers does.
+    /// Releases a lock. If this returns `true`, the caller must start every owner that [`Self::next_granted`] returns.
+    /// `false`: a caller further up the stack is doing that already, which avoids deep recursion.
     pub(crate) fn release(&mut self, ticket: Ticket) -> bool {
         self.overlap.release(ticket, &mut self.granted);
         let is_nested = core::mem::replace(&mut self.granting, true);
@@ -224,7 +228,8 @@ impl RangeLocks {
 
     /// The next owner that has got its blocks. `None` ends what [`Self::release`] began.
     pub(crate) fn next_granted(&mut self) -> Option<LockOwner> {
-        // Allowed: all of them hold their blocks at the same time, so none has to be before another.
+        // Only the simulator takes this branch. Any order is legal, since all these owners hold their blocks at the
+        // same time.
         if self.granted.len() > 1 && crate::buggify!("operations begin in another order") {
             return self.granted.pop_back();
         }
@@ -242,7 +247,7 @@ impl RangeLocks {
         let entries = &self.overlap.entries;
         assert!(entries.len() <= owners, "a lock has outlived its owner");
         assert!(
-            entries.front().is_none_or(|first| first.ahead == 0),
+            entries.front().is_none_or(|first| first.blockers == 0),
             "the oldest entry waits"
         );
     }
@@ -338,7 +343,7 @@ mod tests {
                     let mut granted = VecDeque::new();
                     overlap.release(ticket, &mut granted);
                     for entry in &mut alive {
-                        entry.3 |= overlap.entries.iter().any(|e| e.ticket == entry.0 && e.ahead == 0);
+                        entry.3 |= overlap.entries.iter().any(|e| e.ticket == entry.0 && e.blockers == 0);
                     }
                 }
                 for (index, (_, range, access, held)) in alive.iter().enumerate() {

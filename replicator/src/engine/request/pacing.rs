@@ -45,7 +45,8 @@ pub(super) struct Pacing {
 impl Engine {
     /// The window that applies now; `None`: large writes begin at once.
     fn window_width(&self) -> Option<Width> {
-        // A stream that got around the window whenever the peer lags would keep it lagging.
+        // A gate that is closed only by the peer's lag counts as open. A stream that bypassed the window whenever the
+        // peer lags would keep it lagging.
         let is_open = match self.may_admit() {
             Err(Closed::Busy) => !self.guests.is_full(),
             gate => gate.is_ok(),
@@ -58,7 +59,8 @@ impl Engine {
         // Protocols A and B are chosen so that writes do not wait for the link, or for the peer's disk.
         match (self.protocol_now(), has_commits) {
             (ReplicationProtocol::A | ReplicationProtocol::B, false) => None,
-            // Local flushes gain nothing, and the other policies promise not to slow a guest to the link's speed.
+            // With `flush-sync = false` a commit does not cross the link, so a window gains nothing. And only the
+            // congestion policy `Block` allows slowing a guest to the link's speed.
             (ReplicationProtocol::A, true)
                 if !terms.flush_sync || terms.beyond != CongestionPolicy::Block =>
             {
@@ -116,6 +118,7 @@ impl Engine {
         while !self.guests.queues.backlog.is_empty() {
             let Some(width) = self.window_width() else {
                 crate::rare!("the gate closes on large writes that wait", if self.may_admit().is_err());
+                // No window applies any more, so the whole backlog begins.
                 self.guests.release_backlog(&(0..u64::MAX));
                 return self.pump_waiting_parts(out);
             };
@@ -135,9 +138,10 @@ impl Engine {
         }
     }
 
-    /// The peer has completed the write `key`, which was `sent` then, and says that its disk `took` so long.
+    /// Tells the window how long the write `key` spent on the link: its round trip since `sent`, less the time that the
+    /// peer's disk `took`, and less the round trip of an idle link.
     pub(super) fn note_transit(&mut self, key: Key, sent: Instant, took: Duration) {
-        // With a peer that does not say, the link counts as idle, and the window opens.
+        // Zero means that the peer reports no disk time. The link then counts as idle, so the window grows.
         let transit = match took.is_zero() {
             true => Duration::ZERO,
             false => self.now.since(sent).saturating_sub(took),
@@ -171,6 +175,7 @@ impl GuestIo {
         let (window, backlog) = (&mut self.pacing.window, &mut self.queues.backlog);
         window.slide(|write| self.writes.get(write).is_none());
         let part_len = window.part_len(width);
+        // A full window still lets one part through once small writes have bypassed it by that much.
         if window.is_full(width) && !backlog.is_owed(part_len) {
             return None;
         }
@@ -190,7 +195,8 @@ impl GuestIo {
         self.queues.waiting_parts.len() > before
     }
 
-    /// The last part takes the place of the rest in its request's count.
+    /// Counts a part that leaves the backlog in its request. The last part is not counted, since the request has had
+    /// one placeholder part for its rest.
     fn count_cut(&mut self, cut: &Cut) {
         if !cut.is_last
             && let Some(request) = self.requests.get_mut(cut.request)

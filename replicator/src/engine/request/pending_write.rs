@@ -24,6 +24,7 @@ use crate::types::{
 /// One part of a guest write in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
+    /// The guest's request. The key is invalid for a repair, and once the guest has been answered.
     pub(super) request: Key,
     pub(super) range: BlockRange,
     pub(super) content: Content,
@@ -32,6 +33,7 @@ pub(crate) struct Write {
     pub(super) repair: Option<RepairReason>,
     /// This disk could not read an edge block of the write.
     pub(super) unreadable: bool,
+    /// Its lock on `range`.
     pub(super) ticket: Ticket,
     /// The edge blocks of a partial write that have been read.
     pub(super) edge: [Option<Payload>; 2],
@@ -107,7 +109,7 @@ pub(crate) enum AnsweredEarly {
     Ahead {
         since: Instant,
     },
-    /// The guest was answered, and nothing was promised on the peer's behalf.
+    /// The guest was answered without the peer, which is being resynced and is not needed for an answer.
     Trailing,
 }
 
@@ -126,7 +128,7 @@ pub(crate) enum Leg {
     Lost,
 }
 
-/// The sums that other parts keep of the writes under way, counted anew.
+/// Totals that are recounted from the writes in progress, to check the running counters in other parts of the engine.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WriteTotals {
     /// Writes that the peer has not answered.
@@ -201,7 +203,7 @@ impl GuestIo {
             .min()
     }
 
-    /// Adds the writes that have begun, by whom they are held for.
+    /// Adds the payloads of the writes in progress to `memory`, by whether their guests have been answered.
     pub(super) fn count_writes(&self, memory: &mut Memory) {
         for (_, write) in self.writes.iter() {
             let edges = write.edge.iter().flatten().map(|it| it.len() as u64);
@@ -239,10 +241,10 @@ impl GuestIo {
             if let Some(submitted) = self.submitted_mut(key)
                 && submitted.peer == Leg::Pending
             {
-                let gone = submitted.is_only_sent();
+                let is_only_here = submitted.is_only_sent();
                 submitted.peer = Leg::Lost;
-                ahead_lost |= gone;
-                crate::rare!("guests know of writes that the peer never got", if gone);
+                ahead_lost |= is_only_here;
+                crate::rare!("guests know of writes that the peer never got", if is_only_here);
                 self.queues.lost_legs.push(key);
             }
         }

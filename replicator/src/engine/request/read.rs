@@ -26,6 +26,7 @@ use crate::types::{
 #[derive(Clone, Debug)]
 pub(crate) struct Read {
     request: Key,
+    /// The bytes that the guest wants; `range` is the whole blocks that contain them.
     asked: ByteRange,
     pub(super) range: BlockRange,
     ticket: Ticket,
@@ -33,7 +34,8 @@ pub(crate) struct Read {
     started: bool,
 }
 
-/// A read that waits until the peer can answer it.
+/// A read that waits until the peer can answer it. `for_op` says who gets the data, and `error` is the local disk's
+/// error, which is returned if the peer cannot help.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ParkedRead {
     for_op: DiskOp,
@@ -138,7 +140,7 @@ impl Engine {
         self.strict() && self.peer.is_equal()
     }
 
-    /// Whether this Primary has no disk that counts.
+    /// Whether this node is Primary, and its own disk has failed or is not in sync.
     fn waits_for_a_disk(&self) -> bool {
         self.authority.is_active() && !self.local_usable()
     }
@@ -169,6 +171,7 @@ impl Engine {
         }
     }
 
+    /// Handles the peer's answer to one piece of a read, and completes the read with the last piece or the first error.
     pub(crate) fn on_read_reply(
         &mut self,
         id: WriteId,
@@ -176,6 +179,7 @@ impl Engine {
         data: Result<Payload, DiskError>,
         out: &mut Outbox,
     ) {
+        // The read was not for a guest, but only probed whether the peer's disk works.
         if self.takes_sign_of_life(id, data.is_ok()) {
             return;
         }
@@ -216,6 +220,7 @@ impl Engine {
             let Some(remote) = self.guests.remote_reads.remove(key) else {
                 return;
             };
+            // The peer had the data. If the local error was a bad sector, queue these blocks to be rewritten.
             if matches!(remote.for_op, DiskOp::Read(_)) {
                 self.repair
                     .note_unreadable(self.local_usable(), remote.range, remote.error);
@@ -305,8 +310,8 @@ impl Engine {
         let Some(read) = self.guests.reads.get_mut(key) else {
             return;
         };
-        let wanted = self.guests.requests.get(read.request).is_some();
-        if wanted && !may_show_data {
+        let is_awaited = self.guests.requests.get(read.request).is_some();
+        if is_awaited && !may_show_data {
             crate::rare!("a read may not be told yet (R15)");
             // Drops the data and releases the lock: the resync may be waiting for it.
             read.started = false;
@@ -319,7 +324,7 @@ impl Engine {
             return;
         };
         self.release_lock(read.ticket, out);
-        if wanted {
+        if is_awaited {
             let data = result.map(|data| Some(alignment::cut(read.asked, read.range, &data)));
             self.end_part(read.request, data, out);
         }

@@ -31,7 +31,9 @@ pub(crate) struct Suspend {
     /// requests a guest may have under way, as for `Queues::held`.
     held: VecDeque<GuestRequest>,
     /// `resume-io` has ended the suspension, and this node has had no lease since: another one may have served.
-    unproven: bool,
+    resume_awaits_lease: bool,
+    /// Number of completed suspensions. A snapshot tool reads it to confirm that its suspension lasted until
+    /// `resume-io`.
     resumes: u64,
 }
 
@@ -53,8 +55,8 @@ impl Suspend {
 
     /// Counts a resume once there is a lease. Returns whether the round is due now, because no write is under way.
     pub(super) fn advance(&mut self, has_lease: bool, is_idle: bool, out: &mut Outbox) -> bool {
-        if self.unproven && has_lease {
-            self.unproven = false;
+        if self.resume_awaits_lease && has_lease {
+            self.resume_awaits_lease = false;
             self.resumes += 1;
             out.push(Action::Event(Event::Changed));
         }
@@ -89,7 +91,7 @@ impl GuestIo {
         if self.suspend.stage.take().is_none() {
             return;
         }
-        self.suspend.unproven = true;
+        self.suspend.resume_awaits_lease = true;
         rounds.forget_suspend();
         // These requests came before the ones that wait at the gate now.
         let mut held = core::mem::take(&mut self.suspend.held);
@@ -107,9 +109,10 @@ impl GuestIo {
         rounds.forget_suspend();
     }
 
-    /// Lets reads go on that only waited for `forgotten`, which was held at place `at`. A process that dies may have
-    /// thousands of requests here, so no other reads are compared with all writes.
-    fn admit_overtaken(&mut self, mut at: usize, forgotten: &GuestRequest) {
+    /// Releases the reads that waited only for the write `forgotten`, which was at index `at` of the held requests. A
+    /// client that dies may leave thousands of requests, so only reads that overlap that write are checked against the
+    /// others.
+    fn release_reads_behind(&mut self, mut at: usize, forgotten: &GuestRequest) {
         while let Some(guest) = self.suspend.held.get(at) {
             let waited = reads_what_is_written(&guest.kind, [forgotten]);
             if waited && !reads_what_is_written(&guest.kind, self.suspend.held.iter().take(at)) {
@@ -125,6 +128,7 @@ impl GuestIo {
     pub(crate) fn forget_guest(&mut self, gone: RequestId, out: &mut Outbox) {
         let held = &mut self.suspend.held;
         let Some(at) = held.iter().position(|it| it.request == gone) else {
+            // It may be in the queue of paused zeroes instead.
             return self.forget_paused(gone, out);
         };
         let Some(forgotten) = held.remove(at) else {
@@ -136,7 +140,7 @@ impl GuestIo {
             request: gone,
             result,
         });
-        self.admit_overtaken(at, &forgotten);
+        self.release_reads_behind(at, &forgotten);
     }
 
     pub(crate) fn suspension(&self) -> Option<Suspension> {

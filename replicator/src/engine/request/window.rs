@@ -19,7 +19,7 @@ use crate::types::slab::Key;
 
 /// Shortest part into which a write is cut: half a millisecond at 1 Gbit/s, and the usual chunk of a thin pool.
 pub(super) const PART_LEN_MIN: u64 = 64 << 10;
-/// Parts in a window: one is on the link, one on the disks, and one is being prepared.
+/// Least number of parts in a window: one is on the link, one on the disks, and one is being prepared.
 const PARTS: u64 = 3;
 /// Largest window: all the memory that guests may use.
 const BYTES_MAX: u64 = 256 << 20;
@@ -27,14 +27,14 @@ const BYTES_MAX: u64 = 256 << 20;
 const PERIOD: Duration = Duration::from_millis(50);
 /// A window grows at most by this factor in a period.
 const GROWTH_MAX: u32 = 4;
-/// A window shrinks by one in so many bytes in a period.
+/// A window shrinks by 1/8 in a period.
 const SHRINK_PARTS: u64 = 8;
 /// A debt that a busy link makes up for within this time does not make a window grow: any host pauses now and then.
 const TOLERANCE: Duration = Duration::from_millis(500);
 /// A busy link makes up for any debt within this time. It keeps the window open between the stalls of a disk.
 const MEMORY: Duration = Duration::from_secs(3);
-/// For each so many bytes a second, the window holds one millisecond of the stream. On a fast link the processors are the
-/// limit, and need long parts.
+/// For each 100 MB/s of throughput, the window holds at least one millisecond of the stream. On a fast link the CPU is
+/// the limit, and long parts cost less of it.
 const RATE_PER_MILLI: u64 = 100_000_000;
 
 /// What a window is sized for. Each width learns its own size.
@@ -52,7 +52,7 @@ struct WidthParams {
     /// Bounds for the time of the stream that the window holds even if the link never idles.
     time_min: Duration,
     time_max: Duration,
-    /// The link may idle for one in so many parts of the time.
+    /// The link may be idle for 1/`idle_parts` of the time.
     idle_parts: u32,
 }
 
@@ -180,9 +180,11 @@ struct Usage {
 /// The size of the window for one [`Width`].
 #[derive(Clone, Copy, Debug, Default)]
 struct Size {
+    /// The size in bytes, before it is clamped to its limits.
     learned: u64,
     /// For how much longer the link has idled than it may. The window shrinks only once that is made up for.
     debt: Duration,
+    /// What the link has done since the last adaptation.
     period: Usage,
 }
 
@@ -200,11 +202,14 @@ impl Size {
         }
     }
 
+    /// Adapts the size. If the link keeps idling, the window grows by the factor that would have kept it busy. Without
+    /// debt it shrinks. It never falls below a few milliseconds of the measured throughput.
     fn end_period(&mut self, terms: &WidthParams) {
         let Usage { bytes, busy, idle } = core::mem::take(&mut self.period);
         let (before, time) = (self.bytes(terms), busy + idle);
         let allowed = time / terms.idle_parts;
-        // A single stall is over by now, however long it was.
+        // Grow only if the link has idled in earlier periods and in this one. A single stall, however long, is over by
+        // now.
         let idles_again = self.debt > TOLERANCE / terms.idle_parts && idle > allowed;
         let debt = (self.debt + idle).saturating_sub(allowed);
         self.debt = debt.min(MEMORY / terms.idle_parts);
@@ -216,9 +221,9 @@ impl Size {
             before
         };
         let rate = scaled(bytes, Duration::from_secs(1), time);
-        let held = Duration::from_micros(rate / (RATE_PER_MILLI / 1000));
-        let held = held.clamp(terms.time_min, terms.time_max);
-        self.learned = wanted.max(scaled(bytes, held, time));
+        let min_duration = Duration::from_micros(rate / (RATE_PER_MILLI / 1000));
+        let min_duration = min_duration.clamp(terms.time_min, terms.time_max);
+        self.learned = wanted.max(scaled(bytes, min_duration, time));
     }
 }
 

@@ -26,6 +26,10 @@
 //! is the view change that drops the Primary's own replica, so that it serves from the peer's disk. A *session* is one
 //! replication connection to the peer; it begins with a *hello* from each side. Numbered rules and promises are in
 //! docs/dev/rules.md.
+//!
+//! A *turn* is a group of writes that the peer may run in parallel. An *epoch* is the writes between two flush
+//! barriers. `self.leaving()` means that the local disk has failed, and the Leave is not committed yet. `own_resync`
+//! copies the peer's data to this Primary's replaced disk.
 
 use core::time::Duration;
 
@@ -207,10 +211,10 @@ impl Engine {
 
     /// Submits the write to both replicas in one step. Its extents are in the activity log, or there is no local disk.
     fn submit_write(&mut self, key: Key, logged: bool, out: &mut Outbox) {
-        let goes_here = self.local_usable() || self.own_resync.is_running();
+        let goes_to_local_disk = self.local_usable() || self.own_resync.is_running();
         let replicating = self.peer.is_replicating();
         let protocol = self.protocol_now();
-        let here_only = self.flushes_here_only();
+        let flushes_locally = self.flushes_here_only();
         let durability = self.plan_durability(key);
 
         let Some(write) = self.guests.writes.get_mut(key) else {
@@ -231,9 +235,9 @@ impl Engine {
             epoch,
             turn,
             at: self.now,
-            local: leg(goes_here),
+            local: leg(goes_to_local_disk),
             peer: leg(replicating),
-            promised: protocol == ReplicationProtocol::A && (!terms.fua || here_only),
+            promised: protocol == ReplicationProtocol::A && (!terms.fua || flushes_locally),
             protocol,
             answered_early: AnsweredEarly::No,
             logged,
@@ -252,17 +256,21 @@ impl Engine {
             };
             self.peer.send(message, out);
         } else {
+            // The peer does not get this write, so mark its blocks. If the bitmap is being sent, the new marks follow
+            // it.
             self.disk.mark_dirty(range);
             send_late_marks(&mut self.peer, &self.disk, range, out);
         }
-        if goes_here {
-            let suits = terms.fua && matches!(kind, DataKind::Write(_)) && self.may_write_durably();
-            let what = match suits && self.disk.begin_fua(self.now, key, range) {
+        if goes_to_local_disk {
+            let may_use_fua =
+                terms.fua && matches!(kind, DataKind::Write(_)) && self.may_write_durably();
+            let what = match may_use_fua && self.disk.begin_fua(self.now, key, range) {
                 true => DiskOp::DurableWrite(key),
                 false => DiskOp::Write(key),
             };
             self.submit_io(what, disk_command(range, kind), out);
         } else {
+            // The local disk is out of use. Remember the blocks, so that only they are copied if it returns.
             self.missed.note_write(range);
         }
 
@@ -441,6 +449,8 @@ impl Engine {
         }
         let waits = self.guests.requests.get(request).is_some()
             && !self.answer_if_allowed(key, request, submitted, out);
+        // A finished write is forgotten once it is answered, and waits in `blocked` until then. An unfinished one that
+        // protocol A or B could answer, but for the peer's lag, waits for the lag to shrink.
         if over && !waits {
             self.guests.writes.remove(key);
         } else if over && !self.guests.queues.blocked.contains(&key) {
@@ -506,6 +516,7 @@ impl Engine {
         self.end_part(request, result.map(|()| None), out);
         if !submitted.is_over() {
             if let Some(write) = self.guests.writes.get_mut(key) {
+                // The write outlives its request, which has just been answered. The default key is invalid.
                 write.request = Key::default();
             }
             if submitted.promised {
@@ -539,10 +550,10 @@ impl Engine {
         // Protocols A and B: this disk has the write, and the peer will have it.
         let promised =
             submitted.promised && submitted.local == Leg::Done && submitted.peer == Leg::Pending;
-        let bounded =
+        let is_lag_allowed =
             self.congestion
                 .may_be_further_ahead(&self.config, &self.write_log, submitted.protocol);
-        if promised && bounded && self.peer.is_equal() && self.local_usable() {
+        if promised && is_lag_allowed && self.peer.is_equal() && self.local_usable() {
             return Some(Ok(()));
         }
         if let Leg::Failed(error) = submitted.peer
@@ -638,6 +649,7 @@ impl Engine {
     /// Submits a write whose blocks are complete, as soon as its extents are in the activity log.
     fn queue_for_activity_log(&mut self, key: Key, out: &mut Outbox) {
         if !self.local_usable() && !self.leaving() {
+            // There is no local disk, so the write is not in the activity log (`logged` is `false`).
             self.submit_write(key, false, out);
             return;
         }
@@ -649,6 +661,7 @@ impl Engine {
         self.pump_activity_log(out);
     }
 
+    /// Pins the write's extents in the activity log if they are all hot, and returns whether they are.
     fn try_hot(&mut self, key: Key) -> bool {
         let write = self.guests.writes.get(key);
         write.is_none_or(|write| self.disk.acquire_extents(write.range))
@@ -672,7 +685,7 @@ impl Engine {
         if self.guests.queues.cold.is_empty() {
             return;
         }
-        // Not collected: every input comes here, and while a transaction is being written nobody looks at them.
+        // The iterator is lazy: this runs after every input, and is not consumed while a transaction is in flight.
         let cold = self.guests.queues.cold.iter();
         let waiting = cold.filter_map(|key| Some(self.guests.writes.get(*key)?.range));
         let starved = self.disk.log_extents(self.now, waiting, out);

@@ -39,7 +39,7 @@ pub(crate) struct Zeroing {
 struct Waiting {
     asked: Asked,
     /// How many earlier requests in the queue have not begun yet with some bytes of this one. They go first.
-    ahead: usize,
+    blockers: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -146,8 +146,8 @@ impl Zeroing {
     fn push(&mut self, asked: Asked) {
         let bytes = asked.bytes();
         let earlier = self.queue.iter().map(|it| it.asked.bytes());
-        let ahead = earlier.filter(|theirs| meet(theirs, &bytes)).count();
-        self.queue.push_back(Waiting { asked, ahead });
+        let blockers = earlier.filter(|theirs| meet(theirs, &bytes)).count();
+        self.queue.push_back(Waiting { asked, blockers });
     }
 
     fn next_turn(&mut self) -> u64 {
@@ -155,20 +155,20 @@ impl Zeroing {
         self.turn
     }
 
-    /// Turn and place of the request that begins next; with `reads_only`, of the next read.
+    /// Turn and index of the unblocked request that begins next. With `reads_only`, only reads are considered.
     fn next_free(&self, reads_only: bool) -> Option<(u64, usize)> {
         let places = self.queue.iter().enumerate();
-        let free = places.filter(|(_, it)| it.ahead == 0 && (!reads_only || it.asked.is_read()));
+        let free = places.filter(|(_, it)| it.blockers == 0 && (!reads_only || it.asked.is_read()));
         free.map(|(at, it)| (it.asked.turn(), at)).min()
     }
 
     /// The request that was taken from index `at` has advanced or is dropped: of its bytes `before`, only `rest` are
     /// still to begin. Later requests that no longer overlap it stop waiting for it.
-    fn let_pass(&mut self, at: usize, before: &Range<u64>, rest: &Range<u64>) {
+    fn unblock_later_requests(&mut self, at: usize, before: &Range<u64>, rest: &Range<u64>) {
         for later in self.queue.iter_mut().skip(at) {
             let bytes = later.asked.bytes();
             let is_passed = meet(&bytes, before) && !meet(&bytes, rest);
-            later.ahead -= usize::from(is_passed);
+            later.blockers -= usize::from(is_passed);
         }
     }
 
@@ -201,8 +201,8 @@ impl Zeroing {
 }
 
 impl GuestIo {
-    /// Forgets a request whose client is gone, if it waits here during a suspension. The next client would have to wait
-    /// for it.
+    /// Cancels a request whose client is gone, if it waits here during a suspension. Otherwise the next client would
+    /// have to wait for it.
     pub(super) fn forget_paused(&mut self, gone: RequestId, out: &mut Outbox) {
         if !self.is_suspended() {
             return;
@@ -221,7 +221,9 @@ impl GuestIo {
             return;
         };
         crate::rare!("a client leaves while its zeroes are suspended");
-        self.queues.zeroing.let_pass(at, &asked.bytes(), &(0..0));
+        self.queues
+            .zeroing
+            .unblock_later_requests(at, &asked.bytes(), &(0..0));
         if let Asked::Zeroes(zeroes) = asked {
             self.requests.remove(zeroes.request);
         }
@@ -232,6 +234,8 @@ impl GuestIo {
         });
     }
 
+    /// Whether another part may begin: few enough blocks are being zeroed, and few enough finished parts wait for a
+    /// flush.
     fn has_room_for_zeroes(&mut self, write_log: &WriteLog) -> bool {
         let mut under_way = 0;
         self.queues.zeroing.begun.retain(|key| {
@@ -252,6 +256,7 @@ impl GuestIo {
             return None;
         }
         let (turn, at) = self.queues.zeroing.next_free(self.is_suspended())?;
+        // Turn 0 is a read or data write, to which the limit for zeroes does not apply.
         (turn == 0 || self.has_room_for_zeroes(write_log)).then_some(at)
     }
 
@@ -261,13 +266,15 @@ impl GuestIo {
         if let Some(error) = self.failure_of(request) {
             crate::rare!("the rest of failed zeroes is left out");
             // The guest gets the error in any case. On a full disk each further part would fail, too.
-            self.queues.zeroing.let_pass(at, &before, &(0..0));
+            self.queues
+                .zeroing
+                .unblock_later_requests(at, &before, &(0..0));
             return Some(Dequeued::Failed(request, error));
         }
         let part = zeroes.parts.next()?;
         self.queues
             .zeroing
-            .let_pass(at, &before, &zeroes.parts.bytes());
+            .unblock_later_requests(at, &before, &zeroes.parts.bytes());
         if !zeroes.parts.is_empty() {
             self.add_part(now, request);
             zeroes.turn = self.queues.zeroing.next_turn();
@@ -275,12 +282,12 @@ impl GuestIo {
             self.queues
                 .zeroing
                 .queue
-                .insert(at, Waiting { asked, ahead: 0 });
+                .insert(at, Waiting { asked, blockers: 0 });
         }
         Some(Dequeued::Part(request, part, fua))
     }
 
-    /// Takes what may begin now out of the queue of zeroes. `is_held`: an order holds guests' requests.
+    /// Takes what may begin now out of the queue. `is_held`: all requests are held, as for a handover.
     pub(super) fn dequeue_zeroing(
         &mut self,
         now: Instant,
@@ -293,7 +300,7 @@ impl GuestIo {
             Asked::Other(guest) => {
                 self.queues
                     .zeroing
-                    .let_pass(at, &bytes_of(&guest.kind), &(0..0));
+                    .unblock_later_requests(at, &bytes_of(&guest.kind), &(0..0));
                 Some(Dequeued::Request(guest))
             }
         }

@@ -110,6 +110,7 @@ pub enum GrowEnd {
 /// Everything about making the volume larger.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Grow {
+    /// The last measurement of the devices.
     room: Option<Room>,
     measured: u64,
     /// How many growths were begun on this node.
@@ -118,6 +119,7 @@ pub(crate) struct Grow {
     /// A piece is being zeroed, perhaps for a growth given up since. The next piece waits, because it may be the same
     /// blocks.
     zeroing: bool,
+    /// The Primary's order that is in progress.
     order: Option<GrowRequest>,
     report: Option<GrowReport>,
     /// The view in which this node last reported new blocks as durable, and their end: the next view may include them
@@ -157,6 +159,7 @@ impl Grow {
             return;
         };
         let known = matches!(end, GrowEnd::Done | GrowEnd::ViewChanged);
+        // The controller may have proposed the view already, so the outcome is unknown.
         let end = if order.told && !known {
             crate::rare!("a growth may have been decided");
             self.granted = Some((order.view, order.range.end()));
@@ -175,12 +178,12 @@ impl Grow {
         }
     }
 
-    fn begin_run(&mut self, range: BlockRange, asked: Option<WriteId>) {
+    fn begin_run(&mut self, range: BlockRange, peer_request: Option<WriteId>) {
         self.runs += 1;
         self.run = Some(Run {
             range,
             stage: Stage::Zeroing(range.start()),
-            asked,
+            peer_request,
         });
     }
 
@@ -221,7 +224,7 @@ struct Run {
     range: BlockRange,
     stage: Stage,
     /// On a Secondary: the Primary's request, which waits for an answer.
-    asked: Option<WriteId>,
+    peer_request: Option<WriteId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -253,10 +256,12 @@ struct GrowRequest {
 
 impl Engine {
     /// Progress is reported each time this many pieces are zeroed.
-    const GROW_TOLD_EVERY: u64 = 64;
+    const GROW_PROGRESS_EVERY: u64 = 64;
 
     // --- Room ------------------------------------------------------------------------------
 
+    /// Stores the measured lengths of the data devices and the metadata area. A device that has lost its whole length
+    /// fails the replica, if the peer's replica can serve instead.
     pub(crate) fn note_room(&mut self, device: ByteLen, meta: ByteLen, out: &mut Outbox) {
         if !self.disk.is_attached() {
             return;
@@ -266,6 +271,7 @@ impl Engine {
         // The last volume's disk has no length: it was pulled out, for example. Guests keep the whole volume, because
         // the peer has it. One that only became shorter stays: that may have been done on both nodes by mistake.
         let is_empty = blocks.0 <= row.last_start().0 && blocks < self.volume_blocks();
+        // Whether the peer's replica is in sync, so that this one can be done without.
         let is_spare = match self.authority.is_active() {
             true => self.strict() && self.peer.is_equal(),
             false => {
@@ -322,6 +328,7 @@ impl Engine {
         if joins != joining(&self.config, range) {
             return self.grow.end_report(GrowEnd::OtherVolumes, out);
         }
+        // A tombstone must join alone, and every remaining volume must have its disk.
         if !may_join(&self.config.row, range) {
             return self.grow.end_report(GrowEnd::OtherVolumes, out);
         }
@@ -345,6 +352,7 @@ impl Engine {
         });
         self.peer.send(Message::Grow { id, range, joins }, out);
         self.grow.begin_run(range, None);
+        // This growth appends a tombstone, so the removed volume takes no more requests.
         if self.config.row.removed_by(range).next().is_some() {
             out.push(Action::Event(Event::VolumeClosed));
         }
@@ -402,6 +410,8 @@ impl Engine {
     /// Ends the order if the view that this Primary has committed decides it.
     pub(crate) fn note_view_of_growth(&mut self, view: &View, out: &mut Outbox) {
         let row = self.config.row.up_to(BlockCount(view.size_blocks));
+        // The view ends with a tombstone, so it has removed a volume, whose clients must be disconnected. The order may
+        // have ended undecided, and a client may have opened the volume since.
         if row.growing().is_none() {
             // The order may have ended undecided, and a client may have opened the volume since.
             out.push(Action::Event(Event::VolumeClosed));
@@ -447,7 +457,7 @@ impl Engine {
     // --- What each side does -----------------------------------------------------------------
 
     /// How far the next view may reach, as far as this node knows; `None` while a growth is under way.
-    fn next_view_reaches(&self) -> Option<BlockCount> {
+    fn max_size_of_next_view(&self) -> Option<BlockCount> {
         let known = self.authority.view_number();
         let granted = self.grow.granted.filter(|(view, _)| *view >= known);
         let granted = granted.map_or(0, |(_, end)| end.0);
@@ -503,7 +513,7 @@ impl Engine {
         {
             report.zeroed_blocks = zeroed;
         }
-        if zeroed.is_multiple_of(Self::GROW_PIECE_BLOCKS * Self::GROW_TOLD_EVERY) {
+        if zeroed.is_multiple_of(Self::GROW_PIECE_BLOCKS * Self::GROW_PROGRESS_EVERY) {
             out.push(Action::Event(Event::Changed));
         }
     }
@@ -571,12 +581,13 @@ impl Engine {
         }
     }
 
+    /// Ends this node's share of a growth. A Secondary answers the Primary; a Primary goes on with its order.
     fn end_run(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
         let Some(run) = self.grow.run.take() else {
             return;
         };
         out.push(Action::Event(Event::Changed));
-        if let Some(id) = run.asked {
+        if let Some(id) = run.peer_request {
             let granted = result
                 .is_ok()
                 .then(|| (known_view(&self.authority, &self.disk), run.range.end()));
@@ -603,6 +614,8 @@ impl Engine {
         self.disk_state() != DiskState::Attaching && self.row_fits(row)
     }
 
+    /// Whether `row` can replace the configured one: it must agree with it up to the largest size that the next view
+    /// may have, and may drop a volume's disk only once a committed view has removed that volume.
     fn row_fits(&self, row: &VolumeRow) -> bool {
         // A tombstone that was only granted may never be committed, and then its volume is still served.
         let committed = self.authority.view().map(|it| BlockCount(it.size_blocks));
@@ -612,7 +625,7 @@ impl Engine {
             (0..row.count()).any(|it| !has_disk(row, it) && has_disk(&self.config.row, it));
         (is_removed || !releases)
             && self
-                .next_view_reaches()
+                .max_size_of_next_view()
                 .is_some_and(|blocks| row.up_to(blocks) == self.config.row.up_to(blocks))
     }
 

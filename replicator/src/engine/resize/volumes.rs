@@ -11,6 +11,10 @@
 //! records the removal of a volume.
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A
 //! *session* is one replication connection to the peer; it begins with a *hello* from each side.
+//!
+//! A resource's *identity* is an id derived from its own id and its row, so it changes when a volume joins. The
+//! *beginnings* of a row are its prefixes: the rows that the resource may have had earlier. In a hello, `active` is set
+//! by a Primary, and `replica` if a disk is attached.
 
 use crate::engine::EngineConfig;
 use crate::engine::disk::LocalDisk;
@@ -25,16 +29,16 @@ pub(crate) fn recorded_row(
     resource: ResourceId,
     row: &VolumeRow,
 ) -> Option<VolumeRow> {
-    let is_meant = |it: &VolumeRow| it.identity(resource) == superblock.resource;
+    let has_same_identity = |it: &VolumeRow| it.identity(resource) == superblock.resource;
     match &superblock.row {
-        Some(recorded) => Some(recorded.clone()).filter(is_meant),
+        Some(recorded) => Some(recorded.clone()).filter(has_same_identity),
         // With one volume no row is recorded, and metadata of an earlier version have none.
-        None => row.beginnings().find(is_meant),
+        None => row.beginnings().find(has_same_identity),
     }
 }
 
-/// Whether the device has all that the replica holds of a view of `blocks`. Behind that there may have been
-/// another volume, or more of the last one, that was taken back.
+/// Whether a `device` of that many blocks holds all of the replica's data within a view of `blocks`. The metadata may
+/// record a larger size, from a growth that was never committed.
 pub(crate) fn has_all(superblock: &Superblock, device: BlockCount, blocks: BlockCount) -> bool {
     device >= superblock.size.min(blocks)
 }
@@ -73,19 +77,19 @@ pub(crate) fn resource_id_for_peer(
     }
 }
 
-/// Whether this side must hear of the peer's view before it can judge that hello. A Primary without a disk does not
-/// say how far its view reaches: a volume that waits here may be configured where the last one has grown.
+/// Whether this side must learn the peer's newer view before it can check the peer's hello. A diskless Primary does not
+/// report its size, so this side cannot tell whether a further volume has joined or the last one has grown.
 pub(crate) fn awaits_view_of(config: &EngineConfig, own: &Hello, peer: &Hello) -> bool {
-    let is_silent = peer.active.is_some() && peer.replica.is_none();
-    is_silent && config.row.is_several() && peer.view > own.view && !is_new(own)
+    let is_diskless_primary = peer.active.is_some() && peer.replica.is_none();
+    is_diskless_primary && config.row.is_several() && peer.view > own.view && !is_new(own)
 }
 
 /// Whether both hellos mean the same volumes. The side with the older view may not know yet that a volume has
 /// joined. The peer checks its own side: a session needs both.
 pub(crate) fn means_same_volumes(config: &EngineConfig, own: &Hello, peer: &Hello) -> bool {
     let row = &config.row;
-    let is_meant = |it: VolumeRow| it.identity(config.resource) == peer.resource;
-    let (equal, lags) = (peer.resource == own.resource, peer.view != own.view);
+    let has_same_identity = |it: VolumeRow| it.identity(config.resource) == peer.resource;
+    let (equal, views_differ) = (peer.resource == own.resource, peer.view != own.view);
     // Without a Primary nothing is written in this session, and a node that becomes Primary starts another one.
     // Until then one side may count a volume whose view it has only accepted.
     let is_idle = own.active.is_none() && peer.active.is_none();
@@ -95,12 +99,12 @@ pub(crate) fn means_same_volumes(config: &EngineConfig, own: &Hello, peer: &Hell
         _ if is_new(own) => true,
         // The peer writes as far as its view reaches, so up to there both must mean the same volumes.
         (Some(_), Some(claim)) => {
-            (equal || lags) && is_meant(row.up_to(BlockCount(claim.size_blocks)))
+            (equal || views_differ) && has_same_identity(row.up_to(BlockCount(claim.size_blocks)))
         }
         // The peer has just started without a replica, and knows only its configuration files, which may name
         // a volume that waits. It greets again once it has its replica.
         (None, None) if peer.view == ViewNumber::NONE => true,
-        _ => equal || ((lags || is_idle) && row.beginnings().any(is_meant)),
+        _ => equal || ((views_differ || is_idle) && row.beginnings().any(has_same_identity)),
     }
 }
 

@@ -62,6 +62,7 @@ impl Engine {
     /// replica counts again.
     pub(crate) const BRIEF_BLOCKS: u64 = 2048;
 
+    /// Applies an order, passes it on to the peer, and requests more blocks if that is allowed now.
     pub(crate) fn handle_resync_order(&mut self, order: ResyncOrder, out: &mut Outbox) {
         match order {
             ResyncOrder::Pause => self.resync.orders.set_paused(true),
@@ -94,12 +95,12 @@ impl Engine {
     /// Target: begins the resync that has waited for its turn, unless it still has to.
     pub(crate) fn begin_in_turn(&mut self, out: &mut Outbox) {
         if !self.authority.is_active() && !self.resync.orders.waits() {
-            self.begin_awaited(out);
+            self.begin_deferred_resync(out);
         }
     }
 
     /// Decides again, on either side, now that the target need not wait any more.
-    fn begin_awaited(&mut self, out: &mut Outbox) {
+    fn begin_deferred_resync(&mut self, out: &mut Outbox) {
         if !self.peer.awaits_turn() {
             return;
         }
@@ -130,6 +131,8 @@ impl Engine {
         self.peer.send(message, out);
     }
 
+    /// Handles the peer's orders: whether it has `paused` resyncs, whether it `waits` for those of other resources, and
+    /// its latest order about the rate.
     pub(crate) fn on_resync_control(
         &mut self,
         (paused, waits): (bool, bool),
@@ -146,7 +149,7 @@ impl Engine {
         }
         out.push(Action::Event(Event::Changed));
         if self.authority.is_active() && !waits {
-            self.begin_awaited(out);
+            self.begin_deferred_resync(out);
         }
         self.pull(out);
     }
@@ -161,27 +164,27 @@ impl Engine {
         let waits = self.sync_waits_here() || self.peer.lets_others_first();
         let waits = waits && self.disk.dirty_blocks() > Self::BRIEF_BLOCKS;
         let paused = self.resync.orders.is_paused() || self.peer.has_paused_resync() || waits;
-        paused && self.resyncs_at_leisure()
+        paused && self.is_background_resync()
     }
 
     /// Whether a resync runs that guests do not wait for.
-    fn resyncs_at_leisure(&self) -> bool {
+    fn is_background_resync(&self) -> bool {
         self.own_resync.is_running() || self.peer.resync().is_some_and(|sync| !sync.equalise)
     }
 
     /// The lower of what orders and what guests allow for resyncs and verifies, in bytes a second; `None`: no limit.
     pub(crate) fn limit(&self) -> Option<u64> {
-        let (ordered, left) = (
+        let (ordered, guests_limit) = (
             self.resync.orders.rate(&self.config).limit(),
             self.advice().pace,
         );
-        let limits = [ordered, left].into_iter().flatten();
+        let limits = [ordered, guests_limit].into_iter().flatten();
         limits.map(NonZeroU64::get).min()
     }
 
     /// Limit of the running resync in bytes a second; `None` without one, or if guests wait for the resync.
     fn pace(&self) -> Option<u64> {
-        self.limit().filter(|_| self.resyncs_at_leisure())
+        self.limit().filter(|_| self.is_background_resync())
     }
 
     /// [`Self::pace`] as users see it. Copying also rests for moments, to measure guests without it: that is not
@@ -245,10 +248,10 @@ impl Engine {
     /// Starts the throttle when there is something to copy, ends its windows, and stops it when nothing is copied
     /// any more.
     pub(crate) fn pump_throttle(&mut self, out: &mut Outbox) {
-        if !self.guests_come_first() {
+        if !self.is_throttle_needed() {
             if self.throttle.stop() {
                 // A target with a limit would otherwise keep to it after a pause.
-                self.pass_advice_on(out);
+                self.send_advice(out);
             }
             return;
         }
@@ -256,6 +259,8 @@ impl Engine {
         if !self.throttle.ends_window(now, moved) {
             return;
         }
+        // A measuring window has ended. While guests are held for another reason, their latency says nothing about the
+        // resync, and is ignored.
         let changed = match self.may_admit() {
             Err(Closed::NotPrimary | Closed::Held(_)) => self.throttle.turn_unfelt(now, moved),
             _ if self.guests.is_suspended() => self.throttle.turn_unfelt(now, moved),
@@ -265,12 +270,12 @@ impl Engine {
             }
         };
         if changed {
-            self.pass_advice_on(out);
+            self.send_advice(out);
         }
     }
 
     /// Whether guests are served here while something is copied or compared that they do not wait for.
-    fn guests_come_first(&self) -> bool {
+    fn is_throttle_needed(&self) -> bool {
         let served = self.authority.is_serving();
         let wanted = self.resync.orders.rate(&self.config) != ResyncRate::Unlimited;
         served && wanted && (self.resync_copies() || self.verify.is_running())
@@ -294,6 +299,7 @@ impl Engine {
         since.map_or(Duration::ZERO, |since| self.now.since(since))
     }
 
+    /// Blocks that the resync has finished and the verify has compared so far.
     fn moved_blocks(&self) -> u64 {
         let resynced = self
             .resync
@@ -306,7 +312,7 @@ impl Engine {
         resynced + verified
     }
 
-    fn pass_advice_on(&mut self, out: &mut Outbox) {
+    fn send_advice(&mut self, out: &mut Outbox) {
         if self.peer.is_source() {
             let Advice { pace, latency } = self.throttle.advice();
             self.peer.send(Message::ResyncAdvice { pace, latency }, out);

@@ -94,7 +94,9 @@ impl Invalidate {
         }
     }
 
-    /// Takes the order a step further. Returns whether it is to be recorded now.
+    /// Takes the order a step further, and returns whether it is to be recorded now. Even outside the view, the data
+    /// are kept while the Primary is known to have no disk, since they may be the best copy left. They are also kept if
+    /// the order had to wait and no Primary is connected, since its disk may have failed meanwhile.
     pub(super) fn advance(
         &mut self,
         config: &EngineConfig,
@@ -137,10 +139,13 @@ fn is_left_out(
 ) -> bool {
     let node = config.node;
     let known = authority.view().map(|view| (view.number, view.in_sync));
-    let told = peer
+    let from_hello = peer
         .hello()
         .and_then(|peer| Some((peer.active?, peer.in_sync)));
-    let newest = known.into_iter().chain(told).max_by_key(|(view, _)| *view);
+    let newest = known
+        .into_iter()
+        .chain(from_hello)
+        .max_by_key(|(view, _)| *view);
     let Some((view, in_sync)) = newest else {
         return false;
     };
@@ -152,7 +157,10 @@ fn is_left_out(
         ReplicaState::InSync { since } => since,
         _ => ViewNumber::NONE,
     };
+    // A view for which this replica has prepared an Add, which may have been decided since.
     let promised = superblock.in_sync_from.unwrap_or(ViewNumber::NONE);
-    let heard_of = superblock.last_view.max(recorded).max(promised);
-    !in_sync.contains(node) && (heard_of <= view || follows_others(authority, disk))
+    let newest_recorded = superblock.last_view.max(recorded).max(promised);
+    // A newer view in the superblock does not count if this node had decided it alone, by force, and follows the
+    // majority again.
+    !in_sync.contains(node) && (newest_recorded <= view || follows_others(authority, disk))
 }

@@ -30,8 +30,9 @@ pub(crate) struct MissedWrites {
 }
 
 impl MissedWrites {
-    /// The disk is about to leave. Marks what may not be durable on both disks yet: this one may lose its cache before
-    /// it comes back.
+    /// Starts tracking when the disk goes out of use. The marks begin with all that may not be durable on both disks
+    /// yet, since this disk may lose its cache before it returns. `may_differ`: a verify suggests that the disks differ
+    /// already.
     pub(crate) fn begin(
         &mut self,
         peer: &PeerLink,
@@ -47,6 +48,7 @@ impl MissedWrites {
             return;
         };
         let mut marks = replica.bitmap.clone();
+        // Marks that were cleared, but whose blocks both disks have not flushed yet, are set again.
         marks.unsettle_all();
         for range in write_log.unretired() {
             marks.set(range);
@@ -66,7 +68,7 @@ impl MissedWrites {
         }
     }
 
-    /// The engine is about to forget its replica.
+    /// The engine is about to forget its replica. Remembers its id and superblock sequence, to recognise it later.
     pub(crate) fn note_left(&mut self, disk: &LocalDisk) {
         if let (Some(missed), Some(replica)) = (&mut self.record, disk.replica()) {
             let superblock = replica.superblock.current();
@@ -76,8 +78,8 @@ impl MissedWrites {
         }
     }
 
-    /// A replica is attached, with the superblock `found`. `is_same`: nothing suggests that disk or metadata are others
-    /// than before.
+    /// A replica is attached, with the superblock `found`. The marks are kept only if it is the one that left, unused
+    /// since. `is_same`: nothing suggests that its disk or metadata were replaced or restored.
     pub(crate) fn note_back(&mut self, found: &Superblock, is_same: bool) {
         let is_as_left = |missed: &Missed| {
             missed.left.as_ref().is_some_and(|(replica, sequences)| {
@@ -92,13 +94,12 @@ impl MissedWrites {
         });
     }
 
-    /// The peer serves for this Primary in a new session. If it has another replica, or marks of its own, as after
-    /// others wrote to its disk, the marks here do not cover every difference. Nor do they if its marks are coarse: its
-    /// disk may be another one, or put back to older data under a new voter store.
-    /// Returns whether the peer's disk is beyond such doubts.
+    /// Checks the peer's replica at the start of a new connection, and returns whether it is unchanged. It is not if it
+    /// has marks of its own, as after another program wrote to its disk, or asks for a comparison by digests ("coarse"
+    /// marks), as after a swap or a restore. The marks here are dropped then, and also if it is another replica.
     pub(crate) fn check_peer(&mut self, peer: &PeerLink) -> bool {
-        let is_sure = |it: &&ReplicaClaim| it.dirty_blocks == 0 && !it.marks_are_coarse;
-        let peer = peer.claim().filter(is_sure).map(|it| it.replica);
+        let is_unchanged = |it: &&ReplicaClaim| it.dirty_blocks == 0 && !it.marks_are_coarse;
+        let peer = peer.claim().filter(is_unchanged).map(|it| it.replica);
         self.record = self.record.take().filter(|it| Some(it.peer) == peer);
         peer.is_some()
     }
@@ -106,8 +107,11 @@ impl MissedWrites {
     /// Takes the marks when the copying begins. From now on this disk misses nothing more. `None`: everything must be
     /// copied.
     pub(super) fn take(&mut self, volume: BlockCount) -> Option<Bitmap> {
-        let reaches = |it: &Missed| it.marks.size() >= volume;
-        let missed = self.record.take().filter(|it| it.is_back && reaches(it))?;
+        let covers_volume = |it: &Missed| it.marks.size() >= volume;
+        let missed = self
+            .record
+            .take()
+            .filter(|it| it.is_back && covers_volume(it))?;
         crate::rare!("a disk that comes back to a Primary gets only what it missed");
         let mut marks = missed.marks;
         // The device may be larger than the volume, and the peer has no such blocks.
@@ -116,8 +120,8 @@ impl MissedWrites {
         Some(marks)
     }
 
-    /// The last operation on the disk has ended. Has the daemon remember the state of the metadata, so that it can tell
-    /// later whether others wrote to the disk.
+    /// The last operation on the disk has ended. Records the superblock's sequence on the host's root disk, so that the
+    /// daemon can tell later whether another program has written to the disk.
     pub(crate) fn tell_left(&mut self, disk: &mut LocalDisk, out: &mut Outbox) {
         if let Some((_, sequences)) = self.record.as_ref().and_then(|it| it.left.as_ref()) {
             disk.record_in_store(ReplicaMark::Written(*sequences.start()), out);

@@ -24,6 +24,9 @@
 //! peer; it begins with a *hello* from each side. A *flush round* flushes the local disk and, by a barrier, the peer's.
 //! The *register* is the voters' consensus on the next view.
 //! Numbered rules and promises are in docs/dev/rules.md.
+//!
+//! The *pace* is the resync's rate limit. `Caution` makes requests one block long after a read error, to isolate bad
+//! sectors.
 
 use super::caution::Caution;
 use super::source::request_blocks;
@@ -194,9 +197,11 @@ impl Engine {
         crate::rare!("a Primary gets a new disk while it serves");
         self.own_resync.stage = Stage::Recording;
         self.disk.set_has_served(true);
-        // From now on a mark here means that the block must be copied once more.
+        // Clears the whole bitmap. From now on a mark here means that the peer could not read the block, so it is
+        // requested again.
         self.disk.forget_marks_beyond(BlockCount(0));
         self.disk.settle();
+        // The superblock write below clears `may_be_ahead`, so protocol A must wait until that is recorded again.
         self.ahead_record.change(false);
         self.disk.take_devices(
             self.now,
@@ -273,20 +278,24 @@ impl Engine {
             let Some(range) = self.next_own_copy() else {
                 break;
             };
+            // A request must not span both a removed volume and one in use.
             let range = self.cut_at_removal(range);
             if self.sync_is_paused() || self.pace_due().is_some() {
                 return;
             }
             self.note_paced(range.count());
+            // Advance the cursor of the first pass or, once that is over, that of the retries of marked blocks.
             match self.own_resync_left() {
                 0 => self.own_resync.marked = range.end(),
                 _ => self.own_resync.pass(range),
             }
             self.begin_own_copy(range, out);
         }
-        self.tell_own_is_whole(out);
+        self.report_own_resync_done(out);
     }
 
+    /// The next blocks to copy: first all that are missing, in order, then the marked ones, which the peer could not
+    /// read before.
     fn next_own_copy(&self) -> Option<BlockRange> {
         let own = &self.own_resync;
         let max = self.paced_blocks_max();
@@ -305,7 +314,8 @@ impl Engine {
             .map(|run| request_blocks(run, max))
     }
 
-    fn tell_own_is_whole(&mut self, out: &mut Outbox) {
+    /// Reports once in each session that nothing is missing, or schedules a retry if only unreadable blocks are left.
+    fn report_own_resync_done(&mut self, out: &mut Outbox) {
         let is_over = self.own_resync_left() == 0 && self.own_resync.copies.is_empty();
         if is_over && self.disk.dirty_blocks() > 0 {
             let retry_at = self.now.plus(Self::RESYNC_RETRY_AFTER);
@@ -446,7 +456,8 @@ impl Engine {
         );
     }
 
-    /// The Add of this Primary's own replica is off. Guests' writes go on, and may be missing here after a crash.
+    /// The Add of this Primary's own replica was aborted, so its record is withdrawn: guests' writes go on, and may be
+    /// missing here after a crash.
     pub(crate) fn void_own_return(&mut self, out: &mut Outbox) {
         if self.own_resync.is_running() {
             crate::rare!("the return of the Primary's disk is off");
@@ -487,6 +498,8 @@ impl Engine {
             return;
         };
         let (id, base) = (session.id, session.peer_replica());
+        // Both replicas are equal: clear the whole bitmap. Later marks are exact, so they need no comparison by
+        // digests.
         self.disk.forget_marks_beyond(BlockCount(0));
         self.disk.settle();
         self.disk.set_coarse(false);
@@ -514,6 +527,7 @@ pub(crate) fn check_own_resync(
     // Found to hold data, or declared to hold the same as the peer's disk.
     let claims_data = superblock.is_new() && superblock.bitmap_base.is_some();
     let lineage = superblock.data_generation;
+    // Another lineage, or a record that it was once the only copy: the replica may hold writes that the peer lacks.
     let has_other_history =
         lineage.is_some_and(|it| it != view.data_generation) || superblock.only_copy_in.is_some();
     match claims_data || has_other_history {

@@ -42,8 +42,8 @@ pub(crate) struct SourceSync {
     acks: u32,
     /// A block could not be read. Its mark stays, so this resync cannot end.
     unreadable: bool,
-    /// The unreadable blocks that were reported, at most `Engine::UNREADABLE_TOLD_MAX`.
-    told: BTreeSet<BlockIndex>,
+    /// The unreadable blocks that were reported, at most `Engine::UNREADABLE_REPORTS_MAX`.
+    reported_blocks: BTreeSet<BlockIndex>,
     /// When guests stop waiting for the replicas to be equal.
     deadline: Instant,
 }
@@ -61,7 +61,8 @@ enum SourceStage {
     Closing,
 }
 
-/// A read at the source that the target requested.
+/// A read at the source that the target requested. `digests` describe the target's own blocks, and are empty if it
+/// wants no comparison. `started`: the read has its lock (`ticket`), and is on the disk.
 #[derive(Clone, Debug)]
 pub(crate) struct SourceRead {
     id: WriteId,
@@ -87,11 +88,12 @@ impl SourceSync {
 
 impl Engine {
     /// At most this many unreadable blocks are reported one by one: with more, the disk has to be replaced anyway.
-    const UNREADABLE_TOLD_MAX: usize = 1000;
+    const UNREADABLE_REPORTS_MAX: usize = 1000;
     /// Cleared marks are settled after this many requests at the latest. Both sides do that in one step, whose length
     /// grows with the number of runs.
     const SETTLE_EVERY_REQUESTS: u32 = 8192;
 
+    /// Begins a resync at its source: sends the bitmap, and records that it is relative to the peer's replica.
     pub(crate) fn begin_source(&mut self, sync: Sync, out: &mut Outbox) {
         // The view counts on the peer's replica, which says itself that it is not whole.
         let stranger = self.authority.peer_in_sync() && !sync.equalise;
@@ -104,7 +106,7 @@ impl Engine {
                 stage: SourceStage::Exchanging,
                 acks: 0,
                 unreadable: false,
-                told: BTreeSet::new(),
+                reported_blocks: BTreeSet::new(),
                 deadline: self.peer.equalise_deadline(self.now),
             }),
             out,
@@ -119,8 +121,8 @@ impl Engine {
             out.push(Action::Event(Event::PeerUnprepared));
         }
         let own = self.peer.session().and_then(Session::own_replica);
-        let told = own.map_or(0, |replica| replica.size_blocks);
-        self.send_bitmap(sync, BlockIndex(told), out);
+        let source_size = own.map_or(0, |replica| replica.size_blocks);
+        self.send_bitmap(sync, BlockIndex(source_size), out);
         record_base(self.now, &mut self.peer, &mut self.disk, sync.full, out);
     }
 
@@ -152,6 +154,7 @@ impl Engine {
         }
     }
 
+    /// The peer's whole bitmap has arrived, on either side. A target now records that it is one.
     pub(crate) fn on_bitmap_end(&mut self, out: &mut Outbox) {
         let now = self.now;
         if let Some(source) = self.peer.source_mut()
@@ -172,6 +175,8 @@ impl Engine {
         self.resync.progress = Some(Progress {
             total_blocks,
             rule: self.peer.session().and_then(|session| session.rule),
+            // The last verify's result is obsolete now. The resync also counts as full if it continues an interrupted
+            // full one.
             full: self.verify.outdate(full),
             began: now,
             ..Progress::default()
@@ -286,6 +291,7 @@ impl Engine {
                 }
             };
             match kind {
+                // The counts are (copied, found equal).
                 RunKind::Same => self.resync.count_blocks(0, count as u64),
                 RunKind::Zeroes | RunKind::Data => self.resync.count_blocks(count as u64, 0),
             }
@@ -317,8 +323,8 @@ impl Engine {
             source.unreadable = true;
             let block = read.range.start();
             if read.range.count() == BlockCount(1)
-                && source.told.len() < Self::UNREADABLE_TOLD_MAX
-                && source.told.insert(block)
+                && source.reported_blocks.len() < Self::UNREADABLE_REPORTS_MAX
+                && source.reported_blocks.insert(block)
             {
                 out.push(Action::Event(Event::BlockUnreadable(block)));
             }
@@ -362,12 +368,12 @@ impl Engine {
             source.acks = source.acks.saturating_add(1);
             source.acks >= Self::SETTLE_EVERY_REQUESTS
         });
-        let enough = if is_late || are_many {
+        let unsettled_min = if is_late || are_many {
             1
         } else {
             Self::SETTLE_EVERY_BLOCKS
         };
-        if !self.rounds.is_running() && self.disk.unsettled_blocks() >= enough {
+        if !self.rounds.is_running() && self.disk.unsettled_blocks() >= unsettled_min {
             if let Some(source) = self.peer.source_mut() {
                 source.acks = 0;
             }
@@ -411,6 +417,8 @@ impl Engine {
             return;
         }
         self.end_progress();
+        // The replicas are equal, which ends what a verify had found and the need to compare by digests. A full resync
+        // can now record that the bitmap is relative to the peer's replica.
         self.verify.settle();
         self.disk.set_coarse(false);
         name_base(self.now, &mut self.peer, &mut self.disk, out);
@@ -456,16 +464,20 @@ impl Engine {
         self.abandon_target(out);
     }
 
-    /// Begins to send this side's marks. In a full resync both sides have marked everything up to `told`, the source's
+    /// Begins to send this side's marks. In a full resync both sides have marked everything up to `source_size`, the source's
     /// size in its greeting, so only marks behind it are sent.
-    pub(super) fn send_bitmap(&mut self, sync: Sync, told: BlockIndex, out: &mut Outbox) {
-        let from = if sync.full { told } else { BlockIndex(0) };
+    pub(super) fn send_bitmap(&mut self, sync: Sync, source_size: BlockIndex, out: &mut Outbox) {
+        let from = if sync.full {
+            source_size
+        } else {
+            BlockIndex(0)
+        };
         if send_bitmap_slice(self.now, &mut self.peer, &self.disk, word_start(from), out) {
             self.on_bitmap_sent(out);
         }
     }
 
-    /// Sends the next slice once the peer has taken the last one.
+    /// Sends the next slice of the bitmap. A ping follows each slice, and its answer shows that the peer has taken it.
     pub(crate) fn pump_exchange(&mut self, out: &mut Outbox) {
         if let Some(from) = self.peer.unsent().and_then(|unsent| *unsent)
             && !self.peer.awaits_pong()

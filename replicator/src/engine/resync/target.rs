@@ -14,6 +14,11 @@
 //! forced promotion. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are
 //! in sync. A *session* is one replication connection to the peer; it begins with a *hello* from each side. Numbered
 //! rules and promises are in docs/dev/rules.md.
+//!
+//! Marks are *coarse* if many marked blocks may be equal, so that digests are compared first. In the superblock, a
+//! `boot_id` other than the current boot's shows that unflushed writes may be lost, and `may_be_behind` that the
+//! Primary acknowledges writes before they arrive here (protocol A). `buggify!` marks a legal but unusual choice, which
+//! only the simulator takes.
 
 use super::Resync;
 use super::bitmap_base::{begin_full_bitmap, name_base};
@@ -95,7 +100,8 @@ impl Engine {
     /// "Resync target" is recorded durably.
     pub(crate) fn on_target_recorded(&mut self, out: &mut Outbox) {
         self.peer.end_recording();
-        // After the attach it was not noted that a disk in doubt is in use.
+        // Tell the host's root disk that this replica is in use. The attach skips that for a disk that it could not
+        // recognise.
         self.disk.note_opened(out);
         self.target_snapshot.forget();
         if let Some(target) = self.peer.target_mut() {
@@ -131,14 +137,15 @@ impl Engine {
         }
     }
 
-    /// Whether as much is under way as busy guests can bear. A pace limits the mean only, and is not known at first; a
-    /// guest's write waits behind all that is under way at that moment.
+    /// Whether no further request is sent, because guests are writing and enough is in flight. The pace limits only the
+    /// mean rate, but a guest's write waits behind all that is in flight at that moment.
     fn gives_way_to_guests(&mut self) -> bool {
         let now = self.now;
         let are_busy = |it: &mut TargetSync| now < it.guests_busy_until && !it.sync.equalise;
-        // The links of protocol A are long, and take the whole window to fill.
-        let is_near = self.config.protocol != ReplicationProtocol::A;
-        let come_first = is_near && self.resync.orders.rate(&self.config) != ResyncRate::Unlimited;
+        // Protocol A is used on long-distance links, which need the whole window to stay busy.
+        let is_synchronous = self.config.protocol != ReplicationProtocol::A;
+        let come_first =
+            is_synchronous && self.resync.orders.rate(&self.config) != ResyncRate::Unlimited;
         if !come_first || !self.peer.target_mut().is_some_and(are_busy) {
             return false;
         }
@@ -159,21 +166,21 @@ impl Engine {
             let Some(target) = self.peer.target_mut() else {
                 return;
             };
-            let (cursor, coarse, careful) =
+            let (cursor, coarse, is_single_block_mode) =
                 (target.cursor, target.sync.coarse, target.caution.holds());
-            let waits = target.requests > 0;
+            let has_requests = target.requests > 0;
             if !target.is_ready()
                 || target.requests >= Self::RESYNC_WINDOW
-                || (waits && careful)
+                || (has_requests && is_single_block_mode)
                 || self.peer.is_recording()
             {
                 return;
             }
             // Allowed: the answer to the request under way leads here again.
-            if waits && crate::buggify!("a resync has one request under way") {
+            if has_requests && crate::buggify!("a resync has one request under way") {
                 return;
             }
-            if waits && self.gives_way_to_guests() {
+            if has_requests && self.gives_way_to_guests() {
                 return;
             }
             let Some(run) = self.disk.next_dirty_run(cursor) else {
@@ -191,7 +198,8 @@ impl Engine {
                 return;
             }
             // Allowed: a marked block may be alone, and requests that follow a bad sector are as short.
-            let single = careful || crate::buggify!("a resync requests a single block");
+            let single =
+                is_single_block_mode || crate::buggify!("a resync requests a single block");
             let max = if single { 1 } else { self.paced_blocks_max() };
             let range = self.cut_at_removal(request_blocks(run, max));
             self.note_paced(range.count());
@@ -267,12 +275,12 @@ impl Engine {
         out: &mut Outbox,
     ) {
         let key = Key::from_u64(id.0);
-        let sane = self
+        let is_expected = self
             .resync
             .target_requests
             .get(key)
             .is_some_and(|request| request.expects(range, &reply, last));
-        if !sane {
+        if !is_expected {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
@@ -358,6 +366,8 @@ impl Engine {
         self.settle_target_request(write.request, out);
     }
 
+    /// Ends a request once it is answered and written: clears its marks and acknowledges it, unless the source could
+    /// not read it.
     fn settle_target_request(&mut self, key: Key, out: &mut Outbox) {
         let over = self
             .resync
@@ -390,6 +400,8 @@ impl Engine {
         self.pull(out);
     }
 
+    /// No marked block is left behind the cursor. Ends the resync once all requests are over, or schedules a retry of
+    /// unreadable blocks.
     fn finish_target_when_done(&mut self, out: &mut Outbox) {
         let done = self.disk.dirty_blocks() == 0;
         let retry_at = self.now.plus(Self::RESYNC_RETRY_AFTER);
@@ -500,6 +512,7 @@ impl Engine {
             superblock.assumed_equal &= !sync.full;
             if !sync.equalise {
                 superblock.in_sync_from = None;
+                // Without a marked block nothing is copied, so the replica stays consistent, and is merely outdated.
                 superblock.state = match superblock.state {
                     _ if marked => ReplicaState::SyncTarget,
                     ReplicaState::SyncTarget => ReplicaState::SyncTarget,
@@ -640,6 +653,8 @@ impl Engine {
         }
     }
 
+    /// Records that this replica's data are discarded: without a lineage and a base, the next handshake starts a full
+    /// resync.
     fn record_invalid(&mut self, out: &mut Outbox) {
         self.end_session(CloseReason::DiskChanged, out);
         // This replica gives its lineage up, which may be why the session was refused.
@@ -652,7 +667,8 @@ impl Engine {
             self.now,
             &self.config,
             |superblock| {
-                // Lower only if this node had decided alone (`follows_others`).
+                // This lowers the view only if this node had decided one alone, by force, and now follows the majority
+                // again.
                 superblock.last_view = superblock.last_view.min(known);
                 superblock.state = match superblock.state {
                     // A failed replica gets a full resync as well, and only a complete one clears that state.
@@ -705,7 +721,7 @@ pub(crate) struct TargetSync {
     pub(super) requests: usize,
     /// When blocks that the source could not read are requested again.
     retry_at: Option<Instant>,
-    /// Begins when only blocks that could not be read are left.
+    /// After read errors at the source, requests are one block long, to isolate the bad sectors.
     caution: Caution,
     /// Only the pace holds up the next request.
     paced: bool,

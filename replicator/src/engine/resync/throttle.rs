@@ -131,7 +131,7 @@ impl Throttle {
     const FLOOR: u64 = 8 << 20;
     /// Busy guests cannot push copying below 1/4 of the rate that it reaches without a limit. Otherwise a disk
     /// that is slow under mixed load would leave the volume with one copy for days.
-    const LEFT_BY_BUSY: u64 = 4;
+    const MIN_RATE_DIVISOR: u64 = 4;
     /// Added to `futile_cuts` for each window in which guests were too slow although copying was near `FLOOR`. A good
     /// window subtracts 1.
     const FUTILE_CUT_WEIGHT: u32 = 16;
@@ -189,6 +189,7 @@ impl Throttle {
         });
     }
 
+    /// Counts a guest's write that was answered after `latency`.
     pub(crate) fn note(&mut self, now: Instant, latency: Duration) {
         if let Some(window) = &mut self.window {
             window.writes += 1;
@@ -213,10 +214,10 @@ impl Throttle {
         let rate = rate_of(moved.saturating_sub(window.moved), now.since(window.begun));
         let next = if window.felt.rests {
             // A rest is evaluated only by `rests`: hardly anything was copied that could have slowed guests.
-            self.forget_felt();
+            self.forget_latencies();
             self.rests.note_rest(window.felt, now)
         } else if window.free {
-            self.forget_felt();
+            self.forget_latencies();
             self.free_rate = rate;
             Next::Copy
         } else {
@@ -235,7 +236,7 @@ impl Throttle {
     }
 
     /// Forgets the latencies so far, since copying changes now.
-    fn forget_felt(&mut self) {
+    fn forget_latencies(&mut self) {
         self.settling = false;
         self.latencies = Latencies::EMPTY;
     }
@@ -252,15 +253,15 @@ impl Throttle {
     ) {
         // Guests that have stopped writing do not suffer any more.
         let p99 = self.latencies.p99().filter(|_| window.writes > 0);
-        let felt = p99.map_or(waiting, |p99| p99.max(waiting));
-        let bearable = self
+        let latency = p99.map_or(waiting, |p99| p99.max(waiting));
+        let latency_limit = self
             .baseline_latency
             .map_or(target, |baseline| baseline.max(target));
-        if felt > Duration::ZERO {
-            self.advice.latency = felt;
+        if latency > Duration::ZERO {
+            self.advice.latency = latency;
         }
         let settling = core::mem::take(&mut self.settling);
-        if felt > bearable {
+        if latency > latency_limit {
             if !settling {
                 self.slow_down(rate, p99);
             }
@@ -268,7 +269,8 @@ impl Throttle {
         }
         self.futile_cuts = self.futile_cuts.saturating_sub(1);
         if let (Some(baseline), Some(p99)) = (self.baseline_latency, p99) {
-            // It also fades, so that a value learnt while something else was wrong is tested again.
+            // The baseline follows better latencies down. It also decays, so that a value from a passing problem is
+            // tested again.
             let less = (baseline - baseline / 256).min(with_margin(p99));
             self.baseline_latency = Some(less).filter(|less| *less > target);
         }
@@ -276,21 +278,22 @@ impl Throttle {
             0 => self.quiet + 1,
             _ => 0,
         };
-        let more = match loss {
-            Loss::TooMuch(would_do) => {
+        let growth_divisor = match loss {
+            Loss::TooMuch(pace_permille) => {
                 if !settling {
-                    self.leave_to_busy(rate, would_do);
+                    self.slow_down_for_throughput(rate, pace_permille);
                 }
                 return;
             }
             _ if self.quiet > Self::QUIET => Self::DOUBLE,
-            Loss::Little if felt <= bearable / 2 => Self::WALK,
+            Loss::Little if latency <= latency_limit / 2 => Self::WALK,
             _ => Self::CREEP,
         };
-        self.speed_up(rate, more);
+        self.speed_up(rate, growth_divisor);
     }
 
-    /// Ends a window in which no guest could suffer: none is served, or writes are held by order.
+    /// Like [`Self::turn`], for a window whose latencies say nothing, because no guest is served or writes are
+    /// suspended.
     pub(super) fn turn_unfelt(&mut self, now: Instant, moved: u64) -> bool {
         self.latencies = Latencies::EMPTY;
         self.quiet = Self::QUIET;
@@ -301,6 +304,8 @@ impl Throttle {
         self.turn(now, Duration::MAX, moved, Duration::ZERO)
     }
 
+    /// Cuts the pace to 70 %, because guests' latency is too high. If cuts near the floor keep having no effect, the
+    /// resync is not the cause, and the present latency becomes the accepted baseline.
     fn slow_down(&mut self, rate: u64, p99: Option<Duration>) {
         let pace = self.advice.pace.map_or(rate, |pace| pace.get().min(rate));
         if pace <= 2 * Self::FLOOR
@@ -312,24 +317,25 @@ impl Throttle {
                 self.baseline_latency = Some(with_margin(p99));
             }
         }
-        self.settle_at(pace / 10 * 7);
+        self.reduce_pace_to(pace / 10 * 7);
     }
 
-    /// Busy guests lose too many writes: reduces the pace to about `would_do` thousandths.
-    fn leave_to_busy(&mut self, rate: u64, would_do: u32) {
+    /// Busy guests lose too many writes: reduces the pace to about `pace_permille` thousandths.
+    fn slow_down_for_throughput(&mut self, rate: u64, pace_permille: u32) {
         let asked = self.advice.pace.map_or(rate, NonZeroU64::get);
         let pace = asked.min(rate);
-        let least = self.free_rate / Self::LEFT_BY_BUSY;
+        let least = self.free_rate / Self::MIN_RATE_DIVISOR;
         if pace > least {
-            let less = (pace / 1000).saturating_mul(u64::from(would_do));
-            self.settle_at(less.min(pace / 10 * 7).max(least));
+            let less = (pace / 1000).saturating_mul(u64::from(pace_permille));
+            // Cut by at least 30 %, but not below `least`.
+            self.reduce_pace_to(less.min(pace / 10 * 7).max(least));
         } else if asked < least {
             // Something else slowed guests for a moment and pushed the pace below `least`: it recovers.
             self.set(Some((asked + asked / Self::WALK).min(least)));
         }
     }
 
-    fn settle_at(&mut self, pace: u64) {
+    fn reduce_pace_to(&mut self, pace: u64) {
         self.set(Some(pace));
         self.settling = true;
         self.quiet = 0;

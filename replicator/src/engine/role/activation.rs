@@ -20,6 +20,9 @@
 //! lists as in sync, but whose replica cannot be relied on until it is removed and added again. A *session* is one
 //! replication connection to the peer; it begins with a *hello* from each side. A *mark* is a dirty bit in the bitmap.
 //! Numbered rules and promises are in docs/dev/rules.md.
+//!
+//! The peer is *equal* if it holds the same data, apart from writes in flight. `self.leaving()` means that the local
+//! disk has failed, and the Leave is not committed yet. The *voter store* is this node's quorum state on the root disk.
 
 use super::split_brain::record_rules_out;
 use crate::engine::disk::AttachState;
@@ -29,15 +32,17 @@ use crate::meta::{ReplicaState, Superblock};
 use crate::types::{Activation, CommittedView, QuiesceId, ReplicationProtocol, View, ViewNumber};
 
 impl Engine {
+    /// Makes this node Primary in the activation's view, and records that in the superblock. Refuses unless the
+    /// attached replica is the one that the view names, on its own disks, with all volumes and with current data.
     pub(crate) fn activate(&mut self, activation: &Activation, out: &mut Outbox) {
         let view = *activation.view();
         if activation.node() != self.config.node {
             return;
         }
-        let known =
+        let has_known_disks =
             !self.disk.is_doubted() && self.disk.exchanged_in(&self.config, &view).is_none();
         let fit = self.disk.unfit_for(&self.config, &view).is_none()
-            && known
+            && has_known_disks
             && self.disk.is_named_in(&self.config, &view);
         if !self.disk.is_attached() || !fit || !self.disk.is_current_for(&view) {
             crate::rare!("an activation finds no fit replica");
@@ -52,28 +57,30 @@ impl Engine {
         self.disk.begin_era();
         self.quiesce.forget();
         // The peer may still lack writes that an earlier activation acknowledged ahead of it.
-        let beside_peer = view.in_sync.contains(self.config.node.peer());
-        let tail = beside_peer && self.disk.dirty_blocks() > 0;
+        let peer_in_sync = view.in_sync.contains(self.config.node.peer());
+        let peer_lacks_writes = peer_in_sync && self.disk.dirty_blocks() > 0;
         let record = self.disk.superblock();
         let was_ahead = record.is_some_and(|it| it.may_be_ahead);
         let is_first = record.is_some_and(crate::meta::Superblock::is_new);
-        self.write_log.set_ahead_lost(tail && was_ahead);
+        self.write_log
+            .set_ahead_lost(peer_lacks_writes && was_ahead);
         crate::rare!(
             "the peer lacks what an earlier activation answered (R17)",
             if self.write_log.ahead_lost()
         );
         self.reports.forget_peer();
         self.authority.activate(view, is_first);
-        // Guests see the loss once they are served (`record_loss_visible`). If this process dies before that, the next
-        // activation must be lossy, too (R17): no boot id is recorded until then.
+        // In a lossy view the boot id is recorded as 0, which means "unflushed writes were lost", until guests are
+        // served (`record_loss_visible`). If this process dies before that, the next activation is then lossy, too
+        // (R17).
         self.disk.set_lost_volatile(view.lossy);
         self.disk.set_has_served(true);
-        // If it was promoted by force, or is new, its earlier failure does not count any more.
+        // An earlier failure is forgotten: a failed replica gets here only if it is new, or was promoted by force.
         self.disk.note_whether_failed(false);
         let boot_id = if view.lossy { 0 } else { self.config.boot_id };
         let under_a = self.config.protocol == ReplicationProtocol::A;
         // What only this disk has from an earlier activation does not matter once the peer has left the view.
-        let ahead = under_a || (was_ahead && beside_peer);
+        let ahead = under_a || (was_ahead && peer_in_sync);
         let only_copy_in = self.authority.only_copy_in(&view);
         // Guests are served only after this is recorded.
         self.ahead_record.change(ahead);
@@ -145,6 +152,7 @@ impl Engine {
         self.repair.forget();
         self.end_session(CloseReason::RoleChanged, out);
         self.write_log.mark_unretired(&mut self.disk);
+        // Again, for writes that have ended or were started as a result of the steps above.
         self.drop_waiting_writes(out);
         self.drop_waiting_reads(out);
         self.rounds.forget_queued();
@@ -153,6 +161,8 @@ impl Engine {
         out.push(Action::Event(Event::Changed));
     }
 
+    /// Applies a view that this node has committed. On a Primary it ends a resize, an Add, a Remove or a Leave, and is
+    /// recorded in the superblock.
     pub(crate) fn committed(&mut self, committed: &CommittedView, out: &mut Outbox) {
         let view = *committed.view();
 
@@ -165,7 +175,7 @@ impl Engine {
         let Some(change) = self.authority.commit(view) else {
             return;
         };
-        let (added, counts) = (change.peer_added, self.authority.peer_in_sync());
+        let (added, peer_in_sync) = (change.peer_added, self.authority.peer_in_sync());
         self.note_view_of_growth(&view, out);
         self.note_view_of_shortening(&view, out);
         if change.add_overtaken {
@@ -177,6 +187,8 @@ impl Engine {
             self.note_removed();
             self.end_session(CloseReason::Removed, out);
         }
+        // The disk failed while the peer was being removed. The only copy must not stay recorded as failed, or no node
+        // could serve again.
         if self.authority.is_primary_alone_in_sync() && self.disk.state() == AttachState::Failed {
             self.disk.record_only_copy(self.now, view.number, out);
         }
@@ -194,7 +206,7 @@ impl Engine {
             out.push(Action::Event(Event::PeerUnprepared));
         }
         let under_a = self.config.protocol == ReplicationProtocol::A;
-        if !under_a && !counts {
+        if !under_a && !peer_in_sync {
             self.ahead_record.change(false);
         }
         let only_copy_in = self.authority.only_copy_in(&view);
@@ -203,7 +215,7 @@ impl Engine {
             |superblock| {
                 superblock.last_view = view.number;
                 superblock.only_copy_in = only_copy_in;
-                superblock.may_be_ahead &= under_a || counts;
+                superblock.may_be_ahead &= under_a || peer_in_sync;
             },
             MetaThen::Nothing,
             out,
@@ -223,7 +235,8 @@ impl Engine {
         self.authority.learn(view);
         out.push(Action::Event(Event::Changed));
         self.leave_superseded(&view, out);
-        // First: a crash after the record that it is outdated alone would hide this.
+        // The view shows a split brain. Record that first: after a crash, the record "outdated" alone would let a
+        // resync overwrite this replica.
         if has_other_history {
             self.take_own_lineage(out);
         }
@@ -249,10 +262,11 @@ impl Engine {
         self.look_at_devices(&view, out);
         self.disk
             .forget_devices(self.now, &self.config, self.authority.view_number(), out);
+        // The view drops a replica that was the only copy, without an Add in between: a split brain.
         if record_rules_out(&self.config, &self.disk, &view) {
             self.take_own_lineage(out);
         }
-        let named = view.in_sync.contains(self.config.node);
+        let is_in_sync = view.in_sync.contains(self.config.node);
         let Some(superblock) = self.disk.replica().map(|r| r.superblock.current().clone()) else {
             return;
         };
@@ -263,7 +277,7 @@ impl Engine {
             .is_some_and(|from| from <= view.number);
         match superblock.state {
             // A Primary's hello may have told it of its Add before the voters have.
-            ReplicaState::InSync { since } if !named && newer && view.number >= since => {
+            ReplicaState::InSync { since } if !is_in_sync && newer && view.number >= since => {
                 crate::rare!("a replica hears that it is outdated (R10)");
                 let change = |s: &mut crate::meta::Superblock| {
                     s.state = ReplicaState::Outdated;
@@ -271,7 +285,7 @@ impl Engine {
                 };
                 self.disk.record(self.now, change, MetaThen::Nothing, out);
             }
-            ReplicaState::Outdated | ReplicaState::SyncTarget if named && recorded => {
+            ReplicaState::Outdated | ReplicaState::SyncTarget if is_in_sync && recorded => {
                 crate::rare!("a replica hears from others that it was added (R19)");
                 let change = |s: &mut crate::meta::Superblock| {
                     s.state = ReplicaState::InSync { since: view.number };
@@ -281,7 +295,8 @@ impl Engine {
                 self.disk.record(self.now, change, MetaThen::Nothing, out);
                 self.disk.record_in_store(ReplicaMark::Clean, out);
             }
-            // Not a replica that was already failed when it was attached: its data may be old.
+            // This disk failed while it was attached, and the view now lists it as the only copy, so it is reinstated.
+            // A replica that was already failed at the attach is not: its data may be old.
             ReplicaState::Failed
                 if newer
                     && self.disk.state() == AttachState::Failed
@@ -412,9 +427,10 @@ impl Engine {
         let equalising = awaited.is_some_and(|until| self.now < until);
         // A new session may be waiting for this side's own disk. That is no reason to do without the replica that may
         // answer.
-        let own_fault =
+        let waits_for_own_disk =
             !self.peer.is_replicating() && !self.peer.is_source() && !self.disk.is_quiet();
-        let lost = serving && self.strict() && !self.peer.is_equal() && !equalising && !own_fault;
+        let lost =
+            serving && self.strict() && !self.peer.is_equal() && !equalising && !waits_for_own_disk;
         self.reports.tell_peer(lost, self.peer.is_equal(), out);
     }
 }

@@ -22,6 +22,9 @@
 //! *Leave* is the view change that drops the Primary's own replica, so that it serves from the peer's disk. A *session*
 //! is one replication connection to the peer; it begins with a *hello* from each side. Numbered rules and promises are
 //! in docs/dev/rules.md.
+//!
+//! The peer is *equal* if it holds the same data, apart from writes in flight. `own_is_whole` says that the resync of
+//! the Primary's own disk is complete, and `own_is_settled` that no write is in flight or unflushed either.
 
 use super::authority::AddStage;
 use crate::engine::disk::ops::MetaThen;
@@ -32,7 +35,8 @@ use crate::protocol::Message;
 use crate::types::{AddId, ReplicaId, ViewNumber};
 
 impl Engine {
-    /// Starts an Add (R19).
+    /// Starts an Add that would become `view`, if the replicas are equal. `attempt` is repeated in the answer to the
+    /// controller.
     pub(crate) fn begin_add(&mut self, view: ViewNumber, attempt: AddId, out: &mut Outbox) {
         let mirrors = self.peer.is_equal() && self.peer.is_source() && self.local_usable();
         let ready = mirrors || self.own_is_whole();
@@ -47,6 +51,8 @@ impl Engine {
         }
         // The peer must not begin later writes, under protocol A or B, before the earlier ones under C are over.
         self.write_log.close_turn();
+        // The replica stops recording that it is the only copy. Otherwise a later view without it would look like a
+        // split brain.
         let change = |superblock: &mut Superblock| superblock.only_copy_in = None;
         self.disk
             .record(self.now, change, MetaThen::AddBegun(view), out);
@@ -95,6 +101,8 @@ impl Engine {
             return;
         }
         let equal = matches!(self.peer.phase(), Some(Phase::MirrorSource)) || self.own_is_settled();
+        // The Primary's own disk returns, and requests from before the Add were still under way. No new ones begin, so
+        // another round covers them.
         if durable && !equal && self.own_is_whole() && self.may_reply() {
             // Requests of before the Add were still under way. No new ones begin, so another round covers them.
             self.rounds.queue_add(view);
@@ -103,7 +111,8 @@ impl Engine {
         if durable
             && equal
             && self.disk.dirty_blocks() == 0
-            // Allowed: a block that was marked meanwhile ends an attempt here, too, and the controller begins again.
+            // Only the simulator aborts here. That is legal: a newly marked block has the same effect, and the
+            // controller retries.
             && !crate::buggify!("an add is given up and begun again")
         {
             let own_returns = !self.authority.own_in_sync();
@@ -143,6 +152,7 @@ impl Engine {
         self.authority.tell_add_aborted(out);
     }
 
+    /// The peer has recorded the Add. Tells the controller that it may propose the view.
     pub(crate) fn on_add_ready(&mut self, view: ViewNumber, out: &mut Outbox) {
         let Some(replica) = self.added_replica() else {
             return;
@@ -152,6 +162,7 @@ impl Engine {
             .advance_add(view, AddStage::Asked, AddStage::Prepared)
             || self.authority.is_add_at(AddStage::Prepared, view)
         {
+            // The replicas are equal, so later marks are exact, and need no comparison by digests.
             self.disk.set_coarse(false);
             self.own_resync.note_base(&self.peer);
             self.peer.note_prepared(view);

@@ -121,8 +121,8 @@ impl Authority {
         self.view.as_ref().is_some_and(|view| view.in_sync == only)
     }
 
-    /// Whether this node is Primary, at least of record, and the view counts on its replica alone. No other node can
-    /// have changed such a view since.
+    /// Whether the newest view names this node as Primary, even if it is not activated, and lists only its replica as
+    /// in sync. No other node can have changed such a view since.
     pub(crate) fn is_primary_alone_in_sync(&self) -> bool {
         let node = self.node;
         let is_primary = self.view.as_ref().is_some_and(|view| view.primary == node);
@@ -145,26 +145,27 @@ impl Authority {
         active.is_some_and(|active| active.add.is_some()) && !self.own_in_sync()
     }
 
-    /// What the superblock of a Primary records as `only_copy_in` when `view` is decided.
+    /// The number of `view` if it lists only this replica as in sync. The superblock records it, to detect a split
+    /// brain later.
     pub(super) fn only_copy_in(&self, view: &View) -> Option<ViewNumber> {
         (view.in_sync == InSync::only(self.node)).then_some(view.number)
     }
 
-    /// Whether `view`, which was decided, is not known here. It may also replace another view of its number: the voters
-    /// hold this one now, and only with it can an operator give this replica's data up. Likewise it may replace a later
-    /// one that this node decided alone, by force: while it does not serve, it follows others that went on without it.
+    /// Whether the decided `view` replaces the one known here. A higher number always does. While this node is not
+    /// Primary, two more cases do, so that an operator can resolve a split brain: a view of the same number with
+    /// another Primary, and a view of the others after this node had decided alone, by force.
     pub(super) fn is_news(&self, view: &View) -> bool {
         self.view.is_none_or(|known| {
             let replaces = known.number == view.number && known.primary != view.primary;
             let was_alone = known.primary == self.node && known.voters.needed() == 1;
-            let went_on = was_alone && view.number.era() < known.number.era();
-            known.number < view.number || ((replaces || went_on) && self.active.is_none())
+            let others_went_on = was_alone && view.number.era() < known.number.era();
+            known.number < view.number || ((replaces || others_went_on) && self.active.is_none())
         })
     }
 
-    /// Whether `view`, which is news, cannot follow the newest view that is known here: that one counts on this replica
-    /// alone, and `view` does without it. Only an Add in between could explain that, and only a Primary adds its peer.
-    /// This node would know if it had, or no number is left for that view.
+    /// Whether the new `view` shows a split brain: the known view lists only this replica as in sync, and `view` leaves
+    /// it out. That needs an Add of the peer in between. There was none if this node was Primary and prepared none, or
+    /// if no view number lies between the two.
     pub(super) fn has_other_history(&self, view: &View) -> bool {
         let node = self.node;
         self.view.is_some_and(|known| {
@@ -449,7 +450,7 @@ struct Active {
     recorded: bool,
     /// The activation is recorded and no earlier operation can still reach the disk, so guests are served.
     serving: bool,
-    /// The replica was new, and the voter store has not been told yet that it is used.
+    /// The replica was new, and the quorum state on the root disk does not record yet that it is in use.
     is_first: bool,
     /// An Add that was started, until a view shows how it ended (R4).
     add: Option<Add>,

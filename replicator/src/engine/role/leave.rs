@@ -10,6 +10,9 @@
 //! *controller* negotiates views with the other nodes. The peer is *equal* if it holds the same data, apart from writes
 //! in flight. A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *flush
 //! round* flushes the local disk and, by a barrier, the peer's.
+//!
+//! `self.leaving()` means that the local disk is out of use, and the Leave is not committed yet. `ahead_bytes` counts
+//! acknowledged writes that the peer has not completed (protocols A and B).
 
 use crate::engine::disk::ops::MetaThen;
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
@@ -23,13 +26,13 @@ pub(crate) struct Leave {
     /// Session and view of the Leave that the peer was last asked to prepare.
     asked: Option<(SessionId, ViewNumber)>,
     /// An operator takes the disk from this Primary, which waits until the peer has every acknowledged write.
-    abandon: Option<GiveUp>,
+    pending_detach: Option<GiveUp>,
 }
 
 impl Leave {
     /// Whether a working disk is about to be given up.
     pub(crate) fn gives_up_disk(&self) -> bool {
-        self.abandon.is_some()
+        self.pending_detach.is_some()
     }
 
     /// The Leave that the peer was asked to prepare will never become a view.
@@ -39,8 +42,8 @@ impl Leave {
 
     /// An equal peer has made the writes up to `epoch` durable. A round that began before the order does not count.
     pub(crate) fn note_peer_flushed(&mut self, epoch: WriteEpoch) {
-        if matches!(self.abandon, Some(GiveUp::PeerFlush(awaited)) if awaited <= epoch) {
-            self.abandon = Some(GiveUp::PeerWrites);
+        if matches!(self.pending_detach, Some(GiveUp::PeerFlush(awaited)) if awaited <= epoch) {
+            self.pending_detach = Some(GiveUp::PeerWrites);
         }
     }
 }
@@ -66,19 +69,20 @@ impl Engine {
             // It is still being resynced, so nothing depends on it.
             self.missed.forget();
             self.stop_local_disk(DiskError::Gone, out);
-        } else if !self.has_spare_disk() {
-            self.leave.abandon = None;
+        } else if !self.can_serve_from_peer() {
+            self.leave.pending_detach = None;
         } else if self.disk.may_be_ahead() {
-            // Not only if `flush-sync` is off now: it may have been a moment ago, and so may protocol A.
-            self.leave.abandon = Some(GiveUp::PeerFlush(self.rounds.open_epoch()));
+            // Protocol A has been in use, so guests may have flushed on this disk alone (`flush-sync = false`). The
+            // peer must flush first, whatever is configured now.
+            self.leave.pending_detach = Some(GiveUp::PeerFlush(self.rounds.open_epoch()));
             self.want_round(out);
         } else {
-            self.leave.abandon = Some(GiveUp::PeerWrites);
+            self.leave.pending_detach = Some(GiveUp::PeerWrites);
         }
     }
 
     /// Whether this Primary's guests could use the peer's disk instead of the one here.
-    fn has_spare_disk(&self) -> bool {
+    fn can_serve_from_peer(&self) -> bool {
         let is_calm = !self.quiesce.holds_guests() && !self.authority.is_draining();
         let serves = self.authority.is_serving();
         let is_spare =
@@ -90,9 +94,15 @@ impl Engine {
     /// the connection broke or the peer lost power before that, it would have to serve without some of them, although
     /// this disk has them. Meanwhile new writes and flushes follow protocol C (`protocol_now`), so this ends.
     pub(crate) fn pump_give_up(&mut self, out: &mut Outbox) {
-        self.leave.abandon = self.leave.abandon.filter(|_| self.has_spare_disk());
-        if self.leave.abandon == Some(GiveUp::PeerWrites) && self.write_log.ahead_bytes() == 0 {
-            self.leave.abandon = None;
+        self.leave.pending_detach = self
+            .leave
+            .pending_detach
+            .filter(|_| self.can_serve_from_peer());
+        if self.leave.pending_detach == Some(GiveUp::PeerWrites)
+            && self.write_log.ahead_bytes() == 0
+        {
+            self.leave.pending_detach = None;
+            // Track the writes that the disk misses from now on, so that it needs no full resync if it returns.
             self.mark_missed_writes();
             self.give_up_local_disk(out);
         }
@@ -126,7 +136,8 @@ impl Engine {
             return;
         }
         self.leave.asked = Some(asked);
-        // Not before: had the link broken with acknowledged writes on their way, this disk alone would have them.
+        // The failure is recorded only now. Had the link broken with acknowledged writes in flight, only this disk
+        // would have them.
         if self
             .disk
             .replica_state()
@@ -156,6 +167,8 @@ impl Engine {
         };
         self.peer.note_primary_leaves();
         let boot_id = self.config.boot_id;
+        // A stale `boot_id` shows that unflushed writes were lost in an earlier boot. It must stay while they are
+        // missing.
         let whole = self.disk.kept_volatile();
         // Cancels a pending invalidate, even if a Remove is on its way: this is the only whole copy now.
         self.invalidate.cancel(out);

@@ -19,6 +19,9 @@
 //! The *arbitrator* is the third voter, which has no replica. A view's *era* changes when a node decides alone, by
 //! force.
 //! The *voter store* is this node's quorum state, a file on the host's root disk.
+//!
+//! A *hello* is the peer's handshake message; its `active` is the view in which it is Primary. The *controller*
+//! negotiates views.
 
 use super::authority::Authority;
 use crate::engine::EngineConfig;
@@ -27,7 +30,8 @@ use crate::meta::ReplicaState;
 use crate::protocol::Hello;
 use crate::types::{View, ViewNumber};
 
-/// Whether `view`, which was decided, cannot have come about as it should, because of what this replica records.
+/// Whether the decided `view` proves a split brain: it has this replica's lineage and leaves it out, although the
+/// superblock says that this replica was the only one in sync, and that no Add has begun since.
 pub(super) fn record_rules_out(config: &EngineConfig, disk: &LocalDisk, view: &View) -> bool {
     let lineage = disk.superblock().and_then(|it| it.data_generation);
     lineage == Some(view.data_generation)
@@ -54,11 +58,11 @@ pub(crate) fn was_forced_apart_from(disk: &LocalDisk, peer: &Hello) -> bool {
         .is_some_and(|(active, recorded)| active.era() < recorded.era())
 }
 
-/// Whether the peer serves in a view that this node knows differently, and in which this replica counts, or in a
-/// later one that cannot follow. Views that were decided as they should be never share a number.
+/// Whether the peer's hello proves a split brain. Either it is Primary in a view whose number this node knows with
+/// another Primary, and with this replica in sync. Or its view leaves out this replica, which was the only one in sync.
 ///
-/// After a start the peer's hello comes before this node's controller has named a view. Then the replica's own
-/// record has to show it.
+/// The second case relies on the superblock, because after a start the hello arrives before the controller has named a
+/// view.
 pub(crate) fn serves_in_other_view(
     config: &EngineConfig,
     authority: &Authority,
@@ -71,26 +75,28 @@ pub(crate) fn serves_in_other_view(
     };
     let cannot_follow = peer.active.is_some_and(|it| was_only_copy_by(disk, it));
     let leaves_out = peer.replica.is_some() && !peer.in_sync.contains(node);
-    let takes_part = disk.is_attached() && !authority.is_active();
-    takes_part && (authority.view().is_some_and(differs) || (cannot_follow && leaves_out))
+    let is_secondary_with_disk = disk.is_attached() && !authority.is_active();
+    is_secondary_with_disk
+        && (authority.view().is_some_and(differs) || (cannot_follow && leaves_out))
 }
 
 /// The newest view that this side knows, from its controller or its superblock. After a start it may not have
 /// heard again of the view that it served in. What it decided alone must not outrank others that it follows: then
 /// they would refuse it for ever, and no operator could choose one of the two histories.
 pub(crate) fn known_view(authority: &Authority, disk: &LocalDisk) -> ViewNumber {
-    let told = authority.view_number();
+    let from_controller = authority.view_number();
     let recorded = disk
         .superblock()
         .map_or(ViewNumber::NONE, |it| it.last_view);
     match follows_others(authority, disk) {
-        true => told,
-        false => told.max(recorded),
+        true => from_controller,
+        false => from_controller.max(recorded),
     }
 }
 
-/// Whether this replica was the only one that counted in the view `number` or an earlier one, and no Add has begun
-/// since. Metadata that were restored may not know of one: they are doubted, or have no base.
+/// Whether this replica was the only one in sync in view `number` or an earlier one, and no Add has begun since.
+/// Metadata that may have been restored from a backup could have missed an Add, so they are not believed: they are
+/// flagged as doubted, or have no bitmap base.
 fn was_only_copy_by(disk: &LocalDisk, number: ViewNumber) -> bool {
     disk.replica().is_some_and(|replica| {
         let superblock = replica.superblock.current();

@@ -21,6 +21,9 @@
 //! The *pace* is the rate limit, which verifies share with resyncs.
 //! A *mark* is a dirty bit in the bitmap. A *session* is one replication connection to the peer; it begins with a
 //! *hello* from each side. The *gate* is the check, at admission and before each reply, that this node may serve.
+//!
+//! Replicas are *assumed equal* after `--assume-clean`, until a verify proves or refutes it. `verify.owed` counts the
+//! digest requests that the peer has not answered. `verify.begun` counts verifies, and so numbers the current one.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -61,6 +64,7 @@ pub enum VerifyOrder {
     Stop,
 }
 
+/// The progress of the running verify. `cursor` is the first block that no pass has requested yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     cursor: BlockIndex,
@@ -142,6 +146,7 @@ impl Engine {
             return;
         }
         self.verify.begun += 1;
+        // Differences that an earlier verify found still count until this one has compared every block.
         self.verify.unrepaired = self.verify.is_known_to_differ();
         self.verify.outdated = false;
         self.verify.report = Some(VerifyReport {
@@ -226,6 +231,7 @@ impl Engine {
         let Some(rate) = self.limit().into_iter().chain(own).min() else {
             return;
         };
+        // Computes `now - VERIFY_BURST` without underflow.
         let age = self.now.since(Instant::ZERO.plus(Self::VERIFY_BURST));
         if let Some(run) = &mut self.verify.run {
             let from = run.due.max(Instant::ZERO.plus(age));
@@ -241,6 +247,7 @@ impl Engine {
             ours: None,
             theirs: None,
         });
+        // `false`: the peer reads at once, without waiting for earlier writes.
         self.ask_digests(key, range, false, out);
     }
 
@@ -273,6 +280,7 @@ impl Engine {
         }
     }
 
+    /// Has both sides read and digest `range`. `in_turn`: the peer reads only after all writes that were sent before.
     fn ask_digests(&mut self, key: Key, range: BlockRange, in_turn: bool, out: &mut Outbox) {
         let id = WriteId(key.to_u64());
         if let Some(compare) = self.verify.compares.get_mut(key) {
@@ -320,7 +328,8 @@ impl Engine {
         theirs: Result<Payload, DiskError>,
         out: &mut Outbox,
     ) {
-        // While the peer owes something else, digests do not show that it will come.
+        // Digests count as progress only if nothing else is outstanding. Otherwise they would hide a write that hangs
+        // on the peer.
         if self.owes_only_digests() {
             self.peer.record_peer_progress(self.now);
         }
@@ -369,6 +378,8 @@ impl Engine {
         }
     }
 
+    /// Evaluates the second, locked comparison of a block: reports a difference or a read error, and starts a repair if
+    /// one is allowed. `differed`: both sides could read the block in the pass.
     fn end_look(&mut self, compare: &Compare, differed: bool, out: &mut Outbox) {
         let held = self.guests.is_suspended()
             || matches!(self.may_admit(), Err(Closed::Held(_) | Closed::NotPrimary));
@@ -404,8 +415,8 @@ impl Engine {
         };
         if reason.is_some() && held {
             crate::rare!("a repair waits while guests are held");
-            // The block is looked at again when guests may write again: an order may have closed the gate and
-            // reported that nothing is under way.
+            // No repair may begin now, since a handover or `suspend-io` relies on no write being under way. The block
+            // is looked at again later.
             run.suspects.push_front(Suspect { block, differed });
             return;
         }
@@ -420,6 +431,7 @@ impl Engine {
         if let Some(reason) = reason {
             run.repairing += 1;
             let part = Part::reread(block, reason);
+            // The default key means that no guest's request waits for this write. It needs no FUA.
             self.begin_write(Key::default(), part, false, out);
         }
     }
@@ -493,7 +505,7 @@ impl Engine {
     pub(crate) fn pump_repair(&mut self, out: &mut Outbox) {
         while self.repair.is_due() {
             if !self.local_usable() || !self.strict() {
-                // The view does not count on the peer any more, or every block has to come from the peer.
+                // A repair needs both replicas in sync: one to read from, and this one to write to.
                 self.repair.forget_waiting();
                 return;
             }
@@ -503,6 +515,7 @@ impl Engine {
             let Some(part) = self.repair.begin_next() else {
                 continue;
             };
+            // The default key means that no guest's request waits for this write. It needs no FUA.
             self.begin_write(Key::default(), part, false, out);
         }
     }

@@ -11,7 +11,8 @@ use core::time::Duration;
 use crate::engine::Engine;
 use crate::types::Instant;
 
-/// Guests' writes in a period of time.
+/// Guests' writes in a period: their number, the sum of their latencies (`waited`), and the length of the period
+/// (`time`).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Load {
     writes: u32,
@@ -33,14 +34,14 @@ impl Load {
         self.writes >= Self::FEW && self.waited * 2 >= self.time
     }
 
-    /// Whether more than 1/`parts` of the writes in `usual` are missing because writes take longer. A guest that
-    /// has less to write loses nothing.
-    fn lacks(&self, parts: u32, usual: &Self) -> bool {
+    /// Whether throughput is more than 1/`parts` below that of `baseline`, and the mean latency is higher to match. A
+    /// guest that merely has less to write loses nothing.
+    fn lacks(&self, parts: u32, baseline: &Self) -> bool {
         let left = parts - 1;
         let writes = |load: &Self, time: Duration| time.as_micros() * u128::from(load.writes);
-        let fewer = writes(self, usual.time) * u128::from(parts)
-            < writes(usual, self.time) * u128::from(left);
-        fewer && self.mean() * left > usual.mean() * parts
+        let fewer = writes(self, baseline.time) * u128::from(parts)
+            < writes(baseline, self.time) * u128::from(left);
+        fewer && self.mean() * left > baseline.mean() * parts
     }
 }
 
@@ -110,39 +111,39 @@ pub(crate) enum Next {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rests {
     /// Guests' writes in the last rest; `None`: too few to say anything.
-    usual: Option<Load>,
+    baseline: Option<Load>,
     /// Windows since the last rest.
     since: u32,
     /// Rests so far, modulo [`Self::UNTIL_FREE`].
-    taken: u32,
+    rest_count: u32,
 }
 
 impl Rests {
     /// Windows from one rest to the next: 4 s, which costs a resync 6 %.
     const EVERY: u32 = 16;
-    /// Guests may lose one of this many writes.
+    /// Guests may lose 1/4 of their throughput.
     const BEARABLE: u32 = 4;
     /// After this many rests one window has no limit. That happens every half minute, in fewer than 1 of 100
     /// windows, so the 99th percentile of guests' writes does not show it.
     const UNTIL_FREE: u32 = 8;
-    /// A loss of more than one in this many writes counts as [`Loss::Near`].
+    /// A loss of more than 1/8 counts as [`Loss::Near`].
     const NEAR: u32 = 8;
 
     pub(super) const fn new() -> Self {
         // The first rest follows the first window with a busy guest: a resync that ends before needs none.
         Self {
-            usual: None,
+            baseline: None,
             since: Self::EVERY,
-            taken: 0,
+            rest_count: 0,
         }
     }
 
     /// A rest has ended. Returns the purpose of the next window.
     pub(super) fn note_rest(&mut self, felt: Felt, now: Instant) -> Next {
-        self.usual = Some(felt.end(now)).filter(|load| load.writes >= Load::FEW);
+        self.baseline = Some(felt.end(now)).filter(|load| load.writes >= Load::FEW);
         self.since = 0;
-        self.taken = (self.taken + 1) % Self::UNTIL_FREE;
-        match self.taken {
+        self.rest_count = (self.rest_count + 1) % Self::UNTIL_FREE;
+        match self.rest_count {
             0 => Next::Free,
             _ => Next::Copy,
         }
@@ -154,7 +155,7 @@ impl Rests {
         self.since = self.since.saturating_add(1);
         if self.since > 2 * Self::EVERY {
             // No guest was busy for a long time: the last measurement says nothing about guests now.
-            self.usual = None;
+            self.baseline = None;
         }
         match load.is_busy() {
             true if self.since >= Self::EVERY => (self.loss(&load), Next::Rest),
@@ -164,14 +165,20 @@ impl Rests {
     }
 
     fn loss(&self, load: &Load) -> Loss {
-        let Some(usual) = self.usual else {
+        let Some(baseline) = self.baseline else {
             return Loss::Little;
         };
-        if load.lacks(Self::BEARABLE, &usual) {
-            let more = load.mean().saturating_sub(usual.mean()).as_nanos().max(1);
-            let bearable = usual.mean().as_nanos() / u128::from(Self::BEARABLE - 1);
+        if load.lacks(Self::BEARABLE, &baseline) {
+            // Assume that the added latency is proportional to the pace. Losing a quarter of the writes means a third
+            // more latency, so the pace is scaled by the allowed addition over the measured one.
+            let more = load
+                .mean()
+                .saturating_sub(baseline.mean())
+                .as_nanos()
+                .max(1);
+            let bearable = baseline.mean().as_nanos() / u128::from(Self::BEARABLE - 1);
             Loss::TooMuch(u32::try_from(bearable * 1000 / more).unwrap_or(1000))
-        } else if load.lacks(Self::NEAR, &usual) {
+        } else if load.lacks(Self::NEAR, &baseline) {
             Loss::Near
         } else {
             Loss::Little
