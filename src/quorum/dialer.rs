@@ -129,6 +129,7 @@ impl Dialer {
     pub fn next_attempt(&self) -> Option<(Instant, Attempt)> {
         let paths = self.paths.iter().enumerate();
         let Some(current) = self.path() else {
+            // Prefer untried paths, then those with beacons, a good grade and no fault. Ties go by configured order.
             let (best, _) = paths.min_by_key(|(_, path)| {
                 (path.tried, path.silent, path.grade, path.fault.is_some())
             })?;

@@ -89,7 +89,8 @@ impl Controller {
     }
 }
 
-/// This process is about to restart, and cannot take that back. Takes effect with the next input.
+/// Begins to announce this process's restart, which cannot be cancelled. The first announcement leaves with the
+/// controller's next input.
 pub fn announce(controller: &mut Controller) {
     let now = controller.now;
     for resource in controller.resources.values_mut() {
@@ -112,8 +113,8 @@ pub fn resume(controller: &mut Controller) {
     }
 }
 
-/// An earlier process has left the record, and may have given a long grant just before it ended (P3). Call this before
-/// the first input.
+/// Assumes a running long grant for every resource: an earlier process has left the on-disk record, and may have given
+/// one just before it ended (P3). Call this before the controller's first input.
 pub fn recall_record(controller: &mut Controller) {
     controller.restart_record = RestartRecord::Unconfirmed;
     for resource in controller.resources.values_mut() {
@@ -121,7 +122,8 @@ pub fn recall_record(controller: &mut Controller) {
     }
 }
 
-/// The change that [`ControllerEvent::PeerRestart`] asked for has ended.
+/// Reports that the daemon has finished writing or removing the record, as [`ControllerEvent::PeerRestart`] asked.
+/// `is_durable` is false if that failed.
 pub fn note_recorded(controller: &mut Controller, is_durable: bool) {
     controller.restart_record = match controller.restart_record {
         RestartRecord::Writing if is_durable => RestartRecord::Durable,

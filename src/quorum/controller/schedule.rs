@@ -56,6 +56,7 @@ impl Schedule {
         self.all_driven = now;
     }
 
+    /// Replaces what resource `id` waits for, and updates the indexes over all resources.
     fn note(&mut self, id: ResourceId, waits: Waits) {
         #[cfg(test)]
         {
@@ -83,6 +84,7 @@ impl Schedule {
     /// heard.
     fn quiet_at(&self, heard: Instant, grant: Duration) -> Option<Instant> {
         let (first, _) = self.quiet_since.first()?;
+        // All resources that have waited since before `heard` share one timeout, which counts from `heard`.
         let of_all = (*first <= heard).then_some(heard);
         // Resources that were added after `heard` count from their own start.
         let newer = (Excluded((heard, ResourceId(u64::MAX))), Unbounded);

@@ -201,6 +201,7 @@ impl History {
         });
     }
 
+    /// Whether a recent loss calls for faster probing.
     pub(super) fn is_suspect(&self, now: Instant) -> bool {
         now < self.suspect_until
     }
@@ -232,6 +233,7 @@ impl History {
         (now.since(at) < WINDOW).then_some(defect)
     }
 
+    /// Records an outage. Several within [`HOLD_DOWN`] are a defect: the path is flapping.
     fn note_outage(&mut self, now: Instant) {
         self.outages.retain(|at| now.since(*at) < HOLD_DOWN);
         self.outages.push_back(now);
@@ -246,16 +248,16 @@ impl History {
         self.avoided_until = now.plus(HOLD_DOWN);
     }
 
-    /// Whether the losses that `counts` selects reach `percent` of the probes, in at least `gaps_min` gaps.
+    /// Whether the losses that `is_counted` selects reach `percent` of the probes, in at least `gaps_min` gaps.
     fn exceeds(
         &self,
         percent: u32,
         gaps_min: usize,
-        counts: impl Fn(ProbeOutcome) -> bool,
+        is_counted: impl Fn(ProbeOutcome) -> bool,
     ) -> bool {
         let (mut gaps, mut lost, mut is_in_gap) = (Vec::new(), 0, false);
         for sample in &self.samples {
-            let is_lost = counts(sample.outcome);
+            let is_lost = is_counted(sample.outcome);
             gaps.extend((is_lost && !is_in_gap).then_some(sample.sent));
             (lost, is_in_gap) = (lost + u32::from(is_lost), is_lost);
         }

@@ -65,6 +65,7 @@ struct Outstanding {
 #[derive(Debug)]
 struct Path {
     history: History,
+    /// Rounds begun since the last echo on this path; `u8::MAX` before the first echo.
     rounds_since_echo: u8,
     /// The longest datagram that the other node can echo on this path without fragmentation.
     len_max: u16,
@@ -180,7 +181,8 @@ impl Meter {
             .map_or(Grade::Good, |path| path.history.grade(now))
     }
 
-    /// The result for each path.
+    /// The result for each path. Its grade is the worse of this host's and the one that the other node has recently
+    /// reported.
     pub fn qualities(&self, now: Instant) -> Vec<Quality> {
         let quality = |path: &Path| {
             let (mut quality, (grade, heard)) = (path.history.quality(now), path.remote_grade);

@@ -65,7 +65,8 @@ impl OwnRestart {
         }
     }
 
-    /// Until when guests may run, given the lease of the activation. `None`: their guardians keep what they were told.
+    /// Until when guests may run. `of_activation` is the ordinary lease of the serving Primary. `None`: their guardians
+    /// keep their present deadline.
     pub(super) fn guests_until(&self, of_activation: Option<Instant>) -> Option<Instant> {
         match self.phase {
             Phase::Leaving { .. } => self.lease.max(of_activation),
@@ -118,6 +119,7 @@ impl Resource {
         let Some(restart) = self.own_restart else {
             return;
         };
+        // This node serves again, and has an ordinary lease or needs none.
         let is_back = self.role.is_active()
             && (self.role.lease_until().is_some() || self.serves_alone(cx.me));
         let is_over = restart
@@ -158,6 +160,8 @@ impl Resource {
             .is_some_and(|restart| restart.is_announced())
     }
 
+    /// Whether the restart must still wait for the peer's receipt. A node that serves without an in-sync peer needs
+    /// none.
     pub(crate) fn awaits_receipt(&self, me: &Me) -> bool {
         let lacks = |restart: OwnRestart| matches!(restart.phase, Phase::Leaving { has_receipt, .. } if !has_receipt);
         self.own_restart.is_some_and(lacks) && (self.is_resuming() || !self.serves_alone(me))
@@ -201,6 +205,7 @@ impl Resource {
     /// ordinary leases again (P4). Only a recent one certainly follows those that an earlier process has heard.
     pub(crate) fn end_peer_restart(&mut self, cx: &Context<'_>, header: &Header, is_recent: bool) {
         let is_over = |restart: &mut PeerRestart| is_recent && restart.precedes(header);
+        // `relied_on` is how long the peer's guests may run on one ordinary grant. The long grant shrinks to that.
         if let Some(relied_on) = cx.peer().relied_on
             && self.peer_restart.take_if(is_over).is_some()
         {

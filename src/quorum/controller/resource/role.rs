@@ -128,6 +128,7 @@ impl Role {
 }
 
 impl Resource {
+    /// Begins to serve in the view that this node has just committed, and tells the engine and the peer.
     pub(super) fn activate(&mut self, cx: &mut Context<'_>, activation: Activation) {
         let view = *activation.view();
         self.role.active = Some(Active {
@@ -139,6 +140,7 @@ impl Resource {
         });
         self.prepared.clear();
         self.commands.note_activation();
+        // After an unclean stop the replicas may differ although the view lists both as in sync.
         let is_unclean =
             view.in_sync == InSync::BOTH && self.replica.reports(|facts| facts.unclean);
         self.session.reset_faults(is_unclean);
@@ -152,6 +154,7 @@ impl Resource {
         cx.outbox.urgent.push(self.id);
     }
 
+    /// Ends the activation, if there is one: the engine stops serving, and the peer gets a beacon at once.
     pub(super) fn step_down(&mut self, cx: &mut Context<'_>, reason: StepDownReason) {
         if self.role.active.take().is_none() {
             return;
@@ -190,11 +193,11 @@ impl Resource {
     ) {
         // A grant for an earlier activation does not count for this one. Nor does that of a voter that may have
         // forgotten that it sealed the view (R11).
-        let knows = |view: &View| {
+        let granter_has_vote = |view: &View| {
             view.voters.recognises(cx.me.node.peer(), voter) || !cx.me.rules.known_granters
         };
         let counts = |active: &&mut Active| {
-            sent >= active.since && view <= active.view.number && knows(&active.view)
+            sent >= active.since && view <= active.view.number && granter_has_vote(&active.view)
         };
         let Some(active) = self.role.active.as_mut().filter(counts) else {
             replicator::rare!("a grant does not count (R11)");
@@ -238,7 +241,7 @@ impl Resource {
             return;
         }
         self.expect_primary(cx, &view);
-        // Nothing waits for this write.
+        // This write need not be durable before the node goes on: a majority of the voters already holds the view.
         self.store.change(|record| record.committed = Some(view));
         self.proposer.forget_abort();
         let resource = self.id;
@@ -253,6 +256,7 @@ impl Resource {
         view.number > number || (view.number == number && !self.role.is_active() && differs)
     }
 
+    /// Reports that another node or the voters hold a view that contradicts one known here as committed.
     pub(super) fn contradiction(&mut self, cx: &mut Context<'_>, view: ViewNumber) {
         let resource = self.id;
         cx.event(ControllerEvent::Contradiction { resource, view });

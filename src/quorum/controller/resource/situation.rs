@@ -101,7 +101,7 @@ impl Resource {
         needs_all && check.blocker().is_some()
     }
 
-    /// Why `primary` would not succeed now. Empty on an active node.
+    /// Why an explicit `primary` command would not succeed now. Empty on an active node.
     pub(super) fn blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
         if self.role.is_active() {
             return Vec::new();
@@ -139,11 +139,11 @@ impl Resource {
         let preferred = self
             .configured
             .is_some_and(|configured| configured.prefer == Some(peer));
-        let could = self
+        let peer_was_primary = self
             .record()
             .newest()
             .is_some_and(|view| view.primary == peer && view.in_sync.contains(peer));
-        if !preferred || !could {
+        if !preferred || !peer_was_primary {
             return Instant::ZERO;
         }
         self.peer.head_start_until(self.takes_part_since, me)
@@ -174,23 +174,27 @@ impl Resource {
         self.answers_ahead() && view.primary == node
     }
 
-    /// The node for whose disk the other one waits, while neither serves. `blockers` are those of this node.
+    /// The node whose detached disk must return before the resource can be served, because that disk may have
+    /// acknowledged writes that the other replica lost with its cache. `blockers` are those of this node.
     pub(super) fn awaited_disk(&self, cx: &Context<'_>, blockers: &[Blocker]) -> Option<NodeId> {
         if !cx.me.node.is_data() {
             return None;
         }
         let (node, peer) = (cx.me.node, cx.me.node.peer());
+        // First case: this node waits for the peer's disk, whatever the value of `ahead`.
         let keeper = Keeper::Diskless;
         let waits = [false, true].map(|ahead| Blocker::PeerKeptMore { ahead, keeper });
         if blockers.iter().any(|blocker| waits.contains(blocker)) {
             return Some(peer);
         }
+        // Second case: the peer waits for this node's disk.
         let claim = self.peer.fresh(cx)?;
         let view = self.record().standing()?;
-        let lacks = claim.attached && claim.eligible && !claim.kept && !claim.active;
-        let counts = view.in_sync.contains(node) && view.in_sync.contains(peer);
+        let peer_lost_writes = claim.attached && claim.eligible && !claim.kept && !claim.active;
+        let both_in_sync = view.in_sync.contains(node) && view.in_sync.contains(peer);
         let may_have_kept =
             !self.replica.is_away_without_cache(self.record(), cx.me) || self.is_ahead(view, node);
-        (lacks && counts && !self.replica.is_attached() && may_have_kept).then_some(node)
+        (peer_lost_writes && both_in_sync && !self.replica.is_attached() && may_have_kept)
+            .then_some(node)
     }
 }

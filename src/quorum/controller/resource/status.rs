@@ -69,6 +69,7 @@ impl Resource {
             activated: self.role.is_active(),
             // A removed resource has no view: whatever comes next is another one.
             view: self.committed().filter(|view| !view.is_end()),
+            // The attached replica is a leftover of a removed resource.
             removed: self
                 .replica
                 .reports(|facts| facts.stranger || (is_removed && !facts.is_new())),
@@ -166,17 +167,19 @@ impl Resource {
         let blockers = situation.blockers();
         match blockers.is_empty() {
             true => {
-                let ours = self
+                let was_primary = self
                     .record()
                     .newest()
                     .is_some_and(|view| view.primary == cx.me.node);
-                let after = if ours { Duration::ZERO } else { after };
+                let after = if was_primary { Duration::ZERO } else { after };
                 Fate::ServesHere { after }
             }
             false => Fate::NobodyServes { blockers },
         }
     }
 
+    /// What would happen to this Primary, serving in `view`, if its peer died and `seen` votes were left. It goes on
+    /// only if it has a good replica and a quorum to remove the peer.
     fn fate_of_active(&self, cx: &Context<'_>, view: &View, seen: usize) -> Fate {
         let peer = cx.me.node.peer();
 

@@ -118,7 +118,7 @@ impl Resource {
         }
     }
 
-    /// A refusal promises nothing, so it need not wait for the disk.
+    /// Answers `ballot` with a Nack. A refusal promises nothing, so it need not wait for the disk.
     fn refuse(&mut self, cx: &mut Context<'_>, from: NodeId, ballot: Ballot, promised: Ballot) {
         let part = Part::Nack {
             resource: self.id,
@@ -144,8 +144,8 @@ impl Resource {
     pub(super) fn votes_seen(&self, cx: &Context<'_>, dead: Option<NodeId>) -> usize {
         let voters = self.record().newest().map(|view| view.voters);
         let votes = |node: &NodeId| {
-            let there = cx.voter_there(*node).filter(|_| Some(*node) != dead);
-            there.is_some_and(|id| voters.is_none_or(|voters| voters.recognises(*node, id)))
+            let present_id = cx.voter_there(*node).filter(|_| Some(*node) != dead);
+            present_id.is_some_and(|id| voters.is_none_or(|voters| voters.recognises(*node, id)))
         };
         NodeId::ALL.iter().filter(|node| votes(node)).count()
     }
@@ -156,8 +156,8 @@ impl Resource {
             .record()
             .newest()
             .and_then(|view| view.voters.0[voter.index()]);
-        let there = cx.voter_there(voter);
-        there.is_some() && recorded.is_some() && there != recorded
+        let present_id = cx.voter_there(voter);
+        present_id.is_some() && recorded.is_some() && present_id != recorded
     }
 
     /// Whether too few of the voters that the newest view records are left to change it, because others answer with new

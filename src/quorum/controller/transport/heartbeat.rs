@@ -6,6 +6,9 @@
 //! and A extends its lease from the beacon's send time. If B has begun a takeover, it answers with its *seal*, the
 //! highest view that it refuses, and A steps down. A node that knows a newer committed view sends that, too. The
 //! arbitrator answers beacons but grants nothing, since it cannot take over.
+//!
+//! A Primary that is about to restart its daemon *announces* that with beacons that ask for a long grant. The peer adds
+//! a *receipt* to its answer once it has recorded that grant durably.
 
 use core::time::Duration;
 
@@ -41,6 +44,7 @@ impl Controller {
                     continue;
                 }
                 let mut entry = resource.beacon_entry(&self.me, peer_is_silent);
+                // A restarted Primary asks for leases for its guests before it serves again.
                 entry.active |= resource.is_resuming() && !peer_is_silent;
                 match node.is_data() && resource.announces_restart() {
                     true => announced.push(entry),
@@ -56,6 +60,7 @@ impl Controller {
             // Last, since a peer of an older version takes the newest part for this node's timing.
             push_beacons(parts, self.now, &self.me.timing, &entries);
             if !node.is_data() {
+                // Committed views are resent to the arbitrator, in case it was restored from a backup.
                 let again = self.replay_parts();
                 outbox.parts[node.index()].extend(again);
             }
@@ -73,15 +78,15 @@ impl Controller {
         outbox: &mut Outbox,
     ) {
         let from = header.from;
-        let is_successor = from.is_data() && self.me.node.is_data();
+        let could_take_over = from.is_data() && self.me.node.is_data();
         let is_recent = self.peers[from.index()].is_recent(header);
         let (mut granted, mut refused) = (Vec::new(), Vec::new());
         for entry in entries {
             let (id, view) = (entry.resource, entry.view);
-            let mut news = None;
+            let mut newer_view = None;
             let known = self.update(id, outbox, |resource, cx| {
-                news = resource.newer_view_than(cx.me, view);
-                if !is_successor {
+                newer_view = resource.newer_view_than(cx.me, view);
+                if !could_take_over {
                     return;
                 }
                 match resource.on_beacon(cx, from, entry, is_recent) {
@@ -96,11 +101,11 @@ impl Controller {
                     None => {}
                 }
             });
-            if !known && is_successor && entry.active {
+            if !known && could_take_over && entry.active {
                 // Not configured here: this node cannot take it over.
                 granted.push((id, view));
             }
-            if let Some(view) = news {
+            if let Some(view) = newer_view {
                 let part = Part::Learned { resource: id, view };
                 outbox.parts[from.index()].push(part);
             }
@@ -157,6 +162,8 @@ pub(crate) fn push_beacons(
     parts.extend(beacons(sent, timing.relied_on(), entries));
 }
 
+/// Splits `entries` into beacon parts. `relied_on` is how long the sender or its guests may act on a grant of this
+/// beacon.
 fn beacons(
     sent: Instant,
     relied_on: Duration,

@@ -121,11 +121,11 @@ impl Peer {
         // Datagrams that seem to be from an earlier life count here, too: the sender may be an arbitrator that was
         // restored from a backup. A replayed recording cannot answer a beacon newer than all those answered so far,
         // so only such an answer is proof. Anything else that names other versions makes them uncertain.
-        let is_news = answers > self.answered;
-        let is_certain = is_news || self.speaks == Some(header.speaks);
+        let answers_new_beacon = answers > self.answered;
+        let is_certain = answers_new_beacon || self.speaks == Some(header.speaks);
         self.speaks = is_certain.then_some(header.speaks);
         let freshness = match self.note_header(header, answers) {
-            Freshness::Stale if is_news => {
+            Freshness::Stale if answers_new_beacon => {
                 replicator::rare!("a node answers from an older copy of itself");
                 let first = self.from_copy.replace(now).is_none();
                 Freshness::OldCopy { first }
@@ -148,6 +148,7 @@ impl Peer {
         freshness
     }
 
+    /// Classifies a datagram by its sender's identity and sequence number, and adopts the identity if it is a new life.
     fn note_header(&mut self, header: &Header, answers: Option<Instant>) -> Freshness {
         let same_life = self.identity.as_mut().filter(|known| {
             known.voter == header.voter

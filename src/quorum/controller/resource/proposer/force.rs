@@ -40,9 +40,11 @@ impl Resource {
     /// Drops this node's forced view in favour of `view`, if the other nodes have continued from the view before it and
     /// this node does not serve. Its replica keeps its data, which belong to a separate lineage.
     pub(crate) fn yield_to_others(&mut self, cx: &mut Context<'_>, view: &View) {
-        let went_on =
+        // `view` is above this node's seal, so it is not one that the forced promotion has replaced, and it belongs to
+        // an era before the forced one.
+        let others_continued =
             view.number > self.grant.seal() && era(view.number) < era(self.newest_number());
-        if !went_on || !self.is_inactive_sole_voter(cx.me) {
+        if !others_continued || !self.is_inactive_sole_voter(cx.me) {
             return;
         }
         self.proposer.attempt = None;
@@ -69,16 +71,17 @@ impl Resource {
             return self.blockers(cx);
         }
         let mut blockers = self.forced_situation(cx).blockers();
-        if self.view_moved() {
+        if self.view_changed_since_command() {
             let view = self.newest_number();
             blockers.push(Blocker::ViewMoved { view });
         }
         blockers
     }
 
-    /// Whether the newest view is another one than when the command was given. A successor that this node proposed
-    /// itself and whose outcome is unknown does not count.
-    fn view_moved(&self) -> bool {
+    /// Whether the newest view differs from the one that the operator's command refers to (`commands.about()`), so that
+    /// the operator has decided on stale information. A successor that this node proposed itself and whose outcome is
+    /// unknown does not count.
+    fn view_changed_since_command(&self) -> bool {
         let newest = self.newest_number();
         let own = self
             .proposer
@@ -87,7 +90,8 @@ impl Resource {
         self.commands.about() != Some(newest) && !own
     }
 
-    /// The situation for a forced promotion: the operator gives up what this replica lacks.
+    /// The facts on which a forced promotion is checked: those of an explicit `primary` command (the `true` below),
+    /// except that the operator gives up the writes that this replica lacks.
     fn forced_situation(&self, cx: &Context<'_>) -> Situation<'_> {
         Situation {
             forced: true,
@@ -102,8 +106,12 @@ impl Resource {
         self.force_requested_since()?;
         let about = self.commands.about()?;
         let replica = self.replica.facts()?.replica;
+        // A resource without a view, or one that was removed, has no view to override.
         self.record().standing()?;
-        if self.view_moved() || !self.forced_situation(cx).allows() || !self.force_is_needed(cx) {
+        if self.view_changed_since_command()
+            || !self.forced_situation(cx).allows()
+            || !self.force_is_needed(cx)
+        {
             return None;
         }
         Some(Change::Force {
@@ -120,7 +128,8 @@ impl Resource {
             .filter(|_| self.commands.kind() == Some(Command::Force))
     }
 
-    /// Whether a plain `primary` would be refused, or would wait for voters that are gone.
+    /// Whether a plain `primary` would fail: it has a blocker that waiting cannot remove, or may never remove, or it
+    /// would wait for voters that are gone.
     fn force_is_needed(&self, cx: &Context<'_>) -> bool {
         let mut unmet = self.situation(cx, true).blockers().into_iter();
         unmet.any(|blocker| !blocker.may_pass() || blocker.awaits_force())
@@ -155,6 +164,7 @@ impl Resource {
     pub(crate) fn has_no_copy(&self, cx: &Context<'_>) -> bool {
         let silent = cx.peer().is_suspect(cx.now, cx.me.timing.grant);
         let claim = self.peer.fresh(cx);
+        // The claim is the peer's report in its last heartbeat. A replica that is not eligible must not be promoted.
         let has_failed = claim.is_some_and(|claim| claim.attached && !claim.eligible);
         self.depends_on_peer(cx) && (silent || has_failed || !self.role.peer_is_in_sync(cx.me))
     }
@@ -201,8 +211,10 @@ impl Resource {
         };
         // A node without a vote counts as alone even if the arbitrator is there, which may know a newer view.
         let arbitrator = NodeId::ARBITRATOR;
-        let answers = cx.sees(arbitrator);
-        if !attempt.has_promise_of(cx.me.node) || (answers && !attempt.has_promise_of(arbitrator)) {
+        let arbitrator_is_reachable = cx.sees(arbitrator);
+        if !attempt.has_promise_of(cx.me.node)
+            || (arbitrator_is_reachable && !attempt.has_promise_of(arbitrator))
+        {
             return;
         }
         let promised = attempt.newest_promised();

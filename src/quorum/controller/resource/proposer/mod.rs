@@ -50,19 +50,23 @@ const BACK_OFF_DOUBLINGS_MAX: u32 = 4;
 pub(super) struct Proposer {
     /// Boxed: an arbitrator has hundreds of resources, and never proposes.
     attempt: Option<Box<Attempt>>,
+    /// The view that this node has proposed without learning the outcome.
     undecided: Option<Undecided>,
+    /// The voter whose promise is awaited, so that a view that is no longer wanted can be withdrawn.
     third_promise: Option<AwaitedPromise>,
     /// No new round begins before this time: back-off.
     pause_until: Instant,
     /// Rounds given up since the last commit; sets the back-off window.
-    nacks: u32,
+    abandoned_rounds: u32,
+    /// The highest round number that this node has used or seen. Its next round is above it.
     highest_round: u32,
     /// It was reported that no round above `highest_round` is left.
     exhausted: bool,
     /// The newest view that only another voter's promise named, and that made this node refuse a forced promotion.
     refused_for: ViewNumber,
+    /// The last change that did not apply to the current view, and the reason, for `status`.
     last_abort: Option<(ProposalKind, Abort)>,
-    /// The register may hold another view than the newest that this node has heard of.
+    /// The voters may have decided a newer view than this node knows, so a round should read it.
     may_be_behind: bool,
     /// When another node last ran a round here.
     others_round_at: Instant,
@@ -152,16 +156,20 @@ impl Attempt {
         numbers.max().unwrap_or(ViewNumber::NONE)
     }
 
+    /// Whether `voter`, which the view records with the store id `id`, is alive. It counts as gone only if both other
+    /// recorded voters have promised: that shows that this node is not the isolated one.
     fn presence_of(&self, voters: &VoterSet, voter: NodeId, id: VoterId) -> Presence {
         let votes = |node: &NodeId| {
             let promise = self.round.promises[node.index()];
             *node != voter && promise.is_some_and(|promise| voters.recognises(*node, promise.voter))
         };
-        let both = NodeId::ALL.iter().filter(|node| votes(node)).count() == 2;
+        let both_others_promised = NodeId::ALL.iter().filter(|node| votes(node)).count() == 2;
         match self.round.promises[voter.index()] {
             Some(promise) if promise.voter == id => Presence::Alive,
-            Some(_) if both => Presence::Gone,
-            None if both && self.retries >= RETRIES_BEFORE_DISMISSAL => Presence::Gone,
+            Some(_) if both_others_promised => Presence::Gone,
+            None if both_others_promised && self.retries >= RETRIES_BEFORE_DISMISSAL => {
+                Presence::Gone
+            }
             _ => Presence::Open,
         }
     }
@@ -179,7 +187,7 @@ impl Proposer {
             undecided: None,
             third_promise: None,
             pause_until: now,
-            nacks: 0,
+            abandoned_rounds: 0,
             highest_round: promised_round,
             exhausted: false,
             refused_for: ViewNumber::NONE,
@@ -190,7 +198,7 @@ impl Proposer {
         }
     }
 
-    /// Whether a round may begin, and nothing that was proposed is open.
+    /// Whether no back-off or round is running, and no view that this node proposed is undecided.
     pub(super) fn is_idle(&self, now: Instant) -> bool {
         now >= self.pause_until && !self.is_in_round() && !self.is_undecided()
     }
@@ -226,6 +234,8 @@ impl Proposer {
         self.last_abort
     }
 
+    /// The times at which the proposer must run again: for a retransmission, to settle an undecided view, and at the
+    /// end of the back-off.
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Instant> {
         let retry_at = self.attempt.as_ref().map(|attempt| attempt.retry_at);
         let settle_at = self.undecided.map(|_| self.others_round_end());
@@ -282,8 +292,9 @@ impl Proposer {
         self.generation = DataGeneration(cx.random.next_u128());
     }
 
+    /// Resets the back-off and all uncertainty about the current view, since a round of this node has committed one.
     fn note_commit(&mut self, now: Instant) {
-        self.nacks = 0;
+        self.abandoned_rounds = 0;
         self.pause_until = now;
         self.undecided = None;
         self.third_promise = None;
@@ -350,8 +361,8 @@ impl Proposer {
     /// not interrupt each other for ever.
     fn give_up_round(&mut self, cx: &mut Context<'_>) {
         self.attempt = None;
-        let doublings = self.nacks.min(BACK_OFF_DOUBLINGS_MAX);
-        self.nacks = self.nacks.saturating_add(1);
+        let doublings = self.abandoned_rounds.min(BACK_OFF_DOUBLINGS_MAX);
+        self.abandoned_rounds = self.abandoned_rounds.saturating_add(1);
         let window = cx.me.timing.beacon / 4 * (1 << doublings);
         self.pause_until = cx.now.plus(cx.random.below(window));
     }

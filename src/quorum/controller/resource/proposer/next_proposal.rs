@@ -8,6 +8,9 @@
 //!
 //! The functions change nothing. They are called before a consensus round begins, and again once it has read the
 //! register.
+//!
+//! A *claim* is the peer's report on its own state in its last heartbeat (*beacon*). `self.prepared` holds the changes
+//! for which the data path has declared itself ready, such as an Add after a resync.
 
 use replicator::types::{InSync, ReplicaFacts, View, VoterSet};
 
@@ -32,6 +35,7 @@ impl Resource {
 
     /// Whether to run a round of the register, be it only to read it.
     pub(super) fn wants_round(&self, cx: &Context<'_>) -> bool {
+        // This node has proposed a view that it no longer wants, and must still find out whether it was decided.
         if self.proposer.may_be_behind && self.has_withdrawn(cx) {
             // Another node's round settles the view, too, and that node may be the only one that can serve.
             return cx.now >= self.proposer.others_round_end() || self.commands.kind().is_some();
@@ -43,7 +47,8 @@ impl Resource {
     /// while it was down or cut off, and the node that decided it may have died before it could report that. A read
     /// that finds such a view finishes it.
     fn wants_to_read(&self, cx: &Context<'_>) -> bool {
-        // The peer may have decided something before it fell silent.
+        // A move has failed, and this node tries to serve again. The peer may have decided a view before it fell
+        // silent.
         let returning = self.commands.stage() == Some(Stage::Returning);
         let could_serve = self.configured.is_some()
             && cx.me.node.is_data()
@@ -54,6 +59,7 @@ impl Resource {
 
         // A mere read must not preempt another node's round.
         let others_decide = cx.now < self.proposer.others_round_end() && !returning;
+        // While the peer serves, or this node's promise not to take over (the grant) runs, a read has no use.
         self.proposer.may_be_behind
             && could_serve
             && !self.peer.serves(cx)
@@ -76,6 +82,7 @@ impl Resource {
                 change => change.retry(&cx.me.rules),
             };
         }
+        // An Add with an unknown outcome may have put the peer in sync. Only a committed Remove rules that out.
         if self.prepared.has_undecided_add() && cx.me.rules.end_undecided_add && !is_left_out {
             return Some(Change::Remove { ends_add: true });
         }
@@ -92,8 +99,8 @@ impl Resource {
             if view.in_sync.contains(cx.me.node) {
                 // The peer may have lost its cache since it prepared the Add. Then only the failed disk may have some
                 // acknowledged writes, and it may work again later.
-                let has_all = self.peer.says(cx, |claim| claim.attached && claim.kept);
-                return add.filter(|_| has_all);
+                let peer_has_all_writes = self.peer.says(cx, |claim| claim.attached && claim.kept);
+                return add.filter(|_| peer_has_all_writes);
             }
             // The peer, from whose disk guests are served, may need its vote back before it can grant anything.
             return self.voter_proposal(cx, &view.voters);
@@ -111,11 +118,11 @@ impl Resource {
     /// Whether the Primary must go on without its in-sync peer.
     fn peer_is_lost(&self, cx: &Context<'_>, view: &View) -> bool {
         // A beacon that says `down` is stale if this node became Primary, or the session began, after it arrived.
-        let current = self.role.since().max(self.session.since());
+        let valid_since = self.role.since().max(self.session.since());
         let last = self.peer.last();
-        let left = last.is_some_and(|(at, claim)| at >= current && !claim.up);
+        let peer_went_down = last.is_some_and(|(at, claim)| at >= valid_since && !claim.up);
         cx.peer_is_suspect()
-            || left
+            || peer_went_down
             || self.session.has_failed(cx)
             || cx.peer_store_was_replaced(view)
     }
@@ -123,6 +130,7 @@ impl Resource {
     /// The next change of a node that does not serve: that of a running command, or else its own promotion.
     fn proposal_as_secondary(&self, cx: &Context<'_>) -> Option<Change> {
         let newest = self.record().standing();
+        // The command removes the resource (End), or cuts volumes off its end (Shorten).
         if self.commands.is_ending() {
             return Some(match self.commands.kind() {
                 Some(Command::Shorten { blocks, about }) => Change::Resize {
@@ -133,6 +141,8 @@ impl Resource {
             });
         }
         if self.commands.stage() == Some(Stage::Holding) {
+            // Under protocol A the Primary acknowledges writes before the peer has them. Unless it has flushed
+            // everything to both disks (quiesced), the view must record that the peer may lack some.
             let lossy = (self.answers_ahead() || self.replica.may_be_ahead())
                 && !self.commands.has_quiesced();
             return newest.map(|_| Change::Hold { lossy });
@@ -163,6 +173,7 @@ impl Resource {
     /// last one: the peer may have another configuration, and only the engines find out whether both mean the same
     /// volumes. They then use the smaller size. If this disk holds data, it is never truncated to the peer's size.
     fn found(&self, cx: &Context<'_>, replica: &ReplicaFacts) -> Change {
+        // `blocks_min` is 0 if the resource has a single volume.
         let several = self
             .configured
             .is_some_and(|configured| configured.blocks_min > 0);

@@ -70,7 +70,7 @@ impl Resource {
             | Change::Recover { .. }
             | Change::Takeover { .. }
             | Change::Claim { .. } => {
-                // Not by the newest view of this node's voter, which is the proposed one.
+                // Check against the committed view. The newest view of this node's voter is the proposed one itself.
                 let committed = self.committed().filter(|view| !view.is_end());
                 let situation = Situation {
                     view: committed.as_ref(),
@@ -119,8 +119,10 @@ impl Resource {
         }
     }
 
+    /// Judges a view that leaves only this node's replica in sync. It is harmful if this replica cannot serve alone.
     fn judge_own_replica(&self, cx: &Context<'_>, view: &View) -> ProposalAssessment {
-        // Then this replica is the better one even if its disk has failed: it may work again.
+        // The peer has no record of its Add, or reports that its replica must not be promoted. Then this replica is the
+        // better one even if its disk has failed: it may work again.
         let peer_is_worse = self.session.is_peer_unprepared()
             || (self.peer).says(cx, |claim| claim.attached && !claim.eligible);
         let is_active = self.role.is_active();
@@ -143,6 +145,8 @@ impl Resource {
         }
     }
 
+    /// Judges a view that leaves only the peer's replica in sync, although this node's is usable. It is wanted if the
+    /// peer already knows it as committed or is silent, and harmful if the peer reports that it cannot serve.
     fn judge_peer_replica(&self, cx: &Context<'_>, view: &View) -> ProposalAssessment {
         match self.peer.fresh(cx) {
             Some(claim) if claim.view >= view.number => ProposalAssessment::Wanted,
@@ -178,7 +182,9 @@ impl Resource {
         }
         match Bypass::of(&attempt.round, &view, &committed, &cx.me.rules) {
             Bypass::Found(other) => Some(other),
+            // No majority without the unwanted view exists, so the round must finish it.
             Bypass::Closed => Some(read),
+            // The third voter's promise could still form such a majority.
             Bypass::Open => {
                 let since = self.proposer.await_third_voter(cx, view.number);
                 let is_over = cx.now >= since.plus(cx.me.timing.suspicion);

@@ -40,6 +40,7 @@ impl Resource {
         self.proposer.retransmit(cx);
     }
 
+    /// Begins a round with the next free number, if this node wants one and is not backing off.
     fn begin_round(&mut self, cx: &mut Context<'_>) {
         if cx.now < self.proposer.pause_until || !self.wants_round(cx) {
             return;
@@ -52,7 +53,8 @@ impl Resource {
         self.begin_round_at(cx, highest + 1, false);
     }
 
-    /// Begins the round `number`, which must be higher than every earlier one.
+    /// Begins the round `number`, which must be higher than every earlier one. `alone` is set only for a forced
+    /// promotion without a quorum.
     pub(super) fn begin_round_at(&mut self, cx: &mut Context<'_>, number: u32, alone: bool) {
         self.proposer.highest_round = number;
         let ballot = Ballot {
@@ -75,6 +77,7 @@ impl Resource {
         self.on_prepare(cx, cx.me.node, ballot);
     }
 
+    /// Phase one: acts on the register's content once a majority has promised.
     fn progress_preparing(&mut self, cx: &mut Context<'_>, attempt: &Attempt) {
         if !self.wants_round(cx) {
             self.proposer.attempt = None;
@@ -128,12 +131,14 @@ impl Resource {
         let step = Step::after(read, &self.knowledge(cx));
         self.proposer.may_be_behind &= matches!(step, Step::Finish { .. });
         match step {
+            // The register contradicts a view that this node knows as committed. Report that, and retry slowly.
             Step::Contradiction => {
                 self.contradiction(cx, self.committed_number());
                 self.proposer.give_up_round(cx);
                 self.proposer.pause_until = cx.now.plus(SLOW_RETRY_INTERVAL);
             }
             Step::Overtaken => self.proposer.give_up_round(cx),
+            // This node's undecided proposal was chosen after all.
             Step::Resolved(committed) => {
                 replicator::rare!("a proposal turns out to be decided");
                 self.proposer.attempt = None;
@@ -292,7 +297,7 @@ impl Resource {
     /// The evidence that the Primary of view `seal` has stopped serving, when `change` replaces it.
     fn evidence(&self, seal: ViewNumber, change: &Change, rules: &Rules) -> Evidence {
         let newest = self.record().newest().map(|view| view.number);
-        // A view is held only once its Primary serves no more.
+        // A Claim ends an operator's hold, and a view is marked as held only after its Primary has stopped serving.
         if has_left(self.peer.left(), seal, rules) || matches!(change, Change::Claim { .. }) {
             Evidence::HandedOver
         } else if newest.is_some() && self.peer.fenced() == newest {
@@ -323,6 +328,8 @@ impl Resource {
         }
     }
 
+    /// Sends the Accept once the engine has drained and the seal is durable, or ends the round if the takeover is no
+    /// longer wanted.
     fn progress_draining(&mut self, cx: &mut Context<'_>, drain: &Drain) {
         let change = drain.change;
         // Meanwhile the replica may have been detached, or the command given up. Or the engine has reported late that
@@ -390,6 +397,8 @@ impl Resource {
         });
     }
 
+    /// Phase two: gives up the round if it cannot succeed, or if its view is no longer wanted. `on_reply` handles
+    /// success.
     fn progress_accepting(&mut self, cx: &mut Context<'_>, attempt: &Attempt) {
         // After two refusals no majority is left. After one there may be, but it is not waited for long.
         let refusals = attempt.refused_by.count_ones();

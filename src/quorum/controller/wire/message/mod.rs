@@ -298,6 +298,7 @@ impl Part {
         debug_assert_eq!(out.len() - before, self.len(), "{self:?}");
     }
 
+    /// Appends the head of the part: its kind and the length of its body.
     fn begin(&self, kind: u8, out: &mut Vec<u8>) {
         out.put_u8(kind);
         let len = u16::try_from(self.len() - PART_HEAD_LEN);
