@@ -138,7 +138,8 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// `None` if the pool has no memory for the request now.
+    /// Parses the request in `chain`, and copies the data of a write into a buffer from `pool`. `None` if the pool has
+    /// no memory for the request now.
     pub(crate) fn parse<P: Pool>(
         self,
         memory: &GuestMemoryMmap,

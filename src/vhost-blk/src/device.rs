@@ -105,7 +105,7 @@ struct Capacity {
     /// In bytes; `None` while the device is not served.
     len: Option<u64>,
     /// What the client has read on this connection, or was asked to read.
-    told: Option<u64>,
+    announced: Option<u64>,
     /// The size that the client has last read from the configuration space.
     read: Option<u64>,
     /// The socket for messages from the back end to the client, on which a change of the size is announced.
@@ -123,6 +123,8 @@ pub struct Device {
     serial: [u8; ID_LEN],
     capacity: Capacity,
     segment_limits: (u32, u32),
+    /// The state that all queues use: features, guest memory, the migration's dirty log and the record of requests in
+    /// flight.
     shared: Shared,
     queues: Vec<Queue>,
     /// The queue that is read first: they take turns.
@@ -197,20 +199,20 @@ impl Device {
 
     /// Notes requests that have come without a kick, and returns whether there are new ones. Makes no system call.
     pub fn poll_rings(&mut self) -> bool {
-        self.look_at_polled(Queue::poll)
+        self.check_polled_queues(Queue::poll)
     }
 
     /// Has the guest kick again. Returns whether requests have come before it could know that.
     pub fn enable_kicks(&mut self) -> bool {
-        self.look_at_polled(Queue::enable_kicks)
+        self.check_polled_queues(Queue::enable_kicks)
     }
 
     /// Applies `look` to each queue whose kicks are suppressed. Returns whether any of them may have requests.
-    fn look_at_polled(&mut self, look: fn(&mut Queue, &Shared) -> bool) -> bool {
-        let (may_take, mut has_found) = (self.may_take(), false);
+    fn check_polled_queues(&mut self, look: fn(&mut Queue, &Shared) -> bool) -> bool {
+        let (may_read_rings, mut has_found) = (self.may_read_rings(), false);
         for queue in self.queues.iter_mut().filter(|it| it.is_polled()) {
             // A ring that must not be touched now is read as soon as it may be.
-            queue.is_kicked = !may_take || look(queue, &self.shared);
+            queue.is_kicked = !may_read_rings || look(queue, &self.shared);
             has_found |= queue.is_kicked;
         }
         has_found
@@ -270,7 +272,7 @@ impl Device {
     /// Whether [`Self::take`] may find a request.
     pub fn has_requests(&self) -> bool {
         !self.unfinished.is_empty()
-            || self.may_take()
+            || self.may_read_rings()
                 && self.in_flight() < IN_FLIGHT_MAX
                 && self.queues.iter().any(|it| it.is_kicked)
     }
@@ -373,7 +375,7 @@ impl Device {
     }
 
     /// Whether the rings may be read: the disk is served, the device is not halted, and no dirty log is awaited.
-    fn may_take(&self) -> bool {
+    fn may_read_rings(&self) -> bool {
         self.capacity.len.is_some() && !self.is_halted && !self.shared.log.is_awaited()
     }
 
@@ -451,6 +453,7 @@ impl Device {
         Ok(Taken::Nothing)
     }
 
+    /// Carries out one control message of the client, and replies if the message requires that.
     fn handle(&mut self, frame: Frame) -> Result<(), Error> {
         let (request, needs_reply) = (frame.request, frame.needs_reply);
         if self.stopping.is_some() {
@@ -509,6 +512,7 @@ impl Device {
         }
     }
 
+    /// Carries out a control message about the virtqueue `index`, which is created on first use.
     fn handle_queue(
         &mut self,
         request: FrontendReq,
@@ -541,7 +545,7 @@ impl Device {
                 queue.kick = Some(kick);
                 self.is_shut_down = false;
                 // QEMU ignores a change of the size that arrives while its device is stopped.
-                self.capacity.told = self.capacity.read;
+                self.capacity.announced = self.capacity.read;
             }
             QueueMessage::Stop => {
                 queue.is_disabled = true;
@@ -559,9 +563,9 @@ impl Device {
         let Some(index) = self.stopping else {
             return Ok(());
         };
-        let may_take = self.may_take();
+        let may_read_rings = self.may_read_rings();
         let queue = &mut self.queues[usize::from(index)];
-        if queue.in_flight() > 0 || queue.is_kicked && may_take {
+        if queue.in_flight() > 0 || queue.is_kicked && may_read_rings {
             return Ok(());
         }
         let kick = queue.kick.take();
@@ -578,9 +582,10 @@ impl Device {
             .reply(FrontendReq::GET_VRING_BASE, state.as_flattened(), &[])
     }
 
+    /// Replies with the requested part of the configuration space, and notes that the client knows the present size.
     fn send_config(&mut self, part: VhostUserConfig) -> Result<(), Error> {
         let len = self.capacity.len.ok_or(Error::NotServed)?;
-        (self.capacity.read, self.capacity.told) = (Some(len), Some(len));
+        (self.capacity.read, self.capacity.announced) = (Some(len), Some(len));
         let space = config_space(len, self.segment_limits)
             .into_iter()
             .chain(core::iter::repeat(0));
@@ -594,9 +599,12 @@ impl Device {
     fn announce_capacity(&mut self) {
         let is_due = self.is_settled && self.is_running() && self.stopping.is_none();
         let Capacity {
-            len, told, channel, ..
+            len,
+            announced,
+            channel,
+            ..
         } = &mut self.capacity;
-        if let Some(channel) = channel.as_ref().filter(|_| is_due && len != told) {
+        if let Some(channel) = channel.as_ref().filter(|_| is_due && len != announced) {
             let request = BackendReq::CONFIG_CHANGE_MSG.into();
             // A client that does not read this channel keeps the old size.
             send(
@@ -607,7 +615,7 @@ impl Device {
                 &[],
             )
             .ok();
-            *told = *len;
+            *announced = *len;
         }
     }
 }

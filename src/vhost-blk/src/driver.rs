@@ -91,7 +91,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// That of a queue.
+    /// The layout of the queue with this index.
     pub fn of(queue: u8) -> Self {
         let table = 0x1_0000 * (1 + u64::from(queue));
         Self {
@@ -112,6 +112,8 @@ impl Layout {
     }
 }
 
+/// The guest's side of one virtqueue: its two eventfds, its next index in the available ring (`offered`), and its next
+/// one in the used ring (`seen`).
 struct Ring {
     kick: OwnedFd,
     call: OwnedFd,
@@ -150,6 +152,7 @@ pub fn words(words: &[u64]) -> Vec<u8> {
     words.iter().flat_map(|it| it.to_le_bytes()).collect()
 }
 
+/// The payload of a message that sets one value of a queue (`vhost_vring_state`).
 fn state(queue: u8, value: u16) -> Vec<u8> {
     words(&[u64::from(queue) | u64::from(value) << 32])
 }
@@ -416,7 +419,7 @@ impl Driver {
         let range = |offset: u64, len: u32, flags: u32| {
             words(&[offset / 512, u64::from(len / 512) | u64::from(flags) << 32])
         };
-        let (kind, offset, given, wanted) = match command {
+        let (kind, offset, write_data, read_len) = match command {
             Command::Read(offset, len) => (kind::READ, offset, Vec::new(), len),
             Command::Write(offset, data) => (kind::WRITE, offset, data.to_vec(), 0),
             Command::Flush => (kind::FLUSH, 0, Vec::new(), 0),
@@ -432,8 +435,8 @@ impl Driver {
             layout.header(slot),
             &words(&[kind.into(), offset / 512, 0xff]),
         );
-        self.write(layout.data(slot), &given);
-        let len = u32::try_from(given.len() + wanted).unwrap();
+        self.write(layout.data(slot), &write_data);
+        let len = u32::try_from(write_data.len() + read_len).unwrap();
         let chain = [
             (
                 layout.header(slot),
@@ -444,7 +447,7 @@ impl Driver {
             (
                 layout.data(slot),
                 len,
-                if wanted > 0 { NEXT | WRITE } else { NEXT },
+                if read_len > 0 { NEXT | WRITE } else { NEXT },
                 head + 2,
             ),
             (layout.header(slot) + 16, 1, WRITE, 0),

@@ -46,7 +46,8 @@ fn record_len(queue_size: u16) -> usize {
     (HEADER_LEN + ENTRY_LEN * usize::from(queue_size)).next_multiple_of(64)
 }
 
-/// There is room for the largest rings: some builds of QEMU let a guest make larger ones than they have announced.
+/// Bytes of the file for all queues. There is room for the largest rings: some builds of QEMU let a guest make larger
+/// ones than they have announced.
 fn area_len(area: &VhostUserInflight) -> u64 {
     u64::from(area.num_queues) * record_len(QUEUE_SIZE_MAX) as u64
 }
@@ -68,6 +69,7 @@ impl Inflight {
         ))
     }
 
+    /// Maps the file that the client hands back, and derives the length of each queue's record from its size.
     pub(crate) fn map(area: &VhostUserInflight, fd: OwnedFd) -> Result<Self, Error> {
         // The daemon that made the file may have made it no larger than was asked.
         let has_room =
@@ -84,6 +86,7 @@ impl Inflight {
         })
     }
 
+    /// Whether every access so far has reached the client's file, which fails if the client has truncated it.
     pub(crate) fn is_intact(&self) -> bool {
         self.mapping.is_intact()
     }
@@ -174,6 +177,7 @@ impl Record<'_> {
     }
 }
 
+/// Offset in a queue's record of the entry for descriptor `head`.
 fn entry(head: u16) -> usize {
     HEADER_LEN + ENTRY_LEN * usize::from(head)
 }

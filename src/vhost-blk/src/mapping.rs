@@ -9,6 +9,8 @@
 //! removed in pieces.
 //!
 //! Invariant: what was read from a mapping counts only if [`Mapping::is_intact`] is true afterwards.
+//!
+//! The *client* is the vhost-user front end (QEMU), and its files hold the guest's memory.
 #![allow(
     unsafe_code,
     reason = "a signal handler, and calls that change mappings"
@@ -47,7 +49,7 @@ static SLOTS: [Slot; MAPPINGS_MAX] = [const {
     }
 }; MAPPINGS_MAX];
 
-/// Held while a slot is filled or freed, and by whoever needs its mapping to stay.
+/// Held while a slot is filled or freed, and by any thread that needs a slot's mapping to stay mapped.
 static FILLING: Mutex<()> = Mutex::new(());
 
 /// How many mappings are being removed.
@@ -133,6 +135,8 @@ impl Drop for Pages {
 }
 
 impl Mapping {
+    /// Maps `len` bytes of `fd` from `offset`, and registers the range with the SIGBUS handler. The file must be in
+    /// memory.
     pub(crate) fn new(fd: OwnedFd, offset: u64, len: u64) -> Result<Self, Error> {
         // Only files in memory have seals, and asking for them reaches no filesystem that could hang.
         fcntl_get_seals(&fd).map_err(|_| Error::NotInMemory)?;
@@ -227,7 +231,7 @@ pub fn drop_page_tables(mut on_piece: impl FnMut()) {
     }
 }
 
-/// Returns the previous action.
+/// Installs [`on_bus_error`] for SIGBUS, and returns the previous action.
 fn install_handler() -> libc::sigaction {
     let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
     // SAFETY: zeroes are a valid `sigaction` with an empty mask, and the handler has the signature that `SA_SIGINFO`
@@ -259,7 +263,8 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_
     }
 }
 
-/// Returns `false` if the address is in no client's mapping, or that cannot be replaced.
+/// Replaces the client's mapping that contains `address` by anonymous memory, and marks it as lost. Returns `false` if
+/// there is no such mapping, or it cannot be replaced.
 fn replace_mapping_at(address: usize) -> bool {
     for slot in &SLOTS {
         let (start, len) = (

@@ -22,6 +22,7 @@ pub(crate) const REGIONS_MAX: usize = 256;
 /// Bytes for each bit of the dirty log.
 const LOG_PAGE_LEN: u64 = 4096;
 
+/// One mapped region. `place` is the client's description: guest address, size, address in QEMU and offset in the file.
 struct Region {
     place: VhostUserMemoryRegion,
     mapping: Mapping,
@@ -87,6 +88,7 @@ impl Memory {
             .all(|it| it.mapping.is_intact())
     }
 
+    /// Replaces all regions (`SET_MEM_TABLE`). The old ones become inaccessible at once, and are unmapped later.
     pub(crate) fn replace(
         &mut self,
         regions: Vec<(VhostUserMemoryRegion, OwnedFd)>,
@@ -125,6 +127,7 @@ impl Memory {
             .ok_or(Error::Malformed(FrontendReq::ADD_MEM_REG))
     }
 
+    /// Removes a region (`REM_MEM_REG`). It stays accessible for the requests in flight.
     pub(crate) fn remove(&mut self, place: VhostUserMemoryRegion) -> Result<(), Error> {
         let range = place.guest_phys_addr..place.guest_phys_addr + place.memory_size;
         let at = self.regions.iter().position(|it| it.range() == range);

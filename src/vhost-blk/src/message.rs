@@ -57,10 +57,11 @@ pub(crate) enum QueueMessage {
     Stop,
 }
 
+/// Turns a received frame into a message. Fails for an unsupported request, a malformed payload or wrong descriptors.
 pub(crate) fn decode(frame: Frame) -> Result<Message, Error> {
     let request = frame.request;
     let Frame { payload, fds, .. } = frame;
-    let plain = |message| payload.is_empty().then_some(message);
+    let without_payload = |message| payload.is_empty().then_some(message);
     let number = || Some(value::<VhostUserU64>(&payload)?.value);
     let state = |make: fn(u32) -> Option<QueueMessage>| {
         let state: VhostUserVringState = value(&payload)?;
@@ -71,15 +72,15 @@ pub(crate) fn decode(frame: Frame) -> Result<Message, Error> {
     };
     let message = match request {
         FrontendReq::SET_OWNER | FrontendReq::RESET_OWNER | FrontendReq::SET_LOG_FD => {
-            plain(Message::Ignored)
+            without_payload(Message::Ignored)
         }
         FrontendReq::SET_VRING_ERR => number().map(|_| Message::Ignored),
-        FrontendReq::GET_FEATURES => plain(Message::GetFeatures),
+        FrontendReq::GET_FEATURES => without_payload(Message::GetFeatures),
         FrontendReq::SET_FEATURES => number().map(Message::SetFeatures),
-        FrontendReq::GET_PROTOCOL_FEATURES => plain(Message::GetProtocolFeatures),
+        FrontendReq::GET_PROTOCOL_FEATURES => without_payload(Message::GetProtocolFeatures),
         FrontendReq::SET_PROTOCOL_FEATURES => number().map(Message::SetProtocolFeatures),
-        FrontendReq::GET_QUEUE_NUM => plain(Message::GetQueueCount),
-        FrontendReq::GET_MAX_MEM_SLOTS => plain(Message::GetMemorySlots),
+        FrontendReq::GET_QUEUE_NUM => without_payload(Message::GetQueueCount),
+        FrontendReq::GET_MAX_MEM_SLOTS => without_payload(Message::GetMemorySlots),
         FrontendReq::SET_MEM_TABLE => memory_table(&payload, fds).map(Message::SetMemory),
         FrontendReq::ADD_MEM_REG => region(&payload)
             .zip(only(fds))
@@ -128,6 +129,7 @@ fn value<T: VhostUserMsgValidator + Default>(bytes: &[u8]) -> Option<T> {
     value.is_valid().then_some(value)
 }
 
+/// The descriptor, if there is exactly one.
 fn only(fds: Vec<OwnedFd>) -> Option<OwnedFd> {
     let [fd] = <[OwnedFd; 1]>::try_from(fds).ok()?;
     Some(fd)
@@ -138,6 +140,7 @@ fn region(payload: &[u8]) -> Option<VhostUserMemoryRegion> {
     region.is_valid().then_some(region)
 }
 
+/// The regions of `SET_MEM_TABLE`, each with its file.
 fn memory_table(
     payload: &[u8],
     fds: Vec<OwnedFd>,
@@ -159,6 +162,7 @@ fn inflight(payload: &[u8]) -> Option<VhostUserInflight> {
     })
 }
 
+/// The part of the configuration space that a `GET_CONFIG` or `SET_CONFIG` names.
 fn config(payload: &[u8]) -> Option<VhostUserConfig> {
     let (head, space) = payload.split_at_checked(size_of::<VhostUserConfig>())?;
     value(head)

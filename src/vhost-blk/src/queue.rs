@@ -40,7 +40,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Fails if an access to the client's memory has not had its effect.
+    /// Fails if the client has truncated shared memory, or if a write was missed by the dirty log of a live migration.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self.memory.is_intact() && self.inflight.as_ref().is_none_or(Inflight::is_intact) {
             true => self.log.check(),
@@ -67,12 +67,13 @@ pub(crate) struct Queue {
     rings: Option<Rings>,
 }
 
+/// The state of a running queue whose rings have been validated.
 struct Rings {
     queue: virtio_queue::Queue,
     /// Heads that an earlier connection has taken, and this one not yet.
     recovered: VecDeque<u16>,
     /// By head: whether its request is under way.
-    is_taken: Vec<bool>,
+    is_in_flight: Vec<bool>,
     in_flight: usize,
     next_sequence: u64,
     /// The guest was told that it need not kick.
@@ -179,7 +180,7 @@ impl Queue {
             return Ok(None);
         };
         if *rings
-            .is_taken
+            .is_in_flight
             .get(usize::from(head))
             .ok_or(RingError::Index)?
         {
@@ -196,6 +197,7 @@ impl Queue {
         let Some(rings) = &mut self.rings else {
             return;
         };
+        // A recovered request has already left the available ring, and is already in the inflight record.
         if rings.recovered.pop_front().is_none() {
             rings
                 .queue
@@ -205,7 +207,7 @@ impl Queue {
             }
             rings.next_sequence = rings.next_sequence.wrapping_add(1);
         }
-        rings.is_taken[usize::from(head)] = true;
+        rings.is_in_flight[usize::from(head)] = true;
         rings.in_flight += 1;
     }
 
@@ -229,7 +231,7 @@ impl Queue {
         if let Some(record) = &record {
             record.end_completion(head, rings.queue.next_used());
         }
-        rings.is_taken[usize::from(head)] = false;
+        rings.is_in_flight[usize::from(head)] = false;
         rings.in_flight -= 1;
         rings.has_unnotified_completions = true;
         Ok(())
@@ -258,6 +260,7 @@ impl Queue {
         Ok(())
     }
 
+    /// Interrupts the guest by the `call` eventfd, without ever blocking.
     fn interrupt(&self) {
         let Some(call) = &self.call else {
             return;
@@ -276,6 +279,7 @@ impl Queue {
         }
     }
 
+    /// This queue's part of the inflight record; `None` if the client keeps none.
     fn record<'a>(&self, shared: &'a Shared) -> Result<Option<Record<'a>>, RingError> {
         shared
             .inflight
@@ -316,7 +320,7 @@ impl Queue {
             queue,
             next_sequence: recovered.as_ref().map_or(0, |it| it.next_sequence),
             recovered: recovered.map(|it| it.heads.into()).unwrap_or_default(),
-            is_taken: vec![false; self.size.into()],
+            is_in_flight: vec![false; self.size.into()],
             in_flight: 0,
             is_suppressed: false,
             has_unnotified_completions: false,
