@@ -36,10 +36,12 @@ pub(super) trait Content: Sync {
 /// A volume that is ready to be copied.
 pub(super) struct Source<'a> {
     pub(super) volume: u16,
+    /// Distinguishes the volume from earlier ones with the same number.
     pub(super) generation: u64,
     pub(super) size: u64,
     pub(super) content: Box<dyn Content + 'a>,
-    /// The backup and its volume that the new image lies on.
+    /// For an incremental backup: the number of the previous backup, and its record of this volume. Its image becomes
+    /// the backing file.
     pub(super) backing: Option<(u32, &'a VolumeRecord)>,
 }
 
@@ -54,6 +56,7 @@ enum Piece {
     },
 }
 
+/// The part of `buffer` that begins at an address fit for O_DIRECT.
 fn aligned(buffer: &mut [u8]) -> &mut [u8] {
     let start = buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT;
     &mut buffer[start..]
@@ -152,7 +155,7 @@ impl Source<'_> {
         Ok(())
     }
 
-    /// What lies behind the volume, such as internal metadata, reads as zeroes.
+    /// Reads from the volume. Bytes beyond its end, where the disk may have internal metadata, read as zeroes.
     fn read(&self, offset: u64, data: &mut [u8]) -> Result<()> {
         let (inside, beyond) = data.split_at_mut(index(self.size - offset).min(data.len()));
         beyond.fill(0);
@@ -169,7 +172,8 @@ struct Target {
 }
 
 impl Target {
-    /// `advance` gets the number of bytes of each read, and may wait or fail.
+    /// Copies all `extents`, with a second thread that reads and hashes. `advance` gets the number of bytes of each
+    /// read, and may wait or fail.
     fn copy(
         &mut self,
         source: &Source<'_>,
@@ -238,7 +242,8 @@ impl Target {
         self.digests.push(cluster, &digest)
     }
 
-    /// The clusters that were skipped on the way to `end` are zero now.
+    /// Writes a zero entry for each cluster before `end` that the previous backup lists, and that this one has skipped
+    /// because it is zero now. `u64::MAX` handles all that remain.
     fn zero_until(&mut self, end: u64) -> Result<()> {
         while let Some((cluster, _)) = self.previous.next_before(end)? {
             self.image.write_zeroes(cluster)?;

@@ -42,10 +42,12 @@ enum Step {
     /// on a damaged one.
     Verify,
     Write,
-    /// The planned backups go, unless damage is found.
+    /// Drops the backups that the policy no longer keeps, unless damage is found.
     Drop,
 }
 
+/// `twinadm backup`, from an operator or, with `--scheduled`, from a timer. A timer's schedule and failures are
+/// reported to the daemons.
 pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Outcome {
     let context = &super::here(context, "backup")?;
     let status = &orders::snapshot(context, Some(&arguments.resource))?;
@@ -87,6 +89,7 @@ pub(super) fn run_if_due(
     })
 }
 
+/// One run of the command on this host. `status` is the daemon's, and lists only the resource to back up.
 #[derive(Clone, Copy)]
 struct Backup<'a> {
     context: &'a Context,
@@ -115,9 +118,11 @@ impl Backup<'_> {
         if let Some(warning) = clocks::skew(context, resource) {
             context.tell_warning(&warning);
             if is_scheduled {
+                // With skewed clocks the hosts would disagree on what is due, so only one of them may decide.
                 duty = duty.by_one_clock(host::peer_state(resource));
             }
         }
+        // The peer that should make the backup instead, if there is one. It needs snapshots for that.
         let peer = match duty {
             Duty::Unfit(why) if is_scheduled => return skip(&why.to_string()),
             Duty::Unfit(why) => {
@@ -143,13 +148,14 @@ impl Backup<'_> {
                 .map(|it| it.unix_seconds()))
         };
         let not_due = |time| self.trigger.not_due(unix_millis() / 1000, time, peer);
-        // Without the lock, which would get in the way of the host whose turn it is.
+        // The first check takes no lock, which would block the host that has the duty.
         let unlocked = arguments
             .to
             .exists()
             .then(|| Directory::open(&arguments.to))
             .transpose()?;
         match not_due(unlocked.as_ref().map_or(Ok(None), newest_time)?) {
+            // A fresh backup exists, but this run must still apply the retention policy, under the lock.
             Some(NotDue::Fresh(_)) if self.trigger.follows_up() && !context.dry_run => {}
             Some(why) => return skip(&why.to_string()),
             None => {}
@@ -207,6 +213,8 @@ impl Backup<'_> {
         })
     }
 
+    /// The steps, each with its text for `--dry-run`. Earlier backups are verified if that is overdue, or if this
+    /// backup builds on them and retention may drop some.
     fn plan(self, dir: Option<&Directory>) -> Result<Vec<(Step, String)>> {
         let arguments = self.arguments;
         let times = dir.map(Directory::times).transpose()?.unwrap_or_default();
@@ -217,6 +225,7 @@ impl Backup<'_> {
         let verify = newest
             .filter(|_| is_overdue || is_needed)
             .map(|_| (Step::Verify, "verify the earlier backups".to_owned()));
+        // If no volume's chain can be extended, as after damage, the backup is a full one.
         if let Some((dir, number)) = dir.zip(since)
             && damage_of(verifier::extensible(dir, number))?
                 .unwrap_or_default()
@@ -236,17 +245,18 @@ impl Backup<'_> {
         Ok(verify.into_iter().chain(always).collect())
     }
 
-    /// `times` are those of the backups. Without `--verify-every`, the first period begins with the oldest.
+    /// Whether the periodic verification is due. `times` are those of the backups. Without `--verify-every`, the first
+    /// period begins with the oldest backup; an interval of zero turns verification off.
     fn is_verification_due(self, dir: &Directory, times: &BTreeMap<u32, u64>) -> bool {
-        let (age, begun) = match self.arguments.verify_every {
+        let (age, oldest_time) = match self.arguments.verify_every {
             Some(age) => (age, None),
             None => (BackupPlan::VERIFY_EVERY, times.values().min().copied()),
         };
-        let last = dir.verified_at().max(begun.unwrap_or(0));
+        let last = dir.verified_at().max(oldest_time.unwrap_or(0));
         !age.is_zero() && last.abs_diff(unix_millis() / 1000) >= age.as_secs()
     }
 
-    /// Only a dry run may lack the directory.
+    /// Runs the steps as a task, which waits for conflicting ones. `dir` is `None` only in a dry run.
     fn run(self, dir: Option<&Directory>) -> Outcome {
         let (name, to) = (
             &self.arguments.resource,
@@ -290,7 +300,8 @@ impl Backup<'_> {
 
     fn verify(self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<()> {
         let faults = inspect::verify_all(self.context, dir, verifier, self.rate_max())?;
-        // Damage is recorded, and reported when the chain is continued. Other failures leave no trace.
+        // Damage is marked in the directory, and reported by the next backup. A backup that could not be read leaves no
+        // mark, so warn now, and keep the verification due.
         let unread = faults.iter().find(|it| it.1.id != Code::BackupDamaged);
         if let Some((number, error)) = unread {
             let what = format!("backup {number} could not be verified");
@@ -349,6 +360,7 @@ impl Backup<'_> {
         Ok(manifest)
     }
 
+    /// Applies the retention policy, and reports what it has dropped. `new` is the backup that this run has written.
     fn drop_old(
         self,
         dir: &Directory,

@@ -35,8 +35,10 @@ const VERIFIED: &str = "backup.verified";
 /// A file of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
+    /// The manifest of a backup that is being written.
     Partial,
     Manifest,
+    /// The manifest of a backup that was deleted, or an empty marker in its place.
     Dropped,
     /// Dropped by version 0.2.0, which would remove such a backup even from the middle of a chain.
     Expired,
@@ -106,7 +108,8 @@ impl Directory {
         Ok(Self { path, lock: None })
     }
 
-    /// Keeps `--keep` from changing the images while they are read. The directory may be read-only.
+    /// Opens the directory with a shared lock, which keeps retention from changing the images while they are read. The
+    /// directory may be read-only.
     pub(super) fn open_shared(path: &Path) -> Result<Self> {
         let mut dir = Self::open(path)?;
         if let Ok(file) = files::options().open(dir.path.join(LOCK)) {
@@ -119,7 +122,8 @@ impl Directory {
         Ok(dir)
     }
 
-    /// Creates the directory, but not its parent: within a mount, that is missing while nothing is mounted.
+    /// Opens the directory with an exclusive lock. Creates it if necessary, but not its parent: a missing parent may
+    /// mean that the storage is not mounted.
     pub(super) fn open_exclusive(path: &Path) -> Result<Self> {
         match DirBuilder::new().mode(0o700).create(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
@@ -241,12 +245,12 @@ impl Directory {
         files::sync(&self.path)
     }
 
-    /// In Unix seconds; 0 for never.
+    /// The time of the last periodic verification, in Unix seconds; 0 for never.
     pub(super) fn verified_at(&self) -> u64 {
         modified(&self.path.join(VERIFIED))
     }
 
-    /// A failure only leads to another verification.
+    /// Records that the periodic verification has run now. Errors are ignored: they only lead to another verification.
     pub(super) fn note_verified(&self) {
         files::remove(&self.path.join(VERIFIED)).ok();
         files::create(&self.path.join(VERIFIED)).ok();
@@ -274,6 +278,8 @@ impl Directory {
                 |part: &Part| matches!(part, Part::Image(it) if needed.contains(&(number, *it)));
             for part in parts.iter().filter(|it| !is_needed(it)) {
                 match part {
+                    // The marker goes last, and only with the last image. Otherwise a crash could leave files that
+                    // no later run removes.
                     Part::Dropped | Part::Expired if parts.iter().any(is_needed) => {}
                     Part::Dropped | Part::Expired => markers.push(self.file(number, *part)),
                     _ => files::remove(&self.file(number, *part))?,
@@ -284,8 +290,8 @@ impl Directory {
         markers.iter().try_for_each(|it| files::remove(it))
     }
 
-    /// The rename comes first: if the lock does not work, a backup that is still running fails instead of completing
-    /// without its files.
+    /// Removes an unfinished backup. The rename comes first: if the lock does not work, a backup that is still running
+    /// fails instead of completing without its files.
     fn discard(&self, number: u32) -> Result<()> {
         self.rename((number, Part::Partial), (number, Part::Dropped))?;
         self.remove(&BTreeSet::from([number]), &BTreeSet::new())
@@ -321,7 +327,8 @@ fn modified(path: &Path) -> u64 {
     u32::try_from(unix_seconds).map_or(0, u64::from)
 }
 
-/// A mount without locks, or a copy that deletes nothing, can leave a manifest beside the marker. Then the backup counts.
+/// Whether a backup with these files is dropped. A mount without locks, or a copy that deletes nothing, can leave a
+/// manifest beside the marker; then the backup is still valid.
 fn is_dropped(parts: &[Part]) -> bool {
     let is_marked = parts.contains(&Part::Dropped) || parts.contains(&Part::Expired);
     // Version 0.2.0 removes all other files of a damaged backup.
@@ -336,7 +343,7 @@ pub(super) struct Draft<'a> {
 }
 
 impl Draft<'_> {
-    /// All its other files must be synced.
+    /// Writes the manifest and renames it, which completes the backup. All its other files must already be synced.
     pub(super) fn commit(mut self, manifest: &Manifest) -> Result<()> {
         let (dir, number) = (self.dir, self.number);
         let path = dir.file(number, Part::Partial);

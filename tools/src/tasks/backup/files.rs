@@ -20,7 +20,7 @@ use super::error::{Result, WriteError, damage_of, damaged, reading, writing};
 /// Most bytes of a manifest, or of a part of a guest's state.
 const SMALL_LEN_MAX: u64 = 4 << 20;
 
-/// For the owner alone; follows no link, and does not wait for a pipe.
+/// Options for opening a backup's file: created for the owner alone, following no symlink, and not blocking on a FIFO.
 pub(super) fn options() -> fs::OpenOptions {
     let mut options = File::options();
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
@@ -49,6 +49,7 @@ pub(super) enum Change<'a> {
     Sync(&'a File),
 }
 
+/// Makes one change to the file at `path`. In tests, the fault injector sees `_change` first, and may fail it.
 fn apply<T, E: From<WriteError>>(
     path: &Path,
     _change: Change<'_>,
@@ -131,7 +132,8 @@ pub(super) fn punch(file: &File, path: &Path, bytes: Range<u64>) -> Result<()> {
     })
 }
 
-/// NFS before version 4.2 cannot. It tries behind the end of the file.
+/// Whether the filesystem can punch holes, which NFS before version 4.2 cannot. The test punches beyond the end of the
+/// file, so it changes no data.
 pub(super) fn can_punch(path: &Path) -> bool {
     open_to_write(path).is_ok_and(|file| {
         file.metadata()
@@ -155,7 +157,7 @@ pub(super) fn evict(file: &File, offset: u64) {
     .ok();
 }
 
-/// Whether no process has locked bytes of the file, as QEMU does with each image that it has open, and [`hold`].
+/// Whether no process has a byte-range lock on the file. QEMU locks each image that it has open, and so does [`hold`].
 pub(super) fn is_unlocked(path: &Path) -> Fact {
     let mut lock = byte_lock(libc::F_WRLCK, 0);
     match damage_of(open(path))
@@ -168,8 +170,8 @@ pub(super) fn is_unlocked(path: &Path) -> Fact {
     }
 }
 
-/// Makes the file [locked](is_unlocked) until it is closed, also in the program that this process becomes. QEMU's own locks
-/// are on other bytes.
+/// Takes a read lock on the first byte, which [`is_unlocked`] sees. It lasts until the file is closed, even across an
+/// `exec`. QEMU's own locks are on other bytes.
 pub(super) fn hold(file: &File) -> io::Result<()> {
     fcntl(file, FcntlArg::F_OFD_SETLK(&byte_lock(libc::F_RDLCK, 1)))?;
     fcntl(file, FcntlArg::F_SETFD(FdFlag::empty()))?;

@@ -19,6 +19,7 @@ use crate::tasks::snapshot::Coverage;
 pub(super) const SCHEMA: &str = "twinblk.backup/1";
 const OMISSIONS_MAX: usize = 1024;
 
+/// Why a file is not a valid manifest.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Invalid {
     #[error(transparent)]
@@ -62,6 +63,7 @@ pub(super) struct Manifest {
     pub(super) omissions_unknown: Option<String>,
 }
 
+/// One volume of a backup: its number and size, and how much was read and written for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct VolumeRecord {
     pub(super) volume: u16,
@@ -89,7 +91,7 @@ pub(super) struct GuestRecord {
 }
 
 impl Manifest {
-    /// Parses that of backup `number`. Its texts are safe to print afterwards.
+    /// Parses and validates the manifest of backup `number`. Its texts are safe to print afterwards.
     pub(super) fn parse(json: &[u8], number: u32) -> Result<Self, Invalid> {
         let mut it: Self = serde_json::from_slice(json)?;
         if it.schema != SCHEMA {
@@ -126,6 +128,7 @@ impl Manifest {
         Ok(it)
     }
 
+    /// Whether the backup has all writable disks of the guest.
     pub(super) fn coverage(&self) -> Coverage {
         match &self.omissions_unknown {
             Some(why) => Coverage::Unknown(why.clone()),

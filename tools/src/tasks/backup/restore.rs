@@ -93,6 +93,8 @@ pub(crate) fn restore(context: &Context, arguments: &RestoreArgs) -> Result<u8, 
 }
 
 impl Backup {
+    /// Pairs the saved volumes with those of resource `name`, or explains why they do not fit. Without a `target` the
+    /// resource does not exist, and only that explanation is used.
     fn plan(
         &self,
         name: &str,
@@ -121,6 +123,8 @@ impl Backup {
                 .flat_map(|it| it.ids())
                 .map(|it| it.0)
                 .chain(facts.present.keys().copied());
+            // The number that an added volume would get: that of one which is configured but not yet added, or else the
+            // next unused one.
             facts.addable_from = target
                 .status()
                 .waiting_volume()
@@ -147,6 +151,8 @@ impl Backup {
         })
     }
 
+    /// Gets the user's confirmation, verifies the needed data, and overwrites the volumes. With `with_guest`, it also
+    /// restores the guest's state. `consent` is the value of `--yes-lose`.
     fn restore(
         &self,
         replacement: &Replacement<'_>,
@@ -173,17 +179,19 @@ impl Backup {
         for pair in pairs {
             self.chain(pair.index)?;
         }
-        let or_disks =
+        let suggest_disks_only =
             |report: ErrorReport| report.next("to restore only the disks, add --no-guest-state");
         let state = record
             .map(|it| guest::load(dir, number, it))
             .transpose()
-            .map_err(or_disks)?;
+            .map_err(suggest_disks_only)?;
+        // The guest that the resource's configuration names, which twinblk starts and stops.
         let bound = target.status().guest.as_ref().map(|it| &it.domain);
         let define = || match record.zip(state.as_ref()) {
             Some((record, state)) => {
                 // The guest may have been renamed since.
-                define(context, name, bound.unwrap_or(&record.domain), state).map_err(or_disks)
+                define(context, name, bound.unwrap_or(&record.domain), state)
+                    .map_err(suggest_disks_only)
             }
             None => Ok(()),
         };
@@ -222,8 +230,8 @@ impl Backup {
         Ok(exit::OK)
     }
 
-    /// The backup's title, and a warning if `name` cannot continue the directory. Both tell of another resource that is
-    /// also called `name`.
+    /// The backup's title for messages, and a warning if future backups of `name` would be refused in this directory.
+    /// Both mention it if the backups are from another resource that was also called `name`.
     fn describe(&self, context: &Context, name: &str) -> Result<(String, Option<ErrorReport>)> {
         let Self { dir, manifest } = self;
         let mut title = format!(
@@ -267,6 +275,7 @@ impl Source for Backup {
             .map(|it| SavedVolume {
                 volume: it.volume,
                 size: it.size_bytes,
+                // An old manifest has no generation, so the time of the backup stands in for it.
                 generation: it.generation.unwrap_or(unix_millis),
             })
             .collect()
@@ -292,7 +301,8 @@ impl Source for Backup {
     }
 }
 
-/// Reads a chain at ascending offsets.
+/// Reads a volume from its chain of qcow2 images, at ascending offsets. `next` is the next cluster that has data; all
+/// others read as zeroes.
 struct Reader {
     chain: Chain,
     next: Option<Stored>,

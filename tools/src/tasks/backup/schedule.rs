@@ -28,7 +28,8 @@ use crate::context::{Context, Failure};
 use crate::tasks::task::with_preamble;
 use crate::{cli, client};
 
-/// Carries out [`Job::Backup`](twinblk_api::Job::Backup). The daemon records a failure, since it also sees a crash.
+/// Carries out [`Job::Backup`](twinblk_api::Job::Backup), and prints the reply for the daemon. `is_fallback`: the other
+/// host should have made this backup. The daemon records a failure, since it also sees a crash.
 pub(crate) fn run_due(
     context: &Context,
     plan: &BackupPlan,
@@ -40,14 +41,15 @@ pub(crate) fn run_due(
         let context = &super::here(context, "backup")?;
         let deadline = Deadline::after(STALL_TIMEOUT);
         let _mounted = hold_mount(&plan.mount_point)?;
-        // The daemon has started other backups meanwhile. They must not all begin at once when their server returns.
+        // The mount hung for so long that the daemon has started other backups meanwhile. Skip this one, or they would
+        // all begin at once when the file server returns.
         if deadline.is_over() {
             return Ok(false);
         }
         let due = due_unix_seconds;
-        let is_made =
+        let has_backed_up =
             run_if_due(context, &arguments, Trigger::Schedule { due, is_fallback })?.is_some();
-        if is_made {
+        if has_backed_up {
             let status = orders::snapshot(context, Some(&plan.resource))?;
             record(
                 context,
@@ -55,7 +57,7 @@ pub(crate) fn run_due(
                 &BackupEvent::Fulfilled { due_unix_seconds },
             )?;
         }
-        Ok(is_made)
+        Ok(has_backed_up)
     };
     let intent = super::intent(TaskKind::Backup, &plan.resource, &plan.to);
     let answer = match with_preamble(context, intent.command(arguments.words()), run) {
@@ -69,6 +71,7 @@ pub(crate) fn run_due(
     context.put_json(&answer, true).map(|()| exit::OK)
 }
 
+/// The command line that is equivalent to the daemon's configured `plan`.
 fn arguments_of(plan: &BackupPlan) -> cli::BackupCreateArgs {
     cli::BackupCreateArgs {
         resource: plan.resource.clone(),
@@ -186,6 +189,7 @@ pub(super) fn note(context: &Context, status: &Status, event: &BackupEvent) {
     }
 }
 
+/// Sends `event` to both daemons. Only a failure of this host's daemon is an error.
 fn record(context: &Context, status: &Status, event: &BackupEvent) -> Result<()> {
     let resource = &status.resources[0];
     let here = send(context, &status.node, &resource.name, event);

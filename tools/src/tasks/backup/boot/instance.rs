@@ -25,12 +25,14 @@ use crate::tasks::backup::error::Result;
 const RECORD: &str = "boot.json";
 const RECORD_LEN_MAX: u64 = 4 << 20;
 
-/// QEMU's user may reach the files that it is given.
+/// Mode of the directories: QEMU's user can reach the files that it is given, but cannot list them.
 const TRAVERSABLE: u32 = 0o711;
 
 /// Offset of `backing_file_offset` in a qcow2 header.
 const BACKING_FIELD: u64 = 8;
 
+/// The content of `boot.json`: which backup the instance came from, and which files belong to it. `uuid` is its
+/// domain's.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) uuid: String,
@@ -54,6 +56,7 @@ pub(super) struct Record {
     pub(super) is_complete: bool,
 }
 
+/// The working directory of one instance, locked while it exists so that two commands cannot work on it at once.
 pub(super) struct Instance<'a> {
     pub(super) arguments: &'a BackupBoot,
     pub(super) name: String,
@@ -94,6 +97,8 @@ impl<'a> Instance<'a> {
         Ok(())
     }
 
+    /// Reads the record; `None` if the directory is missing or empty. Refuses a directory with other files but no
+    /// record.
     pub(super) fn load(&self) -> Result<Option<Record>> {
         let path = self.path.join(RECORD);
         match input_file::read_bytes(&path, RECORD_LEN_MAX).map_err(io::Error::from) {
@@ -128,6 +133,7 @@ impl<'a> Instance<'a> {
             .map_err(unusable(&path))
     }
 
+    /// Deletes the instance. The record is first marked incomplete, so that a half-removed instance is never started.
     pub(super) fn remove(&self, record: &Record) -> Result<()> {
         // A full filesystem must not prevent the removal.
         self.save(&Record {
@@ -190,7 +196,8 @@ impl<'a> Instance<'a> {
         self.file(volume, if is_overlay { "qcow2" } else { "img" })
     }
 
-    /// Whether the volume has an overlay that still reads from the backup.
+    /// Whether the volume has an overlay that still reads from the backup: its qcow2 header names a backing file. An
+    /// overlay that cannot be read counts as backed.
     pub(super) fn is_backed(&self, volume: u16) -> bool {
         let mut offset = [0; 8];
         match File::open(self.disk(true, volume))

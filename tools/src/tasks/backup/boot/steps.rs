@@ -66,6 +66,7 @@ pub(super) fn carry_out(context: &Context, survey: &mut Survey<'_>, step: Step) 
     }
 }
 
+/// Creates the instance's disks, its UEFI variables and TPM state, and last its definition.
 fn create_files(context: &Context, survey: &Survey<'_>) -> Result<()> {
     let (instance, record) = (&survey.instance, &survey.record);
     let backup = survey.backup()?;
@@ -97,12 +98,14 @@ fn create_files(context: &Context, survey: &Survey<'_>) -> Result<()> {
     install(&instance.definition(), draft.definition.as_bytes())
 }
 
+/// Writes a file that only its owner can read, creating the directories above it.
 fn install(path: &Path, content: &[u8]) -> Result<()> {
     create_traversable(path.parent().unwrap_or(path))
         .and_then(|()| files::replace_private(path, content))
         .map_err(unusable(path))
 }
 
+/// Starts a server for each overlay that still needs the backup, and then the guest.
 fn start(survey: &Survey<'_>) -> Result<()> {
     let instance = &survey.instance;
     if let Some(backup) = &survey.backup {
@@ -159,6 +162,7 @@ fn pull(context: &Context, survey: &Survey<'_>, target: &str, volume: u16) -> Re
     if instance.is_backed(volume) {
         return Err(BootRefusal::PullFailed(target.to_owned()).about(instance));
     }
+    // The overlay (`true`) no longer has a backing file, so its data must be durable.
     let path = instance.disk(true, volume);
     std::fs::File::open(&path)
         .and_then(|it| it.sync_all())

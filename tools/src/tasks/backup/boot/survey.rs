@@ -40,6 +40,8 @@ pub(super) struct Draft {
     pub(super) state: GuestStateReport,
 }
 
+/// Everything that the later steps need. `draft` is set only for a new instance, `capabilities` is libvirt's XML about
+/// this host, and `domain` is the state of the instance's guest.
 pub(super) struct Survey<'a> {
     pub(super) instance: Instance<'a>,
     pub(super) libvirt: Libvirt,
@@ -52,6 +54,7 @@ pub(super) struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
+    /// Gathers the facts, and refuses a command that cannot work or is not confirmed.
     pub(super) fn take(context: &Context, arguments: &'a BackupBoot) -> Result<Self> {
         let instance = Instance::open(arguments, name_of(arguments)?)?;
         // A libvirt that was just installed first asks each QEMU what it can do.
@@ -77,6 +80,7 @@ impl<'a> Survey<'a> {
             (true, false) => survey.check_existing()?,
             (false, false) => survey.draft_new(context)?,
         }
+        // The new guest has the original's network addresses, so it must not start while the original runs.
         if let Some(rival) = survey
             .record
             .rival
@@ -134,6 +138,8 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// Refuses `--discard` if the directory holds replicas or foreign files, or the guest now uses a twinblk volume.
+    /// Asks for confirmation if the guest may have written data that matter.
     fn confirm_discard(&self, context: &Context) -> Result<()> {
         let (instance, replicas) = (&self.instance, replica_paths(context));
         let is_inside = |path: &&PathBuf| {
@@ -165,6 +171,7 @@ impl<'a> Survey<'a> {
             });
             return Err(refusal.about(instance).steps(steps));
         }
+        // A guest on overlays without a network is only a trial. Any other may be in production use.
         let is_valuable = match self.facts().disks {
             Disks::Missing => false,
             Disks::Overlays => self.record.network.is_some(),
@@ -195,10 +202,11 @@ impl<'a> Survey<'a> {
         Ok(own.filter(is_unused).collect())
     }
 
+    /// Checks that the options fit the existing instance, and opens its backup if an overlay still reads from that.
     fn check_existing(&mut self) -> Result<()> {
         let (arguments, record) = (self.instance.arguments, &self.record);
         let (number, time) = (record.number, record.time.clone());
-        let is_own = |it: &Manifest| {
+        let is_instance_backup = |it: &Manifest| {
             it.number == number && it.time == record.time && digests_of(it) == record.digests
         };
         self.refuse_if(
@@ -207,7 +215,7 @@ impl<'a> Survey<'a> {
         )?;
         if let Some(at) = &arguments.at {
             let wanted = choose(&Directory::open(&arguments.dir)?, Some(at))?;
-            if !is_own(&wanted) {
+            if !is_instance_backup(&wanted) {
                 return Err(BootRefusal::OtherBackup { number, time }.about(&self.instance));
             }
         }
@@ -217,7 +225,7 @@ impl<'a> Survey<'a> {
             let manifest = exists
                 .then(|| dir.manifest(number))
                 .transpose()?
-                .filter(is_own);
+                .filter(is_instance_backup);
             let manifest = manifest
                 .ok_or_else(|| BootRefusal::BackupGone { number, time }.about(&self.instance))?;
             self.backup = Some(Backup { dir, manifest });
@@ -225,6 +233,8 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
+    /// Derives the definition and the record of a new instance from the backup, and refuses what cannot be booted
+    /// safely.
     fn draft_new(&mut self, context: &Context) -> Result<()> {
         let (instance, arguments) = (&self.instance, self.instance.arguments);
         let Backup { dir, manifest } = Backup::open(&arguments.dir, arguments.at.as_deref())?;
@@ -358,6 +368,7 @@ fn name_of(arguments: &BackupBoot) -> Result<String> {
     })
 }
 
+/// The value of `--network`: `None` without the option, and empty for the original's networks.
 fn network_of(arguments: &BackupBoot) -> Option<String> {
     arguments.network.clone().map(Option::unwrap_or_default)
 }
@@ -394,7 +405,8 @@ pub(super) fn domain_state(libvirt: &Libvirt, domain: &str) -> Result<Domain> {
     })
 }
 
-/// Refuses a guest that has a volume, which is any export outside its own `directory`.
+/// Refuses to discard a guest that twinblk now replicates: one with an NBD disk whose socket is outside its own
+/// `directory`.
 fn check_unprotected(definition: &str, directory: &Path) -> Result<(), BootRefusal> {
     let is_volume = |source: &Source| match source {
         Source::Export {

@@ -22,10 +22,10 @@ use super::super::error::Result;
 use crate::context::{Context, Failure};
 use crate::tasks::task::{self, Intent, Task};
 
-/// Dropping it ends the job.
+/// libvirt's backup job for one guest. Dropping this value ends the job and thaws the guest.
 pub(super) struct Job {
     pub(super) domain: Domain,
-    /// Begins the names of its files.
+    /// The job's name, which is also the prefix of its socket and scratch files.
     pub(super) name: String,
     pending: Arc<Mutex<PendingUndo>>,
 }
@@ -39,6 +39,7 @@ struct PendingUndo {
 }
 
 impl PendingUndo {
+    /// Stores the undo actions that are needed now in the task's record.
     fn record(&self) -> Result<()> {
         let actions = [
             self.may_be_frozen.then_some(UndoAction::Thaw),
@@ -56,11 +57,12 @@ fn locked(pending: &Mutex<PendingUndo>) -> MutexGuard<'_, PendingUndo> {
     pending.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// `directory` is that of the backups, whose lock keeps the name unique.
+/// The name of the job for a backup into `directory`. That directory's lock allows only one such job at a time.
 fn name_for(directory: &str) -> String {
     format!("{BACKUP_PREFIX}{}", &checksum(directory.as_bytes())[..8])
 }
 
+/// The connection to libvirt as `node` configures it, with long timeouts.
 pub(crate) fn libvirt_of(context: &Context, node: &str) -> Libvirt {
     let usable = context.load_usable().ok();
     let config = usable.as_ref().map(|it| &it.checked.config);
@@ -68,7 +70,8 @@ pub(crate) fn libvirt_of(context: &Context, node: &str) -> Libvirt {
 }
 
 impl Job {
-    /// Undoes what a killed backup into this directory has left.
+    /// Prepares a job without starting it. First ends the job and the freeze that a killed backup into `directory` may
+    /// have left.
     pub(super) fn new(
         context: &Context,
         task: &Task,
@@ -93,7 +96,8 @@ impl Job {
         Ok(job)
     }
 
-    /// Does nothing for a guest without an agent that can answer.
+    /// Freezes the guest's filesystems, after recording that a thaw is due. Without a usable agent it does nothing, and
+    /// the backup is only crash-consistent.
     pub(super) fn freeze(&self, timeout: Option<Duration>) -> Result<Consistency> {
         if !self.domain.can_ask_agent(Action::Backup)? {
             return Ok(Consistency::Crash);
@@ -109,7 +113,7 @@ impl Job {
         else {
             return Ok(Consistency::Filesystem);
         };
-        // A thaw could spoil the snapshot of whoever has frozen it.
+        // If the agent has refused, another tool may have frozen the guest, and a thaw would spoil its snapshot.
         pending.may_be_frozen = was_frozen || matches!(error, FreezeError::Failed(_));
         let (FreezeError::Refused(error) | FreezeError::Failed(error)) = error;
         let what = format!("the filesystems of {} cannot be frozen", self.domain.name());
@@ -118,7 +122,8 @@ impl Job {
         ))
     }
 
-    /// Returns whether the agent has confirmed that the freeze lasted. Windows ends it after ten seconds.
+    /// Calls `thaw` if the guest may be frozen, and returns whether it is now known to be thawed. [`Domain::thaw`]
+    /// succeeds only if the freeze has lasted until now; Windows ends one after ten seconds.
     fn thaw(&self, thaw: fn(&Domain) -> Result<(), LibvirtError>) -> bool {
         let mut pending = locked(&self.pending);
         pending.may_be_frozen = pending.may_be_frozen && thaw(&self.domain).is_err();
@@ -133,12 +138,13 @@ impl Job {
         Ok(self.domain.begin_backup(xml, pending.task.lock_handle())?)
     }
 
-    /// Returns what is left of `consistency`.
+    /// Thaws the guest, and returns the backup's consistency: `consistency`, or only crash consistency if the thaw has
+    /// failed. A thread then keeps trying.
     pub(super) fn end_freeze(&self, consistency: Consistency) -> Result<Consistency> {
         if self.thaw(Domain::thaw) {
             return locked(&self.pending).record().map(|()| consistency);
         }
-        // The daemon takes over only when this process ends.
+        // The daemon would thaw the guest only after this process has ended, which may take hours.
         let (domain, pending) = (self.domain.clone(), Arc::clone(&self.pending));
         let retry = move || {
             let thawed = Wait::new(FOREVER).slow().poll(|| domain.thaw().ok());
@@ -155,7 +161,7 @@ impl Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        // First, since nothing watches its scratch files any more, and the agent may hang.
+        // End the job before the thaw: nothing watches its scratch files any more, and the guest's agent may hang.
         let is_ended = self.domain.end_backup(&self.name).is_ok();
         self.thaw(Domain::thaw_unconfirmed);
         let mut pending = locked(&self.pending);
@@ -164,8 +170,8 @@ impl Drop for Job {
     }
 }
 
-/// The daemon stops undoing what an interrupted backup has left once `task` resumes that, so this comes first. Returns
-/// whether the guest may still be frozen.
+/// Ends the job and the freeze that an interrupted backup has left. Once `task` resumes that backup, the daemon no
+/// longer does so, so this must be the first step. Returns whether the guest may still be frozen.
 pub(crate) fn undo_inherited(context: &Context, task: &Task, node: &str) -> Result<bool> {
     let left = task
         .previous()

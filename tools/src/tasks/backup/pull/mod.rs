@@ -43,7 +43,8 @@ use crate::tasks::task::Task;
 
 const SCRATCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A backup of the guest that runs here, up to its instant.
+/// A backup of a guest that runs here, before its job has begun. `sizes` has each volume's number and bytes, and `home`
+/// is the guest's private directory.
 pub(super) struct Pull<'a> {
     context: &'a Context,
     status: &'a Status,
@@ -106,7 +107,7 @@ fn no_scratch(resource: &str, dir: &Path, errno: Errno) -> ErrorReport {
         .next("free some space there, or name another local directory with --scratch-dir")
 }
 
-/// Changes with each write to a volume.
+/// The volume's counters of writes and discarded bytes. If they are unchanged, so is its content.
 fn write_count(status: &Status, volume: u16) -> Option<(u64, u64)> {
     let own = status.resources[0]
         .volumes
@@ -118,6 +119,7 @@ fn write_count(status: &Status, volume: u16) -> Option<(u64, u64)> {
 }
 
 impl<'a> Pull<'a> {
+    /// Checks that the guest can be backed up in pull mode, and plans the scratch space. `pid` is its QEMU's, and
     /// `directory` is that of the backups.
     pub(super) fn prepare(
         context: &'a Context,
@@ -178,6 +180,8 @@ impl<'a> Pull<'a> {
         self.job.freeze(self.context.timeout)
     }
 
+    /// Starts the job, thaws the guest, and connects to each volume: through QEMU if it is a disk of the guest, and
+    /// otherwise through the daemon.
     pub(super) fn begin(mut self, consistency: Consistency) -> Result<Source> {
         let (resource, name) = (&self.status.resources[0].name, self.job.name.clone());
         let (socket, scratch_name) = (format!("{name}.sock"), |volume| {
@@ -206,7 +210,7 @@ impl<'a> Pull<'a> {
             let file = files::open_to_write(&self.scratch_dir.reach(&scratch_name(*volume)))?;
             self.scratch.files.push((file, *size));
         }
-        let (is_wanted, watcher) = watch(self.scratch, &self.job)?;
+        let (stop_channel, watcher) = watch(self.scratch, &self.job)?;
         let consistency = self.job.end_freeze(consistency)?;
 
         let connect = |socket: &Path, export: &str| {
@@ -220,6 +224,7 @@ impl<'a> Pull<'a> {
                 // holes are confirmed on a second connection.
                 vec![connect(&socket, target)?, connect(&socket, target)?]
             } else {
+                // QEMU cannot hold this volume at one instant, so `Hold::release` checks that nothing wrote to it.
                 idle.push((volume, write_count(self.status, volume)));
                 vec![connect(
                     &self.disks.socket,
@@ -229,7 +234,7 @@ impl<'a> Pull<'a> {
             volumes.push(Volume::exported(volume, connections));
         }
         let hold = Hold {
-            is_wanted,
+            stop_channel,
             watcher,
             job: self.job,
             scratch_dir: self.scratch_dir.path,
@@ -244,18 +249,18 @@ impl<'a> Pull<'a> {
     }
 }
 
-/// Keeps room in the scratch files until the sender is dropped, or else ends the job. It has its own thread, since the
-/// backup's target may hang.
+/// Starts a thread that keeps extending the scratch files until the returned sender is dropped. If space runs out, it
+/// ends the job and returns the error. It is a separate thread because the backup's target may hang.
 fn watch(scratch: Scratch, job: &Job) -> Result<(Sender<()>, JoinHandle<Option<Errno>>)> {
     let (domain, name) = (job.domain.clone(), job.name.clone());
-    let (sender, is_wanted) = channel();
+    let (sender, stop_channel) = channel();
     let watch = move || loop {
         if let Err(errno) = scratch.extend()
             && domain.end_backup(&name).is_ok()
         {
             return Some(errno);
         }
-        if !Wait::new(SCRATCH_INTERVAL).recv(&is_wanted).is_timeout() {
+        if !Wait::new(SCRATCH_INTERVAL).recv(&stop_channel).is_timeout() {
             return None;
         }
     };
@@ -268,7 +273,7 @@ fn watch(scratch: Scratch, job: &Job) -> Result<(Sender<()>, JoinHandle<Option<E
 
 /// Keeps the backup job, and so the point-in-time view of the disks, alive.
 pub(super) struct Hold {
-    is_wanted: Sender<()>,
+    stop_channel: Sender<()>,
     watcher: JoinHandle<Option<Errno>>,
     job: Job,
     scratch_dir: PathBuf,
@@ -277,14 +282,15 @@ pub(super) struct Hold {
 }
 
 impl Hold {
-    /// Refuses unless the instant has lasted. An export outlives its job for a moment, and then shows newer data.
+    /// Ends the job. Fails unless all data that were read belong to one instant: the job must still be running, since
+    /// an export outlives its job for a moment and then shows newer data.
     pub(super) fn release(self, context: &Context, resource: &str) -> Result<()> {
-        let has_lasted = self.job.domain.is_backup_running(&self.job.name);
-        drop(self.is_wanted);
+        let is_job_running = self.job.domain.is_backup_running(&self.job.name);
+        drop(self.stop_channel);
         if let Ok(Some(errno)) = self.watcher.join() {
             return Err(no_scratch(resource, &self.scratch_dir, errno));
         }
-        if !has_lasted? {
+        if !is_job_running? {
             let why = format!(
                 "{} has moved or stopped, or its backup job was aborted",
                 self.job.domain.name()

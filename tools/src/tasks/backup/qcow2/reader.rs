@@ -1,4 +1,8 @@
-//! Reads and checks one image. It follows no name that the image contains, and allocates no length that it claims.
+//! Reads and checks one qcow2 image of a backup, without its backing files. It accepts only the subset that twinblk
+//! writes: 64 KiB clusters, and no compression or encryption.
+//!
+//! The file may come from shared storage and is not trusted. So the reader opens no file that the image names, and
+//! bounds every length before it allocates.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -30,6 +34,8 @@ pub(crate) enum Mapping {
     Data { offset: u64 },
 }
 
+/// An open image, with the fields of its header. `size` is that of the virtual disk, and `backing` the name of its
+/// backing file.
 pub(crate) struct Image {
     file: File,
     pub(super) file_len: u64,
@@ -52,8 +58,10 @@ impl Image {
         Self::with_header(file, path, &header)
     }
 
-    /// `header` has at least one sector.
+    /// Validates `header`, which has at least one sector, and may be one that is not yet written to `file`.
     pub(super) fn with_header(file: File, path: &Path, header: &[u8]) -> Result<Self> {
+        // Header offsets: 8 and 16 backing file name, 20 cluster bits, 24 size, 32 encryption, 36 and 40 L1 table,
+        // 48 and 56 refcount table, 60 and 64 snapshots, 72 incompatible features, 96 refcount order, 100 length.
         let field = |at: usize, len: usize| number(&header[at..at + len]);
         let (size, is_encrypted, incompatible) = (field(24, 8), field(32, 4) != 0, field(72, 8));
         let (l1_entries, l1_offset) = (field(36, 4), field(40, 8));
@@ -152,6 +160,7 @@ impl Image {
         Ok(mappings)
     }
 
+    /// Adds `clusters` clusters from `offset` to `used`. Fails if they lie outside the file, or are in use already.
     fn claim(&self, used: &mut ClusterSet, offset: u64, clusters: u64) -> Result<()> {
         let first = offset / CLUSTER;
         if offset & !OFFSET != 0 || first + clusters > self.file_len.div_ceil(CLUSTER) {
@@ -235,6 +244,7 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
+    /// The next L2 table, without advancing. Skips the holes of a sparse L1 table.
     pub(crate) fn peek(&mut self, image: &Image) -> Result<Option<Table>> {
         while self.window.is_empty() && self.unread < image.table_count() {
             let count = (image.table_count() - self.unread).min(WINDOW_ENTRIES);

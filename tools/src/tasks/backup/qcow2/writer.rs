@@ -1,7 +1,8 @@
-//! Writes an image into a new file, or into the free clusters of a file that holds another one.
+//! Writes a backup's qcow2 image into a new file. When retention merges backups, it instead writes into the free
+//! clusters of a file that holds an old image, whose data the new one can *adopt* without copying.
 //!
-//! Invariant: no cluster of the old image is written before [`Writer::commit`] replaces the header, which is one sector.
-//! So the file holds the old image or the new one at every moment.
+//! Invariant: no cluster of the old image is written before [`Writer::commit`] replaces the header, which is one
+//! sector. So the file holds the old image or the new one at every moment.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -28,11 +29,12 @@ pub(crate) struct Writer {
     old: Option<(Image, ClusterSet)>,
     /// The clusters of the new image.
     used: ClusterSet,
-    /// No cluster before this one is allocated any more.
+    /// The next cluster of the file to try for an allocation. It only moves forward.
     cursor: u64,
     l1: Vec<u8>,
     /// The L2 table that is being filled, and its index.
     l2: Option<(u64, Vec<u8>)>,
+    /// The new header, between `prepare` and `commit`.
     header: Option<Vec<u8>>,
     written: u64,
 }
@@ -87,6 +89,7 @@ impl Writer {
         self.map(cluster, offset | COPIED)
     }
 
+    /// Sets the L2 entry of the guest's `cluster`, first closing the previous L2 table if this is another one.
     fn map(&mut self, cluster: u64, entry: u64) -> Result<()> {
         let table = cluster / TABLE_ENTRIES;
         if let Some((open, _)) = self.l2
@@ -100,6 +103,7 @@ impl Writer {
         Ok(())
     }
 
+    /// Writes the open L2 table, or reuses the old image's if that is identical, and enters it into the L1 table.
     fn close_table(&mut self) -> Result<()> {
         if let Some((table, entries)) = self.l2.take() {
             let equal = self
@@ -224,7 +228,7 @@ impl Writer {
             self.old_len().max(self.used.end() * CLUSTER),
         )?;
         files::sync_file(&self.file, &self.path)?;
-        // A check must read what the target has stored.
+        // Drop the page cache, so that the caller's check reads what the storage really has.
         files::evict(&self.file, 0);
         let (file, header) = (files::open(&self.path)?, self.header.insert(header));
         Ok(Image::with_header(file, &self.path, header)?)
@@ -243,7 +247,8 @@ impl Writer {
         Ok(self.written + header.len() as u64)
     }
 
-    /// The next merge reuses the clusters that a filesystem cannot free.
+    /// Truncates the file to `len`, and punches holes for all clusters outside `kept`. Errors are ignored: the next
+    /// merge reuses clusters that stay allocated.
     fn free_all_but(&self, kept: &ClusterSet, len: u64) {
         files::set_len(&self.file, &self.path, len).ok();
         let punch = |gap: std::ops::Range<u64>| {

@@ -22,6 +22,7 @@ use super::super::qcow2::{CLUSTER, ClusterSet, Image, Mapping, Tables, Writer};
 use super::super::stack::{Entry, Stack};
 use super::super::verifier::{Advance, ImageId};
 
+/// The merge of one volume of backup `number`. Depth 0 of `stack` is that backup's own image.
 pub(super) struct Merge<'a> {
     dir: &'a Directory,
     number: u32,
@@ -48,7 +49,8 @@ pub(super) struct Prepared {
 }
 
 impl<'a> Merge<'a> {
-    /// `None` if the image needs no backing file that goes. Other backups need the `shared` images.
+    /// Opens the chain down to the first backup in `staying`; `None` if there is nothing to merge. The `shared` images
+    /// are needed by other backups, and are never written.
     pub(super) fn open(
         dir: &'a Directory,
         number: u32,
@@ -97,6 +99,8 @@ impl<'a> Merge<'a> {
         open_digests(self.dir, self.number, self.record)
     }
 
+    /// The next cluster of the merged image, and where its data come from. A cluster without a digest is zero, and
+    /// needs an entry only if a backing file remains.
     fn next_placement(
         &mut self,
         host: usize,
@@ -119,6 +123,7 @@ impl<'a> Merge<'a> {
         Ok(None)
     }
 
+    /// Writes the merged image into the host's free clusters, and reads it back. Nothing changes for readers yet.
     pub(super) fn prepare(mut self, advance: Advance<'_>) -> Result<Prepared, WriteError> {
         let (host, _) = self.choose_host()?;
         let mut writer =
@@ -215,7 +220,8 @@ impl<'a> Merge<'a> {
 }
 
 impl Prepared {
-    /// The backups of the merged backing files must be dropped by now.
+    /// Switches the host to the merged image, and gives it the backup's name. The backups of the merged backing files
+    /// must be dropped by now.
     pub(super) fn commit(self, dir: &Directory) -> Result<()> {
         let (number, part) = (self.image.0, Part::Image(self.image.1));
         self.writer.commit()?;

@@ -39,6 +39,7 @@ use crate::tasks::task;
 
 /// `backup prune`.
 pub(crate) fn prune(context: &Context, arguments: &cli::BackupPrune) -> Result<u8, Failure> {
+    // Fails early, before a lock file is created, if this is no directory of backups.
     let unlocked = Directory::open(&arguments.dir)?;
     inspect::numbers(&unlocked)?;
     let timeout = context.timeout.filter(|_| !context.dry_run);
@@ -153,6 +154,8 @@ impl<'a> Retention<'a> {
         }
     }
 
+    /// Verifies the backups that stay, and returns the plan. Refuses if a surplus backup is still needed, and warns of
+    /// pinned and damaged ones.
     fn plan(&self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<Plan> {
         let (title, total) = ("verifying the backups that stay", verifier.unread_bytes()?);
         let plan = metered(self.context, title, total, self.rate_max, |it| {
@@ -204,12 +207,14 @@ impl<'a> Retention<'a> {
             );
             users_of(&Libvirt::of(node), &paths).map_err(|error| unknown_users(&what, &error))
         };
-        // The pruner finds processes by their locks.
+        // First the users of images that go (`false`). Only guests matter: the pruner finds other processes by their
+        // locks.
         let mut guests = users(false)?;
         guests.retain(|found| matches!(found.user, DiskUser::Guest(_)));
         if guests.is_empty() {
             return Ok(());
         }
+        // A guest that also uses an image that stays (`true`) reaches the old ones through it.
         let unharmed = users(true)?;
         let harmed = guests
             .iter()
@@ -217,7 +222,7 @@ impl<'a> Retention<'a> {
         harmed.map_or(Ok(()), |found| Err(found.refusal(&what)))
     }
 
-    /// Also finishes what an earlier run has left.
+    /// Plans and carries out the retention. Also removes the files that an interrupted run has left.
     pub(super) fn apply(&mut self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<()> {
         let mut pruner = Pruner::new(dir, self.plan(dir, verifier)?);
         pruner.is_sole_user = self.context.yes;

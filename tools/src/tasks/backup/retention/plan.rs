@@ -59,7 +59,7 @@ impl Links {
     }
 }
 
-/// The default does nothing.
+/// Which backups of a directory go and which stay, by number. The default plan does nothing.
 #[derive(Default)]
 pub(crate) struct Plan {
     /// The backups that go.
@@ -74,7 +74,9 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// A damaged backup stays for as long as a good one would, since most of it can be rescued, but it displaces none.
+    /// Applies `policy`, and verifies each backup that stays. A damaged one stays as long as a good one would, since
+    /// most of it can be rescued, but it does not count: the policy is applied again without it. Fails if the newest is
+    /// damaged.
     pub(crate) fn make(
         dir: &Directory,
         policy: Policy,
@@ -89,7 +91,7 @@ impl Plan {
             }
         }
         let all: BTreeSet<_> = times.keys().copied().collect();
-        let mut staying = kept(policy, &times, |it| is_partial(dir, it));
+        let mut staying = backups_to_keep(policy, &times, |it| is_partial(dir, it));
         let pinned = pins::list(&dir.path)?.into_values();
         staying.extend(pinned.filter(|number| all.contains(number)));
         if all.is_empty() || (staying == all && leftovers.is_empty()) {
@@ -107,16 +109,17 @@ impl Plan {
                 }
                 Some(_) => {
                     times.remove(&number);
-                    staying.extend(kept(policy, &times, |it| is_partial(dir, it)));
+                    staying.extend(backups_to_keep(policy, &times, |it| is_partial(dir, it)));
                 }
             }
         }
-        // What a good backup needs must not depend on a read that may have failed.
+        // `Links::read` treats a damaged header as having no backing file, so prefer the links that the verifier saw.
         links.0.extend(verifier.backing_files());
-        let mut unmerged: Vec<_> = staying.difference(&good).copied().collect();
-        while let Some(number) = unmerged.pop() {
+        // A damaged backup cannot be merged, so all backups below it must stay, too.
+        let mut unmergeable: Vec<_> = staying.difference(&good).copied().collect();
+        while let Some(number) = unmergeable.pop() {
             let below = links.below(number, &staying).into_iter().map(|it| it.0);
-            unmerged.extend(below.filter(|it| all.contains(it) && staying.insert(*it)));
+            unmergeable.extend(below.filter(|it| all.contains(it) && staying.insert(*it)));
         }
         Ok(Self {
             surplus: &all - &staying,
@@ -138,12 +141,12 @@ pub(crate) fn displaced(dir: &Directory, policy: Policy, now: u64) -> Result<BTr
     let is_partial = |it| is_partial(dir, if it == NEW { newest } else { it });
     times.insert(NEW, now);
     surplus = &surplus - &pins::list(&dir.path)?.into_values().collect();
-    surplus = &surplus - &kept(policy, &times, is_partial);
+    surplus = &surplus - &backups_to_keep(policy, &times, is_partial);
     times.retain(|number, _| !dir.has(*number, Part::Damaged));
-    Ok(&surplus - &kept(policy, &times, is_partial))
+    Ok(&surplus - &backups_to_keep(policy, &times, is_partial))
 }
 
-/// One that may lack a disk counts, too.
+/// Whether the backup lacks, or may lack, a disk of the guest.
 fn is_partial(dir: &Directory, number: u32) -> bool {
     dir.manifest(number)
         .is_ok_and(|manifest| manifest.coverage() != Coverage::Complete)
@@ -154,7 +157,7 @@ fn is_partial(dir: &Directory, number: u32) -> bool {
 /// A backup with a wrong time counts for a period of its own, or for that of another. It must displace none, so the
 /// policy is also applied without the backups that are out of order. Nor may one go for sharing its false period with a
 /// later one, so it stays for as long as it would if each backup had a period of its own.
-fn kept(
+fn backups_to_keep(
     policy: Policy,
     times: &BTreeMap<u32, u64>,
     is_partial: impl Fn(u32) -> bool,
@@ -194,7 +197,7 @@ mod tests {
             BTreeMap::from([1, 2, 3].map(|number| (number, (1000 + u64::from(number)) * 86_400)));
         for number in 4..20 {
             times.insert(number, 5 * 86_400);
-            let kept = kept(policy, &times, |_| false);
+            let kept = backups_to_keep(policy, &times, |_| false);
             times.retain(|number, _| kept.contains(number));
             assert!(
                 (number - 2..=number).all(|recent| kept.contains(&recent)),
@@ -215,7 +218,7 @@ mod tests {
             let mut times = BTreeMap::new();
             let mut back_up = |number: u32, day: u64| {
                 times.insert(number, day * 86_400);
-                let kept = kept(policy, &times, |_| false);
+                let kept = backups_to_keep(policy, &times, |_| false);
                 times.retain(|number, _| kept.contains(number));
                 Vec::from_iter(kept)
             };

@@ -26,7 +26,7 @@ use super::super::verifier::{Advance, ImageId};
 use super::Plan;
 use super::merge::{Hidden, Merge};
 
-/// A full target must gain this much for backups to be dropped before their merge.
+/// On a full filesystem, backups are dropped before their merge only if punching holes frees at least this many bytes.
 const GAIN_MIN: u64 = if cfg!(test) { 1 } else { 2 << 20 };
 
 /// Mount options of NFS and SMB with which locks do not reach the server.
@@ -38,7 +38,7 @@ const LOCAL_LOCKS: [&str; 5] = [
     "nobrl",
 ];
 
-/// Why an image must be left as it is.
+/// Why another process may be reading an image: its lock was seen, or locks cannot be seen or checked.
 #[derive(Debug, PartialEq, Eq)]
 enum Reader {
     Seen,
@@ -88,6 +88,8 @@ impl<'a> Pruner<'a> {
             .sum()
     }
 
+    /// Drops the surplus backups and merges the rest. Fails if there is no room for a merge without which a surplus
+    /// backup cannot go; other merges are postponed.
     pub(crate) fn run(&mut self, advance: Advance<'_>) -> Result<()> {
         if self.plan.surplus.is_empty() && self.plan.leftovers.is_empty() {
             return Ok(());
@@ -102,12 +104,12 @@ impl<'a> Pruner<'a> {
             self.merge(number, advance)?;
         }
         for number in self.unmerged() {
-            if !self.merge(number, advance)? && self.free_hidden(number)? {
+            if !self.merge(number, advance)? && self.punch_unread_clusters(number)? {
                 self.merge(number, advance)?;
             }
         }
         for number in self.unmerged() {
-            if !self.displaced_by(number).is_empty() {
+            if !self.dropped_by_merge_of(number).is_empty() {
                 return Err(self.no_room(self.bytes_to_copy(number)?));
             }
             self.postponed.push(number);
@@ -115,6 +117,7 @@ impl<'a> Pruner<'a> {
         Ok(())
     }
 
+    /// The images of backups that go which backup `number` still reads.
     fn below(&self, number: u32) -> Vec<ImageId> {
         self.plan.links.below(number, &self.plan.staying)
     }
@@ -130,7 +133,7 @@ impl<'a> Pruner<'a> {
     }
 
     /// The surplus backups that read an image which is merged into this backup.
-    fn displaced_by(&self, number: u32) -> BTreeSet<u32> {
+    fn dropped_by_merge_of(&self, number: u32) -> BTreeSet<u32> {
         let merged: BTreeSet<_> = self.below(number).into_iter().map(|it| it.0).collect();
         let reads = |it: &u32| {
             merged.contains(it) || self.below(*it).iter().any(|it| merged.contains(&it.0))
@@ -138,7 +141,7 @@ impl<'a> Pruner<'a> {
         self.plan.surplus.iter().copied().filter(reads).collect()
     }
 
-    /// Opens one volume at a time.
+    /// Calls `work` for each volume of backup `number` that needs a merge. Only one volume's chain is open at a time.
     fn each_merge<T, E: From<ErrorReport>>(
         &self,
         number: u32,
@@ -164,13 +167,14 @@ impl<'a> Pruner<'a> {
             .sum())
     }
 
-    /// Returns whether there was room for it.
+    /// Merges the images below backup `number` into its own, and drops their backups. Returns `false`, with nothing
+    /// changed, if there is no room.
     fn merge(&mut self, number: u32, advance: Advance<'_>) -> Result<bool> {
         let prepared = match self.each_merge(number, |it| it.prepare(advance)) {
             Err(WriteError::Full(_)) => return Ok(false),
             prepared => prepared?,
         };
-        self.drop_backups(self.displaced_by(number))?;
+        self.drop_backups(self.dropped_by_merge_of(number))?;
         for merged in prepared {
             self.plan.links.0.insert(merged.image, merged.backing);
             merged.commit(self.dir)?;
@@ -179,7 +183,7 @@ impl<'a> Pruner<'a> {
     }
 
     /// Drops the backups below this one without a merge, if that frees space. Returns whether it does.
-    fn free_hidden(&mut self, number: u32) -> Result<bool> {
+    fn punch_unread_clusters(&mut self, number: u32) -> Result<bool> {
         let hidden: Vec<_> = self
             .each_merge(number, |it| it.hidden())?
             .into_iter()
@@ -188,11 +192,13 @@ impl<'a> Pruner<'a> {
         if hidden.iter().map(Hidden::bytes).sum::<u64>() < GAIN_MIN {
             return Ok(false);
         }
-        self.drop_backups(self.displaced_by(number))?;
+        self.drop_backups(self.dropped_by_merge_of(number))?;
         hidden.iter().try_for_each(Hidden::free)?;
         self.remove_files().map(|()| true)
     }
 
+    /// Drops backups, the newest first, so that after a crash no restorable backup depends on a dropped one of this
+    /// set.
     fn drop_backups(&mut self, numbers: BTreeSet<u32>) -> Result<()> {
         for number in numbers.into_iter().rev() {
             self.dir.drop_backup(number)?;
@@ -211,7 +217,8 @@ impl<'a> Pruner<'a> {
         self.dir.remove(&self.plan.leftovers, &needed)
     }
 
-    /// A run that was killed may have written a header or a name that is not durable yet.
+    /// Syncs all images and the directory before anything is removed: a run that was killed may have written a header
+    /// or a name that is not durable yet. Also renames the markers of an older version.
     fn sync_earlier_runs(&self) -> Result<()> {
         if !self.plan.leftovers.is_empty() {
             for (number, volume) in self.dir.images()? {
@@ -231,6 +238,7 @@ impl<'a> Pruner<'a> {
         files::sync(&self.dir.path)
     }
 
+    /// Refuses if another process may have an image open that is about to be changed or removed.
     fn check_unused(&self) -> Result<()> {
         const OR_CONFIRM: &str =
             "or, while nothing else uses the directory, run `backup prune` with --yes";
