@@ -1,4 +1,7 @@
 //! From the command line to the exit code: parses the arguments, dispatches the verb, and reports errors.
+//!
+//! A *verb* is a subcommand of `twinadm`. Those that only send one request to the daemon for each selected resource are
+//! built here; all others have a module of their own.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -40,6 +43,7 @@ use crate::tasks::{
 
 /// Runs `twinadm` with these arguments, of which the first is the program's name; returns the exit code.
 pub fn main(arguments: Vec<OsString>) -> u8 {
+    // A guest's name may be typed in place of its resource's, and is replaced before the line is parsed.
     let arguments = guest_names::resolved(arguments, |globals, matters| {
         resources_with_guests(&Context::new(globals), matters)
     });
@@ -62,6 +66,7 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
             (report.exit, Some(*report))
         }
     };
+    // If the daemon runs this command as a background task, it needs the result for the task's record.
     background::note_result(code, error);
     code
 }
@@ -82,6 +87,7 @@ fn install_signal_handlers(command: &Command) {
 }
 
 fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
+    // Lets later errors say so if their real cause is an unreachable peer.
     peer_away::explain_errors_of(command);
     if context.dry_run
         && let Some(step) = dry_run_step(command)
@@ -393,6 +399,7 @@ fn external(arguments: &[OsString]) -> Option<(PathBuf, process::Command)> {
     Some((program, command))
 }
 
+/// The first `twinadm-VERB` on PATH.
 fn find_program(verb: &str) -> Option<PathBuf> {
     let name = (!verb.contains('/')).then(|| format!("twinadm-{verb}"))?;
     let path = std::env::var_os("PATH")?;

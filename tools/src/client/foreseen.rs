@@ -10,18 +10,19 @@ use twinblk_api::text::size;
 use twinblk_api::{Code, ErrorReport, PairWork, PeerStatus, ResourceStatus, Unmet, Verb};
 use twinblk_policy::preconditions;
 
-/// The refusal that `node` would give to an order about this resource, if it can be predicted.
+/// The error with which `node` would refuse `verb` for this resource, if it can be predicted.
 pub(crate) fn refusal(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
     let checks = [unknown_name, not_up, unmet, estimate];
     checks.iter().find_map(|it| it(verb, node, resource))
 }
 
-/// The refusal for a precondition about roles and replicas, from the node that would carry out the order.
+/// The refusal for a precondition about roles and replicas, from the node that would carry out the command.
 fn unmet(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
     let (name, role, peer) = (&resource.name, resource.role?, resource.peers.first()?);
-    let here = |it: Unmet<'_>| it.report(name, node, &peer.node);
-    let there = |it: Unmet<'_>| it.report(name, &peer.node, node);
-    let is_served_there = role != Role::Primary && peer.role == Role::Primary;
+    let refused_here = |it: Unmet<'_>| it.report(name, node, &peer.node);
+    let refused_by_peer = |it: Unmet<'_>| it.report(name, &peer.node, node);
+    let is_peer_primary = role != Role::Primary && peer.role == Role::Primary;
+    // Verify and resize need a connected peer and two up-to-date replicas.
     let mirrored = |work| {
         let (own, theirs) = (resource.volumes.first()?.disk?, peer.volumes.first()?);
         preconditions::mirrored(
@@ -35,18 +36,18 @@ fn unmet(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorRepo
     match verb {
         Verb::Verify {
             stop: false, keep, ..
-        } => match is_served_there {
-            true => preconditions::repair(keep.as_deref(), &peer.node).map(there),
+        } => match is_peer_primary {
+            true => preconditions::repair(keep.as_deref(), &peer.node).map(refused_by_peer),
             false => mirrored(PairWork::Verify)
                 .or(preconditions::repair(keep.as_deref(), node))
-                .map(here),
+                .map(refused_here),
         },
-        Verb::Resize { .. } if !is_served_there => mirrored(PairWork::Resize).map(here),
-        Verb::Invalidate { .. } => preconditions::invalidate(role).map(here),
-        Verb::InvalidateRemote { .. } => preconditions::invalidate(peer.role).map(there),
-        Verb::SuspendIo { .. } if role != Role::Primary => {
-            Some(here(preconditions::suspend_on_secondary(is_served_there)))
-        }
+        Verb::Resize { .. } if !is_peer_primary => mirrored(PairWork::Resize).map(refused_here),
+        Verb::Invalidate { .. } => preconditions::invalidate(role).map(refused_here),
+        Verb::InvalidateRemote { .. } => preconditions::invalidate(peer.role).map(refused_by_peer),
+        Verb::SuspendIo { .. } if role != Role::Primary => Some(refused_here(
+            preconditions::suspend_on_secondary(is_peer_primary),
+        )),
         _ => None,
     }
 }
@@ -134,16 +135,16 @@ fn is_mirrored(resource: &ResourceStatus) -> bool {
     resource.peers.iter().any(is_up_to_date)
 }
 
-/// The refusal of an order that names a node, a peer or a volume which does not exist.
+/// The refusal of a command that names a node, a peer or a volume which does not exist.
 fn unknown_name(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
-    let known = resource.peers.first().map_or("", |it| &it.node);
+    let peer_name = resource.peers.first().map_or("", |it| &it.node);
     let volumes = resource.volumes.iter().map(|it| it.volume);
     let unmet = match verb {
         Verb::Connect { peer, .. } | Verb::Disconnect { peer, .. } => {
-            preconditions::known_peer(peer.as_deref(), known)
+            preconditions::known_peer(peer.as_deref(), peer_name)
         }
         Verb::Invalidate { from: peer, .. } | Verb::InvalidateRemote { peer, .. } => {
-            preconditions::known_peer(Some(peer), known)
+            preconditions::known_peer(Some(peer), peer_name)
         }
         Verb::Attach { volume, .. } | Verb::Detach { volume, .. } | Verb::Resize { volume, .. } => {
             preconditions::known_volume(*volume, volumes)
@@ -154,16 +155,16 @@ fn unknown_name(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<Er
             keep: Some(to),
             stop: false,
             ..
-        } if to != node && to != known => {
+        } if to != node && to != peer_name => {
             let what = format!("there is no data node {to}");
             return Some(Code::NoSuchNode.error(what, "it is not configured"));
         }
         _ => None,
     };
-    Some(unmet?.report(&resource.name, node, known))
+    Some(unmet?.report(&resource.name, node, peer_name))
 }
 
-/// The refusal of an order that a resource takes only while it is up on `node`.
+/// The refusal of a command that requires the resource to be up on `node`.
 fn not_up(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
     let needs_up = match verb {
         Verb::Attach { .. }

@@ -22,8 +22,8 @@ use crate::{cli, client};
 /// # Errors
 /// If `--node` names a node whose devices are on another host.
 pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorReport> {
-    let anyone = context.here();
-    let Ok(daemon) = client::query_within(&anyone, Duration::ZERO, rpc::version()) else {
+    let local_context = context.here();
+    let Ok(daemon) = client::query_within(&local_context, Duration::ZERO, rpc::version()) else {
         return named_here(context, verb);
     };
     match &context.node {
@@ -48,9 +48,10 @@ fn named_here(context: &Context, verb: &str) -> Result<String, ErrorReport> {
     let host = context.here().local_node();
     let config = context.load_usable().ok();
     let config = config.map(|it| it.checked.config);
-    let is_other = |it: &Config| !it.is_loopback() && it.node_id(&host).is_some();
-    let is_meant = named == host || context.run_dir != Path::new(cli::RUN_DIR);
-    if is_meant || !config.as_ref().is_some_and(is_other) {
+    let host_is_a_node = |it: &Config| !it.is_loopback() && it.node_id(&host).is_some();
+    // A `--run-dir` other than the default shows that the user means a further node on this machine.
+    let is_local_node = named == host || context.run_dir != Path::new(cli::RUN_DIR);
+    if is_local_node || !config.as_ref().is_some_and(host_is_a_node) {
         return Ok(named);
     }
     let what = format!("{verb} for {named} cannot be run from here");
@@ -81,13 +82,13 @@ pub(crate) fn no_such_node(config: &Config, name: &str) -> ErrorReport {
     let names: Vec<_> = config.nodes.iter().map(|node| node.name.as_str()).collect();
     let what = format!("no node is called {name}");
     let why = format!("the configuration has {}", names.join(", "));
-    let Some(like) = config.node_like(name) else {
+    let Some(similar_name) = config.node_like(name) else {
         return Code::NoSuchNode.error(what, why);
     };
     let why = format!("{why}; capitals and the domain count");
     Code::NoSuchNode
         .error(what, why)
-        .next(format!("run the command again with --node {like}"))
+        .next(format!("run the command again with --node {similar_name}"))
 }
 
 /// The replica that this node has of a resource: all its volumes, with one metadata area.

@@ -41,6 +41,8 @@ pub(crate) struct Conversation {
 }
 
 impl Conversation {
+    /// Connects within `time_limit`, and sends `request`. `wait` is how long the daemon may be silent, to which a
+    /// margin is added; `None` waits for ever.
     fn open(
         run_dir: &Path,
         time_limit: Duration,
@@ -65,6 +67,7 @@ impl Conversation {
         })
     }
 
+    /// Reads one line of the answer, of at most [`RESPONSE_LEN_MAX`] bytes.
     fn next_line(&mut self) -> Result<Vec<u8>, ErrorReport> {
         let mut line = Vec::new();
         let limit = u64::try_from(RESPONSE_LEN_MAX).unwrap_or(u64::MAX);
@@ -121,11 +124,13 @@ impl Conversation {
         Code::BadRequest.error(what, why)
     }
 
+    /// The error for a connection that ended before the answer was complete.
     fn gone(&self, why: &str) -> ErrorReport {
         let what = format!("the daemon behind {} went away", self.socket.display());
         Code::DaemonGone.error(what, why)
     }
 
+    /// The error for a daemon that accepted the request but did not answer in time.
     fn silent(&self) -> ErrorReport {
         let what = format!(
             "the daemon behind {} does not answer",

@@ -32,6 +32,7 @@ const STATUS_LEN_MAX: u64 = 64 << 30;
 /// A busy server reports the rest of a range as data, so it is asked again after this many bytes.
 const DATA_LEN_MAX: u64 = 256 << 20;
 
+/// A connection to one export. `client` is the protocol's state machine, which does no I/O.
 pub(crate) struct Nbd {
     stream: UnixStream,
     client: Client,
@@ -66,7 +67,7 @@ impl Nbd {
         self.client.export().map_or(0, |it| it.size)
     }
 
-    /// Sees all earlier writes.
+    /// Fills `buffer` from `offset`, after all queued writes have been acknowledged.
     pub(crate) fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         self.try_read_at(offset, buffer)?.map_err(server_error)
     }
@@ -114,6 +115,7 @@ impl Nbd {
         Ok(None)
     }
 
+    /// Asks for the block status from `offset` on, and caches the answer in `mapped` and `data`.
     fn map_from(&mut self, offset: u64) -> io::Result<()> {
         self.drain()?;
         let len = (self.size() - offset).min(STATUS_LEN_MAX);
@@ -155,6 +157,7 @@ impl Nbd {
     /// Queues a write. A later call, at the latest [`Self::drain`], reports its failure.
     pub(crate) fn write_at(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         let (mut pieces, fua) = (data.chunks(REQUEST_LEN).zip(offsets(offset)), false);
+        // The cached block status is stale up to the end of this write.
         self.mapped.start = self.mapped.start.max(offset + data.len() as u64);
         pieces.try_for_each(|(data, offset)| self.queue(ClientCommand::Write { offset, data, fua }))
     }
@@ -179,6 +182,7 @@ impl Nbd {
         (0..self.in_flight).try_for_each(|_| self.success().map(drop))
     }
 
+    /// Sends a write, first waiting for one reply if the queue is full.
     fn queue(&mut self, command: ClientCommand<'_>) -> io::Result<()> {
         if self.in_flight >= QUEUE_DEPTH {
             self.success()?;
@@ -206,6 +210,7 @@ impl Nbd {
         Ok(reply)
     }
 
+    /// Sends and receives until `take` gets a value out of the protocol's state machine.
     fn wait_for<T>(&mut self, take: impl Fn(&mut Client) -> Option<T>) -> io::Result<T> {
         loop {
             if let Some(taken) = take(&mut self.client) {

@@ -23,7 +23,7 @@ use twinblk_host::wait::Timeout;
 /// How many resources are brought up or made Primary concurrently, so that the voting nodes can batch their disk
 /// writes. The limit is low because, with `--node`, each first `primary` takes two of a daemon's 16 slots for requests
 /// between nodes.
-const AT_ONCE: usize = 4;
+const CONCURRENT_ORDERS_MAX: usize = 4;
 
 /// `resync`: sets the rate limit, or which resources are copied first.
 ///
@@ -47,8 +47,9 @@ pub(crate) fn resync(context: &Context, arguments: &cli::Resync) -> Result<u8, F
     Ok(code)
 }
 
-/// Gives an order for each selected resource: what `make` returns for its name and selector. If one fails, the others
-/// are still tried; the first failure decides the exit code. Answers are printed in the order of the resources.
+/// Sends one order for each selected resource; `make` builds it from the resource's name and selector. If one fails,
+/// the others are still tried; the first failure decides the exit code. Answers are printed in the order of the
+/// resources.
 ///
 /// # Errors
 /// If the daemon cannot be reached or a selector fits nothing.
@@ -66,29 +67,31 @@ pub(crate) fn give(
             continue;
         }
         // A resource that was named twice would refuse the second order while it carries out the first.
-        while (under_way.len() >= at_once(&verb) || under_way.iter().any(|(_, it)| *it == name))
-            && let Some((begun, name)) = under_way.pop_front()
+        while (under_way.len() >= concurrency_limit(&verb)
+            || under_way.iter().any(|(_, it)| *it == name))
+            && let Some((pending_answer, name)) = under_way.pop_front()
         {
-            code = after(context, code, end(context, begun, &name))?;
+            code = after(context, code, end(context, pending_answer, &name))?;
         }
         under_way.push_back((begin(context, verb), name));
     }
-    for (begun, name) in under_way {
-        code = after(context, code, end(context, begun, &name))?;
+    for (pending_answer, name) in under_way {
+        code = after(context, code, end(context, pending_answer, &name))?;
     }
     Ok(code)
 }
 
 /// How many orders of this kind may be in flight at a time. Most run one by one, because they load the disks or stop
 /// guests, or because the user may want to interrupt the list.
-fn at_once(verb: &Verb) -> usize {
+fn concurrency_limit(verb: &Verb) -> usize {
     match verb {
-        Verb::Up { .. } | Verb::Primary { force: false, .. } => AT_ONCE,
+        Verb::Up { .. } | Verb::Primary { force: false, .. } => CONCURRENT_ORDERS_MAX,
         _ => 1,
     }
 }
 
-/// The exit code after one more order, whose error is printed.
+/// Combines `code`, the exit code so far, with the result of one more order. An error report is printed instead of
+/// returned, so that the remaining orders still run.
 pub(crate) fn after(
     context: &Context,
     code: u8,
@@ -163,7 +166,8 @@ fn begin(context: &Context, verb: Verb) -> Result<Pending<Done>, ErrorReport> {
     )
 }
 
-/// A command that may wait for a state as long as `--timeout` says.
+/// The request for `command`, with `--timeout` as its time limit. Without that option, a command that fills disks gets
+/// its own, longer limit.
 pub(crate) fn with_user_timeout(context: &Context, command: Verb) -> Rpc<Done> {
     let fills_disks = matches!(command, Verb::Resize { .. } | Verb::VolumeAdd { .. });
     let request = rpc::verb(command);
@@ -171,7 +175,7 @@ pub(crate) fn with_user_timeout(context: &Context, command: Verb) -> Rpc<Done> {
         true => request.time(),
         false => Timeout::Cluster.get(),
     };
-    // The checks before that wait may be silent, too.
+    // The daemon may be silent during its checks, and then during its wait for the new state, so both times count.
     let time = context.timeout.unwrap_or(request.time() + default);
     request
         .with_time(Some(time))
@@ -181,10 +185,10 @@ pub(crate) fn with_user_timeout(context: &Context, command: Verb) -> Rpc<Done> {
 /// Waits for the answer to an order, and prints its progress and result.
 fn end(
     context: &Context,
-    begun: Result<Pending<Done>, ErrorReport>,
+    pending_answer: Result<Pending<Done>, ErrorReport>,
     name: &str,
 ) -> Result<u8, Failure> {
-    let Done { changed, message } = begun
+    let Done { changed, message } = pending_answer
         .and_then(|pending| Ok(pending.finish(|message| context.tell(&with_name(name, message)))?))
         .map_err(|report| explained(context, name, report))?;
     let record = json!({ "resource": name, "changed": changed, "message": message });

@@ -50,15 +50,17 @@ impl Standing {
         let name = config.node_name(node);
         // A daemon that has just started knows no view yet, but its store does.
         let status = status_of(context, &resource.name);
-        let said = status.and_then(|it| Self::of_status(&it, &resource.row(), name));
-        if said.is_some() {
-            return said;
+        let from_daemon = status.and_then(|it| Self::of_status(&it, &resource.row(), name));
+        if from_daemon.is_some() {
+            return from_daemon;
         }
         let store = VoterStore::look(state_dir, (&config.cluster, name), resource.id());
         // If the store cannot be read, the daemon does not start, and reports more about it.
         Self::of_view(store.ok()??.newest()?, node)
     }
 
+    /// The standing of `node`'s replica in `view`. `None` if the resource was removed, or the view names no replica
+    /// there.
     fn of_view(view: &View, node: NodeId) -> Option<Self> {
         if view.is_end() {
             return None;
@@ -77,6 +79,7 @@ impl Standing {
     /// whose length the view records.
     fn of_status(status: &ResourceStatus, row: &VolumeRow, node: &str) -> Option<Self> {
         let id = |text: &Option<String>| u128::from_str_radix(text.as_ref()?, 16).ok();
+        // Only the last volume of the address space can grow, so the total is its start plus its present size.
         let size_blocks = match row.growing() {
             Some(place) => {
                 let size = status.volumes.get(row.disk_index(place)?)?.size_bytes;
@@ -112,6 +115,8 @@ pub(crate) enum KnownStanding {
 }
 
 impl KnownStanding {
+    /// Looks up the replica's standing. Without one, tells a replica that nothing depends on from one that may be
+    /// needed.
     pub(crate) fn of(
         context: &Context,
         state_dir: &Path,
@@ -205,6 +210,7 @@ pub(crate) fn stored_size(
     let record = store.ok().flatten()?;
     let view = record.newest().filter(|view| !view.is_end())?;
     let row = resource.row();
+    // The view's size also covers the placeholders of removed volumes, which are on no disk and do not count.
     let pieces = row.locate(BlockRange::new(BlockIndex(0), BlockCount(view.size_blocks)));
     Some(BlockCount(pieces.filter_map(|it| Some(it.on_disk?.count().0)).sum()).bytes())
 }

@@ -35,6 +35,7 @@ const IRREVOCABLE: [&str; 4] = ["start", "stop", "restart", "cluster-start"];
 /// The kinds of task that only wait for moves.
 const MOVES: [&str; 2] = ["move", "node-drain"];
 
+/// Carries out the one action that the options name, or else lists the tasks.
 pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Failure> {
     if arguments.start {
         return background::start(context, &arguments.words);
@@ -90,6 +91,7 @@ fn find_started<'a>(
     })
 }
 
+/// Prints the output that the daemon has kept of a background task.
 fn log(context: &Context, task: &TaskRecord) -> Result<u8, Failure> {
     let id = task.id.clone();
     let output = background::output(context, Some(&task.node), BackgroundRequest::Log { id })?;
@@ -103,6 +105,7 @@ fn log(context: &Context, task: &TaskRecord) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
+/// Asks the task's daemon to interrupt it. Refuses a delivery, and the kinds of task that cannot be withdrawn.
 fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
     let refused =
         |why: String| Code::TaskNotCancelled.error(format!("task {id} is not cancelled"), why);
@@ -140,7 +143,7 @@ fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// `task` is its record after the daemon has answered.
+/// Prints the outcome of a cancellation. `task` is the record after the daemon has answered.
 fn tell_cancelled(context: &Context, id: &str, task: Option<&TaskRecord>) {
     context.tell_result(&match task.map(|it| &it.state) {
         Some(TaskState::Running) => {
@@ -167,6 +170,7 @@ fn find<'a>(list: &'a TaskList, id: &str) -> Result<&'a TaskRecord, ErrorReport>
         })
 }
 
+/// Prints the tasks, the unfinished ones last. `background` has the ids of the background tasks, for JSON.
 fn show(
     context: &Context,
     list: TaskList,
@@ -201,7 +205,8 @@ fn show(
     Ok(exit::OK)
 }
 
-/// The task with `yes_lose` in the place of the confirmation that it was given, which may name an older view.
+/// A copy of `task` whose `--yes-lose` is replaced by `yes_lose`. The recorded confirmation may name an older state of
+/// the cluster, and would then be refused.
 fn confirmed(task: &TaskRecord, yes_lose: Option<&str>) -> TaskRecord {
     let mut task = task.clone();
     if let Some(what) = yes_lose.filter(|_| !task.command.is_empty()) {
@@ -211,6 +216,7 @@ fn confirmed(task: &TaskRecord, yes_lose: Option<&str>) -> TaskRecord {
     task
 }
 
+/// Replaces this process by the recorded command of an interrupted task. `here` is the node that was asked.
 fn resume(context: &Context, here: &str, task: &TaskRecord) -> Result<u8, Failure> {
     let refused = |id: Code, why: String| id.error(format!("task {} is not resumed", task.id), why);
     if task.is_running() {
@@ -224,6 +230,7 @@ fn resume(context: &Context, here: &str, task: &TaskRecord) -> Result<u8, Failur
         let why = format!("it is {}, and has no command to repeat", task.state.word());
         return Err(refused(Code::NoSuchTask, why).into());
     }
+    // Only some kinds of task can continue on whichever node is Primary. The others need their original host.
     if task.node != here && !task.kind.follows_primary() {
         let report = refused(Code::NotFromElsewhere, format!("it ran on {}", task.node));
         return Err(report

@@ -173,6 +173,7 @@ impl Context {
         let names = selected.iter().filter_map(|it| it.resource.as_deref());
         let mut missing = names.filter(|name| config.resource(name).is_none());
         let needed = missing.find_map(|name| usable.refusal_of(name));
+        // An invalid file is fatal if it defines a selected resource, or if no valid resource is left.
         if let Some(file) = needed.or(usable
             .refused
             .first()
@@ -309,9 +310,9 @@ impl Context {
     /// keeps the original, and so does a run directory that is not the default.
     pub(crate) fn where_nothing_is_set_up(&self, report: &ErrorReport) -> ErrorReport {
         let file = self.config_dir.join("twinblk.toml");
-        let is_asked_for = self.output == Output::Json || self.run_dir != Path::new(cli::RUN_DIR);
+        let keeps_original = self.output == Output::Json || self.run_dir != Path::new(cli::RUN_DIR);
         let no_daemon = report.id == Code::DaemonUnreachable;
-        if !no_daemon || is_asked_for || !file.try_exists().is_ok_and(|exists| !exists) {
+        if !no_daemon || keeps_original || !file.try_exists().is_ok_and(|exists| !exists) {
             return report.clone();
         }
         ErrorReport {

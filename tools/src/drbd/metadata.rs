@@ -77,6 +77,7 @@ pub(crate) fn internal_superblock(disk: ByteLen) -> Option<u64> {
 /// Reads a superblock; `None` if it is not one of DRBD's.
 pub fn decode(page: &[u8; SUPERBLOCK_LEN]) -> Option<Superblock> {
     let u32_at = |at: usize| page[at..].first_chunk().copied().map(u32::from_be_bytes);
+    // Offsets: 0 size in sectors, 8 current UUID, 16 bitmap UUID (DRBD 8), 56 flags, 60 magic, 76 bitmap offset.
     let magic = u32_at(60)?;
     if ![MAGIC_8, MAGIC_8_UNCLEAN, MAGIC_9].contains(&magic) {
         return None;
@@ -89,6 +90,7 @@ pub fn decode(page: &[u8; SUPERBLOCK_LEN]) -> Option<Superblock> {
     let out_of_sync = match magic {
         MAGIC_9 => (0..PEERS).any(|nr| {
             let at = PEERS_AT + nr * PEER_LEN;
+            // A peer's record: 0 bitmap UUID, 16 flags, 20 bitmap index, which is negative if the record is unused.
             let has_bitmap = u32_at(at + 20).is_some_and(|index| index <= i32::MAX.unsigned_abs());
             let full = u32_at(at + 16).is_some_and(|flags| flags & FULL_SYNC != 0);
             has_bitmap && (full || u64_at(at) != Some(0))
@@ -114,10 +116,11 @@ pub fn decode(page: &[u8; SUPERBLOCK_LEN]) -> Option<Superblock> {
     })
 }
 
-/// The generation that the bitmap of a DRBD 8 counts changes from; `None` if it has none, or is of no use.
+/// The generation (bitmap UUID) from which the bitmap of DRBD 8 counts changes. `None` if there is none, or if the
+/// bitmap may be incomplete: a full sync is due, or the node was Primary.
 ///
-/// A Primary of DRBD 8 begins a new generation as soon as its peer leaves, even if nothing is written afterwards.
-/// While the bitmap is empty, the data are still those of this earlier generation.
+/// A Primary of DRBD 8 begins a new generation as soon as its peer leaves, even if nothing is written afterwards. While
+/// the bitmap is empty, the data are still those of this earlier generation.
 pub(crate) fn bitmap_generation(page: &[u8; SUPERBLOCK_LEN]) -> Option<u64> {
     let u32_at = |at: usize| page[at..].first_chunk().copied().map(u32::from_be_bytes);
     let is_8 = [MAGIC_8, MAGIC_8_UNCLEAN].contains(&u32_at(60)?);

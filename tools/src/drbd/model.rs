@@ -31,6 +31,7 @@ pub struct Drbd {
     /// The options of each template file, which the caller reads.
     pub(crate) templates: Vec<Vec<Setting>>,
     has_common: bool,
+    /// Disks of all resources so far, for [`ALL_VOLUMES_MAX`].
     volume_count: usize,
 }
 
@@ -219,6 +220,8 @@ fn check_sections_are_unique(parent: &Statement) -> Result<(), Mistake> {
     Ok(())
 }
 
+/// Reads a `resource` section. Its hosts are read after the shared volumes, which they inherit, and its connections
+/// last.
 fn read_resource(statement: &Statement) -> Result<Resource, Mistake> {
     let mut resource = Resource {
         name: statement.value()?.clone(),
@@ -257,6 +260,7 @@ fn read_resource(statement: &Statement) -> Result<Resource, Mistake> {
     Ok(resource)
 }
 
+/// Reads an `on` section. What its volumes do not set comes from `shared`, the volumes at the level of the resource.
 fn read_host(
     statement: &Statement,
     shared: &Drafts,
@@ -453,6 +457,7 @@ fn read_connections(connections: &[&Statement], resource: &mut Resource) -> Resu
             }
         }
     }
+    // Each host's addresses that carry data come first, since twinblk prefers paths in their order.
     for (host, first) in resource.hosts.iter_mut().zip(replicating) {
         let rank = |address: &SocketAddr| first.iter().position(|it| it == address);
         host.addresses

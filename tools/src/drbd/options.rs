@@ -1,4 +1,8 @@
-//! The options of DRBD: their spellings and values, and which one applies where.
+//! For `twinadm import-drbd`: reads the options in DRBD's configuration into [`Setting`]s. Old spellings and sections
+//! are normalised to those of DRBD 8.4, and the values that the import uses are validated.
+//!
+//! An option can be given for a resource, a volume, a host or a connection. That is its [`Scope`], and
+//! [`most_specific`] picks the one that applies to a replica, as DRBD does.
 
 use super::model::Setting;
 use super::statement::{Mistake, Statement, short};
@@ -147,8 +151,8 @@ fn present_section<'s>(section: &'s str, name: &str) -> &'s str {
     }
 }
 
-/// What would be valid, if the value of an option that has a counterpart is not. It must never be taken for the
-/// default.
+/// If twinblk imports this option and its value is invalid: a description of the valid values. An invalid value must be
+/// an error, or it would silently become the default.
 fn expected_instead(set: &Setting) -> Option<String> {
     let value = set.value.as_str();
     let words: &[&str] = match set.name() {

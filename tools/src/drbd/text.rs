@@ -1,4 +1,7 @@
-//! `.res` files: words, `;`, braces, `#` to the end of the line, quotes, `skip` (`drbd.conf(5)`).
+//! Parses DRBD's configuration syntax (`drbd.conf(5)`) into a tree of [`Statement`]s, for `twinadm import-drbd`. It
+//! knows words, `;`, braces, `#` comments, quotes and `skip`; `model.rs` gives the statements their meaning.
+//!
+//! Each word keeps its [`Spot`], a file index and byte range, so that a [`Mistake`] (a syntax error) can quote it.
 
 use super::statement::{Mistake, Spot, Statement, WORDS_MAX, Word};
 
@@ -19,6 +22,7 @@ pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, Mistake> {
     reader.statements(None, 0)
 }
 
+/// The tokenizer and parser of one file. `at` is the byte offset in `text`, and `tokens` counts towards the size limit.
 struct Reader<'t> {
     file: usize,
     text: &'t str,
@@ -35,7 +39,7 @@ enum Token {
     /// `;`
     End,
     /// The end of the file.
-    Over(Spot),
+    EndOfFile(Spot),
 }
 
 impl<'t> Reader<'t> {
@@ -70,7 +74,7 @@ impl<'t> Reader<'t> {
                     }
                     Some(self.statements(Some(first), depth + 1)?)
                 }
-                Token::Close(at) | Token::Over(at) if !words.is_empty() => {
+                Token::Close(at) | Token::EndOfFile(at) if !words.is_empty() => {
                     let last = words.last().map_or(at, |word| word.at);
                     let label = "`;` is missing after this";
                     return Err(Mistake::new(last, "a statement has no end", label));
@@ -80,7 +84,7 @@ impl<'t> Reader<'t> {
                 }
                 Token::Close(_) => return Ok(found),
                 // For drbdadm the end of the file also ends these two sections.
-                Token::Over(_) => match opened {
+                Token::EndOfFile(_) => match opened {
                     Some(open) if depth > 1 || !["resource", "common"].contains(&&*open.text) => {
                         return Err(unclosed(open.at));
                     }
@@ -118,7 +122,7 @@ impl<'t> Reader<'t> {
         self.skip_blanks();
         let start = self.at;
         let Some(&first) = self.rest().first() else {
-            return Ok(Token::Over(self.spot(start, start)));
+            return Ok(Token::EndOfFile(self.spot(start, start)));
         };
         let sign = self.spot(start, start + 1);
         // Signs count, too, so that a file of nothing else is refused as quickly.

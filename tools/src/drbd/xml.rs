@@ -1,4 +1,7 @@
 //! Turns the output of `drbdadm dump-xml` back into the statements that it was made from.
+//!
+//! This lets `twinadm import-drbd` treat a dump like a `.res` file. A [`Statement`] is a list of words with an optional
+//! block, a [`Spot`] is a byte range in a file, and a [`Mistake`] is an error at a spot.
 
 use roxmltree::{Document, Node, ParsingOptions, TextPos};
 
@@ -72,6 +75,7 @@ fn offset(text: &str, position: TextPos) -> usize {
     column.map_or(text.len(), |(at, _)| start + at)
 }
 
+/// The converter for one document. `file` is its index among the files of the import.
 struct Dump {
     file: usize,
 }
@@ -121,9 +125,10 @@ impl Dump {
         Ok(())
     }
 
+    /// The statements for the child elements of `parent`.
     fn block(&self, parent: Node<'_, '_>) -> Result<Vec<Statement>, Mistake> {
         let mut block = Vec::new();
-        // DRBD 8.3 has it here.
+        // DRBD 8.3 writes the protocol as an attribute of the enclosing element.
         if let Some(protocol) = parent.attribute("protocol") {
             block.push(self.words(parent, ["protocol", protocol])?);
         }

@@ -22,6 +22,7 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
     };
     let links = || resource.peers.iter().map(|peer| peer.connection);
     let disks = || resource.volumes.iter().map(|volume| volume.disk);
+    // A volume that is only configured has no size until `volume add` has made it part of the resource.
     let has_joined = |number: u16| {
         let mut volumes = resource.volumes.iter();
         volumes.any(|own| own.volume == number && own.size_bytes.is_some())
@@ -33,7 +34,7 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
             let detached = !primary && disks().any(|disk| disk == Some(DiskState::Diskless));
             step(resource.up && detached, "attach");
             let mut peers = resource.peers.iter();
-            let alone = peers.any(|it| is_alone(it.connection) && it.refused.is_none());
+            let alone = peers.any(|it| is_standalone(it.connection) && it.refused.is_none());
             step(resource.up && alone, "connect");
             // Only where the resource was demoted; on the other node, `up` reports the hold.
             let primary = resource.view_primary.as_ref();
@@ -47,13 +48,13 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
             step(resource.up && primary, "demote");
             step(resource.up, "stop exporting, disconnect, detach");
         }
-        Verb::Attach { .. } => step(disks().any(is_away), "attach"),
-        Verb::Detach { .. } => step(!disks().all(is_away), "detach"),
+        Verb::Attach { .. } => step(disks().any(is_detached), "attach"),
+        Verb::Detach { .. } => step(!disks().all(is_detached), "detach"),
         Verb::Connect { .. } => step(
-            links().any(|link| !resource.up || is_alone(link)),
+            links().any(|link| !resource.up || is_standalone(link)),
             "connect",
         ),
-        Verb::Disconnect { .. } => step(resource.up && !links().all(is_alone), "disconnect"),
+        Verb::Disconnect { .. } => step(resource.up && !links().all(is_standalone), "disconnect"),
         Verb::PauseSync { .. } => step(!resource.sync_paused, "pause resyncs"),
         Verb::ResumeSync { .. } => step(resource.sync_paused, "resume resyncs"),
         Verb::Resize {
@@ -97,8 +98,8 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
         Verb::ResumeIo { .. } => step(is_suspended, "resume writes"),
         Verb::ResyncFirst { .. } => {
             let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-            let goes_on = volumes.any(|it| it.resync.is_some());
-            step(goes_on, "resync before others");
+            let is_resyncing = volumes.any(|it| it.resync.is_some());
+            step(is_resyncing, "resync before others");
         }
         Verb::Resync { max_rate, .. } => {
             let unlimited = *max_rate == MaxRate::Unlimited;
@@ -119,6 +120,7 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
                 }
                 (false, false) => "compare both replicas",
             };
+            // A stop changes something only while a verify runs, and a start only while none does.
             step(verifies(resource) == *stop, what);
         }
         Verb::Invalidate { from, .. } => {
@@ -144,7 +146,7 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
             );
         }
         Verb::Move { to, restart, .. } => {
-            let there = resource.view_primary.as_ref() == Some(to) && !resource.held;
+            let is_on_target = resource.view_primary.as_ref() == Some(to) && !resource.held;
             let demote = match resource.held {
                 true => "",
                 false => "demote, and ",
@@ -157,9 +159,9 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
                         "migrate {domain} live if it has `migrate-to`, and stop it otherwise"
                     ),
                 };
-                step(!there, &how);
+                step(!is_on_target, &how);
             }
-            step(!there, &format!("{demote}promote on {to}"));
+            step(!is_on_target, &format!("{demote}promote on {to}"));
         }
         // Other requests only read, or their commands list their own steps.
         _ => {}
@@ -167,11 +169,11 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
     steps
 }
 
-fn is_away(disk: Option<DiskState>) -> bool {
+fn is_detached(disk: Option<DiskState>) -> bool {
     matches!(disk, None | Some(DiskState::Diskless | DiskState::Failed))
 }
 
-fn is_alone(connection: ConnectionState) -> bool {
+fn is_standalone(connection: ConnectionState) -> bool {
     connection == ConnectionState::StandAlone
 }
 

@@ -1,4 +1,8 @@
-//! Formats the events of `events2`.
+//! Formats the daemon's state changes for `twinadm events2`, as text lines in the style of `drbdsetup events2` or as
+//! JSON.
+//!
+//! An event names an *object*, such as a resource or a device, and has `key:value` *fields*. Some fields identify the
+//! object, and the others are its states. Text lines get DRBD's extra keys and units, so that its scripts keep working.
 
 use std::collections::BTreeMap;
 
@@ -181,6 +185,7 @@ pub(crate) fn event_json(event: &Event, statistics: bool) -> Value {
     Value::Object(object)
 }
 
+/// The JSON value of a field: a boolean, null or a number where `status --json` has one, and otherwise a string.
 fn field_json(name: &str, value: &str) -> Value {
     match (name, value) {
         ("may_promote" | "open" | "quorum", _) => (value == "yes").into(),

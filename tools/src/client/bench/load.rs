@@ -1,5 +1,7 @@
-//! The load on a disk: one thread for each request under way, with direct I/O, and the time that each one
-//! takes.
+//! The load generator of `twinadm bench`: issues direct I/O to a file or device from one thread for each unit of queue
+//! depth, and records the latency of each request.
+//!
+//! Existing data never change. A [`Target`] is read only, is a scratch file, or is rewritten with its own bytes.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
@@ -180,6 +182,7 @@ impl Target {
         !matches!(self.writes, Writes::Nothing)
     }
 
+    /// Writes one block at `at`: `noise`, or the original bytes if the target's data must stay.
     fn write(&self, noise: &Buffer, at: u64) -> io::Result<()> {
         let bytes = match &self.writes {
             Writes::Same(region) => (usize::try_from(at).ok())
@@ -225,6 +228,7 @@ impl Target {
         Ok(measured)
     }
 
+    /// Issues one request after another as thread `nr` until `end`, and returns their latencies.
     fn one_thread(&self, job: &Job, nr: u64, end: std::time::Instant) -> io::Result<Histogram> {
         let mut latencies = Histogram::default();
         let mut buffer = Buffer::new(job.block_len);
@@ -233,7 +237,7 @@ impl Target {
         loop {
             let at = job.place(nr, turn, self.len);
             turn += 1;
-            let asked = now();
+            let started = now();
             match job.kind {
                 Kind::Read => self.file.read_exact_at(buffer.bytes_mut(), at)?,
                 Kind::Write => self.write(&buffer, at)?,
@@ -243,7 +247,7 @@ impl Target {
                 }
             }
             let done = now();
-            let nanos = done.duration_since(asked).as_nanos();
+            let nanos = done.duration_since(started).as_nanos();
             latencies.add(u64::try_from(nanos).unwrap_or(u64::MAX));
             if done >= end {
                 return Ok(latencies);

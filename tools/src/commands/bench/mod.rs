@@ -67,15 +67,15 @@ pub(crate) fn disk(context: &Context, arguments: &cli::BenchDisk) -> Result<u8, 
 /// # Errors
 /// If no daemon measures, or a result cannot be written.
 pub(crate) fn net(context: &Context, arguments: &cli::BenchNet) -> Result<u8, Failure> {
-    let found = client::query(context, rpc::bench_net(&arguments.peer, arguments.time))?;
+    let measured = client::query(context, rpc::bench_net(&arguments.peer, arguments.time))?;
     // With `--node` another machine measured, so the details of this one do not belong to the result.
     let machine = context.node.is_none().then(Machine::here);
-    let advises = net::would_compression_pay(&found) && !is_compression_on(context);
-    let report = net::report(&found, machine, advises);
+    let advises_compression = net::would_compression_pay(&measured) && !is_compression_on(context);
+    let report = net::report(&measured, machine, advises_compression);
     put(
         context,
         &report,
-        &net::text(&found, advises),
+        &net::text(&measured, advises_compression),
         &arguments.export,
     )?;
     Ok(exit::OK)
@@ -114,6 +114,7 @@ pub(crate) fn compare(context: &Context, arguments: &cli::BenchCompare) -> Resul
     context.put_as(&rows, &report::comparison_text(&a, &b, &rows))
 }
 
+/// Reads a result that `--export-json` has written.
 fn read(path: &Path) -> Result<Report, Failure> {
     /// A result has some KiB.
     const LEN_MAX: u64 = 1 << 20;

@@ -94,6 +94,7 @@ impl Case {
         }
     }
 
+    /// The case's row of the table, in the order of [`COLUMNS`].
     fn cells(&self) -> [String; 6] {
         [
             self.name.clone(),
@@ -150,6 +151,7 @@ impl Report {
         text + &format!("\n{}\n", self.verdict)
     }
 
+    /// The title line: what was measured, and on which machine.
     pub(super) fn head(&self) -> String {
         let Some(machine) = &self.machine else {
             return format!("{} {}", self.kind, self.target);

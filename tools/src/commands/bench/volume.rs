@@ -4,6 +4,8 @@
 //! The contents of the volume do not change: its beginning is read and written again as it was, while the
 //! daemon lets no other client attach. If this process dies, the volume still holds the same, and the daemon
 //! connects to the peer again (docs/dev/design.md#administration).
+//!
+//! Each of the three setups is a [`Leg`], and a *case* is one I/O pattern measured on one leg.
 
 use std::fmt::Write as _;
 use std::io;
@@ -72,7 +74,7 @@ const LINK_TIME: Duration = Duration::from_secs(2);
 /// `bench volume`.
 ///
 /// # Errors
-/// If the volume is in use or not whole, nobody said yes, or something fails on the way.
+/// If the volume is in use or its peer is not in sync, `--yes` is missing, or a measurement fails.
 pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<u8, Failure> {
     let named = VolumeName::parse(&arguments.resource)?;
     let (name, label) = (named.resource, named.export());
@@ -194,24 +196,27 @@ fn plan(name: &str, peer: &str) -> Vec<String> {
 /// nothing else may be written, or if the file cannot be made.
 fn disk_beside(context: &Context, volume: &VolumeStatus) -> Option<Target> {
     let disk = Path::new(volume.disk_path.as_deref()?);
-    let told = |why: &str| {
+    let report_skipped = |why: &str| {
         context.tell(&format!(
             "the disk alone is not measured: {why}; to measure a scratch volume: twinadm bench disk PATH"
         ));
     };
     if !disk.is_file() {
-        told("the volume is on a device, where nothing else may be written");
+        report_skipped("the volume is on a device, where nothing else may be written");
         return None;
     }
     let scratch = disk.with_extension(format!("bench-{}", std::process::id()));
     let target = Target::open(&scratch, REGION_LEN);
-    target.map_err(|error| told(&error.to_string())).ok()
+    target
+        .map_err(|error| report_skipped(&error.to_string()))
+        .ok()
 }
 
 fn case(leg: Leg, job: &Job, measured: &Measured) -> Case {
     Case::of(&leg.case(job.name), job.block_len, job.depth, measured)
 }
 
+/// Waits until the peer is connected and in sync again after the leg without it.
 fn await_peer(context: &Context, name: &str) -> Result<(), ErrorReport> {
     let mut wait = Wait::new(Timeout::Change);
     loop {
@@ -250,7 +255,8 @@ fn have_writes_shrunk(cases: &[Case], saved: u64) -> bool {
     saved > written.sum::<u64>() / 10
 }
 
-/// A new volume holds only zeroes, whose rate says nothing about the link.
+/// The verdict if zero detection or compression has saved much traffic, as on a new volume. The rate then says nothing
+/// about the link.
 fn shrunk_verdict(link: Option<f64>) -> String {
     let limit = link.map_or_else(String::new, |rate| {
         format!(", and cannot exceed {}/s", super::net::bytes(rate))
@@ -269,6 +275,7 @@ fn rate(cases: &[Case], leg: Leg, job: &str) -> Option<f64> {
 /// Names what limits large replicated writes: the link or the local disk, if they come close to what it
 /// achieves alone.
 fn verdict(cases: &[Case], link: Option<f64>) -> String {
+    // The job with writes of 1 MiB.
     let job = JOBS[3].name;
     let Some(replicated) = rate(cases, Leg::Replicated, job) else {
         return "nothing was measured".to_owned();

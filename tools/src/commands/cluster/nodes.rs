@@ -48,6 +48,7 @@ pub(crate) fn evacuate(context: &Context) -> Result<u8, Failure> {
         return put_plan(context, &[]);
     }
     (status.resources).retain(|it| it.guest.iter().any(|it| it.phase().is_running()));
+    // An evacuation is a drain of these resources that may restart guests.
     put_plan(context, &drain_plan(&status, true))
 }
 
@@ -95,7 +96,8 @@ pub(crate) fn resume(context: &Context, arguments: &cli::WhichNode) -> Result<u8
     order(&there, &arguments.which, Verb::NodeResume)
 }
 
-/// A setting that is turned on or off on both data nodes.
+/// A setting that is turned on or off on both data nodes: its command name (`word`), the request that sets it
+/// (`order`), and how to read it from the status.
 pub(crate) struct AutomationSwitch {
     word: &'static str,
     order: fn(bool) -> Verb,
@@ -134,7 +136,7 @@ pub(crate) fn switch(
     let mut steps = Vec::new();
     for node in nodes {
         let there = at(context, &node)?;
-        let told = if context.dry_run {
+        let outcome = if context.dry_run {
             snapshot(&there, None).map_err(Failure::from).map(|status| {
                 if (what.is_on)(&status) != on {
                     let word = if on { "on" } else { "off" };
@@ -145,7 +147,7 @@ pub(crate) fn switch(
         } else {
             order(&there, &node, (what.order)(on))
         };
-        code = after(context, code, told)?;
+        code = after(context, code, outcome)?;
     }
     if context.dry_run && code == exit::OK {
         return put_plan(context, &steps);
@@ -153,6 +155,7 @@ pub(crate) fn switch(
     Ok(code)
 }
 
+/// The names of the two hosts, without the arbitrator.
 pub(crate) fn data_nodes(context: &Context) -> Result<Vec<String>, Failure> {
     let voters = voters(context)?.into_iter();
     Ok(voters

@@ -18,14 +18,14 @@ use twinblk_api::text::size;
 /// # Errors
 /// If the daemon cannot be reached, a selector fits nothing, or the replicas differ.
 pub(crate) fn verify(context: &Context, arguments: &cli::Verify) -> Result<u8, Failure> {
-    let given = orders::give(context, &arguments.resources, |resource, _| Verb::Verify {
+    let start_code = orders::give(context, &arguments.resources, |resource, _| Verb::Verify {
         resource,
         repair: arguments.repair,
         stop: arguments.stop,
         keep: arguments.keep.clone(),
     })?;
-    if !arguments.wait || context.dry_run || given != exit::OK {
-        return Ok(given);
+    if !arguments.wait || context.dry_run || start_code != exit::OK {
+        return Ok(start_code);
     }
     let mut code = exit::OK;
     for name in orders::names(context, &arguments.resources)? {
@@ -37,6 +37,7 @@ pub(crate) fn verify(context: &Context, arguments: &cli::Verify) -> Result<u8, F
     Ok(code)
 }
 
+/// Polls until the verify of resource `name` has ended, following the Primary if that is the other node.
 fn wait(context: &Context, name: &str) -> Result<(), ErrorReport> {
     let mut wait = Wait::new(context.timeout.unwrap_or(FOREVER));
     let mut context = context.clone();
@@ -67,7 +68,7 @@ fn primary_elsewhere(resource: &ResourceStatus) -> Option<String> {
     (resource.role != Some(Role::Primary)).then(|| peer.node.clone())
 }
 
-/// What was found; `None` while the verify runs.
+/// The result for each volume number; `None` while the verify runs.
 fn ended(resource: &ResourceStatus) -> Option<Vec<(u16, LastVerify)>> {
     let volumes: Vec<&PeerVolumeStatus> = resource
         .peers
@@ -88,6 +89,7 @@ fn ended(resource: &ResourceStatus) -> Option<Vec<(u16, LastVerify)>> {
     )
 }
 
+/// Prints the result of an ended verify. Fails if it was interrupted, or if differences remain unrepaired.
 fn conclude(context: &Context, name: &str, found: &[(u16, LastVerify)]) -> Result<(), ErrorReport> {
     let Some((_, first)) = found.first() else {
         return Err(unfinished(name, "the daemon knows of no verify"));
@@ -133,11 +135,11 @@ fn difference(found: &[(u16, LastVerify)]) -> String {
         ranges.collect::<Vec<_>>()
     };
     let mut places: Vec<String> = found.iter().flat_map(place).collect();
-    let told = sum(found, |it| {
+    let listed_bytes = sum(found, |it| {
         it.ranges.iter().map(|range| range.len_bytes).sum()
     });
     let differing = sum(found, |it| it.differing_bytes);
-    if told < differing {
+    if listed_bytes < differing {
         places.push("and more".to_owned());
     }
     let unreadable = match sum(found, |it| it.unreadable_bytes) {

@@ -1,4 +1,6 @@
-//! Prints the demo's story, a line for each event, and then the verdict.
+//! The output of `twinadm demo`, which injects a fault into a local cluster while a client writes. The *story* is one
+//! line for each event. The *verdict* compares both disks with the client's journal of acknowledged writes: PASS or
+//! FAIL.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -20,8 +22,7 @@ pub(super) struct Outcome {
     pub(super) fault: Fault,
     pub(super) seed: u64,
     pub(super) verdict: Verdict,
-    /// Time from the fault to the first write that the other node acknowledged; `None` after faults that need
-    /// no takeover by a certain node.
+    /// Time from the fault to the first write that the other node acknowledged; `None` if the fault forces no takeover.
     pub(super) takeover: Option<Duration>,
     /// Longest takeover that the timing profile promises.
     pub(super) takeover_bound: Duration,
@@ -29,6 +30,7 @@ pub(super) struct Outcome {
     pub(super) stall: Duration,
     /// Bytes the resync after the fault copied.
     pub(super) resynced: u64,
+    /// Duration of the whole run.
     pub(super) wall: Duration,
     /// The directory of the run, if it was kept.
     pub(super) dir: Option<PathBuf>,

@@ -99,6 +99,7 @@ impl Story<'_> {
         Ok(writer)
     }
 
+    /// Injects and repairs the fault while `writer` runs, stops the cluster, and compares both disks with the journal.
     fn inject_and_judge(
         &mut self,
         args: &DemoArgs,
@@ -126,8 +127,8 @@ impl Story<'_> {
         }
         let verdict = self.cluster.judge(self.run, &[A, B])?;
         // A loss that `--corrupt` did not cause must be investigated.
-        let found = !verdict.passed() && !args.corrupt;
-        if found {
+        let is_real_failure = !verdict.passed() && !args.corrupt;
+        if is_real_failure {
             self.cluster.keep();
         }
         Ok(Outcome {
@@ -139,7 +140,7 @@ impl Story<'_> {
             stall: outage.stall,
             resynced: outage.resynced,
             wall: self.reporter.elapsed(),
-            dir: (args.keep || found).then(|| self.cluster.dir().to_owned()),
+            dir: (args.keep || is_real_failure).then(|| self.cluster.dir().to_owned()),
             corrupted: args.corrupt,
         })
     }
@@ -166,6 +167,8 @@ impl Story<'_> {
         self.finish_outage(writer, Some(takeover))
     }
 
+    /// Cuts A off at the relay that carries the nodes' traffic (`true`), and reconnects it after B's takeover
+    /// (`false`).
     fn partition(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         let at = self.announce_fault(writer, "kvm-a is cut off from kvm-b and the arbitrator");
         self.cluster.isolate_by_relay(A, true);
@@ -176,6 +179,8 @@ impl Story<'_> {
         self.finish_outage(writer, Some(takeover))
     }
 
+    /// Isolates all nodes, and reconnects the Primary last. That shows whether the peer waits for it instead of taking
+    /// over.
     fn reboot_switch(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         self.announce_fault(writer, "the switch reboots: no node hears another");
         for node in [ARBITRATOR, B, A] {
@@ -229,6 +234,7 @@ impl Story<'_> {
         })
     }
 
+    /// Kills both hosts at once, and restarts them in a random order.
     fn lose_power(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         self.announce_fault(writer, "kill -9 kvm-a and kvm-b at once");
         self.cluster.kill_all(&[A, B]);

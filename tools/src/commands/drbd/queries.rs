@@ -105,7 +105,7 @@ fn volumes_of<'c>(
     Ok(found)
 }
 
-/// The files describe both nodes, so `--node` may name either.
+/// The data node that the query is about. The configuration describes both nodes, so `--node` may name either.
 fn this_node(context: &Context, config: &Config) -> Result<NodeId, ErrorReport> {
     let name = match &context.node {
         Some(name) => name.clone(),
@@ -114,6 +114,7 @@ fn this_node(context: &Context, config: &Config) -> Result<NodeId, ErrorReport> 
     local::data_node(config, &name)
 }
 
+/// Prints `words` joined by `separator`, or as a JSON array on one line.
 fn put_words(context: &Context, words: &[String], separator: &str) -> Result<u8, Failure> {
     match context.output {
         Output::Json => context.put_json(&words, true)?,

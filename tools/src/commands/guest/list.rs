@@ -23,6 +23,7 @@ use crate::tasks::task::background;
 
 const SCHEMA: &str = "twinblk.guests/1";
 
+/// One guest in the output.
 #[derive(Serialize)]
 struct Guest {
     domain: String,
@@ -38,6 +39,7 @@ struct Guest {
     elsewhere: Option<Elsewhere>,
 }
 
+/// The node and state of a guest that does not run on this host.
 #[derive(Serialize)]
 struct Elsewhere {
     /// `None` if the daemon does not report it.
@@ -52,7 +54,9 @@ struct Disk {
     source: Option<String>,
 }
 
+/// Prints the guests of this host, or of the one that `--node` names.
 pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
+    // libvirt can only be asked locally, so for another node its daemon runs this command there.
     if background::is_elsewhere(context) {
         return background::start(context, &["guest", "list"].map(str::to_owned));
     }
@@ -97,6 +101,7 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
+/// Builds a guest's entry from its libvirt XML; `None` if that cannot be parsed.
 fn guest(config: &Config, condition: Condition, definition: &str) -> Option<Guest> {
     let Inventory { name, disks, .. } = Inventory::of(definition).ok()?;
     let resource = config.resources.iter().find(|resource| {
@@ -123,6 +128,7 @@ fn may_be_elsewhere(guest: &Guest) -> bool {
     guest.resource.is_some() && guest.condition == Condition::Off.word()
 }
 
+/// Where the daemon reports the guest; `None` if that is this node, `here`.
 fn elsewhere(guest: &Guest, here: &str, workloads: &[WorkloadStatus]) -> Option<Elsewhere> {
     let is_own = |workload: &&WorkloadStatus| Some(&workload.resource) == guest.resource.as_ref();
     let (node, state) = match workloads.iter().find(is_own) {

@@ -1,5 +1,6 @@
-//! Completions for shells. Verbs and options come from clap; names of resources and nodes from a hidden verb,
-//! which reads the configuration each time.
+//! Shell completions for `twinadm`. clap generates the script for subcommands (*verbs*) and options. The script is then
+//! extended to call the hidden verb `__complete`, which reads the configuration and prints the names of resources or
+//! nodes.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -60,35 +61,38 @@ fn expected(words: &[String]) -> (Option<Names>, Option<PathBuf>) {
     let Some((last, before)) = words.split_last() else {
         return (None, None);
     };
-    let (mut config, mut places) = (None, 0);
+    let (mut config, mut positional_count) = (None, 0);
     // The option whose value comes next.
-    let mut open: Option<Arg> = None;
+    let mut pending_option: Option<Arg> = None;
     for word in before {
         // bash splits `--node=kvm-a` at the `=`.
         if word == "=" {
             continue;
         }
-        if let Some(option) = open.take() {
+        if let Some(option) = pending_option.take() {
             if option.get_id() == "config" {
                 config = Some(PathBuf::from(word));
             }
         } else if word.starts_with('-') {
-            open = option(&command, word);
-        } else if let Some(verb) = command.find_subcommand(word).filter(|_| places == 0) {
+            pending_option = option(&command, word);
+        } else if let Some(verb) = command
+            .find_subcommand(word)
+            .filter(|_| positional_count == 0)
+        {
             command = verb.clone();
         } else {
-            places += 1;
+            positional_count += 1;
         }
     }
     let positional = || {
         let all: Vec<&Arg> = command.get_positionals().collect();
         let repeats = |it: &&Arg| it.get_num_args().is_some_and(|many| many.max_values() > 1);
         let last = all.last().copied().filter(repeats);
-        all.get(places).copied().or(last).cloned()
+        all.get(positional_count).copied().or(last).cloned()
     };
     let named = match last.split_once('=') {
         Some((name, _)) if name.starts_with("--") => option(&command, name),
-        _ if open.is_some() => open,
+        _ if pending_option.is_some() => pending_option,
         _ if last.starts_with('-') => None,
         _ => positional(),
     };
@@ -116,6 +120,7 @@ fn names_in(argument: &Arg) -> Option<Names> {
     }
 }
 
+/// clap's script for `shell`, without hidden verbs, and with a wrapper that first asks `twinadm __complete` for names.
 fn script(shell: Shell) -> String {
     let mut text = Vec::new();
     clap_complete::generate(shell, &mut CommandLine::command(), "twinadm", &mut text);
@@ -185,6 +190,7 @@ _twinadm() {
 }
 "#;
 
+/// The rules for fish that offer names as arguments, and as the values of the options that take one.
 fn fish() -> String {
     let ask =
         "(timeout 0.2 twinadm __complete -- (commandline -opc)[2..] (commandline -ct) 2>/dev/null)";

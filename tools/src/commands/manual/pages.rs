@@ -1,5 +1,6 @@
-//! Manual pages that are not about `twinadm` itself, made from what the programs and `docs/` already say.
-//! Pure.
+//! Generates, in roff, the manual pages other than those of `twinadm`: the daemons, the configuration file, concepts,
+//! protocol, errors and metrics. Their sources are the programs' help, the catalogues and `docs/`, so they cannot
+//! drift. Does no I/O.
 
 use std::fmt::Write as _;
 
@@ -108,6 +109,7 @@ fn daemon(name: &str, what: &str, signals: &str) -> String {
     ])
 }
 
+/// A page of section 7, converted from a Markdown document.
 fn document(name: &str, what: &str, markdown: &str) -> String {
     head(name, 7, what)
         + ".SH DESCRIPTION\n"
@@ -115,6 +117,7 @@ fn document(name: &str, what: &str, markdown: &str) -> String {
         + &see_also(&["twinadm(1)", "twinblkd(8)"])
 }
 
+/// The page `twinblk.toml(5)`: the configuration reference, followed by the example files.
 fn configuration() -> String {
     let mut page = head("twinblk.toml", 5, "configuration of twinblk");
     page.push_str(".SH DESCRIPTION\n");

@@ -53,6 +53,7 @@ fn assert_current(name: &str, wanted: &str) {
     );
 }
 
+/// Generates the tables of `docs/configuration.md` from the configuration's JSON schema.
 struct Reference {
     schema: Value,
     /// The example's resource, which is asked what `adjust` can change while it is up.
@@ -98,6 +99,7 @@ impl Reference {
                 self.resolved(&part["additionalProperties"]),
                 self.resolved(&part["items"]),
             );
+            // A nested table with the name of a top-level one, which a resource uses to override the cluster's values.
             if path != *key && self.schema["properties"][key]["$ref"].is_string() {
                 within += &format!("\n### `[{path}]`\n\nEach key overrides that of `[{key}]`.\n");
             } else if part["properties"].is_object() {
@@ -141,6 +143,7 @@ impl Reference {
             return if is_live { "" } else { " *Restart.*" };
         };
         match own {
+            // These keys change only while the service is stopped.
             _ if own == "service.units"
                 || own.starts_with("service.") && own.matches('.').count() == 2 =>
             {

@@ -31,6 +31,7 @@ pub(super) struct Surroundings<'a> {
     pub(super) status: Option<&'a ResourceStatus>,
 }
 
+/// The whole report for one replica. `explanation` has the sentences that interpret the other fields.
 #[derive(Debug, Serialize)]
 pub(super) struct Generations {
     pub(super) schema: &'static str,
@@ -82,17 +83,21 @@ pub(super) struct Peer {
 }
 
 impl Generations {
-    pub(super) fn new(wanted: &Wanted, contents: &Contents, around: &Surroundings<'_>) -> Self {
-        let claim = Claim::new(contents, around);
-        let view = around.status.and_then(View::of);
-        let peer = around.status.and_then(|it| it.peers.first());
+    pub(super) fn new(
+        wanted: &Wanted,
+        contents: &Contents,
+        surroundings: &Surroundings<'_>,
+    ) -> Self {
+        let claim = Claim::new(contents, surroundings);
+        let view = surroundings.status.and_then(View::of);
+        let peer = surroundings.status.and_then(|it| it.peers.first());
         let peer = peer.map(|peer| Peer::of(wanted, peer));
         Self {
             schema: SCHEMA,
             volume: wanted.label(),
             node: wanted.node_name.clone(),
             meta: wanted.place.path.display().to_string(),
-            in_use: around.in_use,
+            in_use: surroundings.in_use,
             replica: Replica::new(wanted, contents),
             explanation: explanation(
                 wanted,
@@ -110,7 +115,7 @@ impl Generations {
 
 impl Claim {
     /// The claim that `replicator::engine` makes after an attach.
-    fn new(contents: &Contents, around: &Surroundings<'_>) -> Self {
+    fn new(contents: &Contents, surroundings: &Surroundings<'_>) -> Self {
         let it = &contents.superblock;
         let failed = it.state == ReplicaState::Failed;
         Self {
@@ -118,6 +123,7 @@ impl Claim {
             data_generation: it.data_generation.map(|id| id_text(id.0)),
             size_bytes: it.size.bytes().0,
             blank: it.state == ReplicaState::Blank,
+            // A failed disk may have lost writes that its bitmap does not mark, so the next resync must not rely on it.
             zero_proven: it.zero_proven && !failed,
             bitmap_base: it
                 .bitmap_base
@@ -126,9 +132,10 @@ impl Claim {
             dirty_blocks: contents.bitmap.marked.0,
             dirty_bytes: contents.bitmap.marked.bytes().0,
             marks_are_coarse: marks_are_coarse(contents),
+            // `in_sync_from` is set once a resync has copied everything.
             inconsistent: failed
                 || (it.state == ReplicaState::SyncTarget && it.in_sync_from.is_none()),
-            lost_volatile: lost_volatile(contents, around),
+            lost_volatile: lost_volatile(contents, surroundings),
         }
     }
 }
@@ -138,6 +145,8 @@ fn has_active_extents(contents: &Contents) -> bool {
     matches!(&contents.activity_log, LogContent::Whole { listed, .. } if !listed.is_empty())
 }
 
+/// Whether the dirty bits may cover blocks that are equal: after a crash, a request for a full resync, or damage to the
+/// bitmap.
 fn marks_are_coarse(contents: &Contents) -> bool {
     contents.superblock.bits_coarse
         || contents.all_marked
@@ -147,12 +156,12 @@ fn marks_are_coarse(contents: &Contents) -> bool {
 
 /// Whether completed writes may be missing: they may if the replica was left open in another boot. Below
 /// protocol C a restart of the daemon is enough, so such a replica records no boot id while it is attached.
-fn lost_volatile(contents: &Contents, around: &Surroundings<'_>) -> Option<bool> {
+fn lost_volatile(contents: &Contents, surroundings: &Surroundings<'_>) -> Option<bool> {
     let it = &contents.superblock;
-    if !it.open || (around.in_use && it.boot_id == NO_BOOT) {
+    if !it.open || (surroundings.in_use && it.boot_id == NO_BOOT) {
         return Some(false);
     }
-    around.boot_id.map(|boot| boot != it.boot_id)
+    surroundings.boot_id.map(|boot| boot != it.boot_id)
 }
 
 /// The boot id in a superblock whose replica loses unflushed writes already when its daemon ends.
@@ -252,6 +261,7 @@ fn generation_words(superblock: &Superblock) -> String {
     }
 }
 
+/// The sentence that says what the dirty bitmap is relative to, and when it is enough for a resync.
 fn marks_words(superblock: &Superblock, claim: &Claim) -> String {
     if superblock.state == ReplicaState::Failed && !superblock.is_protected() {
         return "Its bitmap is not used: a resync copies everything.".to_owned();
@@ -294,6 +304,7 @@ fn volatile_words(claim: &Claim) -> Option<String> {
     }
 }
 
+/// The sentence that says which node has the newest data according to `view`.
 fn view_words(wanted: &Wanted, superblock: &Superblock, view: Option<&View>) -> String {
     let Some(view) = view else {
         return "The newest data is on the nodes that are in sync in the newest view accepted by a majority of the \
@@ -371,7 +382,7 @@ mod tests {
         contents
     }
 
-    fn around(status: Option<&ResourceStatus>) -> Surroundings<'_> {
+    fn surroundings(status: Option<&ResourceStatus>) -> Surroundings<'_> {
         Surroundings {
             in_use: false,
             boot_id: Some(5),
@@ -380,7 +391,7 @@ mod tests {
     }
 
     fn last_words(contents: &Contents, status: Option<&ResourceStatus>) -> String {
-        let shown = Generations::new(&wanted(), contents, &around(status));
+        let shown = Generations::new(&wanted(), contents, &surroundings(status));
         shown.explanation.last().unwrap().clone()
     }
 
@@ -408,7 +419,7 @@ mod tests {
     #[test]
     fn a_failed_replica_claims_no_base_and_is_inconsistent() {
         let failed = contents(|it| it.superblock.state = ReplicaState::Failed);
-        let claim = Claim::new(&failed, &around(None));
+        let claim = Claim::new(&failed, &surroundings(None));
         assert!(claim.inconsistent && claim.bitmap_base.is_none());
     }
 
@@ -419,7 +430,7 @@ mod tests {
                 it.superblock.state = ReplicaState::SyncTarget;
                 it.superblock.in_sync_from = from;
             });
-            Claim::new(&target, &around(None)).inconsistent
+            Claim::new(&target, &surroundings(None)).inconsistent
         };
         assert!(claim(None) && !claim(Some(ViewNumber(8))));
     }
@@ -444,12 +455,12 @@ mod tests {
         let ask = |open, recorded, boot_id, in_use| {
             let found =
                 contents(|it| (it.superblock.open, it.superblock.boot_id) = (open, recorded));
-            let around = Surroundings {
+            let surroundings = Surroundings {
                 boot_id,
                 in_use,
-                ..around(None)
+                ..surroundings(None)
             };
-            lost_volatile(&found, &around)
+            lost_volatile(&found, &surroundings)
         };
         assert_eq!(ask(false, 5, Some(6), false), Some(false));
         assert_eq!(ask(true, 5, Some(6), false), Some(true));

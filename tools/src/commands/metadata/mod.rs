@@ -116,12 +116,13 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
         };
         let (label, node, shown) = (wanted.label(), &wanted.node_name, &wanted.place);
         let name = &wanted.resource_name;
+        // Refuses to erase the only up-to-date replica unless `--yes-lose` confirms that.
         let own = (local::resource(config, name)?, wanted.node);
-        let verdict = KnownStanding::of(context, &arguments.state_dir.state_dir, config, own);
+        let standing = KnownStanding::of(context, &arguments.state_dir.state_dir, config, own);
         let replica = seen.contents.as_ref().map(|it| it.superblock.replica);
-        let again = format!("twinadm wipe-md {name} --yes");
+        let retry_command = format!("twinadm wipe-md {name} --yes");
         let yes_lose = arguments.yes_lose.as_deref();
-        verdict.check_may_go((name, node), replica, yes_lose, &again)?;
+        standing.check_may_go((name, node), replica, yes_lose, &retry_command)?;
         if context.dry_run {
             let step = format!("{label} on {node}: erase {shown}; lost: {}", plan.lost);
             return put_plan(context, &[step]);
@@ -158,6 +159,8 @@ pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<
         let mut steps = repair::plan(wanted, &seen)?;
         let replica = (local::resource(config, &wanted.resource_name)?, wanted.node);
         let standing = Standing::of(context, &arguments.state_dir.state_dir, config, replica);
+        // `lost` is set if the metadata were created anew, while the view still counts on the old replica on this disk.
+        // `--yes-same-data` confirms that the data are unchanged, and the new metadata then get the old identity.
         let lost = same_data::lost(wanted, standing.as_ref(), &seen)?;
         steps.extend(lost.map(|lost| same_data::step(wanted, lost)));
         let (label, node) = (wanted.label(), &wanted.node_name);
@@ -203,6 +206,7 @@ fn put_repaired(context: &Context, wanted: &Wanted, steps: &[String]) -> Result<
     Ok(exit::OK)
 }
 
+/// Reports that there are no metadata. A missing device is an error instead, since it may come back with them.
 fn nothing_to_wipe(context: &Context, wanted: &Wanted) -> Result<u8, Failure> {
     let path = &wanted.place.path;
     if is_device(path) && !path.exists() {
@@ -216,6 +220,7 @@ fn nothing_to_wipe(context: &Context, wanted: &Wanted) -> Result<u8, Failure> {
     put_wiped(context, wanted, 0, None)
 }
 
+/// With `-o json`, prints the result of `wipe-md`: the bytes erased, and what was lost with them.
 fn put_wiped(
     context: &Context,
     wanted: &Wanted,

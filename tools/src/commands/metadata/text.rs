@@ -36,6 +36,7 @@ pub(super) fn text(metadata: &Metadata) -> String {
     text
 }
 
+/// The line for one copy of the superblock. The copy in use has `counts:yes`, and `choice` says why it was chosen.
 fn superblock(copy: &CopyReport, choice: Option<&str>) -> String {
     let mut line = format!(
         "superblock copy:{} offset:{} content:{}",
@@ -54,6 +55,7 @@ fn superblock(copy: &CopyReport, choice: Option<&str>) -> String {
     line + "\n"
 }
 
+/// The lines for the superblock in use: identity, state, generation, size, flags, format features and disks.
 fn replica_lines(replica: &Replica) -> String {
     let flags = &replica.flags;
     let features = &replica.features;

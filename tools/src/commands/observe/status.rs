@@ -52,6 +52,7 @@ pub(crate) fn status(context: &Context, arguments: &cli::Status) -> Result<u8, F
     })
 }
 
+/// The JSON schema to print in; `None` for text.
 fn schema(context: &Context, arguments: &cli::Status) -> Option<StatusSchema> {
     let by_output = (context.output == Output::Json).then_some(StatusSchema::Twinblk);
     arguments.json.or(by_output)
@@ -83,6 +84,7 @@ fn shown_tasks(report: &Status, problems_only: bool) -> impl Iterator<Item = &Ta
         .filter(move |it| !problems_only || it.is_interrupted())
 }
 
+/// Prints the status as JSON; `one_line` is for the stream of `--watch`.
 fn put_status(
     context: &Context,
     status: &Status,
@@ -139,12 +141,14 @@ fn watch(context: &Context, arguments: &cli::Status, interval: Duration) -> Resu
 /// What was printed last, so that only changes are printed.
 #[derive(Default)]
 struct Shown {
+    /// The name and the line of each resource and task.
     lines: Vec<(String, String)>,
     document: Option<Status>,
     error: Option<String>,
 }
 
 impl Shown {
+    /// Prints what differs from the last update: changed lines, a changed JSON document, or a new error.
     fn put_changes(
         &mut self,
         context: &Context,
@@ -170,6 +174,7 @@ impl Shown {
         Ok(())
     }
 
+    /// Prints, with a time stamp, the line of each resource or task that has changed or disappeared.
     fn put_lines(
         &mut self,
         context: &Context,

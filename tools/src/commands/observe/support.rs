@@ -1,7 +1,7 @@
-//! `support-bundle`: one tar file with what somebody needs to help from afar.
+//! `twinadm support-bundle`: collects configuration, status, logs and host details in one tar file for remote support.
 //!
-//! Most of it is output of `twinadm` itself. The program is run once for each piece, so that a failure or a
-//! hang costs only that piece. Everything passes [`scrub`] before it is packed.
+//! Most of it is output of `twinadm` itself. The program is run once for each *piece*, a file of the bundle, so that a
+//! failure or a hang costs only that piece. [`scrub`] removes secrets from every piece before it is packed.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -135,6 +135,7 @@ fn questions(status: Option<&Status>) -> Vec<(String, String)> {
     all
 }
 
+/// Runs `twinadm` with `arguments` against the same daemon, and returns its output as the piece `file`.
 fn answer(context: &Context, file: String, arguments: &str) -> Piece {
     let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("twinadm"));
     let mut command = Command::new(program);
@@ -202,6 +203,7 @@ fn create(path: &Path) -> io::Result<fs::File> {
         .open(path)
 }
 
+/// Writes the scrubbed pieces as a tar archive, below the directory `name`.
 fn pack(out: impl Write, name: &str, pieces: &[Piece]) -> io::Result<()> {
     let mut archive = tar::Builder::new(out);
     let seconds = unix_millis() / 1000;

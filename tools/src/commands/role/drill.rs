@@ -36,16 +36,16 @@ const DECISIONS: u32 = 50;
 /// If a node cannot be reached, or refuses.
 pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Result<u8, Failure> {
     let (node, time) = (&arguments.isolated, arguments.time);
-    let outlook = client::query(context, rpc::what_if(node))?;
+    let prediction = client::query(context, rpc::what_if(node))?;
     let step = format!(
         "{node}: cut off from the others for {} s",
         time.as_secs_f64()
     );
-    check_duration(&outlook, time)?;
+    check_duration(&prediction, time)?;
     if context.dry_run {
         return put_plan(context, &[step]);
     }
-    context.tell(what_if_text(&outlook).trim_end());
+    context.tell(what_if_text(&prediction).trim_end());
     if !context.agrees(&step) {
         let what = format!("{node} is not cut off until you confirm it");
         let why =
@@ -58,30 +58,36 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
     }
     // A drill speaks to both data nodes, whichever one `--node` names.
     let at = |node: &str| context.at(node);
-    let left = at(&outlook.node);
+    let left = at(&prediction.node);
     let mut nodes = vec![left.clone()];
-    let primaries = outlook
+    let primaries = prediction
         .resources
         .iter()
         .filter_map(|it| it.primary_now.as_deref());
-    nodes.extend(primaries.filter(|it| *it != outlook.node).take(1).map(at));
+    nodes.extend(
+        primaries
+            .filter(|it| *it != prediction.node)
+            .take(1)
+            .map(at),
+    );
     let before = guests::observe(&nodes);
     let verb = Verb::DrillIsolate {
         isolated: node.clone(),
         time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
     };
     context.tell(&client::send(context, Some(node), rpc::verb(verb))?.message);
+    // The node cuts itself off only after `DRILL_DELAY`, so that its answer still gets out.
     sleep(DRILL_DELAY + time);
     let over = now();
     let deadline = Deadline::after(context.timeout.unwrap_or(Timeout::Change.get()));
-    let in_sync = wait_until_equal(&left, &outlook, over, deadline);
+    let in_sync = wait_until_equal(&left, &prediction, over, deadline);
     let after = guests::wait_until_settled(&nodes, &before, deadline);
-    let mut told = Vec::new();
-    for fate in &outlook.resources {
+    let mut results = Vec::new();
+    for fate in &prediction.resources {
         let history = client::query(&left, rpc::history(&fate.resource, DECISIONS))?;
         let equal = in_sync.iter().find(|(name, _)| *name == fate.resource);
         let (was, is) = (before.get(&fate.resource), after.get(&fate.resource));
-        told.push(ResourceResult {
+        results.push(ResourceResult {
             resource: fate.resource.clone(),
             outcome: match outcome(&history, node) {
                 Outcome::Unaffected if fate.fate == FateKind::Moves => Outcome::NotTakenOver,
@@ -93,13 +99,13 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
             guest_is_down: was.is_some_and(guests::runs) && !is.is_some_and(guests::runs),
         });
     }
-    let lines = told.iter().map(|one| line(one, &outlook.node));
-    context.put_as(&told, &String::from_iter(lines))?;
-    if let Some(report) = told.iter().find_map(|it| failure(it, &outlook.node)) {
+    let lines = results.iter().map(|one| line(one, &prediction.node));
+    context.put_as(&results, &String::from_iter(lines))?;
+    if let Some(report) = results.iter().find_map(|it| failure(it, &prediction.node)) {
         return Err(report.into());
     }
     let is_known = |it: &ResourceResult| in_sync.iter().any(|(name, _)| *name == it.resource);
-    let Some(late) = told.iter().find(|it| !is_known(it)) else {
+    let Some(late) = results.iter().find(|it| !is_known(it)) else {
         return Ok(exit::OK);
     };
     let name = &late.resource;
@@ -131,15 +137,15 @@ fn check_duration(report: &WhatIfReport, time: Duration) -> Result<(), ErrorRepo
 }
 
 /// The error for a resource that has not failed over as predicted. `left`: the node that was not cut off.
-fn failure(told: &ResourceResult, left: &str) -> Option<ErrorReport> {
-    let name = &told.resource;
-    if told.outcome == Outcome::NotTakenOver {
+fn failure(result: &ResourceResult, left: &str) -> Option<ErrorReport> {
+    let name = &result.resource;
+    if result.outcome == Outcome::NotTakenOver {
         let what = format!("the drill is over, but {left} has not taken {name} over");
         let why = "the takeover was refused, or took longer than the drill";
         let report = Code::TimedOut.error(what, why);
         return Some(report.next(format!("twinadm history {name} --node {left}")));
     }
-    told.guest_is_down.then(|| {
+    result.guest_is_down.then(|| {
         let what = format!("the drill is over, but the guest of {name} does not run");
         let report = Code::GuestNotStarted.error(what, "it ran before the drill");
         report.next(format!("twinadm status {name} --node {left}"))
@@ -150,7 +156,7 @@ fn failure(told: &ResourceResult, left: &str) -> Option<ErrorReport> {
 /// each resource was; `None` for one that is not resynced now, so that it was not waited for.
 fn wait_until_equal(
     left: &Context,
-    outlook: &WhatIfReport,
+    prediction: &WhatIfReport,
     over: std::time::Instant,
     deadline: Deadline,
 ) -> Vec<(String, Option<Duration>)> {
@@ -170,7 +176,7 @@ fn wait_until_equal(
                 }
             }
         }
-        if in_sync.len() >= outlook.resources.len() || wait.pause().is_err() {
+        if in_sync.len() >= prediction.resources.len() || wait.pause().is_err() {
             return in_sync;
         }
     }
@@ -204,18 +210,21 @@ enum Outcome {
     Unaffected,
 }
 
-/// What the history says since the newest order of this drill.
+/// What the history shows since the newest request to isolate `isolated`. A `primary` entry is a takeover. A view that
+/// this node decided without one means that it dropped its peer and went on.
 fn outcome(history: &HistoryReport, isolated: &str) -> Outcome {
     let is_order = |entry| isolates(entry, isolated);
-    let Some(begun) = history.entries.iter().rposition(is_order) else {
+    let Some(request_index) = history.entries.iter().rposition(is_order) else {
         return Outcome::Unaffected;
     };
     let delay = u64::try_from(DRILL_DELAY.as_millis()).unwrap_or(u64::MAX);
-    let cut_at = history.entries[begun].unix_millis.saturating_add(delay);
+    let cut_at = history.entries[request_index]
+        .unix_millis
+        .saturating_add(delay);
     let after = |entry: &HistoryEntry| {
         Duration::from_millis(entry.unix_millis.saturating_sub(cut_at)).as_secs_f64()
     };
-    let later = &history.entries[begun + 1..];
+    let later = &history.entries[request_index + 1..];
     let first = |kind: &str| later.iter().find(|entry| entry.kind == kind);
     let decided_here = |entry: &&HistoryEntry| entry.by.as_deref() == Some(&history.node);
     match (first("primary"), first("view").filter(decided_here)) {
@@ -234,8 +243,8 @@ fn guest_words(guest: &GuestStatus) -> String {
     format!("{}@{node} {}", guest.domain, guest.state)
 }
 
-fn line(told: &ResourceResult, left: &str) -> String {
-    let what = match told.outcome {
+fn line(result: &ResourceResult, left: &str) -> String {
+    let what = match result.outcome {
         Outcome::TookOver { after_seconds } => {
             format!("{left} took over after {after_seconds:.2} s")
         }
@@ -245,21 +254,25 @@ fn line(told: &ResourceResult, left: &str) -> String {
         Outcome::NotTakenOver => format!("{left} did not take over"),
         Outcome::Unaffected => "no failover was needed".to_owned(),
     };
-    let equal = match told.in_sync_after_seconds {
+    let equal = match result.in_sync_after_seconds {
         Some(after) => format!("both replicas up to date {after:.1} s after the end"),
         None => "the replicas are not in sync yet: twinadm status".to_owned(),
     };
-    let guest = told.guest.as_ref().map(|it| match &told.guest_killed_on {
-        Some(node) => format!("; guest killed on {node}, now {it}"),
-        None => format!("; guest {it}"),
-    });
+    let guest = result
+        .guest
+        .as_ref()
+        .map(|it| match &result.guest_killed_on {
+            Some(node) => format!("; guest killed on {node}, now {it}"),
+            None => format!("; guest {it}"),
+        });
     format!(
         "{}  {what}; {equal}{}\n",
-        told.resource,
+        result.resource,
         guest.unwrap_or_default()
     )
 }
 
+/// Whether `entry` records the request of a drill that isolates `node`.
 fn isolates(entry: &HistoryEntry, node: &str) -> bool {
     entry.kind == "order" && entry.text.starts_with(&format!("drill isolate {node}"))
 }

@@ -57,12 +57,13 @@ pub(super) fn join(
     // The directories are written first, so that a failure here does not use up the token.
     let hidden = config_dir.with_file_name(format!(".{}.new", cluster.name));
     write(&hidden, &text)?;
-    make_below(state_dir, &keys_at).map_err(unusable(&keys_at))?;
+    create_owned_dirs(state_dir, &keys_at).map_err(unusable(&keys_at))?;
     let exit = get_keys(context, token, &place, &keys_at).inspect_err(|_| {
         // A hidden directory that stays does no harm.
         fs::remove_dir_all(&hidden).ok();
     })?;
     fs::rename(&hidden, &config_dir).map_err(unusable(&config_dir))?;
+    // Makes the rename durable: the cluster's directory, `clusters.d`, and the directory above that.
     for dir in config_dir.ancestors().take(3) {
         sync(dir).map_err(unusable(dir))?;
     }
@@ -93,14 +94,17 @@ fn check(
     }
     let all = FurtherCluster::all(&context.config_dir).map_err(unusable(&context.config_dir))?;
     // With the same file this is the same cluster, which gets new keys.
-    let is_this = |other: &FurtherCluster| {
+    let is_same_cluster = |other: &FurtherCluster| {
         let file = other.config_dir(&context.config_dir).join(FILE);
         read_source(FileKind::Cluster, &file).is_ok_and(|known| known.text == text)
     };
-    let others = all.iter().filter(|it| !is_this(it)).map(|it| &it.name);
+    let others = all
+        .iter()
+        .filter(|it| !is_same_cluster(it))
+        .map(|it| &it.name);
     // Datagrams name their cluster by this hash.
-    let is_alike = |other: &&String| ResourceId::of_name(other) == ResourceId::of_name(name);
-    match others.chain([&first.config.cluster]).find(is_alike) {
+    let has_same_hash = |other: &&String| ResourceId::of_name(other) == ResourceId::of_name(name);
+    match others.chain([&first.config.cluster]).find(has_same_hash) {
         None => Ok(()),
         Some(other) => {
             let why =
@@ -118,7 +122,7 @@ fn write(dir: &Path, text: &str) -> Result<(), ErrorReport> {
 
 /// Makes the directories from `state_dir` down to `dir`, durably, for the owner of `state_dir`: that is the user of the
 /// arbitrator, while this program may run as root.
-fn make_below(state_dir: &Path, dir: &Path) -> io::Result<()> {
+fn create_owned_dirs(state_dir: &Path, dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let owner = fs::metadata(state_dir)?;
     let below: Vec<_> = dir.ancestors().take_while(|it| *it != state_dir).collect();

@@ -62,6 +62,7 @@ impl Place {
         Self::within(checked.config, context, verb)
     }
 
+    /// Finds this node in `config`, by `--node` or else by the local name. `verb` names the command in errors.
     fn within(config: Config, context: &Context, verb: &str) -> Result<Self, Failure> {
         let name = match &context.node {
             Some(named) => named.clone(),
@@ -113,14 +114,15 @@ impl Place {
 /// What was refused or failed.
 pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failure> {
     let nodes = arguments.nodes.iter().map(String::as_str);
+    // `--node NAME=ADDRESS` describes a host for a new `twinblk.toml`; a bare `--node NAME` names this node.
     let (hosts, own): (Vec<_>, Vec<_>) = nodes.partition(|it| it.contains('='));
     let arbitrator = arguments.arbitrator.as_deref();
-    let describes = !hosts.is_empty() || arbitrator.is_some() || own.len() > 1;
+    let has_node_list = !hosts.is_empty() || arbitrator.is_some() || own.len() > 1;
     let context = &Context {
         node: own.first().map(|it| (*it).to_owned()),
         ..context.clone()
     };
-    let (place, new_file) = match arguments.cluster.as_deref().filter(|_| describes) {
+    let (place, new_file) = match arguments.cluster.as_deref().filter(|_| has_node_list) {
         Some(cluster) => described(context, first_file::text(cluster, &hosts, arbitrator)?)?,
         None => (Place::find(context, "init")?, None),
     };
@@ -159,8 +161,8 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     addresses::note_single_path(context, &place);
     let keys_dir = state_dir.join(KEYS_DIR);
     let others = place.others();
-    // Whoever writes the files may have more to write, and starts the daemon afterwards.
-    let starts = describes && !arguments.no_start;
+    // A user who writes the configuration by hand may not be done with it, so the daemon is not started then.
+    let starts = has_node_list && !arguments.no_start;
     let unit = service::unit(context, &place, state_dir).filter(|_| starts);
     if context.dry_run {
         let step = format!(
@@ -232,7 +234,8 @@ fn one_token(
     let authority = keys.authority(state_dir).map_err(|error| {
         let report = keys_report(&error);
         match error {
-            // The general steps could end with `leave`, and nobody could let this node join again.
+            // The usual advice for damaged keys ends with `leave`. Here that would delete the authority, without which
+            // this node cannot join again.
             KeysError::Damaged { .. } => report
                 .next("put the newest copy of ca-key.der there")
                 .next("if there is none: twinadm identity rotate"),
@@ -298,8 +301,8 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
         let place = Place::find(context, "join")?;
         return further::join(context, &token, &place, file, state_dir);
     }
-    let fetches = first_file::is_missing(context);
-    let place = match fetches {
+    let fetches_config = first_file::is_missing(context);
+    let place = match fetches_config {
         true if context.dry_run => {
             let (issuer, file) = (&token.issuer, first_file::path(context));
             let step = format!("fetch {} from {issuer}, then join", file.display());
@@ -312,7 +315,7 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
     let is_new = !context.dry_run && !files_exist(&state_dir.join(KEYS_DIR))?;
     let code = get_keys(context, &token, &place, state_dir)?;
     match service::unit(context, &place, state_dir).filter(|_| is_new) {
-        Some(unit) if fetches && !arguments.no_start => service::start(context, unit)?,
+        Some(unit) if fetches_config && !arguments.no_start => service::start(context, unit)?,
         Some(unit) => context.tell(&format!("next: systemctl enable --now {unit}")),
         None => {}
     }
@@ -448,7 +451,7 @@ pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Fai
 
 /// Why the keys may still be needed; `None` if it is certain that nothing here uses them.
 fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, Failure> {
-    let anyone = context.here();
+    let local_context = context.here();
     let socket = context.run_dir.join("control.sock");
     let absent = match UnixStream::connect(socket) {
         Ok(_) => false,
@@ -468,7 +471,7 @@ fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, Failure
         }));
     }
     Ok(
-        match client::query_within(&anyone, Duration::ZERO, rpc::status(None)) {
+        match client::query_within(&local_context, Duration::ZERO, rpc::status(None)) {
             Ok(status) => {
                 let up = status.resources.into_iter().find(|resource| resource.up);
                 up.map(|up| {
@@ -486,6 +489,7 @@ fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, Failure
     )
 }
 
+/// Parses the token in `argument`, or on standard input if that is `-`.
 fn read_token(argument: &str) -> Result<Token, ErrorReport> {
     let unreadable = |why: String| {
         let what = "this is not a token from `twinadm init`";
@@ -512,8 +516,8 @@ fn files_exist(keys_dir: &Path) -> Result<bool, ErrorReport> {
     })
 }
 
-/// Whether the token brings this node, called `name`, the successors of the keys that are here. Nothing else may
-/// replace them.
+/// Whether the token belongs to a key rotation: this node, called `name`, has keys of the same cluster from another
+/// authority. `false` if it has no keys. Existing keys are an error in every other case.
 fn is_renewal(state_dir: &Path, token: &Token, name: &str) -> Result<bool, ErrorReport> {
     let known = NodeKeys::open(state_dir).ok();
     let precedes = |keys: NodeKeys| {
@@ -557,6 +561,7 @@ fn refuse_existing(state_dir: &Path) -> Result<(), ErrorReport> {
     }
 }
 
+/// The error for a failed exchange with the issuer, with advice for each cause.
 fn join_report(context: &Context, name: &str, token: &Token, error: &JoinError) -> ErrorReport {
     let issuer = &token.issuer;
     let why = error.to_string();

@@ -34,8 +34,11 @@ pub(super) struct Files {
     seen: BTreeSet<PathBuf>,
     /// Index of each template that was read, by its canonical path.
     templates: BTreeMap<PathBuf, usize>,
+    /// Expands the wildcards of `include`, and bounds the number of names that it looks at.
     patterns: Expander,
+    /// Bytes of all files so far.
     len: u64,
+    /// Words of all files so far.
     words: usize,
 }
 
@@ -63,6 +66,7 @@ impl Files {
         format!("{}:{}", file.path, before + 1)
     }
 
+    /// Turns a syntax error into a diagnostic that quotes its file.
     fn refusal(&self, mistake: Mistake) -> Refusal {
         let Spot { file, start, end } = mistake.at;
         let file = self.sources.get(file);
@@ -73,6 +77,7 @@ impl Files {
         })
     }
 
+    /// Keeps the text of a file that was just read, and parses it into statements.
     fn parse(
         &mut self,
         path: &Path,
@@ -98,6 +103,7 @@ impl Files {
         Ok(statements)
     }
 
+    /// Parses the file with index `file`, within the limits for all files. `is_lossy`: it was not valid UTF-8.
     fn check_and_parse(&mut self, file: usize, is_lossy: bool) -> Result<Vec<Statement>, Mistake> {
         let (start, end) = (0, 0);
         let begin = Spot { file, start, end };

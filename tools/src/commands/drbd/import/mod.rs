@@ -91,14 +91,15 @@ pub fn import_text(text: &str) -> Result<Option<String>, Mistake> {
     Ok((!import.resources.is_empty()).then(|| import.in_one()))
 }
 
+/// Prints the new configuration on stdout instead of writing files.
 fn put(context: &Context, import: &Import) -> Result<u8, Failure> {
-    let files = BTreeMap::from_iter(written(import));
+    let files = BTreeMap::from_iter(output_files(import));
     let document = json!({ "files": files, "report": import.notes.lines });
     context.put_as(&document, &import.in_one())
 }
 
 /// The files to write: path below the configuration directory, and contents.
-fn written(import: &Import) -> Vec<(PathBuf, String)> {
+fn output_files(import: &Import) -> Vec<(PathBuf, String)> {
     let mut files = vec![(PathBuf::from(CLUSTER_FILE), import.cluster.clone())];
     for (name, text) in &import.resources {
         files.push((
@@ -109,6 +110,7 @@ fn written(import: &Import) -> Vec<(PathBuf, String)> {
     files
 }
 
+/// What the import does with one output file. `Kept`: it exists with other content, and may not be overwritten.
 enum FileFate {
     Equal,
     Created,
@@ -132,7 +134,7 @@ fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> R
     let editor = editor.transpose().map_err(ErrorReport::from)?;
     let mut steps = Vec::new();
     let (mut changed, mut kept) = (Vec::new(), Vec::new());
-    for (path, text) in written(import) {
+    for (path, text) in output_files(import) {
         let may_overwrite = force && path != Path::new(CLUSTER_FILE);
         let path = directory.join(path);
         match fate(&path, &text, may_overwrite) {
@@ -149,15 +151,15 @@ fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> R
     let Some(editor) = editor else {
         return put_plan(context, &steps);
     };
-    let mut made = Vec::new();
+    let mut written_paths = Vec::new();
     for (path, text) in changed {
         editor.write(&path, &text).map_err(ErrorReport::from)?;
         context.tell(&format!("{}: written", path.display()));
-        made.push(path.display().to_string());
+        written_paths.push(path.display().to_string());
     }
     if context.output == Output::Json {
         let report = &import.notes.lines;
-        let done = json!({ "written": made, "not_changed": kept, "report": report });
+        let done = json!({ "written": written_paths, "not_changed": kept, "report": report });
         context.put_json(&done, false)?;
     }
     if kept.is_empty() {
@@ -177,7 +179,7 @@ fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> R
     Ok(exit::REFUSED)
 }
 
-/// The steps that come first: each command once, with all nodes that need it.
+/// What the user must do before using the configuration: each command once, with all nodes that need it.
 fn next_steps(import: &Import) -> String {
     let mut steps: Vec<(&str, String)> = Vec::new();
     for (node, command) in &import.commands {

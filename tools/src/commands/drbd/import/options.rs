@@ -41,7 +41,7 @@ pub(super) enum Effect {
     Applied,
 }
 
-/// The effect of each setting.
+/// The effect of each setting, keyed by its file index and byte offset.
 #[derive(Debug, Default)]
 pub(super) struct Effects(BTreeMap<(usize, usize), Effect>);
 
@@ -129,7 +129,8 @@ impl<'d> ResourceOptions<'d> {
         settings
     }
 
-    /// The first of the settings that apply. The resource has only one value, so those with another are lost.
+    /// Picks the resource's one value among the settings of its hosts and volumes: the first. Records `effect` for each
+    /// setting, or that it differs from the first. Returns `None` unless `effect` is `Applied`.
     fn first(&mut self, each: Vec<Option<&'d Setting>>, effect: Effect) -> Option<&'d Setting> {
         let first = each.iter().flatten().next().copied()?;
         let effect_of = |set: &'d Setting| match set.value.eq_ignore_ascii_case(&first.value) {
@@ -170,6 +171,7 @@ impl<'d> ResourceOptions<'d> {
         );
     }
 
+    /// Reads the size of the activity log and the disk timeout.
     fn read_disks(&mut self, options: &Options<'d>) {
         let updates = options.each("disk", "al-updates");
         // Without the log a crash costs a full resync, so it stays on if any volume has it.
@@ -212,6 +214,7 @@ impl<'d> ResourceOptions<'d> {
             self.effects.extend(unused.map(|set| (set, why)));
             self.effects
                 .extend(limit.map(|set| (set, Effect::DiffersInCluster)));
+            // The highest rate wins. On a tie, an explicit setting wins over the default.
             let rate = limit.map_or(DEFAULT_RATE, rate_of);
             if (rate, limit.is_some()) > (self.rate.0, self.rate.1.is_some()) {
                 self.rate = (rate, limit);
@@ -219,6 +222,8 @@ impl<'d> ResourceOptions<'d> {
         }
     }
 
+    /// Reads `on-no-quorum`. `io-error` is provisionally marked as not applied, until [`ClusterOptions::settle`] has
+    /// seen all resources.
     fn read_quorum(&mut self, options: &Options<'d>) {
         let quorum = options.each("options", "quorum");
         let actions = options.each("options", "on-no-quorum");
@@ -241,7 +246,7 @@ impl<'d> ResourceOptions<'d> {
     }
 }
 
-/// Bytes per second; 0 means no limit.
+/// A rate setting in bytes per second. DRBD's 0, no limit, becomes `u64::MAX`.
 fn rate_of(set: &Setting) -> u64 {
     let rate = number(&set.value, 1024).filter(|rate| *rate > 0);
     rate.unwrap_or(u64::MAX)
@@ -265,11 +270,11 @@ impl<'d> ClusterOptions<'d> {
         let (rate, limit) = highest.unwrap_or_default();
         let io_error = all.iter().all(|it| !it.io_error.is_empty());
         for (set, effect) in all.iter_mut().flat_map(|it| &mut it.effects) {
-            let is_taken = match set.name() {
+            let is_cluster_value = match set.name() {
                 "on-no-quorum" => io_error,
                 _ => limit.is_some() && rate_of(set) == rate,
             };
-            if *effect == Effect::DiffersInCluster && is_taken {
+            if *effect == Effect::DiffersInCluster && is_cluster_value {
                 *effect = Effect::Applied;
             }
         }

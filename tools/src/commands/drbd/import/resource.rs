@@ -52,6 +52,7 @@ struct Volume {
 }
 
 impl<'d> Draft<'d> {
+    /// Translates `resource`. Fails if it is on other hosts than `pair`, or its name, disks or sizes cannot be used.
     pub(super) fn new(
         resource: &'d Resource,
         options: &Options<'d>,
@@ -169,6 +170,8 @@ impl<'d> Draft<'d> {
         Ok(volumes)
     }
 
+    /// The size in bytes of DRBD's volume `number`. It may be unknown only for the last volume, since twinblk lays all
+    /// volumes out one after another. The error says what is wrong, and why.
     fn size(
         &self,
         number: u16,
@@ -265,14 +268,14 @@ impl<'d> Draft<'d> {
         }
     }
 
-    /// A logical volume beside `disk` if that is one; otherwise a file.
+    /// Where twinblk's metadata go: the default place, or another file if DRBD keeps its own metadata there.
     fn metadata_place(&mut self, disk: &str, size: Option<u64>, facts: &Facts) -> MetadataPlace {
         let place = self.usual_metadata_place(disk, size, facts);
         let mut volumes = self.hosts.iter().flat_map(|host| host.volumes.values());
-        let is_taken = volumes.any(|volume| {
+        let is_used_by_drbd = volumes.any(|volume| {
             matches!(&volume.meta, MetaDisk::External(it) | MetaDisk::Indexed(it) if *it == place.path)
         });
-        if !is_taken {
+        if !is_used_by_drbd {
             return place;
         }
         let path = format!("/var/lib/twinblk/{}.twinblk.md", self.resource.name.text);
@@ -287,6 +290,7 @@ impl<'d> Draft<'d> {
         }
     }
 
+    /// The default place for twinblk's metadata. It is a file if the path of `disk` only looks like a logical volume's.
     fn usual_metadata_place(
         &mut self,
         disk: &str,
@@ -297,12 +301,12 @@ impl<'d> Draft<'d> {
         let is_plain = disk
             .bytes()
             .all(|it| it.is_ascii_alphanumeric() || b"/+_.-".contains(&it));
-        let is_doubtful = lvm::split_path(disk).is_some_and(|(group, _)| {
+        let may_not_be_lvm = lvm::split_path(disk).is_some_and(|(group, _)| {
             let is_mapped =
                 disk.starts_with("/dev/mapper/") && !facts.mapped_volumes.contains(disk);
             is_mapped || !is_plain || DRIVERS.contains(&group.as_str())
         });
-        if !is_doubtful {
+        if !may_not_be_lvm {
             let slots = self.options.al_slots.unwrap_or(SLOTS_ELASTIC);
             return place(name, disk, size, MetaOptions::with_slots(slots));
         }
@@ -336,6 +340,7 @@ impl<'d> Draft<'d> {
         }
     }
 
+    /// Reports each volume's new number and size, and whether the first resync can be skipped.
     fn note_volumes(&mut self, volumes: &[Volume], sizes: &Sizes) {
         let name = &self.resource.name.text;
         for volume in volumes {
@@ -357,11 +362,11 @@ impl<'d> Draft<'d> {
             };
             self.note(ImportOutcome::Mapped, what, to);
         }
-        let alike = |volume: &Volume| {
+        let is_equal_on_both_nodes = |volume: &Volume| {
             let known = sizes.get(&(name.clone(), volume.number));
             matches!(known, Some(Size::Alike(_)))
         };
-        if volumes.iter().all(alike) {
+        if volumes.iter().all(is_equal_on_both_nodes) {
             let to = "nothing has to be copied: create-md --assume-clean, on both nodes, once DRBD is down";
             self.note(ImportOutcome::Mapped, "equal copies", to);
         }

@@ -85,11 +85,11 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
         .map(|it| supported(drbd, it))
         .collect();
     let all = || drbd.resources.iter().zip(&options);
-    let whole: Vec<_> = all()
+    let supported_resources: Vec<_> = all()
         .filter(|(_, it)| it.is_ok())
         .map(|(it, _)| it)
         .collect();
-    let pair = pair::find(&whole);
+    let pair = pair::find(&supported_resources);
     let drafts = all().map(|(resource, options)| {
         let options = options.as_ref().map_err(ImportBlocker::clone)?;
         Draft::new(resource, options, pair.as_ref(), facts)
@@ -100,7 +100,7 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
         import.cluster = format!(
             "# Created from DRBD's configuration by `twinadm import-drbd`.\nconfig-version = 1\n\n[cluster]\nname = {}\n{}",
             toml_text(&Value::Text(cluster.to_owned())),
-            pair.tables(drbd, &whole),
+            pair.tables(drbd, &supported_resources),
         );
         import.lacks_arbitrator = pair.arbitrator.is_none();
         refuse_invalid(&import.cluster, &mut drafts);
@@ -134,7 +134,7 @@ impl Import {
         self.cluster.clone() + &resources.collect::<String>()
     }
 
-    /// Reports what is not written in one resource.
+    /// Reports the settings that belong to no single resource: `global`, `common` and templates.
     fn note_shared(
         &mut self,
         drbd: &Drbd,
@@ -172,6 +172,7 @@ impl Import {
         }
     }
 
+    /// Adds a translated resource to the import: its file, its preparatory commands and its lines of the report.
     fn accept(&mut self, drbd: &Drbd, draft: Draft<'_>) {
         let resource = draft.resource;
         let name = &resource.name.text;
@@ -207,6 +208,7 @@ impl Import {
         self.resources.push((name.clone(), draft.text));
     }
 
+    /// Adds a line to the report for each of `settings`: mapped, dropped or refused, and why.
     fn note_settings(&mut self, subject: &str, settings: &[Setting], effects: &Effects) {
         for set in settings {
             let is_one_copy = set.name() == "quorum-minimum-redundancy"
@@ -233,6 +235,7 @@ impl Import {
 
 /// The options of a resource, unless it is of a kind that twinblk cannot have.
 fn supported<'d>(drbd: &'d Drbd, resource: &'d Resource) -> Result<Options<'d>, ImportBlocker> {
+    // `beyond` lists the DRBD features in use that twinblk lacks.
     if let Some((beyond, at)) = resource.beyond.first() {
         let (what, why) = match beyond {
             Beyond::Floating => (
@@ -348,6 +351,7 @@ fn refuse(draft: &mut Result<Draft<'_>, ImportBlocker>, what: &str, errors: &[Di
     }
 }
 
+/// The errors that twinblk's own validation finds in these texts, without warnings.
 fn errors(cluster: &str, resources: &[String]) -> Vec<Diagnostic> {
     let file = SourceFile {
         kind: FileKind::Cluster,
@@ -359,6 +363,7 @@ fn errors(cluster: &str, resources: &[String]) -> Vec<Diagnostic> {
     found
 }
 
+/// The `[quorum]` and `[resync]` tables of `twinblk.toml`, as far as they differ from the defaults.
 fn shared_tables(options: &ClusterOptions<'_>) -> String {
     let mut text = String::new();
     if options.io_error {

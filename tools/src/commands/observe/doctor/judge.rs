@@ -185,6 +185,7 @@ pub(super) fn worst(facts: &Facts, checks: &[Check]) -> Severity {
     }
 }
 
+/// Whether every node has answered, and if not, whether it is unreachable or only its TCP port is blocked.
 fn nodes(facts: &Facts) -> Check {
     let silent = facts.nodes.iter().filter_map(|node| {
         let report = node.said.as_ref().err()?;
@@ -213,6 +214,7 @@ fn versions(hosts: &[&Answer]) -> Check {
     Check::new("versions", format!("{} everywhere", listed(all)), finding)
 }
 
+/// Whether all nodes run with the same configuration files as the first one.
 fn files(hosts: &[&Answer]) -> Check {
     let differ = hosts.iter().skip(1).filter_map(|other| {
         let (own, other) = (&hosts[0].host.daemon, &other.host.daemon);
@@ -227,6 +229,7 @@ fn files(hosts: &[&Answer]) -> Check {
     Check::new("files", "the same everywhere", differ)
 }
 
+/// Whether each node's clock lies between the times of the request and the answer, give or take the slack.
 fn clocks(hosts: &[&Answer]) -> Check {
     let late = hosts.iter().filter_map(|it| {
         let host_millis = it.host.unix_millis;
@@ -250,11 +253,13 @@ fn clocks(hosts: &[&Answer]) -> Check {
     Check::new("clocks", "within 2 s of each other", late)
 }
 
+/// Whether the data nodes can use io_uring, and their kernels are recent enough.
 fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
     let mut findings = Vec::new();
     for host in data_hosts(hosts) {
         let node = &host.daemon.node;
         let release = host.kernel.as_deref().unwrap_or_default();
+        // The sysctl's value 2 disables io_uring for all processes; 1 only for unprivileged ones.
         if let Some(disabled) = host.io_uring_disabled.filter(|it| *it > 1) {
             let what = format!("io_uring is disabled on {node}");
             let why = format!(
@@ -324,6 +329,7 @@ fn paths(hosts: &[&Answer]) -> Check {
     Check::new("MTU", summary, findings)
 }
 
+/// Whether each node has enough free space in its state directory to record its votes.
 fn room(hosts: &[&Answer]) -> Check {
     let free = hosts
         .iter()
@@ -343,6 +349,8 @@ fn room(hosts: &[&Answer]) -> Check {
     Check::new("state", format!("{} free or more", size(least)), findings)
 }
 
+/// Whether a disk has a write cache that the kernel never flushes. Takes the problems from each node's status, or else
+/// from its host report.
 fn caches(facts: &Facts, hosts: &[&Answer]) -> Check {
     let is_cache = |it: &Problem| it.is(Code::CacheNotFlushed);
     // The status of the arbitrator is not among the facts, and that of an older version has no such problem.
@@ -393,6 +401,7 @@ fn sockets(barred: &[Barred]) -> Check {
     Check::new("sockets", "open to QEMU", findings)
 }
 
+/// Whether each guest survives a restart of the daemon, and is not started by libvirt at boot.
 fn guests(all: &Guests) -> Check {
     let guests = &all.checked;
     let not_waiting = guests.iter().filter_map(does_not_wait);
@@ -419,8 +428,8 @@ fn guests(all: &Guests) -> Check {
     )
 }
 
-/// A guest survives a restart of the daemon if QEMU reconnects. Where libvirt cannot ask for that, it does if it is
-/// paused: the daemon resumes it.
+/// A finding if the guest's I/O would fail or hang when the daemon restarts. It survives if QEMU reconnects. If libvirt
+/// is too old to configure that, it survives if disk errors pause it, since the daemon then resumes it.
 fn does_not_wait(guest: &Guest) -> Option<ErrorReport> {
     let Guest {
         domain, resource, ..

@@ -30,7 +30,7 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
         .and_then(|it| config.node(it))?;
     let libvirt = Libvirt::for_checks(own);
     let mut can_reconnect = None;
-    let mut look = |name: &str, resource: &str| {
+    let mut check_guest = |name: &str, resource: &str| {
         let domain = libvirt.domain(name);
         // Only the definition for the next start is checked. The daemon itself reports on the running QEMU (W0333).
         let Some(disks) = disk_settings(&domain.xml(Xml::Next)?, resource) else {
@@ -52,7 +52,7 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
         let Some(guest) = resource.guest.as_ref().filter(|it| !it.service) else {
             continue;
         };
-        match look(&guest.domain, &resource.name) {
+        match check_guest(&guest.domain, &resource.name) {
             Ok(found) => guests.checked.extend(found),
             Err(LibvirtError::NoDomain { .. }) => {}
             Err(LibvirtError::Failed { .. } | LibvirtError::Incomplete) => {
@@ -61,7 +61,7 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
             Err(error) => {
                 let is_slow = matches!(error, LibvirtError::TimedOut { .. });
                 guests.is_incomplete |= is_slow || !guests.checked.is_empty();
-                // Each further guest could take as long.
+                // libvirt itself is unreachable or hangs, so each further guest would fail, too, perhaps as slowly.
                 break;
             }
         }
@@ -80,6 +80,7 @@ struct DiskSettings {
 /// The weakest settings among the disks that are volumes of the resource; `None` if the domain has none. Pure.
 fn disk_settings(xml: &str, resource: &str) -> Option<DiskSettings> {
     let mut ours = connections(xml).ok()?;
+    // The target of a block copy (`is_mirror`) is not a disk of the guest yet. Exports are named `RES` or `RES/VOL`.
     ours.retain(|disk| !disk.is_mirror && disk.export.split('/').next() == Some(resource));
     let ours = ours.iter().map(|disk| match disk.kind {
         ConnectionKind::Nbd { delay_secs, pauses } => DiskSettings {
@@ -88,6 +89,7 @@ fn disk_settings(xml: &str, resource: &str) -> Option<DiskSettings> {
             loses_vhost_user: false,
         },
         ConnectionKind::VhostUser { reconnects } => DiskSettings {
+            // vhost-user has no such delay and fails no requests. These values are neutral in the reduction below.
             reconnect_delay: Some(u64::MAX),
             pauses: true,
             loses_vhost_user: !reconnects,

@@ -43,8 +43,8 @@ pub(super) fn pauses(hosts: &[&Answer]) -> Check {
         [one, other] => one.boot_id.is_some() && one.boot_id == other.boot_id,
         _ => false,
     };
-    let is_blind = |it: &&&HostReport| it.clock_source.as_deref() == Some("kvm-clock");
-    let blind = data.iter().filter(|it| is_blind(it) && !is_trial);
+    let uses_kvm_clock = |it: &&&HostReport| it.clock_source.as_deref() == Some("kvm-clock");
+    let blind = data.iter().filter(|it| uses_kvm_clock(it) && !is_trial);
     let findings = blind.map(|host| {
         let node = &host.daemon.node;
         let what = format!("{node} is a virtual machine, and does not notice when it is paused");
@@ -82,7 +82,7 @@ pub(super) fn leases<'a>(all: impl Iterator<Item = &'a Status>) -> Option<Check>
     let known: Vec<_> = known.collect();
     let findings = known
         .iter()
-        .filter_map(|(node, leases)| too_quick(node, leases));
+        .filter_map(|(node, leases)| timing_too_short(node, leases));
     let words = known.iter().map(|(node, it)| {
         let suggested = match &it.suggested {
             Some(timing) if *timing == it.timing => "; it fits".to_owned(),
@@ -100,10 +100,10 @@ pub(super) fn leases<'a>(all: impl Iterator<Item = &'a Status>) -> Option<Check>
 
 /// A finding if the node suggests a slower timing profile than the configured one, because of the delays it has
 /// measured.
-fn too_quick(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
-    let place = |word: &str| TIMINGS.iter().position(|it| *it == word);
+fn timing_too_short(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
+    let rank = |word: &str| TIMINGS.iter().position(|it| *it == word);
     let suggested = leases.suggested.as_deref()?;
-    let is_slower = place(suggested)? > place(&leases.timing)?;
+    let is_slower = rank(suggested)? > rank(&leases.timing)?;
     let gap = leases.gap_p9999_seconds?;
     is_slower.then(|| {
         let what = format!(
@@ -128,17 +128,17 @@ pub(super) fn arbitrator(hosts: &[&Answer]) -> Option<Check> {
         .map(|it| &it.host)
         .partition(|it| it.daemon.program == "twinblkd");
     let arbitrator = others.first().filter(|it| it.boot_id.is_some())?;
-    let is_beside = |it: &HostReport| it.boot_id == arbitrator.boot_id;
+    let shares_kernel = |it: &HostReport| it.boot_id == arbitrator.boot_id;
     let mut beside = data
         .iter()
-        .filter(|it| is_beside(it) || has_guest(it, arbitrator));
+        .filter(|it| shares_kernel(it) || has_guest(it, arbitrator));
     let (first, second) = (beside.next(), beside.next());
     let name = &arbitrator.daemon.node;
     // With everything on one machine this is a trial, on which no real guests depend.
-    let alone = first.filter(|_| second.is_none() && data.len() > 1);
-    let finding = alone.map(|host| {
+    let colocated_host = first.filter(|_| second.is_none() && data.len() > 1);
+    let finding = colocated_host.map(|host| {
         let node = &host.daemon.node;
-        let what = match is_beside(host) {
+        let what = match shares_kernel(host) {
             true => format!("the arbitrator {name} runs on the machine of {node}"),
             false => format!("the arbitrator {name} is a guest of {node}"),
         };
@@ -157,8 +157,8 @@ pub(super) fn arbitrator(hosts: &[&Answer]) -> Option<Check> {
     Some(Check::new("arbitrator", summary, finding))
 }
 
-/// Whether `guest` is a virtual machine on `host`. For each card of a guest, libvirt gives the host an interface with
-/// the card's address, except that it begins with `fe`.
+/// Whether `guest` is a virtual machine on `host`. For each network card of a guest, libvirt gives the host a tap
+/// interface with the card's MAC address, except that it begins with `fe`.
 fn has_guest(host: &HostReport, guest: &HostReport) -> bool {
     let ends = host.cards.iter().filter_map(|it| it.strip_prefix("fe:"));
     let mut cards = guest.cards.iter().filter_map(|it| it.split_once(':'));

@@ -67,6 +67,7 @@ pub(super) fn this_host(context: &Context) -> Option<(Config, NodeId)> {
 fn scanned_disks(config: &Config, node: NodeId) -> Vec<ErrorReport> {
     let volumes = config.resources.iter().flat_map(|it| &it.volumes);
     let disks = volumes.map(|it| it.replica(node).disk.as_path());
+    // A disk on which a volume group is already active is left to the daemon's report.
     let disks = disks.filter(|it| may_be_scanned_by_lvm(it) && !Holders::of(it).has_volume_group());
     let disks: Vec<_> = disks.collect();
     // Without LVM, or without the right to ask it, nothing is known.
@@ -86,6 +87,7 @@ fn scanned_disks(config: &Config, node: NodeId) -> Vec<ErrorReport> {
             Some((_, group)) => Some(report(format!(
                 "it activates the guest's volume group {group} at the next boot, and then the replica cannot be attached"
             ))),
+            // LVM's device filter excludes the disk, and also applies at boot.
             None if lvm::is_filtered(disk) && !lvm::ignores_filter_at_boot() => None,
             // Only a note: the guest may never use LVM.
             None => Some(note(report(

@@ -58,8 +58,8 @@ impl Look {
     }
 
     /// Chooses between a Unicode and an ASCII form.
-    pub(super) fn sign(self, beautiful: &'static str, plain: &'static str) -> &'static str {
-        if self.ascii { plain } else { beautiful }
+    pub(super) fn sign(self, unicode: &'static str, plain: &'static str) -> &'static str {
+        if self.ascii { plain } else { unicode }
     }
 }
 
@@ -136,6 +136,7 @@ fn header(model: &Model, look: Look, width: usize) -> Row<'static> {
             middle.push(look.span(Tone::Warn, word));
         }
     }
+    // The time of day within an RFC 3339 time stamp.
     let time = status.generated.get(11..19).unwrap_or_default();
     let (tone, problems) = match cluster.problems {
         0 => (Tone::Plain, "no problem".to_owned()),
@@ -166,18 +167,19 @@ fn list(model: &Model, look: Look, (width, room): (usize, usize)) -> Vec<Row<'st
     if model.status.is_none() {
         return rows;
     }
-    let below = pane::rows(model, look, width);
+    let pane_rows = pane::rows(model, look, width);
     // On a low screen the list gets most lines: everything in the pane is on the detail page, too.
     let left = room.saturating_sub(rows.len() + 1);
     let needed = model.rows().len();
     let least = needed.min(left.div_ceil(2).max(3));
-    let below_len = below.len().min(left.saturating_sub(least));
-    rows.extend(table::rows(model, look, width, left - below_len));
-    rows.extend(below.into_iter().take(below_len));
+    let pane_len = pane_rows.len().min(left.saturating_sub(least));
+    rows.extend(table::rows(model, look, width, left - pane_len));
+    rows.extend(pane_rows.into_iter().take(pane_len));
     rows.resize(room, Row::default());
     rows
 }
 
+/// The last line: the filter being typed, a command to confirm, a message, or the keys.
 fn bottom(model: &Model, look: Look, width: usize) -> Row<'static> {
     let reversed = Style::new().add_modifier(Modifier::REVERSED);
     match &model.line {
@@ -196,6 +198,7 @@ fn bottom(model: &Model, look: Look, width: usize) -> Row<'static> {
     }
 }
 
+/// The line with the active filters and the keys, in a shorter form if the screen is narrow.
 fn keys(model: &Model, look: Look, width: usize) -> Row<'static> {
     let mut text = String::new();
     if !model.filter.is_empty() {

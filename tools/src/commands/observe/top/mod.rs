@@ -79,7 +79,7 @@ pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure
         color: context.color,
         ascii: arguments.ascii || !speaks_utf8(),
     };
-    let begun = now();
+    let started = now();
     let mut screen = Screen::take()?;
     start("keyboard", &sender, read_keys)?;
     loop {
@@ -94,20 +94,20 @@ pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure
             },
             Happened::Status(status, peer) => {
                 let at = Moment {
-                    since_start: now() - begun,
+                    since_start: now() - started,
                     unix_millis: unix_millis(),
                 };
                 model.note_status(at, *status, peer.as_deref());
             }
             Happened::History(report) => model.history = Some(report),
             Happened::Trouble(why) => model.trouble = Some(why),
-            Happened::Ended(said) => model.note_end(&said),
+            Happened::Ended(output) => model.note_end(&output),
             Happened::Over(code) => return Ok(code),
         }
         if model.chosen != before
             && let Some(name) = model.chosen.clone()
         {
-            // The feed exists as long as this function runs.
+            // The feed fetches the history of the selected resource. It outlives this loop, so the send cannot fail.
             choose.send(name).unwrap_or(());
         }
     }
@@ -176,9 +176,9 @@ fn read_keys(sender: &Sender<Happened>) {
 fn watch_signals(sender: &Sender<Happened>) -> Result<(), Failure> {
     let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]);
     signals.thread_block().map_err(std::io::Error::from)?;
-    start("signals", sender, move |told| {
+    start("signals", sender, move |events| {
         if signals.wait().is_ok() {
-            told.send(Happened::Over(exit::INTERRUPTED)).unwrap_or(());
+            events.send(Happened::Over(exit::INTERRUPTED)).unwrap_or(());
         }
     })
 }
@@ -189,15 +189,15 @@ fn start(
     sender: &Sender<Happened>,
     run: impl FnOnce(&Sender<Happened>) + Send + 'static,
 ) -> Result<(), Failure> {
-    struct Watched(Sender<Happened>);
-    impl Drop for Watched {
+    struct PanicGuard(Sender<Happened>);
+    impl Drop for PanicGuard {
         fn drop(&mut self) {
             if thread::panicking() {
                 self.0.send(Happened::Over(exit::FAILED)).unwrap_or(());
             }
         }
     }
-    let watched = Watched(sender.clone());
+    let watched = PanicGuard(sender.clone());
     thread::Builder::new()
         .name(name.to_owned())
         .spawn(move || run(&watched.0))?;
@@ -206,14 +206,14 @@ fn start(
 
 /// Runs an order by this very program, as if it were typed.
 fn run_order(arguments: Vec<String>, sender: &Sender<Happened>) -> Result<(), Failure> {
-    start("order", sender, move |told| {
+    start("order", sender, move |events| {
         let program = std::env::current_exe().map_err(Into::into);
         let output = program.and_then(|it| Program::new(it).args(&arguments).run(NO_TIMEOUT));
-        let said = match output {
+        let output_text = match output {
             Ok(output) => [output.stdout, output.stderr].concat(),
             Err(error) => error.to_string().into_bytes(),
         };
-        let said = String::from_utf8_lossy(&said).into_owned();
-        told.send(Happened::Ended(said)).unwrap_or(());
+        let output_text = String::from_utf8_lossy(&output_text).into_owned();
+        events.send(Happened::Ended(output_text)).unwrap_or(());
     })
 }

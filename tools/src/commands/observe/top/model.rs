@@ -77,9 +77,11 @@ pub(super) struct Model {
     pub(super) status: Option<Status>,
     /// Why there is no newer status.
     pub(super) trouble: Option<String>,
+    /// Write rates and latencies, derived from the counters of successive statuses.
     pub(super) rates: AllRates,
     pub(super) history: Option<HistoryReport>,
     pub(super) events: VecDeque<String>,
+    /// Formats the changes between two statuses as lines for `events`.
     printer: EventPrinter,
     pub(super) page: Page,
     pub(super) line: Line,
@@ -144,12 +146,12 @@ impl Model {
     }
 
     /// The order that was given has ended, with this output.
-    pub(super) fn note_end(&mut self, said: &str) {
+    pub(super) fn note_end(&mut self, output: &str) {
         let order = self.running.take().unwrap_or_default();
-        for line in said.lines() {
+        for line in output.lines() {
             self.note_event(format!("{order}: {line}"));
         }
-        let first = said.lines().next().unwrap_or("done");
+        let first = output.lines().next().unwrap_or("done");
         self.line = Line::Message(first.to_owned());
     }
 
@@ -210,6 +212,7 @@ impl Model {
         self.chosen = chosen;
     }
 
+    /// Shows `page`, or returns to the list if it is shown already. The events open at their end.
     fn open(&mut self, page: Page) {
         self.page = if self.page == page { Page::List } else { page };
         self.scroll = 0;
@@ -245,10 +248,11 @@ impl Model {
         self.keep_choice();
     }
 
+    /// Handles a key while `order` awaits confirmation.
     fn answer(&mut self, order: Vec<String>, key: KeyCode) -> KeyAction {
         match key {
             KeyCode::Char('y' | 'Y') => {
-                if !self.is_readable(&order) {
+                if !self.fits_on_screen(&order) {
                     self.line = Line::Message(TOO_NARROW.to_owned());
                     return KeyAction::Nothing;
                 }
@@ -267,6 +271,7 @@ impl Model {
         }
     }
 
+    /// Handles a key while no filter is typed and no question is open.
     fn command(&mut self, key: KeyCode) -> KeyAction {
         match key {
             KeyCode::Char('q') if self.page == Page::List => return KeyAction::Quit,
@@ -311,7 +316,7 @@ impl Model {
                 "read-only; the command would be: {}",
                 self.command_line(&order)
             )),
-            Ok(order) if !self.is_readable(&order) => Line::Message(TOO_NARROW.to_owned()),
+            Ok(order) if !self.fits_on_screen(&order) => Line::Message(TOO_NARROW.to_owned()),
             Ok(order) => Line::Question(order),
             Err(why) => Line::Message(why),
         };
@@ -347,8 +352,9 @@ impl Model {
 
     /// Whether the whole order fits on the line: nobody must confirm what the edge of the screen hides. Only
     /// the daemon's directory may be cut off, since the user typed it.
-    fn is_readable(&self, order: &[String]) -> bool {
+    fn fits_on_screen(&self, order: &[String]) -> bool {
         let globals = self.globals.iter().take_while(|it| *it != "--run-dir");
+        // Each word may need a space and two quotes.
         let words = order.iter().chain(globals).map(|it| it.chars().count() + 3);
         QUESTION.len() + words.sum::<usize>() <= self.size.0
     }

@@ -43,6 +43,7 @@ pub(super) fn text(model: &Model) -> Vec<String> {
     lines.iter().flat_map(|line| folded(line, width)).collect()
 }
 
+/// The page of one resource: its verbose status, write latencies, network paths, placement, and history, newest first.
 fn detail(model: &Model, status: &Status, resource: &ResourceStatus) -> Vec<String> {
     let mut only = status.clone();
     only.resources = vec![resource.clone()];
@@ -95,7 +96,7 @@ pub(super) fn path_text(path: &twinblk_api::PathStatus) -> String {
     format!("{} {state}", path.address)
 }
 
-/// How long writes waited where: `total 3.1  local 0.4  wire 0.1  peer-disk 2.6 ms`.
+/// The write latency of each stage: `total 3.1  local 0.4  wire 0.1  peer-disk 2.6 ms`.
 pub(super) fn stages_text(stages: Stages) -> String {
     let all = [
         ("total", stages.total),

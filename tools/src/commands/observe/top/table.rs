@@ -41,6 +41,7 @@ const COLUMNS: [Column; 8] = [
 const NAME_MAX: usize = 24;
 
 impl Column {
+    /// The width in characters; `names` is the length of the longest resource name.
     fn width(self, names: usize) -> usize {
         match self {
             Self::Name => names.clamp(8, NAME_MAX),
@@ -157,6 +158,7 @@ fn cell(text: &str, width: usize, right: bool) -> String {
     }
 }
 
+/// The text of one cell, and its emphasis. With several volumes, a disk column shows the worst state.
 fn content(model: &Model, resource: &ResourceStatus, column: Column, look: Look) -> (Tone, String) {
     let rates = model.rates.of(&resource.name);
     let nothing = (Tone::Quiet, "-".to_owned());

@@ -1,6 +1,8 @@
-//! Reads the AppArmor rules that all guests of libvirt have.
+//! For `twinadm doctor`: finds out whether AppArmor lets libvirt's guests connect to twinblk's sockets, by reading the
+//! file rules that all their profiles share.
 //!
-//! libvirt adds a rule for each file of a guest, but none for the socket of a network disk.
+//! libvirt adds a rule for each file of a guest, but none for the socket of a network disk. So without a local rule,
+//! such a guest does not start.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -47,6 +49,7 @@ pub(super) struct Profile {
 }
 
 impl Profile {
+    /// Reads the shared rules from the policy below `root`.
     pub(super) fn of_guests(root: &Path) -> Self {
         let mut profile = Self {
             dir: root.join("etc/apparmor.d"),
@@ -59,6 +62,7 @@ impl Profile {
         profile
     }
 
+    /// Adds the rules of a file, or of all files in a directory, following `include` lines. Each path is read once.
     fn include(&mut self, path: PathBuf) {
         if !self.included.insert(path.clone()) {
             return;
@@ -100,6 +104,7 @@ impl Profile {
         })
     }
 
+    /// The explanation for a denied `socket`, with the shell command that allows all sockets in its directory.
     pub(super) fn denial(&self, socket: &Path) -> Denial {
         let file = match self.included.contains(&self.dir.join(DROP_IN_DIR)) {
             true => self.dir.join(DROP_IN_DIR).join("twinblk"),
@@ -152,15 +157,15 @@ impl Rule {
 
 /// Whether one of AppArmor's patterns matches all of `path`. Unlike in a shell, `**` may stand anywhere.
 fn matches(pattern: &str, path: &str) -> bool {
-    let after = |len_max: usize, rest: &str| {
+    let matches_after_wildcard = |len_max: usize, rest: &str| {
         (0..=len_max).any(|len| path.get(len..).is_some_and(|path| matches(rest, path)))
     };
     let (mut wanted, mut given) = (pattern.chars(), path.chars());
     match (wanted.next(), wanted.as_str()) {
         (None, _) => path.is_empty(),
         (Some('*'), rest) => match rest.strip_prefix('*') {
-            Some(rest) => after(path.len(), rest),
-            None => after(path.find('/').unwrap_or(path.len()), rest),
+            Some(rest) => matches_after_wildcard(path.len(), rest),
+            None => matches_after_wildcard(path.find('/').unwrap_or(path.len()), rest),
         },
         (Some('{'), rest) => alternatives(rest).is_some_and(|(all, rest)| {
             all.iter().any(|one| matches(&format!("{one}{rest}"), path))
