@@ -1,4 +1,4 @@
-//! The seam between the shard (event loop, disks, links, NBD) and the rest of the daemon.
+//! The interface between the shard (event loop, disks, replication links, NBD) and the rest of the daemon.
 //!
 //! Defines only the messages that cross it. Both directions are bounded queues plus a wake-up, so neither side ever
 //! waits for the other. The lease travels beside them as a plain atomic, because it is renewed many times a second
@@ -17,6 +17,9 @@
 //! | lease | the time until which a Primary may answer clients without hearing from its peer |
 //! | row, place | all volumes of a resource as one address space; the position of one volume in it |
 //! | snapshot | a copy of a resource's state, for `status` and commands |
+//!
+//! A *survey* asks a thin pool which ranges of a volume are unallocated. A *claim* is the right of a mapped volume's
+//! kernel block device to write; it is lost once others may have written. *Beacons* are the nodes' heartbeats.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -164,7 +167,8 @@ pub struct ResourceSetup {
     /// End of the lease on this node's clock, in nanoseconds ([`Instant`]); 0 before the first
     /// grant. Written by the controller thread, read by the shard in the turn after it changed.
     pub lease: Arc<AtomicU64>,
-    /// Hears of each write to the replica, and of each client that leaves.
+    /// Is told of each write to the replica and each client that leaves, to know when a guest's saved memory becomes
+    /// stale.
     pub save_watch: Arc<SaveWatch>,
     /// How long the peer may leave a request or ping unanswered.
     pub peer_timeout: core::time::Duration,
@@ -190,8 +194,8 @@ pub struct ResourceSetup {
     pub shareable: bool,
 }
 
-/// Backing devices to open for a resource. The shard opens and locks them (R14), then offers them
-/// to the engine.
+/// Backing devices to open for a resource. The shard opens and locks them, so that no write of an earlier process can
+/// still land on them (R14), and then offers them to the engine.
 #[derive(Clone, Debug)]
 pub struct AttachSetup {
     /// The data devices or files, one for each volume.
@@ -305,8 +309,9 @@ pub enum ShardCommand {
         /// Has room for one answer, so that the shard never waits.
         answer: SyncSender<Result<u64, DeviceRefusal>>,
     },
-    /// Change which volumes the resource has: add some, with these devices, or drop some. Both only concern volumes
-    /// that wait behind the end of the view, or are removed. The answer is whether the shard has done it.
+    /// Change which volumes the resource has: add some, with these devices, or drop some. This concerns only volumes
+    /// that are not yet part of the size that the voters have agreed on, or are removed. The answer is whether the
+    /// shard has done it.
     Volumes {
         /// The resource.
         resource: ResourceId,
@@ -413,7 +418,8 @@ pub enum ShardEvent {
         /// The event.
         event: Event,
     },
-    /// The engine wants this recorded on the root disk; answered by `Input::MarkDone`.
+    /// The engine needs a fact about its replica, such as a disk failure, made durable in the voter store on the root
+    /// disk. Answered by `Input::MarkDone`.
     Mark {
         /// The resource.
         resource: ResourceId,
@@ -480,7 +486,8 @@ pub trait ShardSink: Send {
     fn allows_fua(&self) -> bool {
         true
     }
-    /// Whether a resource has `vhost-user = true`. QEMU's group then gets those sockets even where it is denied that of NBD.
+    /// Whether a resource has `vhost-user = true`. QEMU's group may then open its vhost-user sockets even if the NBD
+    /// socket is restricted.
     fn has_vhost_key(&self, _resource: ResourceId) -> bool {
         false
     }
@@ -496,7 +503,7 @@ pub trait ShardSink: Send {
     ) -> Result<(), AccessRefusal> {
         Ok(())
     }
-    /// Takes the probes of a resource's disks, when it gets other disks.
+    /// Takes the handles for health probes of a resource's disks, whenever those disks change.
     fn tell_disks(&self, _resource: ResourceId, _probes: DiskProbes) {}
     /// Takes the reasons against FUA for a resource's disks, when they change.
     fn tell_flush_reasons(&self, _resource: ResourceId, _reasons: FlushReasons) {}

@@ -124,6 +124,7 @@ impl Shard {
                 }
             }
             ShardCommand::Migration { resource, side } => {
+                // If a migration ends without bringing the volume here, cut off the clients that were admitted for it.
                 if let Some(key) = resources.key_of(resource)
                     && let Some(resource) = resources.get(key)
                     && self.admission.set_migration(key, resource, side)
@@ -159,23 +160,31 @@ impl Shard {
             input,
             Input::Activate(_) | Input::StepDown | Input::Committed(_) | Input::Learned(_)
         ) {
+            // Tell the dialer of the replication link that the view has changed, which may affect when it calls the
+            // peer next.
             self.links
                 .note_view(&mut self.resources, key, self.io.now());
         }
         match &mut input {
             Input::Activate(activation) => {
+                // This node becomes Primary. Its engine forgets any earlier lease then, so pass the lease again.
                 self.resources.repeat_lease(key);
                 self.admission
                     .note_activation(&self.clients, key, activation.view());
                 self.lock_if_half_written(key, BlockCount(activation.view().size_blocks));
+                // Cut off mapped block devices that have lost the right to write, since the peer may have written
+                // meanwhile.
                 self.drive_nbd(|nbd, cx| nbd.disconnect_unclaimed(cx, key));
             }
+            // Free the volumes of idle guests if an operator has removed the file that records their owners.
             Input::StepDown => self.admission.notice_removed_record(&self.clients, key),
             Input::Committed(committed) => {
                 self.admission
                     .note_view(&self.clients, key, committed.view())
             }
             Input::Learned(view) => {
+                // If the peer's view may have lost acknowledged writes, clients that are forwarded to it must not
+                // continue.
                 if self.admission.detect_loss(key, view) {
                     self.frontends().disconnect_forwarded(key);
                 }
@@ -207,6 +216,7 @@ impl Shard {
                     *joins = 0;
                 }
             }
+            // Drop clients that have hung up during the suspension, so that their stale requests are not executed.
             Input::Admin(AdminRequest::ResumeIo) => self.frontends().disconnect_departed(key),
             // The engine does not know of an attach that waits for its device, and would only say that it is detached:
             // so a detach ends that attach here.
@@ -232,6 +242,7 @@ impl Shard {
         }
     }
 
+    /// Opens the resource's NBD socket, creates its engine, and registers it with every part of the shard.
     fn add(&mut self, setup: ResourceSetup) {
         let resource = setup.resource;
         if self.resources.key_of(resource).is_some() {
@@ -256,6 +267,8 @@ impl Shard {
         self.nbd.add_resource(&mut self.io, key, resource, socket);
     }
 
+    /// Disconnects the resource's clients and its peer. [`Self::end_removal`] completes the removal once its disk is
+    /// idle.
     fn remove(&mut self, id: ResourceId) {
         let Some(key) = self.resources.key_of(id) else {
             self.io.tell(ShardEvent::Removed { resource: id });
@@ -289,7 +302,8 @@ impl Shard {
         }
     }
 
-    /// Lets a resource that is not here come back on any shard, unless its socket is kept here.
+    /// Ends the resource's assignment to this shard, so that any shard may get it next, unless this one keeps its
+    /// listening socket.
     fn release_assignment(&self, setup: &ResourceSetup) {
         if !self.nbd.keeps_socket(&setup.nbd_socket) {
             self.io.group().release_shard(setup.resource);

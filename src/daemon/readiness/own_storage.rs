@@ -30,6 +30,7 @@ use crate::state::guest_state::primary_of;
 use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile, is_damage};
 
+/// The name of each owner in the record file.
 const WORDS: [(Owner, &str); 4] = [
     (Owner::PeersDisk, "peers-disk"),
     (Owner::Here, "here"),
@@ -65,6 +66,8 @@ impl OwnStorage<'_> {
         self.note_transfer(definition, Some(Residence::OnPeer), on_peers_disks)
     }
 
+    /// Records the owners of the stores in a definition that is sent or received. `known` overrides this host's own
+    /// idea of where the guest resides. A definition that cannot be parsed has no stores to record.
     fn note_transfer(
         self,
         definition: &str,
@@ -116,7 +119,8 @@ impl OwnStorage<'_> {
         Ok(())
     }
 
-    /// Asks the peer only about a guest that is away from this host's data.
+    /// Whether the guest runs on the peer although this host has the data of one of its stores, which then become
+    /// stale. The peer is asked last, since that takes a network call.
     fn runs_on_peer_without_own_data(self, peers: &PeerClient) -> bool {
         let name = &self.resource.name;
         let has_data = |owners: Owners| owners.values().any(|owner| *owner == Owner::Here);
@@ -146,13 +150,15 @@ impl OwnStorage<'_> {
         }
         guest.defined.needs.clear();
         let host = HostCheck::new(self.daemon).survey(self.daemon, std::slice::from_ref(&guest));
-        // A time-out would count as that of a start, whose process may still appear.
+        // Do not pass on `Fault::TimedOut`: the caller would take it for a start that timed out, and wait for a QEMU
+        // process.
         let host =
             host.map_err(|_| Fault::Said("libvirt does not report its storage".to_owned()))?;
         Ok(Some((guest, host)))
     }
 
-    /// For the daemon's own starts.
+    /// Probes the stores of a guest that the daemon is about to start, and refuses if the data of one are on another
+    /// host.
     pub(crate) fn check_start(self, definition: &str) -> Result<(), Fault> {
         let Some((mut guest, host)) = self.probe(definition)? else {
             return Ok(());
@@ -168,12 +174,14 @@ impl OwnStorage<'_> {
         }
     }
 
-    /// For libvirt's hook, which must not ask libvirt, and so goes by the last probe. `stores`: their places.
+    /// Like [`Self::check_start`], for a start that libvirt reports through its hook script. A call into libvirt from
+    /// there would deadlock, so the record of the last probe decides. `stores` has the places of the guest's stores.
     pub(crate) fn check_hook(self, domain: &str, stores: &[String]) -> Result<(), ErrorReport> {
         let name = &self.resource.name;
         if stores.is_empty() {
             return Ok(());
         }
+        // If the record is unreadable, every store counts as foreign.
         let unknown = |_| {
             Some(Owners::from_iter(
                 stores.iter().map(|place| (place.clone(), Owner::Elsewhere)),
@@ -201,7 +209,8 @@ impl OwnStorage<'_> {
         Err(report.steps(steps_past_foreign_storage(name, &places, &guest.allowed)))
     }
 
-    /// Returns the new owners, and whether they are stored.
+    /// Replaces the recorded owners by the result of `after`. Returns the new owners and the result of writing them;
+    /// fails if the old record cannot be read.
     fn update(
         self,
         after: impl FnOnce(&Owners, Residence) -> Owners,
@@ -225,7 +234,7 @@ impl OwnStorage<'_> {
             true => file.write(&owners),
             false => Ok(()),
         };
-        // An empty record only spares later stores the doubt.
+        // An empty record only shows that no record was lost, so a failure to write it is not an error.
         let is_needed = !owners.is_empty();
         Ok((owners, if is_needed { stored } else { Ok(()) }))
     }
@@ -241,6 +250,7 @@ impl OwnStorage<'_> {
         }
     }
 
+    /// Whether this host last became Primary by an unplanned takeover.
     fn has_failed_over(self) -> bool {
         let activation = self
             .daemon
@@ -267,7 +277,7 @@ pub(crate) fn unreplicated_places(definition: &str) -> Vec<String> {
     Vec::from_iter(stores.into_iter().map(|store| store.place))
 }
 
-/// So that the record does not apply to a new resource of the same name.
+/// Deletes the record of a removed resource, so that it does not apply to a new resource of the same name.
 pub(crate) fn forget(daemon: &Daemon, resource: &str) {
     file(daemon, resource).remove().ok();
 }

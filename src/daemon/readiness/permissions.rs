@@ -1,6 +1,7 @@
 //! Gives the files and directories that `guest protect` creates the owner and mode that they have on the guest's host.
 //!
-//! A file with mode 0644 is private while it lies in a directory with mode 0700. So the way to a copy counts, too.
+//! A file with mode 0644 is private while it lies in a directory with mode 0700. So the permissions of all parent
+//! directories count, too. The *original* is the file on the guest's host, and the *copy* is the one created here.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -23,7 +24,8 @@ const PASSAGE_MODE: u32 = 0o711;
 /// Directories of the guest's host, by their paths.
 pub(super) type Directories = BTreeMap<String, GuestFile>;
 
-/// What QEMU's user gets on a copy that is closed to users of its original. The guest needs that much.
+/// The ACL entry for QEMU's user on a copy whose mode is narrower than the access to its original. Without it, the
+/// guest could not open the copy.
 #[derive(Clone, Copy)]
 pub(super) struct QemuAccess {
     pub(super) uid: u32,
@@ -40,7 +42,8 @@ pub(super) fn describe(path: &Path) -> Option<GuestFile> {
     if rustix::fs::getxattr(path, ACL, &mut [0_u8; 0][..]).is_ok() {
         (file.mode, file.has_further_users) = (file.mode & !0o070, true);
     }
-    // The copy takes the place of a link, without the directories behind that.
+    // If `path` leads through a symlink, the copy lacks the directories above the link's target. If one of those keeps
+    // other users out, the copy's own mode must do that instead.
     let real = path.canonicalize().ok()?;
     let mut hidden = real
         .ancestors()
@@ -58,7 +61,7 @@ pub(super) fn describe(path: &Path) -> Option<GuestFile> {
     Some(file)
 }
 
-/// `directory` and all above it.
+/// Describes `directory` and each of its ancestors.
 pub(super) fn describe_way(directory: &Path) -> impl Iterator<Item = (String, GuestFile)> {
     (directory.ancestors()).filter_map(|path| Some((path.to_str()?.to_owned(), describe(path)?)))
 }
@@ -77,8 +80,10 @@ pub(super) fn is_easier_to_reach(directory: &Path, originals: &Directories) -> b
 
 /// Gives an open file or directory the owner and mode of `original`, but no set-user-id or set-group-id program.
 ///
+/// `is_exposed`: the parent directories admit more users here, so the group and others get no access.
+///
 /// # Errors
-/// Also if its filesystem leaves it more open.
+/// If a system call fails, or if the filesystem leaves the file more accessible than requested.
 pub(super) fn imitate(
     file: &File,
     original: &GuestFile,
@@ -170,7 +175,7 @@ pub(super) fn create_directories(
             .custom_flags(flags.bits())
             .open(path)?;
         imitate(&made, original.unwrap_or(&passage), is_exposed, qemu)
-            // The next attempt would accept it as it is.
+            // Remove it on failure, or the next attempt would accept it with the wrong permissions.
             .inspect_err(|_| drop(fs::remove_dir(path)))?;
         sync_parent(path)?;
     }

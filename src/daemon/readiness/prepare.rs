@@ -28,6 +28,8 @@ use twinblk_policy::guests::definition::needs::{Footprint, Need, StoreKind};
 use twinblk_policy::readiness::guest::{Guest, GuestFinding, Lack, Remedy, Supply, assess};
 use twinblk_policy::readiness::migration::{Migration, Route};
 
+/// Returns the definition of `domain`, with the owner and mode of the files and directories that the peer may have to
+/// create for it.
 pub(crate) fn describe(daemon: &Daemon, domain: &str) -> Result<GuestDescription, ErrorReport> {
     let (mut check, mut description) = (HostCheck::patient(daemon), GuestDescription::default());
     let failed = |fault| libvirt_failed(daemon, &fault);
@@ -63,6 +65,7 @@ pub(crate) fn describe(daemon: &Daemon, domain: &str) -> Result<GuestDescription
     Ok(description)
 }
 
+/// Parses the needs of a guest from the definition that the peer has sent.
 fn guest_of(description: &GuestDescription) -> Result<Guest, Fault> {
     let unreadable = |error| Fault::Said(format!("the definition cannot be read: {error}"));
     Ok(Guest {
@@ -102,7 +105,7 @@ pub(crate) fn prepare(
     }
     let remedies_of =
         |finding: &GuestFinding| finding.remedies(|path| description.files.contains_key(path));
-    let words = |remedy: &Remedy| match remedy {
+    let describe_remedy = |remedy: &Remedy| match remedy {
         Remedy::CopyFile(path) => format!(
             "{} ({})",
             step(remedy, subject.node),
@@ -112,7 +115,7 @@ pub(crate) fn prepare(
     };
     let survey = |check: &mut HostCheck| {
         let mut host = check.survey(daemon, from_ref(&guest)).map_err(failed)?;
-        // No guest is called protected on the strength of what a hook might do.
+        // A libvirt start hook might supply what is missing, but protection must not depend on that.
         host.has_start_hook = false;
         let mut findings = assess(&guest, &[], &host);
         // The disks are what `protect` is about to replicate.
@@ -128,10 +131,10 @@ pub(crate) fn prepare(
         for remedy in survey(&mut check)?
             .1
             .iter()
-            .filter(|it| agreed.contains(&words(it)))
+            .filter(|it| agreed.contains(&describe_remedy(it)))
         {
-            progress.tell(words(remedy));
-            let what = format!("could not {}", words(remedy));
+            progress.tell(describe_remedy(remedy));
+            let what = format!("could not {}", describe_remedy(remedy));
             let done = match remedy {
                 Remedy::CopyFile(path) => copy::fetch(
                     peers,
@@ -141,6 +144,7 @@ pub(crate) fn prepare(
                     qemu_uid()?,
                     progress,
                 ),
+                // `true`: the guest creates its output files in this directory.
                 Remedy::CreateDirectory(path) => permissions::create_directories(
                     path.as_ref(),
                     &description.directories,
@@ -161,13 +165,14 @@ pub(crate) fn prepare(
         }
     }
     let (mut findings, remedies) = survey(&mut check)?;
-    let is_peers = subject.home != subject.node;
-    let compared = is_peers.then_some(subject.domain);
+    let is_peers_guest = subject.home != subject.node;
+    // For a guest of the peer, also compare the two hosts: their time zones, and whether it can migrate live.
+    let compared = is_peers_guest.then_some(subject.domain);
     let time = Some(Timeout::Change + Timeout::Change);
     let comparison = Comparison::fetch(daemon, peers, &check, compared.as_slice(), time)?;
     findings.extend(comparison.as_ref().and_then(|it| it.clock(&guest.defined)));
     let mut report = Assessment::of(&findings, &guest, subject, None).report;
-    if is_peers {
+    if is_peers_guest {
         report.warnings.extend(other_copies(&guest, subject));
     }
     // `protect` sets `migrate-to = "peer"`, without options.
@@ -178,7 +183,7 @@ pub(crate) fn prepare(
         let found = objections(daemon, &mut check, &migration, &guest, subject);
         report.migration_blockers = Some(found.map_err(failed)?);
     }
-    report.remedies = remedies.iter().map(words).collect();
+    report.remedies = remedies.iter().map(describe_remedy).collect();
     report.needs_operator = findings
         .iter()
         .any(|it| it.prevents_start() && remedies_of(it).is_empty());
@@ -207,8 +212,9 @@ fn objections(
     Ok(forth.chain(back).collect())
 }
 
-/// This host's own files under the names of disks that a protected guest is about to take in. The guest may have
-/// written to them before a failover.
+/// Warns about files on this host that have the path of an unreplicated disk of an already protected guest. `protect`
+/// is about to replicate that disk from the guest's home, but the guest may have written to the file here after a
+/// failover.
 fn other_copies(guest: &Guest, subject: &Subject<'_>) -> Vec<Problem> {
     let Subject {
         domain, node, home, ..

@@ -63,17 +63,22 @@ pub(crate) fn would_lose_disks(guest: &GuestBoard) -> bool {
         && warnings.any(|it| it.is(Code::QemuLosesDisks))
 }
 
+/// Finds the vhost-user problems of guests, and caches the facts that are expensive to collect.
 #[derive(Default)]
 pub(crate) struct TransportCheck {
-    /// By the device and inode of an image file. Each probe writes to its filesystem.
+    /// Whether an image file, by device and inode, can be cloned with a reflink. Cached, since each probe writes to its
+    /// filesystem.
     has_reflinks: BTreeMap<(u64, u64), bool>,
+    /// Tracks the QEMU version of each running guest, which may be older than the installed one.
     guest_qemus: BTreeMap<ResourceId, GuestQemu>,
     version_asked_at: Option<Instant>,
-    /// The last answer, since silence ends no conflict.
+    /// The major and minor version of the installed QEMU. It is kept while libvirt does not answer, so that warnings
+    /// persist.
     qemu: Option<(u32, u32)>,
 }
 
 impl TransportCheck {
+    /// The vhost-user problems of the guest's stored definition and of its running process. Empty if it uses only NBD.
     pub(crate) fn problems(
         &mut self,
         daemon: &Daemon,
@@ -95,6 +100,7 @@ impl TransportCheck {
         let has_disk = daemon
             .board
             .engine(resource, |engine| engine.disk == DiskState::UpToDate);
+        // QEMU connects as a member of the socket's group, which needs write permission.
         let is_private = |socket: &&String| {
             Path::new(socket)
                 .metadata()
@@ -134,7 +140,8 @@ impl TransportCheck {
         self.version_asked_at = Some(clock::now());
     }
 
-    /// `None` if the disk does not tell, for example because it is full.
+    /// Whether `disk` is an LVM volume, or a file that can be reflinked. `None` if the probe fails, as on a full
+    /// filesystem.
     fn can_snapshot(&mut self, disk: &Path) -> Option<bool> {
         let found = disk.metadata().ok()?;
         let key = (found.dev(), found.ino());
@@ -157,7 +164,7 @@ impl TransportCheck {
     }
 }
 
-/// `home` is the host on which the guest is edited.
+/// Words a conflict for `status`. `name` is the resource, and `home` is the host on which the guest is edited.
 fn problem(daemon: &Daemon, conflict: Conflict, name: &str, domain: &str, home: &str) -> Problem {
     let (here, typed) = (daemon.name(), quoted(domain));
     let repair = format!("on {home}: twinadm guest transport {typed} vhost-user");

@@ -218,7 +218,8 @@ fn step_down_words(reason: StepDownReason) -> &'static str {
     }
 }
 
-/// Raises the alarm that the peer lives, although `witness` has called it dead.
+/// Raises the alarm that the peer is alive, although `witness` (an operator or the fence hook) has confirmed it as
+/// dead.
 pub(crate) fn note_alive(daemon: &Daemon, history: &History, witness: Witness) {
     let peer = daemon.peer_name();
     let text = match witness {

@@ -29,10 +29,10 @@ use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::{Blocked, Fault, KillReason, State};
 use twinblk_quorum::controller::{Blocker, Command, Done, OrderRefusal};
 
-/// Last line of advice about disks that are lost or another one's.
+/// The last line of advice about a disk that is lost, or belongs to another replica.
 const MORE_ABOUT_DISKS: &str = "more: /usr/share/doc/twinblk/recovery.md";
 
-/// The names that the controller does not know.
+/// The names of the resource and the nodes for messages. The controller knows only their ids.
 pub(crate) fn names_of<'a>(daemon: &'a Daemon, resource: &'a ResourceConfig) -> Names<'a> {
     Names {
         workload: resource.guest.as_ref().map_or("guest", |it| it.noun()),
@@ -182,7 +182,7 @@ pub(crate) fn what_is_missing(board: &BoardState, resource: ResourceId) -> &'sta
     }
 }
 
-/// What `primary` waits for; empty if nothing is known.
+/// The progress line of `twinadm primary`: the blockers that waiting may remove. Empty if there are none.
 pub(crate) fn waiting_for(blockers: &[Blocker], names: Names<'_>) -> String {
     // Others, such as that the peer serves, will soon be either confirmed or outdated.
     let waits = blockers.iter().filter(|blocker| blocker.may_pass());
@@ -353,7 +353,7 @@ fn steps_after_attach(
     node: &str,
 ) -> Vec<String> {
     let name = &resource.name;
-    let gone = matches!(failure, AttachFailure::Engine(AttachError::OtherReplica));
+    let is_other_replica = matches!(failure, AttachFailure::Engine(AttachError::OtherReplica));
     if let AttachFailure::Open(OpenError::WrittenTo { by, .. }) = failure {
         return vec![
             disk_users::how_to_end(by),
@@ -371,7 +371,7 @@ fn steps_after_attach(
                 "otherwise close whatever has the volumes or their snapshots open, then on {node}: twinadm undo-resync {name}"
             ),
         ],
-        Code::MetadataForeign if gone => vec![
+        Code::MetadataForeign if is_other_replica => vec![
             "if the disk that was here still works: name it in `disk` and `meta` again".to_owned(),
             format!(
                 "if it is lost, and this disk should replace it: twinadm create-md {name} --force"
@@ -534,7 +534,7 @@ pub(crate) const STILL_LEAVING: &str =
 /// failed starts have these words, too.
 pub(crate) const NEWEST_ELSEWHERE: &str = "what it wrote last is only on ";
 
-/// The kind of [`guest_why`].
+/// The reason of [`guest_why`] as a value, for clients that must not parse text.
 pub(crate) fn guest_obstacle(state: &State) -> Option<GuestObstacle> {
     match state {
         State::WaitingToRetry { fault, .. } | State::Blocked(Blocked::StartFailed(fault)) => {
@@ -550,6 +550,7 @@ pub(crate) fn guest_obstacle(state: &State) -> Option<GuestObstacle> {
     }
 }
 
+/// The obstacle for a guest whose newest data are outside the volume, on the other host. `None` for any other fault.
 pub(crate) fn newer_data_obstacle(fault: &Fault) -> Option<GuestObstacle> {
     match fault {
         Fault::NewerThere(place) if place == UNKNOWN_PLACE => {
@@ -608,11 +609,13 @@ pub(crate) fn guest_fault(fault: &Fault) -> String {
     }
 }
 
-fn disk_fails(astray: Option<&Fault>, error: Option<&str>) -> String {
+/// Explains a guest that QEMU pauses for an I/O error after each resume. `wrong_disk` is set if its disk is not the
+/// replicated volume.
+fn disk_fails(wrong_disk: Option<&Fault>, error: Option<&str>) -> String {
     let error = error.unwrap_or("the same error");
     let fails =
         format!("the volume is served, but the guest stops each time it continues: {error}");
-    match astray {
+    match wrong_disk {
         Some(fault) => format!("{}; {fails}", guest_fault(fault)),
         None => fails,
     }

@@ -29,11 +29,11 @@ pub(crate) struct Told<'a> {
     pub(crate) guest_fails: Option<&'a str>,
     /// Why its guest cannot migrate live, although it is set to. No automatic move restarts such a guest.
     pub(crate) migration_blocker: Option<&'a str>,
-    /// When it last left this node automatically, in seconds since 1970-01-01 UTC, oldest first.
+    /// The times of its recent automatic moves away from this node, in seconds since 1970-01-01 UTC, oldest first.
     pub(crate) went: &'a [u64],
     /// The copies count as different only because the result of the last verify is lost.
     pub(crate) is_verify_lost: bool,
-    /// When the resource goes back, by this node's file.
+    /// The failback policy in this node's configuration, as [`policy_text`] gives it.
     pub(crate) failback: &'a str,
     /// Result of the newest check.
     pub(crate) shown: Option<PlacementShown>,
@@ -46,55 +46,58 @@ pub(crate) struct Told<'a> {
 pub(crate) const CANNOT_START: &str = "libvirt does not answer or does not know it, there is no memory \
      for it, or `on-failover` does not start it";
 
-pub(crate) fn tell(told: &Told<'_>) -> PlacementStatus {
-    let state = told.shown.map_or(PlacementState::NotHere, |it| it.state);
+/// Describes the placement of one resource, as a short word and a sentence.
+pub(crate) fn tell(facts: &Told<'_>) -> PlacementStatus {
+    let state = facts.shown.map_or(PlacementState::NotHere, |it| it.state);
     let plain = |word: &str, text: String| PlacementStatus {
         word: word.to_owned(),
         text,
         left_seconds: None,
-        failback: Some(told.failback.to_owned()),
+        failback: Some(facts.failback.to_owned()),
     };
     let Names {
         resource,
         node,
         peer,
         ..
-    } = told.names;
+    } = facts.names;
     match state {
         PlacementState::NoPreference => plain("none", "no node is preferred".to_owned()),
         PlacementState::Home => plain("home", format!("{node} is preferred, and serves it")),
         PlacementState::Due => plain("due", format!("goes back to {peer} now")),
-        PlacementState::NotHere => match told.mark.filter(|mark| mark.chosen != Chosen::Here) {
-            Some(mark) if told.is_preferred => plain(
+        // This node is not Primary. If it is the preferred one, say what keeps it from taking the resource back.
+        PlacementState::NotHere => match facts.mark.filter(|mark| mark.chosen != Chosen::Here) {
+            Some(mark) if facts.is_preferred => plain(
                 "by-hand",
                 format!(
                     "moved to {peer} {}; stays there until: twinadm up {resource}, on {node}",
                     mark_words(mark)
                 ),
             ),
-            _ if told.is_preferred && told.automation.standby => plain(
+            _ if facts.is_preferred && facts.automation.standby => plain(
                 "standby",
                 format!(
                     "{node} is preferred and in standby; unless it is rebooting: twinadm node resume {node}"
                 ),
             ),
-            _ if told.is_preferred && told.automation.keeps_places() => plain(
+            _ if facts.is_preferred && facts.automation.keeps_places() => plain(
                 "maintenance",
                 format!(
                     "{node} is preferred, but maintenance is on there, or automation is frozen"
                 ),
             ),
-            _ if told.is_preferred => match (told.guest_fails, told.migration_blocker) {
+            _ if facts.is_preferred => match (facts.guest_fails, facts.migration_blocker) {
                 (Some(why), _) => plain(
                     "guest",
                     format!(
                         "{node} is preferred, but its {} does not start there: {why}",
-                        told.names.workload
+                        facts.names.workload
                     ),
                 ),
                 (None, Some(why)) => plain("guest", format!("{node} is preferred, but {why}")),
-                // It would be stuck here when this host loses its network once more.
-                (None, None) if flap_limit(told.went, told.unix_seconds).is_some() => plain(
+                // The resource has used up today's automatic moves away from this node. After a failback, it could not
+                // leave again if this host lost its network once more.
+                (None, None) if flap_limit(facts.went, facts.unix_seconds).is_some() => plain(
                     "flap-limit",
                     format!("{node} is preferred, but {}", left_often(resource, node)),
                 ),
@@ -109,20 +112,21 @@ pub(crate) fn tell(told: &Told<'_>) -> PlacementStatus {
             ),
         },
         PlacementState::Stays(stay) => {
-            let elapsed = told
+            let elapsed = facts
                 .shown
-                .map_or(Duration::ZERO, |it| told.now.since(it.at));
+                .map_or(Duration::ZERO, |it| facts.now.since(it.at));
             let left = stay.left().map(|left| left.saturating_sub(elapsed));
             PlacementStatus {
                 word: stay.word().to_owned(),
-                text: format!("stays on {node}: {}", stay_words(told, stay, left)),
+                text: format!("stays on {node}: {}", stay_words(facts, stay, left)),
                 left_seconds: left.map(|left| left.as_secs_f64()),
-                failback: Some(told.failback.to_owned()),
+                failback: Some(facts.failback.to_owned()),
             }
         }
     }
 }
 
+/// Says who chose a node, and when. A time of 0 means that the record of that choice is lost.
 fn mark_words(mark: &Mark) -> String {
     match mark.unix_seconds {
         0 => format!("by {}", mark.by),
@@ -133,13 +137,14 @@ fn mark_words(mark: &Mark) -> String {
     }
 }
 
-fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
+/// Explains why the Primary does not fail back. `left` is the rest of the delay, for a reason that ends by itself.
+fn stay_words(facts: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
     let Names {
         resource,
         node,
         peer,
         ..
-    } = told.names;
+    } = facts.names;
     let seconds = left.map_or(0, |left| left.as_secs() + 1);
     let left = left.map_or_else(String::new, |left| {
         // Nobody waits for fractions of a second.
@@ -151,12 +156,12 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
             format!("failover is manual, so an operator decides: twinadm move {resource} {peer}")
         }
         Stay::ByHand => {
-            let who = told.mark.map(mark_words).unwrap_or_default();
+            let who = facts.mark.map(mark_words).unwrap_or_default();
             format!(
                 "chosen {who}; {peer} is preferred again after: twinadm up {resource}, on {node}"
             )
         }
-        Stay::Maintenance if told.automation.frozen => {
+        Stay::Maintenance if facts.automation.frozen => {
             format!("automation is frozen at {node}: twinadm freeze-automation off")
         }
         Stay::Maintenance => format!("maintenance is on at {node}: twinadm maintenance off"),
@@ -170,7 +175,8 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         Stay::Window { .. } => format!(
             "the window for failback opens in {left}, at {}",
             rfc3339_seconds(
-                told.unix_seconds
+                facts
+                    .unix_seconds
                     .saturating_add(seconds)
                     .saturating_mul(1000)
             )
@@ -199,7 +205,7 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         ),
         Stay::PeerAway(Away::Guest) => format!(
             "its {} could not be started on {peer}, or cannot migrate there: twinadm why {resource} --node {peer}",
-            told.names.workload
+            facts.names.workload
         ),
         Stay::PeerAway(Away::Network) => format!(
             "{peer} does not reach all addresses of `ping` that {node} does, or has not done so for the whole \
@@ -209,7 +215,7 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         Stay::GuestIdle => {
             format!(
                 "its {} does not run here, and a failback to {peer} would start it",
-                told.names.workload
+                facts.names.workload
             )
         }
         Stay::PeerAway(Away::Unknown) => {
@@ -220,7 +226,7 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         Stay::Busy(Busy::Uncompared) => format!(
             "until both copies are compared: {peer}'s copy was only declared equal (create-md --assume-clean)"
         ),
-        Stay::Busy(Busy::Differs) if told.is_verify_lost => format!(
+        Stay::Busy(Busy::Differs) if facts.is_verify_lost => format!(
             "{node} has lost its record of verifies, so the copies must be compared first: twinadm verify {resource}"
         ),
         Stay::Busy(Busy::Differs) => format!(
@@ -232,7 +238,7 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         ),
         Stay::Busy(Busy::Resync) => "until the resync ends".to_owned(),
         Stay::Busy(Busy::Verify) => "until the verify ends".to_owned(),
-        Stay::Blocked(blocker) => told.names.why(blocker),
+        Stay::Blocked(blocker) => facts.names.why(blocker),
     }
 }
 
@@ -261,7 +267,7 @@ fn duration_words(span: Duration) -> String {
     text.trim_end().to_owned()
 }
 
-/// When a resource goes back, as text by which the files of two nodes are compared.
+/// The failback policy as text, by which the two nodes compare their configurations.
 pub(crate) fn policy_text(policy: &PlacementPolicy) -> String {
     match policy.manual && policy.failback != Failback::Never {
         true => "manual".to_owned(),

@@ -27,6 +27,7 @@ pub(crate) struct Subject<'a> {
     pub(crate) offers_copy: bool,
 }
 
+/// Turns a finding into a problem for `status`: its effect on the guest, and the steps that fix it.
 pub(crate) fn problem(finding: &GuestFinding, subject: &Subject<'_>) -> Problem {
     let Subject {
         domain, node, home, ..
@@ -100,6 +101,7 @@ pub(crate) fn problem(finding: &GuestFinding, subject: &Subject<'_>) -> Problem 
                 _ => format!("{node} may be unable to start {domain}"),
             };
             let what = format!("{effect}: {} {}", name(need), state(need, lack));
+            // `|_| false`: leave out copies of files, since only remedies with a `virsh` command are shown here.
             let commands: Vec<_> = finding
                 .remedies(|_| false)
                 .iter()
@@ -123,6 +125,7 @@ pub(crate) fn foreign_storage(places: &[String]) -> String {
     )
 }
 
+/// The two ways to start a guest whose unreplicated data at `places` are on another host.
 pub(crate) fn steps_past_foreign_storage(
     resource: &str,
     places: &[String],
@@ -134,7 +137,8 @@ pub(crate) fn steps_past_foreign_storage(
     ]
 }
 
-/// `set` replaces a list, so the step repeats the places that are `allowed` already.
+/// The command that adds `places` to `allow-unreplicated`. `twinadm set` replaces the whole list, so it repeats the
+/// places that are `allowed` already.
 pub(crate) fn step_to_allow(resource: &str, places: &[String], allowed: &[String]) -> String {
     let all = [allowed, places].concat();
     let value = match all.iter().any(|place| place.contains([',', '='])) {
@@ -156,6 +160,7 @@ pub(crate) fn step_to_share(path: &str, node: &str) -> String {
     )
 }
 
+/// Names a need as the subject of a sentence, which [`state`] completes.
 fn name(need: &Need) -> String {
     let list = |ids: &BTreeSet<u32>| match (ids.first(), ids.last()) {
         (Some(first), Some(last)) if first != last => format!("among {first} to {last}"),
@@ -252,6 +257,7 @@ pub(crate) fn state(need: &Need, lack: &Lack) -> String {
     }
 }
 
+/// The advice for an unmet need that no `virsh` command fixes.
 fn manual_step(
     need: &Need,
     lack: &Lack,
@@ -338,6 +344,7 @@ fn manual_step(
     }
 }
 
+/// The `virsh` command that applies a remedy, if there is one.
 fn command(remedy: &Remedy) -> Option<String> {
     remedy_words(remedy).map(|(verb, name)| format!("virsh {verb} {}", quoted(name)))
 }

@@ -11,7 +11,8 @@ use replicator::types::ViewNumber;
 
 use twinblk_quorum::controller::{Blocker, Command, Keeper, OrderRefusal, Precondition};
 
-/// The first reason of every undecided command. Commands that pass on only the reasons of a step keep it.
+/// The first reason of every undecided order. It is a reason as well as a headline, since a command with several steps
+/// passes on only the reasons of a failed step.
 pub(crate) const MAY_TAKE_EFFECT: &str = "it may still take effect";
 
 /// A refusal in words.
@@ -49,7 +50,7 @@ impl Names<'_> {
         }
     }
 
-    /// The step that is left if none of them returns.
+    /// The advice to force a promotion, for when no other voter will return.
     pub(crate) fn last_resort(&self) -> String {
         let lost = match self.arbitrator {
             Some(_) => "both are lost permanently".to_owned(),
@@ -560,6 +561,7 @@ impl Names<'_> {
     }
 }
 
+/// Lists every blocker of `order` as a reason, and gives the next steps for the most important one.
 fn explain_blocked(
     order: Command,
     names: &Names<'_>,
@@ -592,7 +594,8 @@ fn explain_blocked(
     }
 }
 
-/// Why the replica here may lack what the peer's has.
+/// Explains why the replica here may lack writes that the peer has. With `Keeper::Newer`, this node has lost its voter
+/// store; otherwise it lost writes in a restart. `ahead`: it may also have writes that the peer lacks.
 fn lost_writes(keeper: Keeper, ahead: bool, names: &Names<'_>) -> String {
     let Names { node, peer, .. } = names;
     match (keeper, ahead) {
@@ -616,7 +619,7 @@ fn lost_writes(keeper: Keeper, ahead: bool, names: &Names<'_>) -> String {
     }
 }
 
-/// Why the view does not count on the replica of `node`.
+/// Explains why `node` is not in sync in `view`. `returns`: it is already being compared in order to rejoin.
 fn left_out(view: ViewNumber, node: &str, returns: bool) -> String {
     match returns {
         true => format!("{node} is not in sync yet (view {view}): its data is being compared"),

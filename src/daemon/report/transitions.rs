@@ -53,16 +53,16 @@ pub(crate) fn transitions(old: &ShardSnapshot, shard: &ShardSnapshot) -> Vec<Tra
     let connected = new.connection == ConnectionState::Connected;
     let changes = [
         change(message_ids::CONNECTION, old.connection, new.connection)
-            .or_else(|| decided_again(old, new)),
+            .or_else(|| changed_verdict(old, new)),
         change(message_ids::DISK, disks[0], disks[1]),
         change(message_ids::PEER_DISK, old.peer_disk, new.peer_disk),
         change(message_ids::REPLICATION, pairs[0], pairs[1]),
     ];
     // Without a connection nothing is known of the peer, which is no news beside the lost connection.
-    let told = |it: &Transition| {
+    let is_reported = |it: &Transition| {
         connected || matches!(it.message_id, message_ids::CONNECTION | message_ids::DISK)
     };
-    let mut changes: Vec<_> = changes.into_iter().flatten().filter(told).collect();
+    let mut changes: Vec<_> = changes.into_iter().flatten().filter(is_reported).collect();
     for change in &mut changes {
         change.is_worse = match change.message_id {
             // Each change of roles makes a new connection. Only a loss that lasts is a problem, and is logged as
@@ -112,8 +112,9 @@ fn change<T: PartialEq + ToString>(message_id: &'static str, old: T, new: T) -> 
     })
 }
 
-/// Another verdict between two snapshots with a connection: a resync's turn has come, or a new session began at once.
-fn decided_again(old: &Snapshot, new: &Snapshot) -> Option<Transition> {
+/// Reports that the handshake's result has changed although both snapshots are connected: a queued resync has begun, or
+/// the nodes have reconnected in between.
+fn changed_verdict(old: &Snapshot, new: &Snapshot) -> Option<Transition> {
     let [before, now] = [old, new].map(|it| (it.rule, handshake::word(it)));
     let is_news = new.connection == ConnectionState::Connected && before != now;
     is_news.then(|| Transition {

@@ -140,6 +140,8 @@ pub(crate) fn publish(run_dir: &Path) -> io::Result<()> {
     )
 }
 
+/// The state of the thread that accepts local clients and the calls of other nodes. `clients` counts the local ones
+/// that are being served.
 struct Acceptor {
     listener: UnixListener,
     handler: Arc<dyn ControlHandler>,
@@ -196,7 +198,8 @@ pub(crate) fn admit(
     handler: &Arc<dyn ControlHandler>,
 ) {
     let uid = getsockopt(&stream, sockopt::PeerCredentials).map(|it| it.uid());
-    // Those who may only read must leave room for an operator, or a UPS.
+    // Reserve 8 connections for privileged users, so that read-only clients cannot lock out an operator or a UPS
+    // script.
     let clients_max = if uid.is_ok_and(may_change) {
         CLIENTS_MAX
     } else {
@@ -213,6 +216,7 @@ pub(crate) fn admit(
     });
 }
 
+/// Whether this user may send modifying requests: root, or the daemon's own user.
 fn may_change(uid: u32) -> bool {
     uid == 0 || uid == Uid::effective().as_raw()
 }
@@ -253,6 +257,7 @@ impl Answers for StreamAnswers {
     }
 }
 
+/// Serves one local client, with the rights that its socket credentials give it.
 fn serve(stream: UnixStream, handler: &dyn ControlHandler) -> io::Result<()> {
     stream.set_nonblocking(false)?;
     stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;

@@ -166,7 +166,8 @@ impl Dispatcher {
         }
     }
 
-    /// Serves the verbs that send their own final line, and sends that of all others.
+    /// Serves a request on this node. The verbs listed here stream their answers and send their own final line. All
+    /// others go to [`Self::carry_out`], whose reply is sent here.
     fn carry_out_here(
         &self,
         request: Request,
@@ -175,6 +176,7 @@ impl Dispatcher {
     ) -> io::Result<()> {
         let (daemon, board, peers) = (&*self.daemon, &self.daemon.board, &*self.peers);
         let (claims, quorum, shards) = (&*self.claims, &*self.quorum, &*self.shards);
+        // Just after the daemon's start, a verb that depends on the state of guests waits for their first probe.
         if let Err(report) = await_first_look(board, &request.verb) {
             return answers.send(&Reply::Error(report));
         }
@@ -215,6 +217,7 @@ impl Dispatcher {
             verb => {
                 let timeout = request.timeout_ms.map(Duration::from_millis);
                 let timeout = timeout.map(|time| time.min(fixed::REQUEST_MAX));
+                // The command line of a verb that belongs in the history; `None` for any other.
                 let order = verb.words();
                 let outcome = self.carry_out(verb, timeout, asker, answers);
                 if let Some(order) = order {
@@ -307,6 +310,7 @@ impl Dispatcher {
                 restore_vote(daemon, quorum, &voter, false, timeout, answers)
             }
             Verb::VoterReplace { voter } => {
+                // `true`: unlike readmit, replace also ends the vote of a node that has no voter store now.
                 restore_vote(daemon, quorum, &voter, true, timeout, answers)
             }
             Verb::BenchNet { peer, time_ms } => {
@@ -359,7 +363,7 @@ impl Dispatcher {
                 guest_part(daemon, &self.quorum, resource, part, asker)
             }
             Verb::Replace(step) => answer_replace(daemon, step, asker),
-            // The rest of the hook's time is for the answer.
+            // libvirt's hook script waits only for `LIBVIRT_HOOK`. Leave two fifths of that for sending the answer.
             Verb::LibvirtHook(action) => within(fixed::LIBVIRT_HOOK * 3 / 5, || {
                 answer_hook(daemon, peers, history, &action)
             }),
@@ -383,6 +387,7 @@ impl ControlHandler for Dispatcher {
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
         let progress = &mut Progress::new(answers);
+        // A power command, such as `start` or `stop`, may first be redirected to another node.
         power::route(&self.daemon, &mut request, asker, progress);
         match route(&self.daemon, request, asker) {
             Ok((target, request)) => {
@@ -390,6 +395,7 @@ impl ControlHandler for Dispatcher {
                     None => self.carry_out_here(request, asker, answers),
                     Some(other) => self.peers.pass_on(other, &request, asker, answers),
                 };
+                // On a data node, wait for conflicting operations before serving.
                 match self.operation_calls {
                     Some(calls) => {
                         (calls.guard)(self.operations(), request, asker, answers, &serve)

@@ -42,8 +42,9 @@ use twinblk_net::security::{LogRateLimiter, Security};
 use twinblk_net::wire::Wire;
 use twinblk_os::mailbox::Mailbox;
 
-/// How many connections may be waiting to be judged, each on its own thread. More are closed. The addresses of the
-/// other nodes have as many permits of their own, so that a flood cannot keep their orders out.
+/// Limit of *unjudged* connections, which [`CallPolicy`] has not accepted or refused yet. Each has its own thread, and
+/// further ones are closed. The addresses of the other nodes have a separate limit of the same size, so that a flood
+/// cannot lock them out.
 const UNJUDGED_MAX: usize = 64;
 
 /// Time for the first bytes, as on the data links.
@@ -67,30 +68,30 @@ pub(crate) struct CallPolicy {
 }
 
 impl CallPolicy {
-    /// The answer to a call from `address`. `shown` is the node whose certificate the caller has shown, if any.
-    fn judge(&self, call: &Call, address: IpAddr, shown: Option<NodeId>) -> PreambleStatus {
+    /// The answer to a call from `address`. `certified` is the node whose certificate the caller has shown, if any.
+    fn judge(&self, call: &Call, address: IpAddr, certified: Option<NodeId>) -> PreambleStatus {
         let (versions, ours, from, to) = match call {
             Call::Relay(call) => (call.versions, VersionRange::RELAY, call.from, call.to),
             Call::Forward(call) => (call.versions, VersionRange::FORWARD, call.from, call.to),
             Call::Secure(call) => (call.versions, VersionRange::SECURE, call.from, call.to),
         };
         let cluster = cluster_of(call);
-        let is_known = || match (shown, call) {
-            (Some(shown), _) => shown == from,
+        let is_known = || match (certified, call) {
+            (Some(certified), _) => certified == from,
             // The caller shows its certificate after this answer.
             (None, Call::Secure(_)) => true,
             (None, _) => self.addresses[from.index()].contains(&address.to_canonical()),
         };
         // A node that joins without a configuration has only its token, which is checked within TLS.
-        let is_new = cluster == ANY_CLUSTER
+        let is_unconfigured_join = cluster == ANY_CLUSTER
             && matches!(call, Call::Secure(it) if it.purpose == Purpose::Join);
         if versions.newest_common(ours).is_none() {
             PreambleStatus::Version
-        } else if cluster != self.cluster && !is_new {
+        } else if cluster != self.cluster && !is_unconfigured_join {
             PreambleStatus::Cluster
-        } else if (to != self.node || from == to) && !is_new {
+        } else if (to != self.node || from == to) && !is_unconfigured_join {
             PreambleStatus::Node
-        } else if shown.is_none() && !self.begins_rightly(call) {
+        } else if certified.is_none() && !self.matches_tls_mode(call) {
             PreambleStatus::Tls
         } else if !is_known() {
             PreambleStatus::Node
@@ -103,12 +104,12 @@ impl CallPolicy {
     }
 
     /// Whether connections to this node begin in this way: with TLS or without, as configured.
-    fn begins_rightly(&self, call: &Call) -> bool {
+    fn matches_tls_mode(&self, call: &Call) -> bool {
         match call {
             Call::Secure(opening) => match opening.purpose {
                 Purpose::Join => self.issuer.is_here(),
                 Purpose::Call => self.security.is_some(),
-                // On a data node the event loop has taken data links before.
+                // The shard keeps data links for itself, so none is valid here.
                 Purpose::Link => false,
             },
             Call::Relay(_) | Call::Forward(_) => self.security.is_none(),
@@ -152,11 +153,11 @@ impl IncomingCalls {
     /// Admits a new connection for judgement; `call` is its preamble, if the shard has read it. `None` if too many
     /// wait already: then the connection is closed.
     pub(crate) fn begin(&self, stream: TcpStream, call: Option<Call>) -> Option<UnjudgedCall> {
-        let taken = match self.is_of_node(stream.peer_addr().ok()?.ip()) {
+        let unjudged = match self.is_of_node(stream.peer_addr().ok()?.ip()) {
             true => &self.unjudged_from_nodes,
             false => &self.unjudged_unknown,
         };
-        let Some(permit) = ConnectionPermit::take(taken, UNJUDGED_MAX) else {
+        let Some(permit) = ConnectionPermit::take(unjudged, UNJUDGED_MAX) else {
             tracing::debug!("too many unknown clients are waiting: one is disconnected");
             return None;
         };
@@ -188,7 +189,8 @@ impl UnjudgedCall {
         Ok(cluster_of(&call))
     }
 
-    /// Has the call judged by the policy, and counted against the limits, of another cluster.
+    /// Hands the call to another cluster's policy and limits. One arbitrator may serve several clusters on the same
+    /// port.
     pub(crate) fn pass_to(&mut self, calls: &IncomingCalls) {
         self.policy = Arc::clone(&calls.policy);
         self.relays = Arc::clone(&calls.relays);
@@ -206,7 +208,7 @@ impl UnjudgedCall {
             None => read_call(&mut wire)?,
         };
         let address = wire.socket().peer_addr()?.ip();
-        let (mut wire, call, shown) = match call {
+        let (mut wire, call, certified) = match call {
             Call::Secure(opening) => {
                 let mut status = self.policy.judge(&call, address, None);
                 let joins = opening.purpose == Purpose::Join;
@@ -228,14 +230,16 @@ impl UnjudgedCall {
             }
             call => (wire, call, None),
         };
-        let mut status = self.policy.judge(&call, address, shown);
-        // Find this out before anything is answered, while the other end must still be there.
-        let is_authenticated = match shown {
+        let mut status = self.policy.judge(&call, address, certified);
+        // Without a certificate, the socket's origin decides. Check it before answering, while the caller's end is
+        // certain to be open.
+        let is_authenticated = match certified {
             Some(_) => true,
             None => Origin::of(wire.socket()).is_ok_and(Origin::speaks_for_its_node),
         };
         let preamble = match call {
-            // A probe of the path expects a refusal, which is no news for the log.
+            // A call from a node to itself is a probe of the network path. It expects the refusal, so that is not
+            // logged.
             Call::Relay(probe) if probe.from == probe.to => {
                 let version = VersionRange::RELAY.max;
                 return wire.write_all(&PreambleReply { status, version }.encode());
@@ -264,6 +268,7 @@ impl UnjudgedCall {
         drop(self.permit);
         let asker = Asker {
             may_change: preamble.may_change && is_authenticated,
+            // The caller claims the right to modify, but its node is not authenticated.
             doubted: preamble.may_change && !is_authenticated,
             uid: preamble.uid,
             pid: None,
@@ -282,8 +287,8 @@ fn shake_hands(wire: Wire, opening: &SecurePreamble, policy: &CallPolicy) -> io:
     let server = Connection::Server(peers.accept().map_err(io::Error::other)?);
     let deadline = clock::now().plus(scaled(GREETING_TIMEOUT));
     let wire = wire.secure(server, deadline).inspect_err(|error| {
-        static TOLD: LogRateLimiter = LogRateLimiter::new();
-        if TOLD.may_log_unknown_caller() {
+        static LOG_LIMIT: LogRateLimiter = LogRateLimiter::new();
+        if LOG_LIMIT.may_log_unknown_caller() {
             let error = dial::words(error);
             tracing::info!(%error, "the TLS handshake with a caller failed");
         }
@@ -305,8 +310,8 @@ fn answer(
     ours: VersionRange,
     address: IpAddr,
 ) -> io::Result<()> {
-    static TOLD: LogRateLimiter = LogRateLimiter::new();
-    if status != PreambleStatus::Accepted && TOLD.may_log_unknown_caller() {
+    static LOG_LIMIT: LogRateLimiter = LogRateLimiter::new();
+    if status != PreambleStatus::Accepted && LOG_LIMIT.may_log_unknown_caller() {
         let why = crate::report::errors::preamble_refusal(status);
         tracing::info!(%address, "a request that another node forwards is refused: {why}");
     }

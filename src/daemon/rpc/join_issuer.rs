@@ -4,6 +4,9 @@
 //! whatever `[net] tls` is: a cluster gets its keys before it uses them.
 //!
 //! Invariant: a token is used up, durably, before its certificate leaves.
+//!
+//! The issuer is the node that has the cluster's certificate authority. A joining node shows a one-time token, and asks
+//! either for the cluster's configuration file or for a certificate.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -35,7 +38,7 @@ use twinblk_net::security::LogRateLimiter;
 const JOINS_MAX: usize = 4;
 
 /// Refusals are logged at most this often.
-const TELL_INTERVAL: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Issues certificates to nodes that join, if this node has the cluster's authority.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +47,7 @@ pub(crate) struct Issuer {
     pub(crate) state_dir: PathBuf,
     /// The `twinblk.toml` for nodes that have none.
     cluster_file: PathBuf,
+    /// The number of joins that are being served.
     joins: Arc<AtomicUsize>,
 }
 
@@ -96,8 +100,8 @@ impl Issuer {
             Ok(_) => tracing::info!("{} has joined and now has a certificate", request.node),
             Err(why) => {
                 // Anybody can cause this, and give any name: only configured names are logged.
-                static TOLD: LogRateLimiter = LogRateLimiter::new();
-                if TOLD.is_due(clock::now(), TELL_INTERVAL) {
+                static LOG_LIMIT: LogRateLimiter = LogRateLimiter::new();
+                if LOG_LIMIT.is_due(clock::now(), LOG_INTERVAL) {
                     let names = &policy.names;
                     let known = names.iter().find(|name| **name == request.node);
                     let who = known.map_or("somebody", |name| name);
@@ -111,6 +115,8 @@ impl Issuer {
         Ok(())
     }
 
+    /// Sends `twinblk.toml` to a node with a valid token, between two empty messages. The token stays valid for the
+    /// later certificate request.
     fn send_configuration(
         &self,
         stream: &mut SecureStream,
@@ -137,6 +143,7 @@ impl Issuer {
         Ok(())
     }
 
+    /// Checks the request's token. With `uses_up`, a valid token is also durably marked as used.
     fn check_token(&self, request: &JoinRequest, uses_up: bool) -> Result<(), JoinRefusal> {
         let now = clock::unix_millis() / 1000;
         let JoinRequest {
@@ -156,6 +163,7 @@ impl Issuer {
         }
     }
 
+    /// Issues a certificate if the token is valid and the request names another configured node.
     fn decide(
         &self,
         request: &JoinRequest,

@@ -82,14 +82,14 @@ pub(crate) fn carry_out(
     outcome
 }
 
-/// `up` also looks in the files, where the resource may be new.
+/// Finds the resource that `verb` names. For `up`, an unknown one is first loaded from the configuration files.
 fn resource_of(
     handles: &Dispatcher,
     verb: &Verb,
     asker: Asker,
 ) -> Result<Arc<ResourceConfig>, ErrorReport> {
     let (daemon, name) = (&*handles.daemon, verb.resource().ok_or_else(misrouted)?);
-    // To take a new resource from the files is to adjust.
+    // Loading a resource is an `adjust`, so it needs the right to configure.
     if matches!(verb, Verb::Up { .. })
         && daemon.resources().named(name).is_none()
         && Access::Configure.admits(caller(daemon, asker, daemon.node()))
@@ -99,6 +99,7 @@ fn resource_of(
     find_resource(daemon, name)
 }
 
+/// Calls the command for `verb`. `local` is this node's replica of the resource.
 fn run(
     handles: &Dispatcher,
     local: Local<'_>,
@@ -133,6 +134,7 @@ fn run(
         Verb::History { count, .. } => show_history(daemon, history, resource, count),
         Verb::Up { .. } => {
             let mut outcome = up(local, claims, quorum, shards, timeout, answers);
+            // `up` also ends an operator's choice of node, so that failback applies again.
             end_choice_by_up(daemon, placement_file, name, &mut outcome);
             outcome
         }
@@ -145,6 +147,7 @@ fn run(
                 format!("{name} stays connected"),
                 &mut Progress::new(answers),
             );
+            // A guest on the Secondary does its I/O through this link. Pause it first, on whichever host it runs.
             let mut forwarded = ForwardedPause::new(daemon);
             forwarded.here(std::slice::from_ref(&resource.name), &what, progress)?;
             forwarded.on_peer(peers, Some(name), &what, progress)?;
@@ -159,7 +162,7 @@ fn run(
         } => report_room(local, shards, size, allows_overwrite),
         Verb::Resize { volume, size, .. } => replicas
             .resize(volume, size, timeout, answers)
-            // The next command may want to grow the filesystem.
+            // Resize the mapped block devices at once: the next command may grow the filesystem.
             .inspect(|_| _ = mapper.reconcile()),
         Verb::VolumeAdd { volume, force, .. } => {
             add_volume(adjuster, replicas, volume, force, timeout, answers)
@@ -197,6 +200,7 @@ fn run(
         } => invalidate(local, shards, &from, yes_discard, timeout),
         Verb::Secondary { force, .. } => {
             let demoted = demote(local, claims, quorum, force, timeout, answers)?;
+            // Send the peer the UEFI variables and TPM state that the guest wrote while it shut down.
             if let Some(transfer) = Transfer::of(daemon, peers, resource) {
                 transfer.after_demotion();
             }
@@ -209,6 +213,7 @@ fn run(
                 check_copies_agree(local)?;
             }
             mover.notice_start(resource, progress);
+            // Migrate the guest live if it is configured so; with `--restart`, or otherwise, shut it down.
             let stop = match restart {
                 true => Stop::Asked,
                 false => migrate_or(local, Stop::Asked),

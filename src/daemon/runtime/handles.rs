@@ -57,13 +57,16 @@ use twinblk_os::mailbox::Mailbox;
 use twinblk_policy::guests::watchdog_timeout;
 use twinblk_quorum::controller::{ControllerSettings, Timing};
 
-/// All handles of one node. Nothing below `runtime` and `arbitrator` sees this.
+/// All shared parts of one node. Only `runtime` and `arbitrator` use this struct; other code gets just the handles that
+/// it needs.
 pub(crate) struct Handles {
     pub(crate) daemon: Arc<Daemon>,
     pub(crate) quorum: Arc<QuorumHandle>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) peers: Arc<PeerClient>,
+    /// Exposes volumes as block devices of this host.
     pub(crate) mapper: Arc<Mapper>,
+    /// Moves resources and their guests to the peer.
     pub(crate) mover: Arc<Mover>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) reporter: Arc<Reporter>,
@@ -72,11 +75,15 @@ pub(crate) struct Handles {
     pub(crate) automation_file: Arc<AutomationFile>,
     pub(crate) warden: Arc<Warden>,
     pub(crate) shutdown: Arc<Shutdown>,
+    /// The locks that commands hold on resources.
     pub(crate) claims: Arc<Claims>,
+    /// Which guests wait until the peer is fenced.
     pub(crate) fences: Arc<Fences>,
+    /// Whether both hosts have each guest's definition, UEFI variables and TPM state.
     pub(crate) state_copies: Arc<StateCopies>,
     pub(crate) pre_promote_calls: Arc<PrePromoteCalls>,
     pub(crate) snapshots: Arc<SnapshotWork>,
+    /// The losses of acknowledged writes that an operator has accepted.
     pub(crate) losses: Arc<AcceptedLosses>,
     pub(crate) resync_priorities: Arc<ResyncPriorities>,
     pub(crate) store_status: StoreStatus,
@@ -86,6 +93,7 @@ pub(crate) struct Handles {
     pub(crate) monitor_publishers: HandOver<MonitorPublishers>,
     /// Keys by which the nodes know each other. `None` with `tls = "off"`.
     pub(crate) security: Option<Arc<Security>>,
+    /// Cuts this node off from the others during a drill.
     pub(crate) isolation: Arc<Isolation>,
     /// Listening sockets that are kept for the next run of the daemon.
     pub(crate) kept_listeners: KeptListeners,
@@ -109,6 +117,7 @@ impl<T> HandOver<T> {
 }
 
 impl Handles {
+    /// Opens the state files, creates the board, and gives each publisher to its owner. Starts no thread.
     pub(crate) fn new(
         program: Program,
         program_path: PathBuf,
@@ -245,6 +254,8 @@ impl Handles {
         }
     }
 
+    /// Creates the handler of control requests. `data_node` is `None` on an arbitrator, which has no resource commands
+    /// or tasks.
     pub(crate) fn dispatcher(
         &self,
         data_node: Option<(ResourceVerbs, tasks::EntryPoints)>,

@@ -123,6 +123,7 @@ pub(crate) struct Prepared {
     pub(crate) store: VoterStore,
     /// The sockets of each address of this node.
     pub(crate) ports: Vec<(TcpListener, UdpSocket)>,
+    /// The listeners that the daemon can run without, such as NBD over TCP and metrics.
     pub(crate) optional: Optional,
     pub(crate) security: Option<Arc<Security>>,
     pub(crate) inherited: InheritedSockets,
@@ -161,7 +162,7 @@ pub(crate) struct Running {
     hangups: Arc<AtomicBool>,
 }
 
-/// Sockets by which NBD clients come to the shards.
+/// The listening sockets of NBD: the TCP one, and the Unix sockets inherited from systemd or the previous process.
 struct NbdSockets {
     tcp: Option<NbdTcp>,
     inherited: Vec<InheritedSocket<OwnedFd>>,
@@ -227,8 +228,8 @@ impl Running {
         };
         disk_locks::release_when_attached(inherited.take_disk_locks());
         inherited.close(&node.kept_listeners);
-        // Before the controller's first turn. At first it takes nothing over anyway, because of grants of an
-        // earlier run (R7).
+        // Load standby and maintenance before the controller first runs. It takes nothing over at first anyway, since a
+        // lease that the previous process granted may still be valid (R7).
         node.quorum.set_automation(node.automation_file.now());
         let is_locked = lock_memory();
         if !is_locked {
@@ -242,7 +243,8 @@ impl Running {
         let requests = Arc::clone(node.quorum.store());
         let store = store::start(store, requests, NodeSink::new(&node))
             .map_err(failed("thread for the voter store"))?;
-        // Before this node can be activated, since it finds the guardians of an earlier run.
+        // Start the supervisor before this node can become Primary, so that the previous process's guardians are found
+        // before a lease changes.
         let guests = workloads::start(
             &node.daemon,
             &node.history,
@@ -271,7 +273,7 @@ impl Running {
         if is_locked {
             program_pages::load_in_background();
         }
-        // They read the state directory, which must not delay a node that is ready.
+        // Create the monitors last: they read the state directory, which must not delay serving.
         let monitors = monitors(&node, monitor_publishers, optional, &stored);
         let running = Self {
             node,
@@ -288,7 +290,7 @@ impl Running {
 
     /// Serves until a signal or a failure, then stops in order.
     fn serve(self, monitors: Monitors, run_dir: &Path, signals: &SignalFd) -> Result<End, Failure> {
-        let ups = self.start_what_was_up();
+        let bring_up_threads = self.start_what_was_up();
         let handler = Arc::new(
             self.node
                 .dispatcher(Some((resource_verbs::carry_out, ENTRY_POINTS))),
@@ -310,10 +312,10 @@ impl Running {
                 return Err(Code::DaemonGone.error(what, why).into());
             }
         };
-        // Neither systemd nor the peer waits longer for a slow host.
+        // Drop the configured scaling of timeouts: neither systemd nor the peer waits longer for a slow host to stop.
         set_scale(1);
         if !again {
-            // First of all: the other host may be shutting down, too, and hand over at any moment.
+            // Tell the controller first, so that it accepts no resource from a peer that is shutting down, too.
             self.node.quorum.tell(Input::Stopping);
             self.node.notifier.announce_stop();
             // While the control socket is open: a backup needs it to remove its snapshot.
@@ -322,7 +324,7 @@ impl Running {
         }
         drop(control);
         self.node.shutdown.begin_stop();
-        for up in ups {
+        for up in bring_up_threads {
             up.join().ok();
         }
         let node = Arc::clone(&self.node);
@@ -438,10 +440,12 @@ impl Running {
         }
     }
 
-    /// Stops all threads in order. Returns whether all have ended that another program would have to wait for.
+    /// Stops all threads in order. Returns `false` if the store or a shard hangs on a disk, which also rules out
+    /// `reexec`.
     fn stop(self, again: bool) -> bool {
         let node = &self.node;
-        // `reexec` has done this while it could refuse, but a guest may have been started or resumed since.
+        // Pause the guests that would get I/O errors. `reexec` has done so already, but a guest may have been started
+        // or resumed since. Its short gap hurts only fragile guests.
         let scope = if again { Scope::Fragile } else { Scope::All };
         let daemon = &node.daemon;
         let what = "the daemon stops all the same";
@@ -460,13 +464,14 @@ impl Running {
         }
         tracing::info!("stopping");
         let with_guests = has_clients(daemon);
-        // Before any client is disconnected, so that those that come back wait for the next run.
+        // Keep the listening sockets open before any client is disconnected, so that reconnecting clients queue for the
+        // next process.
         if again || node.kept_listeners.manager_has_some() {
             node.kept_listeners.close();
             node.shards.send(ShardCommand::KeepListeners);
         }
         node.shards.send(ShardCommand::Closing);
-        // Guests keep running; their guardians know until when.
+        // Guests keep running. Their guardians stop them when the lease expires.
         self.guests.stop();
         if again {
             self.hooks.hold_back();
@@ -477,6 +482,7 @@ impl Running {
             // Wait for these hooks: the other node now takes over the addresses of what was handed over.
             self.hooks.settle();
         }
+        // Make every acknowledged write durable, then leave the resources for which the peer is Primary.
         quiesce_all(daemon, &node.shards);
         part_from_primaries(daemon, &node.shards, again);
         // If the mailbox is full, the thread is stuck; the process ends either way.
@@ -624,7 +630,7 @@ pub(crate) fn read_files_again(node: &Handles) {
     }
 }
 
-/// The refusal if the system does not give `what`.
+/// Makes the error for a system resource, `what`, that cannot be obtained at the start.
 pub(crate) fn failed(what: &'static str) -> impl Fn(io::Error) -> ErrorReport {
     move |error| system(what, &error)
 }
@@ -675,7 +681,7 @@ pub(crate) fn make_controller(settings: ControllerSettings) -> Result<Controller
     })
 }
 
-/// What the controller of this node begins with.
+/// The controller's initial settings, from the configuration and the voter store.
 pub(crate) fn controller_settings(
     config: &Config,
     id: NodeId,
@@ -691,6 +697,7 @@ pub(crate) fn controller_settings(
         boot_id: clock::boot_id().map_err(failed("boot id"))?,
         incarnation: store.node().incarnation,
         timing: timing(config.quorum.timing),
+        // The previous process may have granted leases under a slower timing profile, which must still be honoured.
         answered: timing(Answered::open(&flags.state_dir, config.quorum.timing).longest()),
         has_arbitrator: config.arbitrator().is_some(),
         // The clock starts when the host boots.
@@ -705,6 +712,7 @@ pub(crate) fn controller_settings(
     })
 }
 
+/// Collects the sockets, addresses and identity that the shards start with.
 fn shard_setup(
     node: &Handles,
     settings: &ControllerSettings,
@@ -777,7 +785,8 @@ fn inherited_nbd_sockets(
     for resource in node.daemon.resources().all() {
         let path = node.daemon.nbd_socket(&resource.name);
         let awaited = node.daemon.read(|board| board.known(resource.id()).was_up);
-        // One of our own is wanted only if its resource was up.
+        // A socket that the previous process bound (`own`) is kept only if its resource was up. One of a systemd socket
+        // unit is always kept.
         let wanted = |it: &Inherited| awaited || !it.own;
         if let Some(socket) = inherited.take_path(&path, wanted) {
             keep(&resource.name, path, socket, awaited);

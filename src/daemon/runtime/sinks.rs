@@ -33,6 +33,7 @@ use twinblk_quorum::engine_adapter;
 /// Passes what the shard and the store report to the controller and the board.
 pub(crate) struct NodeSink {
     node: Arc<Handles>,
+    /// Ends the daemon if the thread that owns this sink panics.
     _essential: PanicGuard,
 }
 
@@ -44,6 +45,7 @@ impl NodeSink {
         }
     }
 
+    /// Publishes an engine's event on the board, and forwards it to the controller if that needs it.
     fn engine_event(&self, resource: ResourceId, event: &Event) {
         let node = &self.node;
         if *event != Event::Changed {
@@ -76,6 +78,8 @@ impl NodeSink {
         if let Event::Connected { .. } = event {
             node.shards.engines.count_connection(resource);
         }
+        // `defer_add` holds back the report that the peer is in sync until the peer knows of half-written volumes and
+        // started workloads.
         if let Some(report) = engine_adapter::report_of(event)
             && let Some(report) = defer_add(&node.daemon, resource, report)
         {
@@ -89,9 +93,11 @@ impl ShardSink for NodeSink {
         let node = &self.node;
         match event {
             ShardEvent::Engine { resource, event } => self.engine_event(resource, &event),
+            // The engine needs a fact about its replica, such as a disk failure, made durable in the voter store.
             ShardEvent::Mark { resource, op, mark } => {
                 if node.daemon.read(|board| board.stopping) {
-                    // The mailbox is full only if the store hangs.
+                    // The controller may have stopped already, so also write the mark directly. The mailbox is full
+                    // only if the store hangs.
                     let last = StoreRequest::LastMark { resource, mark };
                     node.quorum.store().push(last).ok();
                 }
@@ -115,9 +121,9 @@ impl ShardSink for NodeSink {
             ShardEvent::Removed { resource } => {
                 node.kept_listeners
                     .forget(&node.daemon.resource_name(resource));
-                // An engine that was removed before its disk answered has not reported that its replica is gone,
-                // which would then count as failed even when the next engine has it. Report it before that one can
-                // begin, and that no session is left.
+                // An engine that was removed while its disk hung has not reported its detach, so the controller would
+                // count the replica as failed even under the next engine. Report the disconnect and the detach before
+                // that engine can start.
                 for report in [EngineReport::Disconnected, EngineReport::Detached] {
                     node.quorum.tell(Input::Engine { resource, report });
                 }
@@ -134,8 +140,8 @@ impl ShardSink for NodeSink {
                 node.shards.attachments.fail_add(resource, error);
             }
             ShardEvent::Call(call) => {
-                static TOLD: LogRateLimiter = LogRateLimiter::new();
-                if node.incoming_calls.push(call).is_err() && TOLD.may_log_unknown_caller() {
+                static LOG_LIMIT: LogRateLimiter = LogRateLimiter::new();
+                if node.incoming_calls.push(call).is_err() && LOG_LIMIT.may_log_unknown_caller() {
                     tracing::warn!(
                         "too many requests are forwarded by other nodes at once: one is closed"
                     );
@@ -147,6 +153,8 @@ impl ShardSink for NodeSink {
 
     fn tell_half_written(&self, resource: ResourceId, volume: VolumeId) {
         let operations = self.node.daemon.operations();
+        // The volume has the marker of an unfinished restore. Queue it, and wake the monitor that gives it a task
+        // record.
         operations.half_written.lock().insert(resource, volume);
         operations.add_news();
     }
@@ -183,7 +191,7 @@ impl ShardSink for NodeSink {
         let daemon = &self.node.daemon;
         match daemon.resources().with_id(resource) {
             Some(config) => volume_access::check_access(daemon, &config, pid, uid),
-            // It is being removed.
+            // The resource is no longer configured and is being removed, so only privileged users may connect.
             None if volume_access::is_privileged(uid) => Ok(()),
             None => Err(AccessRefusal::NotTheGuest),
         }
@@ -279,10 +287,12 @@ impl StoreSink for NodeSink {
         self.node.store_status.note_full(why);
     }
 
+    /// Records how long a test write of the store took.
     fn tried(&self, took: Duration) {
         self.node.store_status.note_test(took);
     }
 
+    /// Records that a write to the store begins or ends, so that a hang can be detected.
     fn writes(&self, begins: bool) {
         self.node.store_status.note_writing(begins);
     }

@@ -60,9 +60,10 @@ pub(crate) struct NodeFiles {
     resources: ResourceFiles,
 }
 
-/// What became of `resources.d`; nothing on an arbitrator.
+/// The result of loading `resources.d`; empty on an arbitrator.
 #[derive(Default)]
 struct ResourceFiles {
+    /// The record of the files that were accepted, which is saved in the state directory.
     in_use: Record,
     unused: Vec<UnusedFile>,
     /// The errors of the refused files.
@@ -139,6 +140,7 @@ pub(crate) fn run(flags: &Flags) -> Result<End, Failure> {
     Running::run(config, node, flags, prepared, &signals)
 }
 
+/// The directories of the node, for the checks at its start.
 pub(crate) fn site(flags: &Flags) -> Site<'_> {
     Site {
         run_dir: &flags.run_dir,
@@ -147,8 +149,8 @@ pub(crate) fn site(flags: &Flags) -> Site<'_> {
     }
 }
 
-/// Rehearses a start in the place of the daemon that the environment describes. If it would start, but lack something
-/// that it has now, the exit code is [`exit::DEGRADED`].
+/// Checks whether this program could replace the running daemon, which describes itself in environment variables. If it
+/// would start, but without a feature that the running one has, the exit code is [`exit::DEGRADED`].
 pub(crate) fn rehearse(program: Program, flags: &Flags) -> Result<(), Failure> {
     let NodeFiles {
         checked,
@@ -225,6 +227,8 @@ pub(crate) fn program_path(called: Option<OsString>, found: io::Result<PathBuf>)
         .unwrap_or_default()
 }
 
+/// Loads the configuration. A data node skips invalid resource files, and fails for them only at its first start, if no
+/// resource is left.
 fn load_config(
     program: Program,
     flags: &Flags,
@@ -246,9 +250,9 @@ fn load_config(
         return Err(errors);
     }
     // A daemon that has left no record may serve any resource.
-    let is_lost = |file| !record.is_of_this_boot() || record.loses(file);
+    let may_be_served = |file| !record.is_of_this_boot() || record.loses(file);
     let resources = ResourceFiles {
-        may_lose_served: usable.refused.iter().any(is_lost),
+        may_lose_served: usable.refused.iter().any(may_be_served),
         in_use: Record::of(&usable),
         unused: resource_files::unused(&usable),
         errors,
@@ -285,6 +289,7 @@ fn unknown_node(program: Program, config: &Config, name: &str) -> ErrorReport {
         .next(format!("or rename this host: hostnamectl set-hostname {like}"))
 }
 
+/// Finds the node that `flags` names, and checks that its role is that of `program`.
 fn own_id(program: Program, config: &Config, flags: &Flags) -> Result<NodeId, ErrorReport> {
     let Some(id) = config.node_id(&flags.node) else {
         return Err(unknown_node(program, config, &flags.node));

@@ -28,9 +28,11 @@ const DETACHED: Kind<BTreeSet<String>> = Kind::new(Format::JSON, OnDamage::SetAs
 /// The results of attaching a replica again automatically after its disk has failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Returns {
-    /// Its `count` is that of all returns since the daemon started.
+    /// The report of the latest automatic reattach. Its `count` is the number of all since the daemon started.
     pub(crate) newest: Option<Box<ExitReport>>,
+    /// The warning about a disk that keeps failing, which the daemon therefore no longer reattaches.
     pub(crate) left_out: Option<Box<Problem>>,
+    /// The test of the failed disk does not return.
     pub(crate) probe_hangs: bool,
 }
 
@@ -73,6 +75,7 @@ impl Attachments {
             .is_some_and(|names| names.get().contains(name))
     }
 
+    /// Durably records whether an operator has detached the replica. If the write fails, [`Self::save`] repeats it.
     pub(crate) fn set_detached(&self, name: &str, is_detached: bool) {
         let Some(names) = self
             .detached
@@ -130,6 +133,7 @@ impl Attachments {
         self.publisher.publish(|step| *step.attach(id) = None);
     }
 
+    /// Publishes the result of an attach. A success ends the daemon's automatic retries.
     pub(crate) fn end_attach(&self, id: ResourceId, result: Attached) {
         self.publisher.publish(|step| {
             *step.retried(id) &= result.is_err();
@@ -137,7 +141,8 @@ impl Attachments {
         });
     }
 
-    /// Takes the result of the attach. `None` after `timeout`, or if the node stops: that does not wait for a disk.
+    /// Waits for the result of the attach, and takes it. Returns `None` after `timeout`, or as soon as the daemon
+    /// stops, since a stop must not wait for a disk.
     pub(crate) fn await_attach(&self, id: ResourceId, timeout: Duration) -> Option<Attached> {
         let ended = self.publisher.wait_and_take(timeout, |step| {
             let ended = step.attach(id).take().map(Some);
@@ -146,13 +151,15 @@ impl Attachments {
         ended.flatten()
     }
 
-    /// Precedes `ShardCommand::Remove`. No other instance may be added until the removal has ended (R14).
+    /// Precedes `ShardCommand::Remove`. The resource must not be added again until the removal has ended, since the old
+    /// engine may still have I/O in flight (R14).
     pub(crate) fn begin_removal(&self, id: ResourceId) {
         self.publisher
             .publish(|step| *step.presence(id) = Presence::Leaving);
     }
 
-    /// The engine's snapshot goes in the same step, or the next instance would seem to have been added already.
+    /// Records that the shard has removed the resource. The engine's published state is dropped in the same step, or a
+    /// later add would seem to be complete already.
     pub(crate) fn end_removal(&self, id: ResourceId, engines: &EngineStatus) {
         self.publisher.publish(|step| {
             *step.presence(id) = Presence::Away;

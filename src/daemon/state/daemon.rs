@@ -30,6 +30,7 @@ use twinblk_host::wait::{Wait, set_scale};
 use twinblk_os::guarded::Guarded;
 use twinblk_quorum::controller::Timing;
 
+/// The heartbeat and lease durations of a configured profile.
 pub(crate) fn timing(profile: TimingProfile) -> Timing {
     match profile {
         TimingProfile::Fast => Timing::FAST,
@@ -62,12 +63,14 @@ pub(crate) struct Daemon {
     live: Guarded<Arc<Config>>,
     resync: Guarded<ResyncConfig>,
     resources: Resources,
+    /// Held while `adjust` changes the configuration.
     adjusting: Guarded<()>,
     ledger: FileLedger,
     operations: TaskClaims,
     files: FileStatus,
     power: PowerState,
     workloads: Arc<WorkloadHandle>,
+    /// The recorded memory use of guests.
     memory_uses: MemoryUses,
     save_watches: Guarded<BTreeMap<String, Arc<SaveWatch>>>,
 }
@@ -179,14 +182,17 @@ impl Daemon {
         &self.ledger
     }
 
+    /// The in-memory bookkeeping of tasks (long commands): their locks, announcements and records.
     pub(crate) fn operations(&self) -> &TaskClaims {
         &self.operations
     }
 
+    /// Publishes which configuration files are missing, refused or in conflict.
     pub(crate) fn files(&self) -> &FileStatus {
         &self.files
     }
 
+    /// Which workloads operators have stopped, and the state of a cluster stop.
     pub(crate) fn power(&self) -> &PowerState {
         &self.power
     }
@@ -195,7 +201,7 @@ impl Daemon {
         &self.memory_uses
     }
 
-    /// The one watch over the writes to `resource`.
+    /// The shared tracker of writes to `resource`, which tells whether its guest's saved memory has become stale.
     pub(crate) fn save_watch(&self, resource: &str) -> Arc<SaveWatch> {
         let mut watches = self.save_watches.lock();
         let open = || Arc::new(SaveWatch::open(self.state_dir(), resource));
@@ -315,6 +321,7 @@ impl Daemon {
         resource.protocol.unwrap_or_else(|| self.net_protocol())
     }
 
+    /// Takes from `new` the cluster-wide keys that can change without a restart.
     pub(crate) fn set_live_keys(&self, new: &Config) {
         let mut live = Config::clone(&self.live());
         live.take_live_cluster_keys(new);
@@ -322,12 +329,14 @@ impl Daemon {
         self.scale_timeouts();
     }
 
-    /// Tells those who compare the pointers of [`Self::live`] that resources may have changed.
+    /// Replaces the `Arc` of [`Self::live`] by an equal one. Monitors compare that pointer to notice an `adjust`, even
+    /// one that changed only resources.
     pub(crate) fn note_adjusted(&self) {
         let mut live = self.live.lock();
         *live = Arc::new(Config::clone(&live));
     }
 
+    /// Applies the configured factor to the timeouts of the whole process.
     fn scale_timeouts(&self) {
         // An arbitrator's process serves several clusters, and one of them must not slow the others down.
         if self.node().is_data() {

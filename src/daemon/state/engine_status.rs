@@ -26,8 +26,8 @@ impl EngineStatus {
         Self(publisher)
     }
 
-    /// `None`: the shard no longer has the resource. `compare` gets the old and the new snapshot of each resource that
-    /// has both, while the board is locked.
+    /// Publishes a shard's new state of each resource; `None` means that the shard no longer has it. `compare` gets the
+    /// old and the new snapshot of each resource that has both, while the board is locked.
     pub(crate) fn note_snapshots(
         &self,
         news: Vec<(ResourceId, Option<ShardSnapshot>)>,
@@ -48,7 +48,7 @@ impl EngineStatus {
         step.join(&self.0).note_shard(id, None);
     }
 
-    /// The engine has answered the last `Quiesce` of this process.
+    /// Records that the engine has made every acknowledged write durable for the daemon's stop.
     pub(crate) fn note_quiesced(&self, id: ResourceId) {
         self.0.publish(|step| *step.quiesced(id) = true);
     }
@@ -68,6 +68,7 @@ impl EngineStatus {
         })
     }
 
+    /// Records since when the local client `pid` has been waiting for a reply. `None` ends a long wait.
     pub(crate) fn note_long_wait(&self, pid: i32, id: ResourceId, since: Option<Instant>) {
         self.0.publish(|step| match since {
             Some(since) => step.long_waits().insert((pid, id), since),
@@ -82,7 +83,7 @@ impl EngineStatus {
         });
     }
 
-    /// `saved`: by the resource's link, since the last call.
+    /// Publishes the compression state of the resource's link, and adds the bytes `saved` since the last call.
     pub(crate) fn note_compression(&self, id: ResourceId, state: CompressionState, saved: Savings) {
         self.0.publish(|step| {
             let tally = step.tally(id);
@@ -129,7 +130,8 @@ impl EngineStatus {
             .publish(|step| step.tally(id).flush_reasons = reasons);
     }
 
-    /// `silent`: how long ago the other node was last heard.
+    /// Begins to time a failover for the metrics. `evidence` is why the peer counts as gone, and `silent` is how long
+    /// ago it was last heard.
     pub(crate) fn count_takeover(
         &self,
         id: ResourceId,
@@ -141,13 +143,14 @@ impl EngineStatus {
             .publish(|step| step.tally(id).begin_takeover(evidence, silent, now));
     }
 
+    /// Records that this node has become Primary, which ends the timing of a failover.
     pub(crate) fn count_activation(&self, id: ResourceId, view: &View, now: Instant) {
         self.0
             .publish(|step| step.tally(id).note_activated(view, now));
     }
 }
 
-/// Has the time of the last error for the id of each resource.
+/// The file that maps each resource's id to the monotonic time of its last client I/O error.
 fn client_errors_file(run_dir: &Path) -> StateFile<BTreeMap<u64, u64>> {
     Kind::volatile(Format::JSON).at(run_dir, "client-errors")
 }

@@ -36,6 +36,7 @@ const ABSENT: &str = "absent";
 /// Files by their paths below the configuration directory.
 pub(crate) type FileStates = BTreeMap<String, FileState>;
 
+/// The first 128 bits of the SHA-256 of a file, in hex; [`ABSENT`] for `None`.
 pub(crate) fn digest(text: Option<&str>) -> String {
     let Some(text) = text else {
         return ABSENT.to_owned();
@@ -53,7 +54,8 @@ pub(crate) enum Direction {
     Conflict,
 }
 
-/// Decides by each node's digest of the file, and the digests that it had there before.
+/// Compares two versions of a file, each given as its digest and its bases. The one that descends from the other wins.
+/// If both or neither do, they conflict.
 pub(crate) fn decide(ours: (&str, &[String]), theirs: (&str, &[String])) -> Direction {
     let descends = |(_, bases): (&str, &[String]), (other, its_bases): (&str, &[String])| {
         let never_had_it = other == ABSENT && its_bases.is_empty();
@@ -70,12 +72,12 @@ pub(crate) fn decide(ours: (&str, &[String]), theirs: (&str, &[String])) -> Dire
 /// Adds the version that a file has now to those that it has had.
 pub(crate) fn note_version(file: &mut FileState, text: Option<&str>) {
     let digest = digest(text);
-    let is_unknown = text.is_none() && file.bases.is_empty();
-    if is_unknown || file.bases.last() == Some(&digest) {
+    let never_existed = text.is_none() && file.bases.is_empty();
+    if never_existed || file.bases.last() == Some(&digest) {
         return;
     }
     if file.bases.len() >= BASES_MAX {
-        // The first one is what the other node most likely has.
+        // Drop the second oldest. The oldest is the last agreed version, which the other node most likely still has.
         file.bases.remove(1);
     }
     file.bases.push(digest);
@@ -116,28 +118,30 @@ impl FileLedger {
         }
     }
 
+    /// The history of each file since this node last agreed with `other`.
     pub(crate) fn of(&self, other: NodeId) -> FileStates {
         self.nodes.get()[other.index()].clone()
     }
 
     /// Names of the applied files that `other` is not known to have.
-    fn owed(&self, other: NodeId) -> Vec<String> {
+    fn undelivered(&self, other: NodeId) -> Vec<String> {
         let nodes = self.nodes.get();
-        let owed = nodes[other.index()]
+        let undelivered = nodes[other.index()]
             .iter()
             .filter(|(_, it)| it.offer.is_some());
-        owed.map(|(name, _)| name.clone()).collect()
+        undelivered.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Why `other` has not taken them.
+    /// Why the last delivery to `other` failed, while files are still undelivered.
     pub(crate) fn refusal(&self, other: NodeId) -> Option<ErrorReport> {
         let refusal = self.refusals.lock()[other.index()].clone();
-        refusal.filter(|_| !self.owed(other).is_empty())
+        refusal.filter(|_| !self.undelivered(other).is_empty())
     }
 
-    /// The delivery from `own` that `other` waits for, as `tasks` shows it. It has no command: it needs no operator.
+    /// A made-up task record for the files that `other` has yet to get from this node, `own`, so that `twinadm tasks`
+    /// lists them. It has no command to resume, since the daemon retries by itself.
     pub(super) fn delivery(&self, own: &str, (other, name): (NodeId, &str)) -> Option<TaskRecord> {
-        let files = match &self.owed(other)[..] {
+        let files = match &self.undelivered(other)[..] {
             [] => return None,
             [file] => file.clone(),
             all => format!("{} files", all.len()),

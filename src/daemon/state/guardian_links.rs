@@ -69,16 +69,16 @@ struct State {
     /// Until when guests may run; `None`: this node is not active.
     until: Option<Instant>,
     /// The last value that this daemon process has sent.
-    said: Option<Instant>,
+    last_sent: Option<Instant>,
     /// The resource has no guest any more, so its guardians must kill nothing.
     released: bool,
     links: Vec<Link>,
 }
 
 impl State {
-    /// What a guardian has to be told that may not have heard anything.
-    fn last_word(&self) -> Option<Instant> {
-        self.said.or(self.released.then_some(Instant::NEVER))
+    /// The deadline for a guardian that is new, or has missed a datagram. `None` if there is nothing to send yet.
+    fn deadline_to_repeat(&self) -> Option<Instant> {
+        self.last_sent.or(self.released.then_some(Instant::NEVER))
     }
 }
 
@@ -93,17 +93,19 @@ struct Link {
 }
 
 impl Link {
+    /// The guest's process, parsed from the socket's name: `RESOURCE.PID.START.DELAY`.
     fn guest(&self) -> Option<ProcessId> {
         let name = self.path.file_name()?.to_str()?;
         process_in(name, name.rsplitn(4, '.').last()?)
     }
 
-    /// Tells the guardian until when its guest may run; returns whether there is a guardian.
-    fn tell(&mut self, until: Instant, released: bool) -> bool {
+    /// Tells the guardian until when its guest may run, or, with `released`, that it should exit and leave the guest
+    /// running. Returns whether the guardian still exists.
+    fn send_deadline(&mut self, until: Instant, released: bool) -> bool {
         self.terms = None;
         let send = |until: Instant| self.socket.send(&until.0.to_le_bytes());
         let sent = match released {
-            // The guest has no deadline, even if the release is lost.
+            // Lift the deadline first, so that the guest survives even if the release datagram is lost.
             true => send(Instant::NEVER).and_then(|_| self.socket.send(RELEASE)),
             false => send(until),
         };
@@ -131,10 +133,12 @@ impl GuardLinks {
         }
         state.until = until;
         let Some(until) = until else { return false };
-        state.said = Some(until);
+        state.last_sent = Some(until);
         // A guardian whose process has ended is removed.
         let released = state.released;
-        state.links.retain_mut(|link| link.tell(until, released));
+        state
+            .links
+            .retain_mut(|link| link.send_deadline(until, released));
         true
     }
 
@@ -164,7 +168,8 @@ impl GuardLinks {
     pub(crate) fn retire_others(&self, guest: ProcessId, path: &Path) {
         self.state.lock().links.retain_mut(|link| {
             let stays = link.path == path || link.guest() != Some(guest);
-            stays || link.tell(Instant::NEVER, true) && link.missed
+            // Release the others, but keep the link of one whose queue was full.
+            stays || link.send_deadline(Instant::NEVER, true) && link.missed
         });
     }
 
@@ -175,23 +180,23 @@ impl GuardLinks {
         state.released = true;
         state
             .links
-            .retain_mut(|link| link.tell(Instant::NEVER, true));
+            .retain_mut(|link| link.send_deadline(Instant::NEVER, true));
     }
 
-    /// Whether the guests of this resource may run whatever becomes of its lease.
+    /// Whether the guardians were released, so that an expired lease no longer stops the guest.
     pub(crate) fn is_released(&self) -> bool {
         self.state.lock().released
     }
 
-    /// Tells the last value again to guardians that have missed it. It may not change for long: *for ever* is said only
-    /// once.
+    /// Resends the last deadline to guardians that have missed it. No later datagram may come to replace it, since *for
+    /// ever* is sent only once.
     pub(crate) fn repeat(&self) {
         let mut state = self.state.lock();
         let released = state.released;
-        if let Some(until) = state.last_word() {
+        if let Some(until) = state.deadline_to_repeat() {
             state
                 .links
-                .retain_mut(|link| !link.missed || link.tell(until, released));
+                .retain_mut(|link| !link.missed || link.send_deadline(until, released));
         }
     }
 
@@ -199,7 +204,7 @@ impl GuardLinks {
     pub(crate) fn find(&self, dir: &Path, resource: &str) {
         let mut state = self.state.lock();
         if core::mem::take(&mut state.released) {
-            // Those that are still there have to hear of the lease again.
+            // The resource has a guest again. Reconnect to the surviving guardians, so that they get the lease again.
             state.links.clear();
         }
         drop(state);
@@ -242,8 +247,8 @@ impl GuardLinks {
             terms: None,
         };
         if state
-            .last_word()
-            .is_some_and(|until| !link.tell(until, state.released))
+            .deadline_to_repeat()
+            .is_some_and(|until| !link.send_deadline(until, state.released))
         {
             return false;
         }

@@ -93,7 +93,8 @@ impl GuestBoard {
 }
 
 impl BoardState {
-    /// Decides what the guest waits for in the activation that is about to be recorded.
+    /// Decides whether the guest must wait for a fence in the activation that is about to be recorded. `predecessor`
+    /// says how the previous Primary ended.
     pub(crate) fn note_predecessor(
         &mut self,
         resource: ResourceId,
@@ -123,7 +124,8 @@ impl BoardState {
         released
     }
 
-    /// Sets what a guest waits for, if it still owes the fence of that activation. Returns whether that is news.
+    /// Records the state of fencing for a guest, if it still waits for the fence of activation `number`. Returns
+    /// whether that changed anything.
     pub(crate) fn settle(&mut self, (id, number): Waiting, fence: Fence) -> bool {
         let guest = &mut self.resource(id).guest;
         let is_same =
@@ -147,6 +149,7 @@ impl BoardState {
     pub(crate) fn end_void_debts(&mut self) {
         for guest in self.resources.values_mut().map(|it| &mut it.guest) {
             if guest.fence.is_owed() && (guest.runs_here() || !self.hooks.installed.fence) {
+                // Without a fence, the guest relies on the time bound within which the peer stops its own guests.
                 guest.fence = Fence::Bound;
             }
         }
@@ -154,7 +157,7 @@ impl BoardState {
 }
 
 impl ResourceBoard {
-    /// What the hook said, while it keeps this node from becoming Primary.
+    /// The output of the hook `pre-promote`, while its refusal keeps this node from becoming Primary.
     pub(crate) fn hook_refusal(&self) -> Option<&str> {
         let blockers = &self.controller.as_ref()?.blockers;
         blockers

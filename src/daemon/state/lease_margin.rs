@@ -44,9 +44,9 @@ pub(crate) struct LeaseMargin {
     least: VecDeque<(u64, Duration)>,
     /// Smallest time that was left on a lease since this process started.
     least_ever: Option<Duration>,
+    /// The number of gaps that came within [`NARROW_PERCENT`] of the time after which the peer is suspected dead.
     narrow: u64,
-    /// The hour in which the peer last came back. The view may have left it out for a silence that is not in
-    /// `gaps`.
+    /// The hour in which the peer last rejoined. It may have been dropped for a silence that `gaps` does not include.
     returned: Option<u64>,
 }
 
@@ -54,6 +54,7 @@ impl LeaseMargin {
     /// Records that a lease that would have ended at `before` now lasts until `until`.
     pub(crate) fn note(&mut self, before: Instant, until: Instant, now: Instant, timing: &Timing) {
         let hour = now.0 / u64::try_from(HOUR.as_nanos()).unwrap_or(u64::MAX);
+        // A Primary without its peer needs no lease (`NEVER`), so a finite lease means that the peer has rejoined.
         if before == Instant::NEVER && until != Instant::NEVER {
             self.returned = Some(hour);
         }
@@ -111,6 +112,7 @@ impl LeaseMargin {
             narrow: self.narrow,
             suggested: self.longest_gap().map(|gap| {
                 let longest = timing.lease.saturating_sub(least.unwrap_or_default());
+                // If the peer was dropped within the last day, never suggest a faster profile than the present one.
                 let timeout = match returned {
                     true => timing.suspicion,
                     false => Duration::ZERO,
@@ -122,11 +124,16 @@ impl LeaseMargin {
     }
 }
 
-/// The fastest profile that tolerates `timeout`, twice the delay of the slowest 1 in 10,000 answers, and the
-/// longest delay of the last day. Delays were measured under `now`.
-fn suggested(gap: Duration, longest: Duration, timeout: Duration, now: &Timing) -> TimingProfile {
-    let late = gap.saturating_sub(now.beacon) * 2;
-    let late = late.max(longest.saturating_sub(now.beacon));
+/// The fastest profile that tolerates `timeout`, twice the delay of the slowest 1 in 10,000 answers, and the longest
+/// delay of the last day. Delays were measured under the timing `current`.
+fn suggested(
+    gap: Duration,
+    longest: Duration,
+    timeout: Duration,
+    current: &Timing,
+) -> TimingProfile {
+    let late = gap.saturating_sub(current.beacon) * 2;
+    let late = late.max(longest.saturating_sub(current.beacon));
     let tolerates_delay = |it: &TimingProfile| {
         let timing = timing(*it);
         timing.beacon + late <= timing.suspicion && timeout <= timing.suspicion

@@ -1,6 +1,6 @@
-//! What a restart must not make this node forget about placement: orders by hand that override a preference, when
-//! resources went back, and which guests have yet to run here or could not be started. It is one small file in the
-//! state directory, replaced as a whole.
+//! Stores what this node must remember about placement across restarts: operators' commands ("orders by hand") that
+//! override a preferred node, the times of failbacks, and which guests have yet to run here or could not be started. It
+//! is one small file in the state directory, replaced as a whole.
 //!
 //! ```text
 //! twinblk-placement 1
@@ -67,8 +67,9 @@ pub(crate) struct Mark {
     pub(crate) by: String,
 }
 
+/// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Known {
+struct Records {
     /// The orders by hand that hold, by resource.
     marks: BTreeMap<String, Mark>,
     /// When each resource went back, in seconds since 1970-01-01 UTC, oldest first; at most [`FAILBACKS_MAX`]
@@ -80,8 +81,8 @@ struct Known {
     boot: Option<String>,
 }
 
-const KIND: Kind<Known> = Kind::new(
-    Format::new(text, |text| parse(text).map(Known::in_this_boot)),
+const KIND: Kind<Records> = Kind::new(
+    Format::new(text, |text| parse(text).map(Records::in_this_boot)),
     OnDamage::Preserve,
     OnFull::Retry,
 );
@@ -89,20 +90,21 @@ const KIND: Kind<Known> = Kind::new(
 /// The file and its content.
 #[derive(Debug, Default)]
 pub(crate) struct PlacementFile {
-    known: Stored<Known>,
+    known: Stored<Records>,
     state: Guarded<State>,
-    /// In a file of its own, which older versions ignore.
+    /// Which guests have their newest data only on the other host. It has its own file, which older versions ignore.
     newer_there: Arc<NewerThere>,
 }
 
+/// What is kept in memory only.
 #[derive(Debug, Default)]
 struct State {
     /// The file exists but cannot be read, so anything may have been chosen.
     distrusted: bool,
     /// Resources that `up` has named since, for which that no longer counts.
-    freed: BTreeSet<String>,
-    /// Resources with an order that may still take effect, and until when. Meanwhile their present place says
-    /// nothing about their mark.
+    trusted_again: BTreeSet<String>,
+    /// Resources with a command that may still take effect, and until when; `Instant::NEVER` until it is answered.
+    /// Meanwhile a mark is kept even if the resource is still on its preferred node.
     under_way: Vec<(String, Instant)>,
 }
 
@@ -116,7 +118,7 @@ impl PlacementFile {
                  for all, move the file `{NAME}` away and restart the daemon"
             );
             state.distrusted = true;
-            Known::default()
+            Records::default()
         });
         let with_guest = resources
             .iter()
@@ -134,7 +136,8 @@ impl PlacementFile {
         &self.newer_there
     }
 
-    /// The order by hand that holds for `resource`, if one does.
+    /// The operator's choice of node that holds for `resource`. If the file is unreadable, that is a mark with
+    /// [`Chosen::Unknown`].
     pub(crate) fn mark(&self, resource: &str) -> Option<Mark> {
         let state = self.state.lock();
         let distrust = state.distrusts(resource).then(|| Mark {
@@ -159,10 +162,10 @@ impl PlacementFile {
             .lock()
             .under_way
             .push((resource.to_owned(), Instant::NEVER));
-        let kept = self
+        let saved = self
             .known
             .update(|known| drop(known.marks.insert(resource.to_owned(), mark)));
-        if let Err(error) = kept {
+        if let Err(error) = saved {
             tracing::error!(%error, resource, "an operator's choice of node is kept in memory only");
         }
     }
@@ -189,21 +192,21 @@ impl PlacementFile {
     /// one.
     pub(crate) fn clear(&self, resource: &str) -> io::Result<bool> {
         let distrusted = self.state.lock().distrusts(resource);
-        let held = self.end_mark(resource)?;
+        let had_mark = self.end_mark(resource)?;
         if distrusted {
-            self.state.lock().freed.insert(resource.to_owned());
+            self.state.lock().trusted_again.insert(resource.to_owned());
         }
-        Ok(held || distrusted)
+        Ok(had_mark || distrusted)
     }
 
     /// Ends the recorded order by hand for `resource`. Returns whether there was one.
     pub(crate) fn end_mark(&self, resource: &str) -> io::Result<bool> {
-        let held = self.known.get().marks.contains_key(resource);
-        if held {
-            let without = |known: &mut Known| drop(known.marks.remove(resource));
+        let had_mark = self.known.get().marks.contains_key(resource);
+        if had_mark {
+            let without = |known: &mut Records| drop(known.marks.remove(resource));
             self.known.update(without)?;
         }
-        Ok(held)
+        Ok(had_mark)
     }
 
     /// Forgets a resource that was removed, so that another one of its name starts without its records.
@@ -219,7 +222,7 @@ impl PlacementFile {
     /// Records that a move back begins at this time. If the file cannot be written, it counts until the daemon
     /// restarts.
     pub(crate) fn note_went(&self, resource: &str, unix_seconds: u64) {
-        let note = |known: &mut Known| {
+        let note = |known: &mut Records| {
             let went = known.went.entry(resource.to_owned()).or_default();
             if went.len() >= FAILBACKS_MAX {
                 went.remove(0);
@@ -231,7 +234,7 @@ impl PlacementFile {
 
     /// Forgets the newest move back, which did not begin after all.
     pub(crate) fn forget_newest(&self, resource: &str) {
-        let forget = |known: &mut Known| {
+        let forget = |known: &mut Records| {
             if let Some(went) = known.went.get_mut(resource) {
                 went.pop();
             }
@@ -242,7 +245,7 @@ impl PlacementFile {
     /// Sets recorded times that lie in the future to `unix_seconds`, the present time: the clock was ahead.
     pub(crate) fn note_clock(&self, resource: &str, unix_seconds: u64) {
         if self.went(resource).iter().any(|it| *it > unix_seconds) {
-            let clamp = |known: &mut Known| {
+            let clamp = |known: &mut Records| {
                 for went in known.went.get_mut(resource).into_iter().flatten() {
                     *went = (*went).min(unix_seconds);
                 }
@@ -296,14 +299,14 @@ impl PlacementFile {
         ]
     }
 
-    fn change_if_possible(&self, resource: &str, change: impl FnOnce(&mut Known)) {
+    fn change_if_possible(&self, resource: &str, change: impl FnOnce(&mut Records)) {
         if let Err(error) = self.known.update(change) {
             tracing::warn!(%error, resource, "the result of starting the guest is kept in memory only");
         }
     }
 }
 
-impl Known {
+impl Records {
     /// Guests that could not be started in an earlier boot may start now.
     fn in_this_boot(mut self) -> Self {
         if self.boot != this_boot() {
@@ -320,11 +323,11 @@ fn this_boot() -> Option<String> {
 
 impl State {
     fn distrusts(&self, resource: &str) -> bool {
-        self.distrusted && !self.freed.contains(resource)
+        self.distrusted && !self.trusted_again.contains(resource)
     }
 }
 
-fn text(known: &Known) -> String {
+fn text(known: &Records) -> String {
     let mut text = format!("{HEAD}\n");
     for (resource, mark) in &known.marks {
         let word = match mark.chosen {
@@ -361,7 +364,7 @@ fn text(known: &Known) -> String {
 }
 
 /// Parses a line about a guest. `Some(false)` if it is another kind of line, `None` if it is damaged.
-fn parse_trial(line: &str, known: &mut Known) -> Option<bool> {
+fn parse_trial(line: &str, known: &mut Records) -> Option<bool> {
     let (word, rest) = line.split_once(' ')?;
     match word {
         "came" => known.trials.entry(rest.to_owned()).or_default().came = true,
@@ -377,8 +380,8 @@ fn parse_trial(line: &str, known: &mut Known) -> Option<bool> {
     Some(true)
 }
 
-fn parse(text: &str) -> Option<Known> {
-    let mut known = Known::default();
+fn parse(text: &str) -> Option<Records> {
+    let mut known = Records::default();
     let mut lines = text.strip_suffix('\n')?.split('\n');
     if lines.next() != Some(HEAD) {
         return None;
@@ -502,7 +505,7 @@ mod tests {
 
     #[test]
     fn every_state_reads_as_it_was_written_and_cut_off_it_is_damaged_or_says_less() {
-        let mut known = Known::default();
+        let mut known = Records::default();
         known.marks.insert("vm-a".to_owned(), mark(Chosen::Away));
         known.marks.insert("vm-b".to_owned(), mark(Chosen::Here));
         known.went.insert("vm-a".to_owned(), vec![1, 2, 3]);

@@ -32,23 +32,28 @@ const KIND: Kind<Intents> = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::
 /// systemd forces a shutdown after this time. A host that is still up then has only had `node evacuate` run by hand.
 const HOST_SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 
+/// The board's fields about stopped workloads and the cluster stop.
 #[derive(Debug, Default)]
 pub(crate) struct PowerBoard {
     pub(crate) intents: RunIntents,
-    /// The intents when the last exchange began; none if the peer was away.
+    /// The intents that were offered to the peer in the last exchange; empty if the peer was unreachable.
     pub(crate) offered: Intents,
     /// The state files whose newest content is only in memory, each with the error.
     pub(crate) unsaved: BTreeMap<String, String>,
     /// Resources with a `start`, `stop` or `restart` under way, and whether that keeps the workload off now.
     pub(crate) commands: BTreeMap<ResourceId, bool>,
-    /// Those whose command a `stop --force` has overruled, and how many further commands still share its turn.
+    /// Resources whose running command a `stop --force` has overruled, with the number of further commands that must
+    /// end before the entry in `commands` is removed.
     pub(crate) overruled: BTreeMap<ResourceId, usize>,
     /// Resources whose shown state is older than the last request to start.
     pub(crate) starts: BTreeSet<ResourceId>,
     pub(crate) stop: ClusterStop,
     /// Failover is off for a cluster stop. That outlasts the stop until the Primaries serve again.
     pub(crate) is_failover_off: bool,
+    /// What the cluster stop could not do in an orderly way on this host.
     pub(crate) leftovers: StopLeftovers,
+    /// The peer's last report. Its `version` is the peer's process and a serial number; `(0, 0)` before the first
+    /// report.
     pub(crate) peer: PowerReport,
     /// Grows whenever the peer has something to learn.
     pub(crate) news: u64,
@@ -65,7 +70,7 @@ impl PowerBoard {
         self.intents.stays_off(resource)
     }
 
-    /// Whether the workload was started, and the peer may still hold its stop.
+    /// Whether the workload was started here, while the peer may still have it recorded as stopped.
     pub(crate) fn has_unheard_start(&self, resource: &str) -> bool {
         self.intents.has_unheard_start(resource, &self.peer)
     }
@@ -200,6 +205,7 @@ impl PowerState {
     /// Keeps the peer's report and merges its cluster stop, unless a newer report has overtaken it.
     pub(crate) fn merge_peer_report(&self, theirs: &PowerReport) {
         self.publisher.publish(|step| {
+            // Serial numbers are comparable only within one process of the peer.
             let (process, serial) = step.power.peer.version;
             if process != theirs.version.0 || serial <= theirs.version.1 {
                 let now = clock::now();
@@ -233,6 +239,7 @@ impl PowerState {
     }
 }
 
+/// Changes the state of the cluster stop, and triggers a report to the peer if it differs afterwards.
 fn change_stop(step: &mut Step<'_, subject::Power>, change: impl FnOnce(&mut ClusterStop)) {
     let before = step.power.stop;
     change(step.cluster_stop());
@@ -296,7 +303,7 @@ pub(crate) fn clear_intent(daemon: &Daemon, resource: &str) {
     set_intent(daemon, resource, false, |it| it.power.stays_off(resource));
 }
 
-/// Takes back [`clear_intent`].
+/// Takes back [`clear_intent`]: the workload is stopped again, or its intent is unknown again if it `was_unknown`.
 pub(crate) fn restore_intent(daemon: &Daemon, resource: &str, was_unknown: bool) {
     change_intents(daemon, |intents| match was_unknown {
         true => intents.set_unknown(resource),
@@ -313,7 +320,8 @@ pub(crate) fn save_intents(daemon: &Daemon) -> bool {
     change_intents(daemon, |_| ())
 }
 
-/// The change takes effect even if it cannot be stored: a guest that runs has to fail over. Returns whether it is stored.
+/// Changes the intents, and returns whether they are durable. The change takes effect even if the file cannot be
+/// written, since a guest that was started must be able to fail over.
 fn change_intents(daemon: &Daemon, change: impl FnOnce(&mut RunIntents)) -> bool {
     let _writer = daemon.power().intent_writer.lock();
     let before = daemon.read(|board| board.power.intents.clone());

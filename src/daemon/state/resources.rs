@@ -21,7 +21,7 @@ use twinblk_host::config::ResourceConfig;
 /// the readers.
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
-    known: RwLock<Known>,
+    table: RwLock<Table>,
     /// Incremented after each change of a lease. The shards read the leases again only then.
     pub(crate) lease_changes: Arc<AtomicU64>,
     /// Resources whose data on this node is being discarded by an `invalidate` that a client waits for.
@@ -29,7 +29,7 @@ pub(crate) struct Resources {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct Table {
     /// Grows with each change of the configured resources.
     version: u64,
     /// The resources in the order of the configuration.
@@ -50,81 +50,81 @@ impl Resources {
         resources
     }
 
-    fn known(&self) -> RwLockReadGuard<'_, Known> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> RwLockReadGuard<'_, Table> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces the configured resources.
     pub(crate) fn put(&self, list: Vec<Arc<ResourceConfig>>) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
         for resource in &list {
-            known.leases.entry(resource.id()).or_default();
+            table.leases.entry(resource.id()).or_default();
             if resource.guest.is_some() {
-                known.guards.entry(resource.id()).or_default();
+                table.guards.entry(resource.id()).or_default();
             }
         }
         let by_id = list.iter().map(|it| (it.id(), Arc::clone(it)));
-        known.by_id = by_id.collect();
-        known.list = list;
-        known.version += 1;
+        table.by_id = by_id.collect();
+        table.list = list;
+        table.version += 1;
     }
 
     /// Differs from that of an earlier call if the configured resources may have changed since.
     pub(crate) fn version(&self) -> u64 {
-        self.known().version
+        self.table().version
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<ResourceConfig>> {
-        self.known().list.clone()
+        self.table().list.clone()
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<Arc<ResourceConfig>> {
-        let known = self.known();
-        known.list.iter().find(|it| it.name == name).cloned()
+        let table = self.table();
+        table.list.iter().find(|it| it.name == name).cloned()
     }
 
     pub(crate) fn with_id(&self, id: ResourceId) -> Option<Arc<ResourceConfig>> {
-        self.known().by_id.get(&id).cloned()
+        self.table().by_id.get(&id).cloned()
     }
 
     pub(crate) fn ids(&self) -> Vec<ResourceId> {
-        self.known().by_id.keys().copied().collect()
+        self.table().by_id.keys().copied().collect()
     }
 
     /// Those of `ids` that are configured.
     pub(crate) fn among(&self, ids: impl IntoIterator<Item = ResourceId>) -> Vec<ResourceId> {
-        let known = self.known();
-        let ids = ids.into_iter().filter(|id| known.by_id.contains_key(id));
+        let table = self.table();
+        let ids = ids.into_iter().filter(|id| table.by_id.contains_key(id));
         ids.collect()
     }
 
     /// End of a resource's lease on this node's clock, in nanoseconds; 0: none.
     pub(crate) fn lease(&self, id: ResourceId) -> Option<Arc<AtomicU64>> {
-        self.known().leases.get(&id).cloned()
+        self.table().leases.get(&id).cloned()
     }
 
     /// The guardians of a resource's guest.
     pub(crate) fn guards_of(&self, id: ResourceId) -> Option<Arc<GuardLinks>> {
-        self.known().guards.get(&id).cloned()
+        self.table().guards.get(&id).cloned()
     }
 
     pub(crate) fn guards(&self) -> Vec<(ResourceId, Arc<GuardLinks>)> {
-        let known = self.known();
-        let guards = known.guards.iter();
+        let table = self.table();
+        let guards = table.guards.iter();
         guards.map(|(id, links)| (*id, Arc::clone(links))).collect()
     }
 
     /// Those of `ids` that have or had a guest, with its guardians.
     pub(crate) fn guards_among(&self, ids: &[ResourceId]) -> Vec<(ResourceId, Arc<GuardLinks>)> {
-        let known = self.known();
+        let table = self.table();
         let guards = ids.iter().filter_map(|id| {
-            let links = known.guards.get(id)?;
+            let links = table.guards.get(id)?;
             Some((*id, Arc::clone(links)))
         });
         guards.collect()
     }
 
-    /// Sets the end of a resource's lease, and returns what it was; the shard sees it in its next turn.
+    /// Sets the end of a resource's lease, and returns the previous end. The shard sees it in its next loop iteration.
     pub(crate) fn set_lease(&self, id: ResourceId, until: Instant) -> Option<Instant> {
         let lease = self.lease(id)?;
         let before = lease.swap(until.0, Ordering::AcqRel);
@@ -134,7 +134,7 @@ impl Resources {
 
     /// Ends all leases at once.
     pub(crate) fn void_leases(&self) {
-        for lease in self.known().leases.values() {
+        for lease in self.table().leases.values() {
             lease.store(0, Ordering::Release);
         }
         self.lease_changes.fetch_add(1, Ordering::Release);

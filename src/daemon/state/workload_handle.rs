@@ -59,22 +59,26 @@ pub(crate) struct PendingRequests {
 pub(crate) struct Stops {
     /// The strongest of their requests.
     pub(crate) stop: Stop,
+    /// The number of those commands.
     holders: usize,
     /// Grows whenever a first one begins.
     pub(crate) serial: u64,
 }
 
 impl Stops {
+    /// Adds one command's stop request, publishes the result in `guest`, and returns the serial number of the stop.
     pub(crate) fn begin(&mut self, stop: Stop, guest: &mut GuestBoard) -> u64 {
         let is_first = self.stop == Stop::No;
         self.holders += 1;
         self.serial += u64::from(is_first);
         self.stop = self.stop.and(stop);
+        // Remember whether the guest ran, or was starting, when any of the overlapping requests began.
         guest.ran = guest.is_wanted() || guest.ran && !is_first;
         self.show(guest);
         self.serial
     }
 
+    /// Withdraws one request. The strongest request stays in force until the last one is withdrawn.
     pub(crate) fn end(&mut self, guest: &mut GuestBoard) {
         self.holders -= 1;
         if self.holders == 0 {
@@ -107,7 +111,8 @@ impl WorkloadHandle {
     pub(crate) fn send(&self, id: ResourceId, request: WorkloadRequest) -> u64 {
         let mut all = self.pending.lock();
         let pending = all.entry(id).or_default();
-        // Each step wakes the supervisor, even one that changes nothing on the board.
+        // Each step wakes the supervisor, even one that changes nothing on the board. An entry in `commands` means that
+        // a command has the turn; its value says whether that command keeps the workload off.
         self.publisher.publish(|step| match request {
             WorkloadRequest::Start => {
                 step.commands().insert(id, false);
@@ -175,6 +180,7 @@ impl WorkloadHandle {
         });
     }
 
+    /// Ends one command's turn. After [`Self::force_turn`], the turn lasts until all commands that share it have ended.
     pub(crate) fn end_turn(&self, id: ResourceId, power: &PowerState) {
         self.publisher.publish(|step| {
             match step.overruled().remove(&id) {

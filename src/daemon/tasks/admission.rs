@@ -81,6 +81,8 @@ pub(super) fn admit<'a>(
         };
         drop(announcement);
         let wait = timeout.unwrap_or_else(|| default_wait(new, &other));
+        // `Starting` means that the other task is only announced. Node A then retries sooner, which breaks the tie
+        // between two hosts that both backed off.
         let (wait, pause) = match (obstacle, context.daemon.node()) {
             (TaskBlocker::Incomplete, _) => return Err(text::half_written(new, &other)),
             (TaskBlocker::Running, _) => (wait, RETRY_INTERVAL),
@@ -127,6 +129,7 @@ fn attempt(
     new: &TaskRecord,
     mode: Mode,
 ) -> Option<(TaskBlocker, TaskRecord)> {
+    // A move must not be delayed by a failing peer: it asks once, and only if heartbeats arrive.
     let mut starting = match mode {
         Mode::AnnounceOnly
             if !context
@@ -138,8 +141,10 @@ fn attempt(
         Mode::AnnounceOnly => starting_on_peer(context, Duration::ZERO),
         Mode::Record | Mode::CheckOnly => starting_on_peer(context, Timeout::Brief.get()),
     };
+    // Mark tasks whose process has died as interrupted, so that they no longer conflict.
     store::reap(context.daemon);
     store::note(context.daemon, |records| {
+        // Local moves have no record, so their announcements count, too.
         let own = context.daemon.operations().starting.lock().clone();
         starting.extend(own.into_iter().filter(|it| it.kind == TaskKind::Move));
         let found = obstacle(new, records, &starting).map(|(why, other)| (why, other.clone()));

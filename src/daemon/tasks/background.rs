@@ -43,6 +43,7 @@ const LOG_LEN_MAX: u64 = 64 << 10;
 /// The answer must fit a relayed line, with its escapes.
 const QUERY_LEN_MAX: usize = 2 << 20;
 
+/// Lists, starts or cancels background tasks, returns the log of one, or runs a query.
 pub(super) fn answer(
     context: TaskContext<'_>,
     request: BackgroundRequest,
@@ -81,9 +82,10 @@ pub(super) fn answer(
             task.subject
                 .extend(is_from_arbitrator.then_some(OF_ARBITRATOR));
             task.command.clone_from(&wanted.command);
+            // Neither a query, nor with JSON output.
             let job = job(wanted.command, false, false);
             tasks.start(daemon, &mut task, &job).map_err(failed)?;
-            // A monitor watches its progress.
+            // Wake the task monitor, which watches the task's progress.
             daemon.operations().add_news();
             list.operations.push(task);
         }
@@ -96,6 +98,8 @@ pub(super) fn answer(
             return output.map(Reply::CommandOutput).map_err(failed);
         }
         BackgroundRequest::Cancel { id } => {
+            // The id may also be that of a command that was started in the foreground, and has a record in the task
+            // store. The arbitrator may cancel only its own background tasks.
             let is_operation = store::records(&context.daemon.board)
                 .iter()
                 .any(|it| it.id == id);
@@ -111,7 +115,7 @@ pub(super) fn answer(
     Ok(Reply::Operations(Box::new(list)))
 }
 
-/// Has a worker answer a probe of `qualify`.
+/// Runs this host's part of a `twinadm qualify` test in a worker, and returns its output.
 pub(super) fn probe(daemon: &Daemon, payload: String) -> Result<Reply, ErrorReport> {
     let output = std::path::absolute(daemon.state_dir()).and_then(|state_dir| {
         query(
@@ -133,13 +137,14 @@ fn no_access(id: &str) -> ErrorReport {
         .next("run the command on either host")
 }
 
-/// A peer that is older has none.
+/// The peer's background tasks; empty if it does not answer, or its version has none.
 fn of_peer(context: TaskContext<'_>) -> Vec<TaskRecord> {
     let request = TaskRequest::Background(BackgroundRequest::List { with_peer: false });
     let list = context.peers.ask(rpc::operations(request));
     list.map(|list| list.operations).unwrap_or_default()
 }
 
+/// Runs `job` in a worker to its end, and returns its output and exit code.
 fn query(daemon: &Daemon, job: &Job, timeout: Duration) -> io::Result<CommandOutput> {
     let program = worker::program(daemon, job)?.output_limit(QUERY_LEN_MAX);
     let ended = program.run(timeout).map_err(io::Error::other)?;
@@ -180,6 +185,7 @@ impl Tasks {
         all
     }
 
+    /// Fills in the state of `task` from its result file and the lock on its log. With neither, it was killed.
     fn with_state(&self, mut task: TaskRecord) -> TaskRecord {
         // The lock first: a command writes its result before it exits.
         let is_alive = File::open(self.path(&task.id, "log"))
@@ -203,6 +209,7 @@ impl Tasks {
         task
     }
 
+    /// Deletes the oldest finished tasks, and refuses a new task if too many are running.
     fn make_room(&self) -> Result<(), ErrorReport> {
         let (running, finished): (Vec<_>, Vec<_>) =
             self.all().into_iter().partition(TaskRecord::is_running);
@@ -224,6 +231,7 @@ impl Tasks {
         }
     }
 
+    /// Spawns the worker, which inherits the locked log and so holds the lock until it exits.
     fn start(&self, daemon: &Daemon, task: &mut TaskRecord, job: &Job) -> io::Result<()> {
         files::create_dir_all(&self.0, 0o700)?;
         let log = File::create_new(self.path(&task.id, "log"))?;
@@ -237,7 +245,7 @@ impl Tasks {
         };
         let worker = spawn().inspect_err(|_| self.remove(&task.id))?;
         task.pid = i32::try_from(worker.id()).ok();
-        // It runs in any case; only cancelling needs this.
+        // The worker runs even if this write fails. Only cancelling needs the process id.
         self.save(task).ok();
         Ok(())
     }

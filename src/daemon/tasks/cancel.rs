@@ -37,7 +37,7 @@ const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     Operator,
-    /// The backup keeps a workload off that is to start.
+    /// A backup keeps a workload off that an operator wants to start.
     Start,
     /// The stop has this much time left.
     ClusterStop(Duration),
@@ -80,11 +80,12 @@ pub(crate) fn end_backups(daemon: &Daemon, cause: Cause, progress: &mut Progress
     let mut all = running_tasks(daemon);
     let in_background = (all.iter()).filter(|it| matches!(it.runner, Runner::Background(_)));
     let in_background = BTreeSet::from_iter(in_background.filter_map(RunningTask::pid));
+    // A scheduled backup is a child of the daemon that no client has started as a background task.
     let is_scheduled = |pid| {
         !in_background.contains(&pid)
             && MainThread::of(pid).is_some_and(|it| it.is_child_of_this_process())
     };
-    // A recovery only ends what a backup has left in its guest.
+    // Let recoveries finish: they only clean up what a backup has left in its guest.
     all.retain(|it| is_backup(&it.task) && !it.task.is_recovery);
     all.retain(|it| cause != Cause::DaemonExit || it.pid().is_some_and(is_scheduled));
     if all.is_empty() {
@@ -108,7 +109,7 @@ fn end(
             records.iter_mut().filter(is_meant).for_each(change);
         });
     };
-    // First, so that neither host repeats a scheduled backup at once.
+    // Mark the records before signalling, so that neither host repeats a scheduled backup at once.
     edit(&|record| record.is_cancelled |= cause == Cause::Operator);
     for running in tasks {
         tracing::info!(?cause, "{} is cancelled", text::name(&running.task));
@@ -117,14 +118,15 @@ fn end(
         let mut same = tasks.iter().filter(|it| it.pid() == running.pid());
         same.any(|it| it.task.is_stalled())
     };
-    let cleanup = match cause {
+    // Send SIGINT, and choose the time for cleaning up: none if no process got it, and little if all are stalled.
+    let grace_period = match cause {
         _ if !interrupt(tasks) => Duration::ZERO,
         _ if tasks.iter().all(has_stalled_process) => fixed::TASK_EXIT,
         Cause::ClusterStop(left) => Timeout::Disk.get().min(left / 4),
         _ => Timeout::Disk.get(),
     };
-    let stubborn = await_end(daemon, tasks, cleanup, progress);
-    let killed = Vec::from_iter(stubborn.iter().flat_map(processes));
+    let still_running = await_end(daemon, tasks, grace_period, progress);
+    let killed = Vec::from_iter(still_running.iter().flat_map(processes));
     for pid in &killed {
         kill(Pid::from_raw(*pid), Signal::SIGKILL).ok();
     }
@@ -153,7 +155,8 @@ fn processes(running: &RunningTask) -> Vec<i32> {
     match &running.runner {
         Runner::Daemon => Vec::new(),
         Runner::Operation(lock) => lock_holders(lock),
-        // All children write to the log. The lock only proves that the id still means that process.
+        // All children inherit the log, so only the recorded process is signalled. Its lock proves that its id was not
+        // reused.
         Runner::Background(log) => {
             let holders = lock_holders(log);
             Vec::from_iter(running.pid().filter(|pid| holders.contains(pid)))
@@ -172,7 +175,8 @@ fn interrupt(tasks: &[RunningTask]) -> bool {
         }
     }
     single.retain(|pid| !getpgid(Some(*pid)).is_ok_and(|group| groups.contains(&group)));
-    // The second one ends a Ctrl-Z. Any process may have ended meanwhile.
+    // SIGCONT wakes a process that was suspended by Ctrl-Z. Errors are ignored, since any process may have ended
+    // meanwhile.
     for signal in [Signal::SIGINT, Signal::SIGCONT] {
         for group in &groups {
             killpg(*group, signal).ok();

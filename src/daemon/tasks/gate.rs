@@ -82,6 +82,7 @@ fn admit_request<'a>(
     let Some(task) = task_for(&request.verb).filter(has_known_resource) else {
         return Ok(None);
     };
+    // Give the task an id, a start time and this node's name.
     let mut task = store::own(daemon, task);
     task.pid = asker.pid;
     let is_move = task.kind == TaskKind::Move;

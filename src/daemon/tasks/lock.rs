@@ -22,7 +22,7 @@ use twinblk_policy::guests::Stop;
 use twinblk_policy::tasks::exclusion::lock_of;
 use twinblk_policy::tasks::lifecycle;
 
-/// The record that locks the resource on this node.
+/// The record of the task that has left volumes of `resource` incomplete on this node, if any.
 pub(crate) fn incomplete(board: &Board, resource: &str) -> Option<TaskRecord> {
     lock_of(&store::records(board), resource).cloned()
 }
@@ -73,8 +73,9 @@ pub(crate) fn record_half_written(daemon: &Daemon, shards: &Shards) {
     }
 }
 
-/// Unlocks the resources that are locked only because records were lost, and whose guest is here: no volume is
-/// overwritten under a guest, and recovery could not check for a marker beside it.
+/// Unlocks the resources that are locked only as a precaution, because the task records were lost, if their guest is
+/// here on the Primary. No restore runs under a guest, and recovery cannot check for the marker while the guest has the
+/// volume.
 pub(crate) fn unlock_in_use(daemon: &Daemon, shards: &Shards) {
     let records = store::records(&daemon.board);
     for lock in records
@@ -116,11 +117,11 @@ pub(crate) fn enforce(daemon: &Daemon, shards: &Shards, name: &str) {
 
 /// Locks exactly those resources for which a record lists incomplete volumes.
 pub(super) fn enforce_all(daemon: &Daemon, shards: &Shards) {
-    let mut present = daemon.operations().locked.lock();
+    let mut locked_now = daemon.operations().locked.lock();
     let records = store::records(&daemon.board);
     let locks = records.iter().filter(|it| !it.incomplete.is_empty());
     let wanted: BTreeSet<_> = locks.map(|it| it.resource.clone()).collect();
-    for name in present.symmetric_difference(&wanted) {
+    for name in locked_now.symmetric_difference(&wanted) {
         let (resource, locked) = (ResourceId::of_name(name), wanted.contains(name));
         // A record now covers any marker that the shard has reported. If that report got its own record later, it
         // could stop the guest of a volume that is complete by then.
@@ -132,5 +133,5 @@ pub(super) fn enforce_all(daemon: &Daemon, shards: &Shards) {
         };
         daemon.workloads().send(resource, request);
     }
-    *present = wanted;
+    *locked_now = wanted;
 }

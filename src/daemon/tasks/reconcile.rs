@@ -21,11 +21,12 @@ use twinblk_policy::tasks::lifecycle;
 use twinblk_policy::tasks::merge::{Authority, Standing, covers, merge};
 use twinblk_quorum::controller::EngineReport;
 
+/// Why an exchange with the peer has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error("it is unreachable")]
     Away,
-    /// It sends beacons, so its operations may still run.
+    /// The peer's heartbeats arrive, so its tasks may still run.
     #[error("{0}")]
     NoAnswer(String),
 }
@@ -35,13 +36,14 @@ pub(crate) fn is_peer_seen(daemon: &Daemon, board: &BoardState) -> bool {
     crate::state::guest_state::is_heard(board, daemon.peer())
 }
 
-/// The records of this node.
+/// This node's answer to a request for its tasks: the records, the announced tasks, and the resources that it serves or
+/// is moving.
 pub(super) fn list(daemon: &Daemon) -> TaskList {
     store::reap(daemon);
     let mut list = TaskList::default();
     daemon.name().clone_into(&mut list.node);
     list.deliveries = daemon.deliveries();
-    // Before the records: an operation enters those before it leaves this list.
+    // Read the announcements before the records. A task is recorded before its announcement ends, so none is missed.
     list.starting
         .clone_from(&daemon.operations().starting.lock());
     let resources = daemon.resources().all();
@@ -52,10 +54,11 @@ pub(super) fn list(daemon: &Daemon) -> TaskList {
         let served = resources.iter().filter_map(|resource| {
             let engine = &board.shard_state(resource.id())?.engine;
             let is_in_sync = engine.peer_disk == DiskState::UpToDate
-                && counts_on_peer(daemon, board, resource.id());
+                && is_peer_in_sync(daemon, board, resource.id());
             (engine.role == Role::Primary).then(|| (resource.name.clone(), is_in_sync))
         });
         list.served = served.collect();
+        // The resources on which a command is ending this node's role as Primary.
         let leaving = resources.iter().filter(|resource| {
             let known = board.resources.get(&resource.id());
             known.is_some_and(|known| known.passage.is_leaving())
@@ -86,6 +89,7 @@ pub(crate) fn exchange(context: TaskContext<'_>) -> Result<TaskList, PeerError> 
     }
 }
 
+/// Sends `request`, merges the records in the peer's answer, and updates the locks of incomplete volumes.
 fn ask(context: TaskContext<'_>, request: TaskRequest) -> Result<TaskList, PeerError> {
     let TaskContext { daemon, .. } = context;
     let theirs = match context.peers.ask(rpc::operations(request)) {
@@ -142,7 +146,7 @@ fn authority(context: TaskContext<'_>, theirs: &TaskList, name: &str) -> Authori
 }
 
 /// Whether the peer is in `in_sync` of the newest view, the cluster state that the voters have agreed on.
-fn counts_on_peer(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
+fn is_peer_in_sync(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
     let view = board
         .controller_state(id)
         .and_then(|controller| controller.view);
@@ -153,7 +157,7 @@ fn counts_on_peer(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
 pub(crate) fn may_peer_take_over(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
     let is_deciding =
         (board.controller_state(id)).is_none_or(|controller| controller.proposal.is_some());
-    is_deciding || counts_on_peer(daemon, board, id)
+    is_deciding || is_peer_in_sync(daemon, board, id)
 }
 
 /// Has the peer store the incomplete volumes of a resource.
@@ -175,16 +179,17 @@ pub(crate) fn send_lock(context: TaskContext<'_>, name: &str) -> Result<(), Peer
     }
 }
 
-/// Waits until the peer knows the incomplete volumes of a resource, or can rejoin only past [`defer_add`].
+/// Waits until the peer has recorded the incomplete volumes of a resource, or is disconnected and outdated. In that
+/// case [`defer_add`] tells it before it rejoins.
 pub(super) fn share_lock(context: TaskContext<'_>, name: &str) -> Result<(), ErrorReport> {
     let id = ResourceId::of_name(name);
     let mut wait = Wait::new(Timeout::Peer + Timeout::Disk).slow();
-    let is_out = |board: &BoardState| {
+    let is_peer_outdated = |board: &BoardState| {
         let is_connected = board.shard_state(id)?.engine.connection == ConnectionState::Connected;
         (!is_connected && !may_peer_take_over(context.daemon, board, id)).then_some(())
     };
     while let Err(error) = send_lock(context, name) {
-        if context.daemon.read(is_out).is_some() {
+        if context.daemon.read(is_peer_outdated).is_some() {
             break;
         }
         if wait.pause().is_err() {
@@ -221,7 +226,8 @@ pub(crate) fn defer_add(
     None
 }
 
-/// A host that has lost its state directory may still be in sync, and lacks only its vote to be promoted.
+/// Sends the peer all incomplete volumes before it gets its vote back. A host that has lost its state directory, and
+/// with it the records, may still be in sync, and lacks only its vote to be promoted.
 pub(super) fn before_readmission(context: TaskContext<'_>) -> Result<(), ErrorReport> {
     exchange(context).ok();
     let records = store::records(&context.daemon.board);

@@ -45,6 +45,7 @@ pub(crate) fn without_scratch(board: &Board, mut status: Status) -> Status {
     status
 }
 
+/// Adds the unfinished tasks, and the other sections that only clients get, to `status`.
 pub(crate) fn with_operations(
     daemon: &Daemon,
     mut status: Status,
@@ -70,7 +71,8 @@ pub(crate) fn existing(records: &[TaskRecord], unix_millis: u64) -> impl Iterato
     unfinished.map(move |it| event(EventKind::Exists, it, unix_millis))
 }
 
-/// An operation exists while it is unfinished. Its last event says how it has ended.
+/// The events that lead from the `old` records to the `new` ones. For `events2`, a task exists while it is unfinished,
+/// and its `destroy` event says how it has ended.
 pub(crate) fn changes(old: &[TaskRecord], new: &[TaskRecord], unix_millis: u64) -> Vec<Event> {
     use EventKind::{Change, Create, Destroy};
     let mut events = Vec::new();
@@ -87,6 +89,7 @@ pub(crate) fn changes(old: &[TaskRecord], new: &[TaskRecord], unix_millis: u64) 
         let is_same =
             before.is_some_and(|it| (&it.state, &it.incomplete) == (&now.state, &now.incomplete));
         let kinds: &[_] = match (before.map(TaskRecord::is_unfinished), now.is_unfinished()) {
+            // The task began and ended between the two lists.
             (None, false) => &[Create, Destroy],
             (None | Some(false), true) => &[Create],
             (Some(true), false) => &[Destroy],
@@ -98,6 +101,7 @@ pub(crate) fn changes(old: &[TaskRecord], new: &[TaskRecord], unix_millis: u64) 
     events
 }
 
+/// The `events2` line for a task.
 fn event(event: EventKind, record: &TaskRecord, unix_millis: u64) -> Event {
     let volumes: Vec<_> = record.incomplete.iter().map(u16::to_string).collect();
     let volumes = volumes.join(",");

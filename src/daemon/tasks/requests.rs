@@ -25,6 +25,7 @@ use twinblk_net::request::{Answers, Asker};
 use twinblk_policy::tasks::exclusion::{is_freezing, is_midway, preemptor};
 use twinblk_policy::tasks::lifecycle::repeated;
 
+/// Serves one request of the table above.
 pub(crate) fn answer(
     context: TaskContext<'_>,
     request: TaskRequest,
@@ -59,6 +60,8 @@ pub(crate) fn answer(
             };
             admit(context, &new, mode, timeout, answers)?;
             let mut list = list();
+            // Return the resource's unfinished tasks. Add a just finished task that this command may be repeating,
+            // since the client then needs its data.
             let earlier = repeated(&list.operations, &new).cloned();
             list.operations
                 .retain(|it| it.resource == new.resource && it.is_unfinished());
@@ -96,7 +99,7 @@ fn checked(
         return Err(Code::BadValue.error("the operation is not recorded", why));
     }
     new.pid = asker.pid;
-    // After a failover the command is resumed on the other node.
+    // Drop `--node THIS-NODE` from the recorded command, since after a failover it is resumed on the other node.
     if matches!(&new.command[..], [flag, node, ..] if flag == "--node" && *node == new.node) {
         new.command.drain(..2);
     }
@@ -113,6 +116,7 @@ fn update(context: TaskContext<'_>, id: &str, changes: &[TaskChange]) -> Result<
         (records.iter()).find(|it| it.id == id && it.node == daemon.name() && it.is_running());
     let own = own.ok_or_else(|| text::unknown(id))?;
     let has = |is_meant: fn(&TaskChange) -> bool| changes.iter().any(is_meant);
+    // A conflicting task began while this host was unreachable. This one may still clean up and end, but not advance.
     if let Some(other) =
         preemptor(&records, id).filter(|_| has(|it| matches!(it, Step(_) | Incomplete(_))))
     {
@@ -142,19 +146,22 @@ fn update(context: TaskContext<'_>, id: &str, changes: &[TaskChange]) -> Result<
         lock::enforce_all(daemon, context.shards);
         match lock::incomplete(&daemon.board, &own.resource) {
             Some(_) => reconcile::share_lock(context, &own.resource)?,
-            // A monitor would do that a moment later, but the next command may be a move.
+            // The volumes are complete again. Tell the peer now, not through the periodic sync, since the next command
+            // may be a move.
             None => drop(reconcile::exchange(context)),
         }
     } else if is_midway(own)
         != (store::records(&daemon.board).iter()).any(|it| it.id == id && is_midway(it))
         && daemon.read(|board| reconcile::is_peer_seen(daemon, board))
     {
-        // If this host is lost, the peer must neither overlook begun work nor advise repeating finished work.
+        // The task has just begun or finished changing things. Tell the peer now: if this host is lost, it must neither
+        // overlook begun work nor advise repeating finished work.
         reconcile::exchange(context).ok();
     }
     Ok(())
 }
 
+/// Whether a command is moving or demoting the resource, or suspending its writes.
 fn is_changing_role(context: TaskContext<'_>, name: &str) -> bool {
     let id = ResourceId::of_name(name);
     context
@@ -180,6 +187,8 @@ fn check_primary(context: TaskContext<'_>, name: &str) -> Result<(), ErrorReport
         )))
 }
 
+/// Gives up an interrupted task and its pending undo steps. Refuses a task that is running, or has left volumes half
+/// written.
 fn abandon(context: TaskContext<'_>, id: &str, dry_run: bool) -> Result<(), ErrorReport> {
     await_death(context, id);
     let mut result = Ok(());

@@ -59,7 +59,7 @@ fn suspect_all(daemon: &Daemon) -> Vec<TaskRecord> {
     all.collect()
 }
 
-/// Makes `record` one of this node that begins now.
+/// Returns `record` with this node as its owner, and with a random id and the present time unless it has its own.
 pub(super) fn own(daemon: &Daemon, mut record: TaskRecord) -> TaskRecord {
     if record.id.is_empty() {
         record.id = format!("{:08x}", RandomState::new().hash_one(()) >> 32);
@@ -84,7 +84,7 @@ pub(super) fn commit(
     let mut new = records(&daemon.board).to_vec();
     edit(&mut new);
     save(daemon, &mut new)?;
-    announce(daemon, new);
+    publish_and_notify_peer(daemon, new);
     Ok(())
 }
 
@@ -94,11 +94,12 @@ pub(super) fn note<T>(daemon: &Daemon, edit: impl FnOnce(&mut Vec<TaskRecord>) -
     let mut new = records(&daemon.board).to_vec();
     let result = edit(&mut new);
     save(daemon, &mut new).ok();
-    announce(daemon, new);
+    publish_and_notify_peer(daemon, new);
     result
 }
 
-/// Like [`note`], for what the peer's list of `version` says. A list that another one has overtaken is ignored.
+/// Like [`note`], to merge the peer's records. `version` is the peer's process and a serial number; a list older than
+/// the last one from that process is ignored.
 pub(super) fn learn(
     daemon: &Daemon,
     version: (u64, u64),
@@ -127,6 +128,7 @@ pub(super) fn applying(id: &str, changes: &[TaskChange]) -> impl FnOnce(&mut Vec
     }
 }
 
+/// Prunes old records and writes the file. A change of progress alone is not written.
 fn save(daemon: &Daemon, new: &mut Vec<TaskRecord>) -> Result<(), ErrorReport> {
     lifecycle::prune(new, daemon.name());
     let without_progress = |it: &TaskRecord| {
@@ -153,7 +155,7 @@ fn save(daemon: &Daemon, new: &mut Vec<TaskRecord>) -> Result<(), ErrorReport> {
     })
 }
 
-fn announce(daemon: &Daemon, new: Vec<TaskRecord>) {
+fn publish_and_notify_peer(daemon: &Daemon, new: Vec<TaskRecord>) {
     if publish(daemon, new) {
         daemon.operations().add_news();
     }
@@ -169,7 +171,7 @@ fn publish(daemon: &Daemon, new: Vec<TaskRecord>) -> bool {
     true
 }
 
-/// Closes an interrupted operation whose goal holds.
+/// Closes an interrupted task whose work has turned out to be complete.
 pub(crate) fn finish(daemon: &Daemon, id: &str) {
     note(daemon, |all| {
         let found = all
@@ -191,7 +193,8 @@ pub(crate) fn reap(daemon: &Daemon) {
     }
 }
 
-/// Also removes the lock file of a dead process.
+/// Whether a task of this node has no owner: no thread holds it, and no process locks its file. Removes the lock file
+/// of a dead process.
 fn is_dead(daemon: &Daemon, record: &TaskRecord) -> bool {
     if record.node != daemon.name() || daemon.operations().held.lock().contains(&record.id) {
         return false;

@@ -23,6 +23,7 @@ fn title(record: &TaskRecord) -> String {
     }
 }
 
+/// The refusal of `new`, because the conflicting task `other` is running.
 pub(super) fn excluded(new: &TaskRecord, other: &TaskRecord) -> ErrorReport {
     let what = format!("{} cannot begin now", title(new));
     let why = format!("{} is running: {}", name(other), other.command_line());
@@ -36,6 +37,7 @@ pub(super) fn excluded(new: &TaskRecord, other: &TaskRecord) -> ErrorReport {
     }
 }
 
+/// The refusal of a move, because the task `by` has frozen the guest's filesystems.
 pub(super) fn still_frozen(by: &TaskRecord) -> ErrorReport {
     let why = format!("{} has frozen its guest's filesystems", name(by));
     let next = match by.is_running() {
@@ -92,6 +94,7 @@ pub(super) fn run_by_daemon(record: &TaskRecord) -> ErrorReport {
     ))
 }
 
+/// The refusal to continue `own`, because the conflicting task `other` began while its host was unreachable.
 pub(super) fn preempted(own: &TaskRecord, other: &TaskRecord) -> ErrorReport {
     let what = format!("{} cannot continue", title(own));
     let why = format!("{} began while {} was unreachable", name(other), own.node);
@@ -135,6 +138,8 @@ fn volumes(lock: &TaskRecord) -> String {
     names.collect::<Vec<_>>().join(", ")
 }
 
+/// The advice for half-written volumes. If their task has ended well, only this host's replica still lacks the new
+/// content.
 fn ways_to_complete(lock: &TaskRecord) -> impl Iterator<Item = String> {
     let command = lock.command_line();
     let first = match lock.kind {
@@ -158,7 +163,7 @@ fn ways_to_complete(lock: &TaskRecord) -> impl Iterator<Item = String> {
         .chain(lock.is_interrupted().then_some(second))
 }
 
-/// What `status` on `node` warns about.
+/// The warnings of `status` on `node`: half-written volumes, pending undo steps, and interrupted or stalled tasks.
 pub(super) fn problems(node: &str, records: &[TaskRecord]) -> Vec<Problem> {
     let unfinished = || records.iter().filter(|it| it.needs_recovery());
     let locks = unfinished()
@@ -173,25 +178,30 @@ pub(super) fn problems(node: &str, records: &[TaskRecord]) -> Vec<Problem> {
 }
 
 /// `None` unless the task is stalled. The text does not change with the time.
-pub(super) fn stalled(it: &TaskRecord) -> Option<Problem> {
-    let since = it.stalled_since_unix_millis.filter(|_| it.is_running())?;
-    let step = it
+pub(super) fn stalled(task: &TaskRecord) -> Option<Problem> {
+    let since = task
+        .stalled_since_unix_millis
+        .filter(|_| task.is_running())?;
+    let step = task
         .step
         .as_ref()
         .map(|step| format!(", in the step: {step}"));
-    let (node, since, step) = (&it.node, rfc3339_seconds(since), step.unwrap_or_default());
-    let check = match is_backup(it) || it.kind == TaskKind::Restore {
+    let (node, since, step) = (&task.node, rfc3339_seconds(since), step.unwrap_or_default());
+    let check = match is_backup(task) || task.kind == TaskKind::Restore {
         true => format!("check the filesystem of the backups on {node}, and its server"),
         false => format!("check the disks, LVM and libvirt on {node}"),
     };
-    let problem = Problem::new(Code::TaskStalled, format!("{} makes no progress", name(it)))
-        .why(format!("it has hung or been suspended since {since}{step}"))
-        .steps(
-            [format!("{check}; the task continues once they answer")]
-                .into_iter()
-                .chain(how_to_stop(it)),
-        );
-    Some(match it.resource.as_str() {
+    let problem = Problem::new(
+        Code::TaskStalled,
+        format!("{} makes no progress", name(task)),
+    )
+    .why(format!("it has hung or been suspended since {since}{step}"))
+    .steps(
+        [format!("{check}; the task continues once they answer")]
+            .into_iter()
+            .chain(how_to_stop(task)),
+    );
+    Some(match task.resource.as_str() {
         "" => problem,
         resource => problem.about(resource),
     })
@@ -238,6 +248,8 @@ fn locked(lock: &TaskRecord) -> Problem {
     }
 }
 
+/// The warning that an ended task has left something behind: a frozen or paused guest, or the scratch resource of
+/// `twinadm qualify`.
 fn not_undone(record: &TaskRecord) -> Option<Problem> {
     let (undo, resource) = (record.undo.first()?, &record.resource);
     let cause = record

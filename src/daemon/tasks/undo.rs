@@ -25,9 +25,10 @@ use twinblk_os::state_file;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::tasks::exclusion::is_freezing;
 
+/// The changes that end a debt: nothing is left to undo, and the record is discarded.
 const SETTLED: [TaskChange; 2] = [TaskChange::Undo(Vec::new()), TaskChange::Discard];
 
-/// The duty to undo a change. Unless it is settled, a monitor takes it over.
+/// The duty to resume or thaw a guest. If it is dropped without [`Debt::settle`], a monitor takes it over.
 pub(crate) struct Debt<'a> {
     hold: Hold<'a>,
     was_owed: bool,
@@ -45,7 +46,8 @@ impl Debt<'_> {
     }
 }
 
-/// Durably records a change that is about to be made.
+/// Durably records how to undo a pause or freeze that is about to be made. An equal earlier record is reused, and the
+/// call fails if another thread still holds that one.
 pub(crate) fn owe<'a>(
     daemon: &'a Daemon,
     resource: &str,
@@ -110,8 +112,9 @@ pub(crate) fn settle(daemon: &Daemon, id: &str) {
     });
 }
 
-/// Returns whether nothing is left to do.
+/// Tries one undo step. Returns `true` if it is done or no longer needed, and `false` if it must be tried again later.
 fn carry_out(daemon: &Daemon, resource: &str, undo: &Undo) -> Result<bool, Fault> {
+    // Try later if the guest is frozen for lack of a lease, or paused because its I/O is held.
     if daemon
         .read(|board| halt_of(board, ResourceId::of_name(resource)))
         .is_some()
@@ -145,13 +148,15 @@ fn carry_out(daemon: &Daemon, resource: &str, undo: &Undo) -> Result<bool, Fault
             // Without its connections, the guest would get the errors that the pause is to prevent.
             let is_served =
                 is_served && !daemon.read(|board| is_disconnected(board, resource.id()));
+            // Decide only once the supervisor has probed the guest since the daemon started.
             match shown.filter(|it| it.looked) {
                 Some(shown) if shown.pid == pid && is_served => {
                     let control = Control::of(guest, &libvirt);
                     control.await_pause()?;
                     control.command("cont").map(|_| true)
                 }
-                // Another process has got that id.
+                // If the guest is another process now, or gone, the paused one has ended and its id was reused.
+                // Otherwise wait until the volume is served.
                 Some(shown) => Ok(shown.pid != pid && (shown.pid.is_some() || !shown.here)),
                 None => Ok(false),
             }

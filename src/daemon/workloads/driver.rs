@@ -5,7 +5,8 @@
 //! a [`JobReport`].
 //!
 //! A probe asks the hypervisor for the guest's state and the kernel for its process. It also *inspects* the guest's
-//! definition: a guest is `astray` if its disk is not the replicated volume, for example after an external snapshot.
+//! definition, to find out whether its disk is still the replicated volume. After an external snapshot, for example, it
+//! is not.
 //!
 //! A guest is created paused, and is guarded before it runs. Its *guardian* is a process that freezes or kills it when
 //! the lease expires. The *warden* is the host's watchdog process, which resets the host if that fails.
@@ -68,6 +69,7 @@ pub(super) struct Driver {
     pub(super) warden: Arc<Warden>,
     /// Time from the end of the lease until the guest is killed.
     pub(super) kill_after: Duration,
+    /// The supervisor's mailbox, which gets the result of each job.
     pub(super) answers: Arc<Mailbox<Finished>>,
     pub(super) inspection: Option<Inspection>,
     /// What the guest is made of, by the definition that was read last.
@@ -121,9 +123,10 @@ impl Driver {
 
     fn run(mut self, jobs: &Receiver<Job>) {
         while let Ok((id, order)) = jobs.recv() {
-            let result = self.contained(|it| it.carry_out(order));
-            let looked = self.contained(|it| Ok(it.look(order == GuestAction::Glance)));
-            let (process, seen) = looked.unwrap_or_else(|fault| self.look_at_process(fault));
+            // Do the job, then probe. `Glance` is a routine probe, for which a cached answer is good enough.
+            let result = self.catch_panic(|it| it.carry_out(order));
+            let looked = self.catch_panic(|it| Ok(it.look(order == GuestAction::Glance)));
+            let (process, seen) = looked.unwrap_or_else(|fault| self.probe_process_only(fault));
             let freeze_obstacle = match &self.inspection {
                 Some(known) if known.of == seen.process => known.freeze_obstacle.clone(),
                 _ => Some(FreezeObstacle::Unknown),
@@ -154,7 +157,7 @@ impl Driver {
 
     /// Carries out a step of a job. A panic in it is a bug that must not end the daemon, on which other guests depend.
     /// But the job needs an answer: until then this guest would be neither started nor stopped.
-    fn contained<T>(
+    fn catch_panic<T>(
         &mut self,
         step: impl FnOnce(&mut Self) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
@@ -206,8 +209,8 @@ impl Driver {
         self.newer.place(&self.resource).map(Fault::NewerThere)
     }
 
-    /// Creates the guest, but not with a disk other than the resource: it would continue with what that held when the
-    /// resource left this host.
+    /// Creates the guest, paused. Refuses if it would run on stale data: its disk is not the volume, its newest data
+    /// are on the peer, or its saved memory is outdated. Also refuses if host memory is short.
     fn create(&mut self) -> Result<(), Fault> {
         if let Some(newer) = self.newer_there() {
             return Err(newer);
@@ -216,26 +219,28 @@ impl Driver {
             let why = format!("the installation of its replicated state is incomplete: {error}");
             return Err(Fault::Said(why));
         }
-        // A time-out here must not count as one of the start: nothing was begun that may still appear.
+        // `Fault::TimedOut` would mean that a QEMU may still appear, but nothing has been started yet.
         let silent = |fault| match fault {
             Fault::TimedOut => {
                 Fault::Said("libvirt does not report its disk or its saved memory".to_owned())
             }
             fault => fault,
         };
+        // `false`: the stored definition, not the live one. If the domain is undefined, try to restore it from the
+        // replicated state.
         let mut definition = self.hypervisor.definition(false);
         if definition == Err(Fault::NoDomain) {
             (self.start_guard)(self.id, None)?;
             definition = self.hypervisor.definition(false);
         }
         let definition = definition.map_err(silent)?;
-        match self.judge(None, clock::now(), &definition) {
+        match self.inspect_definition(None, clock::now(), &definition) {
             None => {
                 if let Some(saved) = &mut self.saved_memory {
                     saved.check_start().map_err(silent)?;
                 }
                 (self.start_guard)(self.id, Some(&definition))?;
-                // Here, and not in the state machine: the definition has just been read.
+                // The driver claims the memory, and not the state machine, since it has just read the current size.
                 let needed = self.build.memory_bytes.unwrap_or(0);
                 self.room
                     .lock()
@@ -250,11 +255,11 @@ impl Driver {
     /// Why the guest's disk is not the resource, by its definition as it is now; `None` if it is.
     fn inspect(&mut self, process: Option<ProcessId>) -> Result<Option<Fault>, Fault> {
         let definition = self.hypervisor.definition(process.is_some())?;
-        Ok(self.judge(process, clock::now(), &definition))
+        Ok(self.inspect_definition(process, clock::now(), &definition))
     }
 
     /// Like [`Self::inspect`], with a definition that was read `at` this time.
-    fn judge(
+    fn inspect_definition(
         &mut self,
         process: Option<ProcessId>,
         at: Instant,
@@ -284,8 +289,8 @@ impl Driver {
         astray
     }
 
-    /// Like [`Self::inspect`], but uses a result of the last minute if nothing was wrong then, or else what the
-    /// hypervisor has said about all guests since.
+    /// Like [`Self::inspect`], but reuses a faultless result of the last minute. When that has expired, the definition
+    /// in the cached `answer` is used if it is newer.
     fn astray(&mut self, process: Option<ProcessId>, answer: Option<Answer>) -> Option<Fault> {
         // An external snapshot changes the definition, and must be known at once.
         let stamp = self.state.as_ref().and_then(GuestState::definition_stamp);
@@ -297,12 +302,12 @@ impl Driver {
         }
         let known = self.inspection.as_ref().filter(|it| it.of == process);
         let was_fine = known.is_some_and(|it| it.astray.is_none());
-        let is_new = known.is_some_and(|it| clock::now().since(it.at) < INSPECT_EVERY);
-        let is_due = !(was_fine && is_new);
+        let is_recent = known.is_some_and(|it| clock::now().since(it.at) < INSPECT_EVERY);
+        let is_due = !(was_fine && is_recent);
         // After a fault the guest is asked about alone, so that a repair is noticed soon.
         let answer = answer.filter(|it| was_fine && known.is_some_and(|known| known.at < it.at));
         if is_due && let Some(answer) = answer {
-            self.judge(process, answer.at, &answer.definition);
+            self.inspect_definition(process, answer.at, &answer.definition);
         } else if is_due && self.inspect(process).is_err() {
             // A result for another process says nothing about this one.
             self.inspection.take_if(|it| it.of != process);
@@ -317,7 +322,7 @@ impl Driver {
         known.into_iter().find(|guest| hold(*guest).is_some())
     }
 
-    /// What the hypervisor has said about all guests, if the kernel agrees that this one runs, or that it does not.
+    /// The hypervisor's cached answer and the guest's process, if the two agree on whether the guest exists.
     fn glance(&mut self) -> Option<(Answer, Option<(ProcessId, PidFd)>)> {
         let answer = self.hypervisor.known()?;
         let process = self.mark.find_again().ok()?;
@@ -325,8 +330,9 @@ impl Driver {
         (process.is_none() == is_off).then_some((answer, process))
     }
 
-    /// What stands in for the hypervisor's answer about a QEMU that cannot answer. A question would occupy one of
-    /// libvirt's few workers. The state machine orders no probe once it knows that its guest is frozen.
+    /// A substitute status for a stopped or frozen QEMU; `None` if it can be asked. Asking would hang, and occupy one
+    /// of libvirt's few worker threads. A freeze is checked only at the first probe, since the state machine orders
+    /// none once it knows of one.
     fn status_while_halted(&self) -> Option<Result<DomainStatus, Fault>> {
         if self.status.is_some() {
             return self.status.clone().filter(|_| self.mark.is_stopped());
@@ -338,17 +344,17 @@ impl Driver {
             .then_some(Err(Fault::TimedOut))
     }
 
-    /// Checks the guest: first its state by the hypervisor, then its process by the kernel, which does not hang.
-    /// `glances`: the hypervisor need not be asked if no guest has changed.
-    fn look(&mut self, glances: bool) -> (Option<(ProcessId, PidFd)>, Seen) {
+    /// Probes the guest: first its state by the hypervisor, then its process by the kernel, which does not hang.
+    /// `may_use_cache`: the hypervisor need not be asked if no guest has changed.
+    fn look(&mut self, may_use_cache: bool) -> (Option<(ProcessId, PidFd)>, Seen) {
         let known = self.status_while_halted();
         let is_halted = known.is_some();
-        let glimpse = if glances && !is_halted {
+        let cached = if may_use_cache && !is_halted {
             self.glance()
         } else {
             None
         };
-        let (status, answer, process) = match glimpse {
+        let (status, answer, process) = match cached {
             Some((answer, process)) => (Ok(answer.status), Some(answer), process),
             None => {
                 let status = known.unwrap_or_else(|| self.hypervisor.status());
@@ -373,6 +379,7 @@ impl Driver {
             saved.follow(id, *status);
         }
         let state = self.with_forgotten_end(status.map(|status| status.state), process.is_some());
+        // Correct the reason of the guest's end if twinblk, and not a user, has stopped it.
         let domain = self.stopped.explain(state, process.is_some());
         let guarded = process.as_ref().map(|(id, _)| {
             let socket = self.socket_of(*id);
@@ -390,6 +397,8 @@ impl Driver {
                 known.and_then(|it| it.astray.clone())
             }
         };
+        // If the guest runs here on the Primary although its newest data were on the peer, an operator has given those
+        // up.
         if id.is_some() && self.links.until().is_some() {
             self.newer.note_started(&self.resource);
         }
@@ -428,8 +437,8 @@ impl Driver {
     }
 
     /// Replaces [`Self::look`] when that failed with a `fault`: a guest that runs must not count as stopped.
-    fn look_at_process(&mut self, fault: Fault) -> (Option<(ProcessId, PidFd)>, Seen) {
-        let found = self.contained(|it| Ok(it.mark.find().ok().flatten()));
+    fn probe_process_only(&mut self, fault: Fault) -> (Option<(ProcessId, PidFd)>, Seen) {
+        let found = self.catch_panic(|it| Ok(it.mark.find().ok().flatten()));
         let process = found.unwrap_or_default();
         self.condition = None;
         let seen = Seen {
@@ -449,6 +458,7 @@ impl Driver {
     /// Gives `process` a guardian, and registers it with the warden.
     fn guard(&self, process: ProcessId) -> Result<(), Fault> {
         self.begin_guardian(process)?;
+        // Release older guardians, unless the guest is frozen: it dies with the guardian that traces it.
         if !tracer::is_frozen(process.pid) {
             self.links.retire_others(process, &self.socket_of(process));
         }

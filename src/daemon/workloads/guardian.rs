@@ -67,9 +67,9 @@ const READY: &str = "guards";
 /// How long a guardian may take to start.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a guardian waits for the daemon's next word before it kills, if it starts late or may have missed messages.
-/// Meanwhile its guest is frozen. A daemon that works extends leases at least twice a second, and repeats as soon what
-/// was refused.
+/// How long a guardian that has started late, or may have missed messages, waits for the next deadline before it kills.
+/// Meanwhile its guest is stopped. A working daemon sends one at least twice a second, and repeats refused ones as
+/// often.
 const RENEWAL_GRACE: Duration = Duration::from_secs(1);
 
 /// If fewer messages are waiting, none was refused: this is the kernel's default for `net.unix.max_dgram_qlen`, and
@@ -160,6 +160,8 @@ fn parse(arguments: &[OsString]) -> Option<Charge> {
     })
 }
 
+/// The guardian's loop. Each round reads the daemon's messages, kills, freezes or thaws the guest as the lease
+/// requires, and sleeps. It returns when the guest has ended or was released.
 fn guard(charge: &Charge) -> io::Result<()> {
     let gone = || io::Error::other("its process has ended");
     let guest = process::hold(charge.process).ok_or_else(gone)?;
@@ -167,7 +169,7 @@ fn guard(charge: &Charge) -> io::Result<()> {
     let guardians = charge.socket.parent().ok_or_else(gone)?;
     let record = RecordFile::new(guardians, &charge.name);
     let service = ServiceFence::of(record, charge.process);
-    // Before the memory is locked, which may leave no room for their threads.
+    // Start the threads before the memory is locked: the lock limit may leave no room for their stacks.
     let tracer = Tracer::start(charge.process)?;
     let freezer = Freezer::start(&charge.name, charge.process);
     // These make it react faster; without them it is as fast as any other process.
@@ -178,7 +180,8 @@ fn guard(charge: &Charge) -> io::Result<()> {
     writeln!(io::stdout(), "{READY}")?;
     let mut guardian = Guardian::new(charge.until, charge.kill_after, clock::now());
     loop {
-        // Before it listens: if this process is stopped in between, it must listen again before it judges.
+        // Read the clock before the messages. In the other order, a stall in between would compare a new time with an
+        // old deadline.
         let now = clock::now();
         guardian.listen(&socket, clock::now);
         let was_confirmed = core::mem::replace(&mut guardian.is_confirmed, tracer.is_confirmed());
@@ -213,23 +216,28 @@ fn guard(charge: &Charge) -> io::Result<()> {
         } else if guardian.lease.is_freezing()
             && (guardian.is_confirmed || now < guardian.lease.kill_at())
         {
+            // The lease has expired, and the guest may stay frozen instead of being killed.
             tracer.freeze();
             if !guardian.is_confirmed {
-                // A thread that cgroup v1 has frozen can neither be taken over nor die.
+                // Thaw the cgroup first: a thread that cgroup v1 has frozen can neither be traced nor killed.
                 freezer.note_signal(Signal::SIGCONT);
             } else if !was_confirmed {
-                // This wakes nothing. But the kernel sends SIGHUP to a stopped child of the daemon if that dies.
+                // The tracer holds the guest now, so SIGCONT cannot wake it. It only clears a SIGSTOP, since the kernel
+                // sends SIGHUP to a stopped child when the daemon dies. Then freeze the cgroup, for the guest's
+                // helpers.
                 guest.signal(Signal::SIGCONT).ok();
                 freezer.note_signal(Signal::SIGSTOP);
             }
         } else if !guardian.lease.is_freezing() && tracer.thaw(guardian.lease.until()) {
+            // The tracer has just ended a freeze. Evaluate again, so that a SIGSTOP is undone, too.
             guardian.frozen = None;
             continue;
         } else if let Some(signal) = guardian.freeze_or_thaw(now) {
             // Not logged: a slow log would keep it from guarding.
             guest.signal(signal).ok();
             freezer.note_signal(signal);
-            // The kernel answers for the addresses of a frozen service, so it cannot be spared.
+            // The kernel keeps answering on the IP addresses of a stopped service, so a started service cannot be
+            // spared.
             if signal == Signal::SIGSTOP && service.as_ref().is_some_and(ServiceFence::has_begun) {
                 guardian.spared_until = None;
                 continue;
@@ -272,6 +280,7 @@ fn wait(socket: &UnixDatagram, guest: &PidFd, deadline: Instant) -> bool {
     guest.has_ended()
 }
 
+/// The state from which the guardian decides. `lease` has the deadline and the freeze limit.
 struct Guardian {
     lease: FreezeGuard,
     /// The tracer has frozen the guest.
@@ -288,8 +297,8 @@ struct Guardian {
 }
 
 impl Guardian {
-    /// Begins to guard `now`. On a busy host that may be later than `until`, which the daemon has renewed since: it
-    /// says so as soon as somebody listens.
+    /// Begins to guard at `now`. On a busy host `until` may have passed already although the daemon has renewed the
+    /// lease, so the guest is then spared until the daemon can send the new deadline.
     fn new(until: Instant, kill_after: Duration, now: Instant) -> Self {
         let is_late = now >= until.plus(kill_after);
         Self {
@@ -303,7 +312,8 @@ impl Guardian {
         }
     }
 
-    /// Reads all messages. `now` is called after that: the daemon has its time from when the queue has room again.
+    /// Reads all queued messages. If the queue may have been full, the guest is spared for [`RENEWAL_GRACE`], counted
+    /// from after the reading, when the daemon can send again.
     fn listen(&mut self, socket: &UnixDatagram, now: impl Fn() -> Instant) {
         let mut bytes = [0; 8];
         let mut count = 0;
@@ -333,9 +343,11 @@ impl Guardian {
         let is_spared = self.spared_until.is_some_and(|until| now < until);
         match self.lease.verdict(now, self.is_confirmed) {
             GuardianAction::Kill(kill) if !is_spared => Some(kill),
-            // It may have been replaced, and nobody is left to find that out.
+            // The peer may have started the guest, and after a release no daemon will ever permit a thaw.
             GuardianAction::Freeze if self.released => Some(Kill::LeaseOver),
             _ if self.lease.until() == Instant::NEVER => None,
+            // Repeat an earlier kill. Also kill after a host suspend, during which the lease may have expired
+            // unnoticed.
             _ => (self.killed || slept).then_some(Kill::Suspended),
         }
     }

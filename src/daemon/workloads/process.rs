@@ -38,7 +38,9 @@ const SCAN_EVERY: Duration = Duration::from_secs(30);
 /// that was switched to the resource while it ran lacks the socket there, and is listed in a file beside the socket.
 #[derive(Clone, Debug)]
 pub(super) struct Mark {
+    /// The argument `guest=DOMAIN` of QEMU's option `-name`.
     name: Vec<u8>,
+    /// The bytes of `path`, the resource's NBD socket, to search for in command lines.
     socket: Vec<u8>,
     path: PathBuf,
     /// The vhost-user socket that the guest may have instead.
@@ -124,7 +126,7 @@ impl Mark {
         list.lines().filter_map(|it| it.parse().ok()).collect()
     }
 
-    fn is_on(&self, command_line: &[u8]) -> bool {
+    fn has_name_and_socket(&self, command_line: &[u8]) -> bool {
         let has = |socket: &[u8]| command_line.windows(socket.len()).any(|it| it == socket);
         let has_disk = has(&self.socket) || self.vhost_socket.iter().any(|it| has(it.as_bytes()));
         self.is_named_in(command_line) && has_disk
@@ -147,13 +149,16 @@ impl Mark {
         }
     }
 
+    /// Finds the guest among `qemus`, and remembers which of them are other guests.
     fn find_among(&mut self, qemus: &[ProcessId]) -> Option<(ProcessId, PidFd)> {
         let mut others = BTreeSet::new();
         let pivoted = self.pivoted();
         for id in qemus.iter().copied() {
             let pid = id.pid;
             let is_pivoted = pivoted.contains(&pid);
-            let is_it = |line: &[u8]| self.is_on(line) || is_pivoted && self.is_named_in(line);
+            let is_wanted = |line: &[u8]| {
+                self.has_name_and_socket(line) || is_pivoted && self.is_named_in(line)
+            };
             if self.others.contains(&id) && !is_pivoted {
                 others.insert(id);
                 continue;
@@ -161,9 +166,9 @@ impl Mark {
             let Ok(line) = command_line(pid) else {
                 continue;
             };
-            if !is_it(&line) {
-                // Only guests are remembered. Any other process may still become this guest: libvirt's own does, once
-                // the disks are labelled.
+            if !is_wanted(&line) {
+                // Remember only other guests. Any other process may still become this guest: libvirt's child does so
+                // when it executes QEMU.
                 others.extend(Some(id).filter(|_| is_guest(&line)));
                 continue;
             }
@@ -172,8 +177,8 @@ impl Mark {
             }
             let Ok(held) = PidFd::open(pid) else { continue };
             let start = start_of(pid);
-            let still = command_line(pid).is_ok_and(|line| is_it(&line));
-            if let (Ok(start), true, false) = (start, still, held.has_ended()) {
+            let is_unchanged = command_line(pid).is_ok_and(|line| is_wanted(&line));
+            if let (Ok(start), true, false) = (start, is_unchanged, held.has_ended()) {
                 self.others.extend(others);
                 let id = ProcessId { pid, start };
                 self.last = Some(id);
@@ -372,10 +377,10 @@ mod tests {
         let line = |name: &str, path: &str| {
             format!("qemu\0-name\0{name}\0-blockdev\0{{\"path\":\"{path}\"}}\0").into_bytes()
         };
-        assert!(mark.is_on(&line("guest=web,debug-threads=on", SOCKET)));
-        assert!(mark.is_on(&line("guest=web", SOCKET)));
-        assert!(!mark.is_on(&line("guest=web2", SOCKET)));
-        assert!(!mark.is_on(&line("guest=web", "/run/other.sock")));
+        assert!(mark.has_name_and_socket(&line("guest=web,debug-threads=on", SOCKET)));
+        assert!(mark.has_name_and_socket(&line("guest=web", SOCKET)));
+        assert!(!mark.has_name_and_socket(&line("guest=web2", SOCKET)));
+        assert!(!mark.has_name_and_socket(&line("guest=web", "/run/other.sock")));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Freezes a guest so that nothing but its guardian can thaw it, by tracing all its threads (G1).
+//! Freezes a guest so that nothing but its guardian can thaw it, by tracing all its threads with ptrace. Without such a
+//! freeze, a guest whose lease has expired must be killed (G1).
 //!
 //! A guest may stay frozen for minutes while its successor runs on the other host. Anybody's SIGCONT would end a
 //! SIGSTOP, and systemd may thaw a cgroup. A traced thread continues only when its tracer lets it, and the kernel kills
@@ -66,7 +67,7 @@ fn is_processor(thread: i32) -> bool {
 /// What the guardian wants of its tracer, and how far a freeze is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Goal {
-    /// A thaw that is delayed beyond this lease does not take place.
+    /// The guest may run until this end of its lease. A thaw that is delayed beyond it does not take place.
     RunsUntil(Instant),
     Freezing,
     Frozen,
@@ -134,7 +135,7 @@ impl Tracer {
 /// A traced thread.
 #[derive(Clone, Copy)]
 enum Traced {
-    /// It is in the kernel, and stops before it leaves that.
+    /// It was told to stop, and will do so before it next runs in user mode.
     Interrupted,
     /// It has stopped, perhaps with a signal that it has to get later.
     Stopped(Option<Signal>),
@@ -147,6 +148,8 @@ struct Threads {
 }
 
 impl Threads {
+    /// The tracer thread's loop: halts or releases the guest's threads as `goal` says, and shows a complete freeze in
+    /// its own name.
     fn serve(mut self, goal: &Guarded<Goal>) {
         realtime::schedule_current_thread().ok();
         let mut thaw_began = None;
@@ -154,9 +157,11 @@ impl Threads {
             self.collect();
             let wanted = *goal.lock();
             let freezes = matches!(wanted, Goal::Freezing | Goal::Frozen);
-            // A device may have been plugged in since the daemon's last check.
-            let is_fit = |pid| wanted == Goal::Frozen || freeze_obstacle::of_process(pid).is_none();
-            let is_frozen = freezes && self.halt().is_ok() && is_fit(self.guest.pid);
+            // A device that prevents a freeze, such as a passed-through one, may have been plugged in since the
+            // daemon's last check.
+            let can_stay_frozen =
+                |pid| wanted == Goal::Frozen || freeze_obstacle::of_process(pid).is_none();
+            let is_frozen = freezes && self.halt().is_ok() && can_stay_frozen(self.guest.pid);
             name_process(if is_frozen { FROZEN } else { c"tracer" });
             let now = clock::now();
             match wanted {
@@ -171,6 +176,7 @@ impl Threads {
                     }
                 }
                 Goal::Finished if self.traced.is_empty() => return,
+                // Release all threads, the processors included, with no deadline.
                 Goal::Finished => self.release(Instant::NEVER, true),
                 Goal::RunsUntil(until) => {
                     self.release(

@@ -46,11 +46,11 @@ const AWAITED_LEN_MIN: usize = 16 << 10;
 /// A client with nothing else in flight gets a buffer up to this length even when memory is short, so that clients
 /// that never read their answers, or stop in the middle of a payload, cannot starve the others.
 const LONE_REQUEST_LEN_MAX: usize = 4 << 20;
-/// Most bytes granted in this way beyond [`GUEST_BYTES_MAX`]; the more clients there are, the less each is sure
-/// to get.
+/// The reserve beyond [`GUEST_BYTES_MAX`] from which lone requests are granted. The more clients there are, the smaller
+/// is each one's guaranteed part.
 const LONE_BYTES_MAX: usize = 128 << 20;
-/// Clients that came when there were fewer may hold all of those bytes. Then only a request of this length is sure
-/// to get its buffer, until they are cut off by their frontend.
+/// Clients that connected when there were fewer may hold the whole reserve. Until their frontend cuts them off, only a
+/// lone request up to this length is sure to get its buffer.
 const LONE_REQUEST_LEN_MIN: usize = 4 << 10;
 /// Instead of one long request, a client may have a queue of short ones that take this many bytes each, at most. They
 /// are what would suffer most from going one at a time.
@@ -121,9 +121,9 @@ impl Account {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pressure {
     None,
-    /// Some wait, but only behind answers that they do not take.
+    /// Some clients wait, but only ones that do not read their replies.
     Waiting,
-    /// One that takes its answers waits.
+    /// A client that reads its replies waits.
     Starved,
 }
 
@@ -168,7 +168,8 @@ impl Buffers {
         }
     }
 
-    /// Counts the memory of a client that comes from another shard. `awaited_len`: see [`Self::note_awaited`].
+    /// Counts the memory of a client that comes from another shard. `awaited_len` is the length of the payload that is
+    /// still arriving from it, or 0.
     pub(super) fn welcome(&mut self, account: &mut Account, awaited_len: usize) {
         self.read_room += account.read_room;
         self.note_awaited(account, awaited_len);
@@ -206,8 +207,7 @@ impl Buffers {
         self.pool.take(len)
     }
 
-    /// Whether one more client can have a long receive buffer. Payloads that have stalled must not keep the others
-    /// from that, either.
+    /// Whether one more client can have a long receive buffer. Stalled payloads alone do not prevent that.
     pub(super) fn has_room_to_receive(&self) -> bool {
         let InUse { taken, awaited } = self.in_use(RECEIVE_LEN);
         let taken = taken + RECEIVE_LEN;
@@ -225,7 +225,7 @@ impl Buffers {
         account.denied = None;
         let all = || self.shared.tell_suspended(self.nr, suspended);
         Allowance {
-            sure: self.sure_for(account, in_flight),
+            guarantee: self.guarantee_for(account, in_flight),
             suspended_full: suspended > 0 && all() >= SUSPENDED_BYTES_MAX,
             buffers: self,
             account,
@@ -235,7 +235,7 @@ impl Buffers {
     /// Whether a client that was denied memory might get it now. Asked in each turn for each client that waits;
     /// ignores suspensions, which show only when the client is served.
     pub(super) fn might_serve(&self, account: &Account, in_flight: usize) -> bool {
-        let fits = |want| self.has_room_for(want, self.sure_for(account, in_flight));
+        let fits = |want| self.has_room_for(want, self.guarantee_for(account, in_flight));
         account.denied.is_none_or(fits)
     }
 
@@ -305,14 +305,15 @@ impl Buffers {
         self.shared.in_use(self.nr, self.own(), more)
     }
 
+    /// Publishes this shard's use of memory to the other shards.
     fn tell(&self) {
         if !self.is_alone() {
             self.shared.tell(self.nr, self.own());
         }
     }
 
-    fn sure_for(&self, account: &Account, in_flight: usize) -> Guarantee {
-        let part = self.lone_part();
+    fn guarantee_for(&self, account: &Account, in_flight: usize) -> Guarantee {
+        let part = self.guaranteed_bytes();
         let queue = part.saturating_sub(account.read_room) / SHORT_ROOM_MAX;
         let is_idle = in_flight == 0 && account.read_room == 0;
         Guarantee {
@@ -322,12 +323,14 @@ impl Buffers {
     }
 
     /// Bytes that any client may have under way, on whichever shard.
-    fn lone_part(&self) -> usize {
+    fn guaranteed_bytes(&self) -> usize {
         let clients = self.shared.client_count();
         LONE_REQUEST_LEN_MAX.min(LONE_BYTES_MAX / clients.max(1))
     }
 
-    fn has_room_for(&self, want: MemoryRequest, sure: Guarantee) -> bool {
+    /// Whether a request can be granted: under the client's guarantee, from the reserve, or else within
+    /// [`GUEST_BYTES_MAX`] and the limit for awaited payloads.
+    fn has_room_for(&self, want: MemoryRequest, guarantee: Guarantee) -> bool {
         let (len, room) = match want {
             MemoryRequest::Whole(len) | MemoryRequest::Ahead(len) => {
                 (len, BufferPool::footprint(len))
@@ -335,10 +338,11 @@ impl Buffers {
             MemoryRequest::Read(len) => (len, room_of(len)),
         };
         let InUse { taken, awaited } = self.in_use(room);
-        let is_left = taken + room <= GUEST_BYTES_MAX + LONE_BYTES_MAX;
-        let is_lone = len <= sure.lone_len_max && (is_left || len <= LONE_REQUEST_LEN_MIN);
+        let is_within_reserve = taken + room <= GUEST_BYTES_MAX + LONE_BYTES_MAX;
+        let is_lone =
+            len <= guarantee.lone_len_max && (is_within_reserve || len <= LONE_REQUEST_LEN_MIN);
         let is_short = room <= SHORT_ROOM_MAX && taken + room <= GUEST_BYTES_MAX + QUEUED_BYTES_MAX;
-        if is_lone || is_short && sure.short_count > 0 {
+        if is_lone || is_short && guarantee.short_count > 0 {
             return true;
         }
         let is_ahead = matches!(want, MemoryRequest::Ahead(AWAITED_LEN_MIN..));
@@ -349,7 +353,8 @@ impl Buffers {
         if is_ahead && awaited + room > awaited_max {
             return false;
         }
-        // Payloads that have stalled leave half of the memory to the others, whatever they take.
+        // Awaited payloads count as at most `AWAITED_BYTES_MAX`, so stalled ones always leave half of the memory to the
+        // others.
         let without_awaited = taken.saturating_sub(awaited) + AWAITED_BYTES_MAX;
         taken.min(without_awaited) + room <= GUEST_BYTES_MAX
     }
@@ -360,7 +365,7 @@ pub(super) struct Allowance<'a> {
     buffers: &'a mut Buffers,
     account: &'a mut Account,
     /// What the client gets in any case.
-    sure: Guarantee,
+    guarantee: Guarantee,
     /// The client belongs to a suspended resource, and held writes take all of [`SUSPENDED_BYTES_MAX`].
     suspended_full: bool,
 }
@@ -394,13 +399,13 @@ impl Allowance<'_> {
         self.account.read_room
     }
 
-    /// Whether the client gets this memory.
+    /// Whether the client gets this memory. Each request uses up part of its guarantee, and only the first can be lone.
     fn grant(&mut self, want: MemoryRequest) -> bool {
         let is_held = self.suspended_full && !matches!(want, MemoryRequest::Read(_));
-        let fits = !is_held && self.buffers.has_room_for(want, self.sure);
-        self.sure = Guarantee {
+        let fits = !is_held && self.buffers.has_room_for(want, self.guarantee);
+        self.guarantee = Guarantee {
             lone_len_max: 0,
-            short_count: self.sure.short_count.saturating_sub(1),
+            short_count: self.guarantee.short_count.saturating_sub(1),
         };
         if !fits {
             self.account.denied = Some(want);
@@ -442,7 +447,7 @@ mod tests {
         assert_eq!(stalled.len(), AWAITED_BYTES_MAX >> 20);
         // Single requests of many more clients, which are granted in any case.
         for _ in 0..LONE_BYTES_MAX >> 20 {
-            client.sure.lone_len_max = 1 << 20;
+            client.guarantee.lone_len_max = 1 << 20;
             stalled.extend(client.take_ahead(1 << 20));
             client.buffers.awaited += 1 << 20;
         }
@@ -465,11 +470,11 @@ mod tests {
         let mut clients = Vec::new();
         for _ in 0..1024 {
             clients.push(client.buffers.open_account());
-            client.sure.lone_len_max = client.buffers.lone_part();
-            client.reserve_read(client.sure.lone_len_max);
+            client.guarantee.lone_len_max = client.buffers.guaranteed_bytes();
+            client.reserve_read(client.guarantee.lone_len_max);
         }
         assert!(client.buffers.read_room <= GUEST_BYTES_MAX + LONE_BYTES_MAX);
-        client.sure.lone_len_max = client.buffers.lone_part();
+        client.guarantee.lone_len_max = client.buffers.guaranteed_bytes();
         assert!(client.reserve_read(LONE_REQUEST_LEN_MIN));
     }
 
@@ -480,7 +485,7 @@ mod tests {
         let mut client = buffers.allowance(&mut account, BUSY, 0);
         while client.reserve_read(1) {}
         assert!(client.take(4096).is_none());
-        client.sure.short_count = 33;
+        client.guarantee.short_count = 33;
         assert!(client.take(SHORT_ROOM_MAX + 1).is_none());
         let queue: Vec<_> = std::iter::from_fn(|| client.take(4096)).collect();
         assert_eq!(queue.len(), 32);
@@ -512,10 +517,10 @@ mod tests {
         let shared = Arc::new(SharedMemory::of(8));
         let [here, there] = [0, 1].map(|nr| Buffers::new(Arc::clone(&shared), nr));
         let mut all: Vec<_> = (0..17).map(|_| here.open_account()).collect();
-        assert_eq!(here.lone_part(), LONE_REQUEST_LEN_MAX);
+        assert_eq!(here.guaranteed_bytes(), LONE_REQUEST_LEN_MAX);
         // Clients of other shards have their part, too.
         all.extend((17..256).map(|_| there.open_account()));
-        assert_eq!(here.lone_part(), LONE_BYTES_MAX / 256);
+        assert_eq!(here.guaranteed_bytes(), LONE_BYTES_MAX / 256);
     }
 
     /// Whether a client gets a buffer for a write while held writes take `suspended` bytes on its shard.

@@ -23,9 +23,9 @@ use crate::reactor::{Count, Counted};
 
 /// All shares together are a fourth of the memory, so a single busy shard can have most of it.
 const SHARES_DIVISOR: usize = 4;
-/// Most bytes received from the peer that are still in use; beyond that, nothing more is received until some are
-/// freed. The peer's windows are far below half of this, so it only stops a peer that ignores them. The other half
-/// may be held by guests that read from the peer's disk and do not take their answers.
+/// Most bytes received from the peer that are still in use; beyond that, receiving waits until some are freed. The
+/// peer's flow control keeps it far below half of this, so the limit only stops a peer that ignores that. The other
+/// half may be held by guests that read from the peer's disk and do not take their replies.
 const RECEIVED_BYTES_MAX: usize = 2 * GUEST_BYTES_MAX;
 /// Memory counts as short for this long after a client last waited for it. An idle shard makes a turn only every
 /// other second, when the controller thread checks whether it hangs.
@@ -35,17 +35,17 @@ const SHORT_FOR: Duration = Duration::from_secs(4);
 pub(crate) struct SharedMemory {
     /// The clients of all frontends.
     clients: Count,
-    taken: Vec<Taken>,
+    taken: Vec<ShardUse>,
     /// When a client last waited for memory, as an [`Instant`]; 0: never.
     short_at: AtomicU64,
-    /// The same for a client that took its answers.
+    /// The same for a client that reads its replies, and so is not to blame for the shortage.
     starved_at: AtomicU64,
 }
 
 /// Bytes in use on one shard. On cache lines of its own, so that reporting them costs the other shards nothing.
 #[derive(Default)]
 #[repr(align(128))]
-struct Taken {
+struct ShardUse {
     by_guests: AtomicUsize,
     awaited: AtomicUsize,
     /// Payloads of writes held by `suspend-io`.
@@ -64,7 +64,7 @@ pub(super) struct InUse {
 impl SharedMemory {
     pub(crate) fn of(shards: usize) -> Self {
         Self {
-            taken: (0..shards).map(|_| Taken::default()).collect(),
+            taken: (0..shards).map(|_| ShardUse::default()).collect(),
             clients: Count::default(),
             short_at: AtomicU64::new(0),
             starved_at: AtomicU64::new(0),
@@ -88,6 +88,7 @@ impl SharedMemory {
         GUEST_BYTES_MAX / SHARES_DIVISOR / self.taken.len().max(1)
     }
 
+    /// Publishes a shard's use of memory to the others.
     pub(super) fn tell(&self, shard: usize, own: InUse) {
         if let Some(taken) = self.taken.get(shard) {
             taken.by_guests.store(own.taken, Ordering::Relaxed);
@@ -102,13 +103,14 @@ impl SharedMemory {
             return own;
         }
         let others = self.taken.iter().enumerate().filter(|(nr, _)| *nr != shard);
-        let kept_for = |taken| match taken {
+        // Another shard counts with at least its share, which it may take without asking.
+        let reserved_for = |taken| match taken {
             // Each client has at least a buffer, so this shard has no clients.
             0 => 0,
             _ => self.share().max(taken),
         };
         others.fold(own, |all, (_, it)| InUse {
-            taken: all.taken + kept_for(it.by_guests.load(Ordering::Relaxed)),
+            taken: all.taken + reserved_for(it.by_guests.load(Ordering::Relaxed)),
             awaited: all.awaited + it.awaited.load(Ordering::Relaxed),
         })
     }
@@ -146,6 +148,7 @@ impl SharedMemory {
         self.short_at.store(now.0, Ordering::Relaxed);
     }
 
+    /// Whether any client has waited for memory within [`SHORT_FOR`].
     pub(super) fn is_short(&self, now: Instant) -> bool {
         let at = Instant(self.short_at.load(Ordering::Relaxed));
         at > Instant::ZERO && now < at.plus(SHORT_FOR)
@@ -155,6 +158,7 @@ impl SharedMemory {
         self.starved_at.store(now.0, Ordering::Relaxed);
     }
 
+    /// Whether a client that reads its replies has waited within the last few retry intervals.
     pub(super) fn is_starved(&self, now: Instant) -> bool {
         let at = Instant(self.starved_at.load(Ordering::Relaxed));
         at > Instant::ZERO && now < at.plus(ASK_EVERY * 4)

@@ -41,9 +41,10 @@ pub(super) struct Attaching {
     /// Number of this attach; devices opened for another one are not used.
     order: u64,
     /// Why the last try failed; `None` before the first failure, which alone is logged.
-    refused: Option<OpenError>,
+    last_error: Option<OpenError>,
     retry_at: Instant,
     give_up_at: Instant,
+    /// Filled in by the opening thread.
     findings: Arc<Mutex<Findings>>,
 }
 
@@ -67,7 +68,7 @@ impl Attaching {
 
 /// Marks a saved memory image of the resource's guest as stale if the disks may have changed while they were closed.
 /// Normally a write does that, but a replica that becomes the source of a resync gets no write.
-fn end_save_if_changed(
+fn invalidate_save_if_changed(
     watch: &SaveWatch,
     meta_path: &Path,
     meta: &Disk,
@@ -78,6 +79,7 @@ fn end_save_if_changed(
     }
     let superblock = own_superblock(meta_path, meta)?;
     let may_have_changed = is_reverting || superblock.is_none_or(|own| own.full_sync_needed);
+    // `admit_write` durably marks the saved image as stale. If it cannot, the attach must fail.
     if may_have_changed && !watch.admit_write() {
         let (path, errno) = (meta_path.to_owned(), Errno::EROFS);
         return Err(OpenError::Os { path, errno });
@@ -93,7 +95,7 @@ pub(super) struct Attacher {
     /// Resources whose devices a thread is opening. The thread may outlive its attach, and its resource.
     opening: BTreeSet<ResourceId>,
     /// Attaches that were begun so far.
-    orders: u64,
+    attach_count: u64,
 }
 
 impl Attacher {
@@ -103,17 +105,17 @@ impl Attacher {
             opener,
             pending: BTreeMap::new(),
             opening: BTreeSet::new(),
-            orders: 0,
+            attach_count: 0,
         }
     }
 
     /// Replaces any earlier attach of the resource; [`Self::try_open`] has to follow.
     pub(super) fn begin(&mut self, now: Instant, key: Key, setup: AttachSetup) {
-        self.orders += 1;
+        self.attach_count += 1;
         let attaching = Attaching {
             setup,
-            order: self.orders,
-            refused: None,
+            order: self.attach_count,
+            last_error: None,
             retry_at: now,
             give_up_at: now.plus(ATTACH_WAIT),
             findings: Arc::default(),
@@ -133,7 +135,8 @@ impl Attacher {
         self.pending.get(&key).is_some_and(|it| it.retry_at <= now)
     }
 
-    /// Makes a try. `is_closing`: the devices of an earlier attach are not closed yet.
+    /// Starts a thread that opens the devices, unless an earlier one still runs. `is_closing`: the devices of an
+    /// earlier attach are not closed yet.
     pub(super) fn try_open(
         &mut self,
         io: &mut Reactor,
@@ -152,7 +155,7 @@ impl Attacher {
             self.open_in_thread(io, key, resource, attaching)
         } else if io.now() >= attaching.give_up_at {
             // Only the last of several tries has not ended yet, so an earlier error is reported if there was one.
-            Err(attaching.refused.unwrap_or(OpenError::NoAnswer { path }))
+            Err(attaching.last_error.unwrap_or(OpenError::NoAnswer { path }))
         } else {
             // An open is still running. Wake only at the deadline, since its result arrives as a command.
             attaching.retry_at = attaching.give_up_at;
@@ -196,7 +199,7 @@ impl Attacher {
             });
             let opened = opened.and_then(|opened| {
                 let ((_, meta), identified, _) = &opened;
-                end_save_if_changed(&watch, &meta_path, meta, identified.reverting)?;
+                invalidate_save_if_changed(&watch, &meta_path, meta, identified.reverting)?;
                 Ok(opened)
             });
             let devices = opened.map(|(devices, identified, evidence)| {
@@ -241,7 +244,7 @@ impl Attacher {
         self.pending.remove(&key)
     }
 
-    /// Tries again later if the error may pass and there is time left.
+    /// Schedules another try if the error is transient and there is time left. Otherwise returns the error.
     pub(super) fn retry(
         &mut self,
         io: &mut Reactor,
@@ -253,10 +256,10 @@ impl Attacher {
         if !error.is_transient() || io.now() >= attaching.give_up_at {
             return Err(error);
         }
-        if attaching.refused.is_none() {
+        if attaching.last_error.is_none() {
             tracing::info!(resource = resource.name, %error, "the disk cannot be attached yet");
         }
-        attaching.refused = Some(error);
+        attaching.last_error = Some(error);
         attaching.retry_at = io.now().plus(ATTACH_PAUSE);
         self.wait(io, key, attaching);
         Ok(())

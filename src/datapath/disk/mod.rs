@@ -47,9 +47,11 @@ pub use stamp::StampFile;
 use survey::{AGAIN_AFTER, Surveyor};
 use twinblk_host::disk_identity::Identified;
 
-/// How often block devices are checked for a cache, and for trims if those have freed nothing.
+/// How often block devices are probed again: for a volatile write cache, and for discard support if discards have freed
+/// nothing.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
-/// The same while they have no cache. On one that has appeared, a durable write may consume the error of a flush.
+/// The shorter interval for devices without a volatile cache. If one appears unnoticed, a durable write may consume the
+/// error that a flush should have reported.
 const PROBE_INTERVAL_WRITE_THROUGH: Duration = Duration::from_secs(5);
 /// How soon they are checked after a uevent. Until then, their durable writes get flushes.
 const PROBE_INTERVAL_STALE: Duration = Duration::from_secs(1);
@@ -103,6 +105,7 @@ impl Disks {
         Some(self.replicas.get(key)?.status(state, io.backend_kind()))
     }
 
+    /// Begins to open the resource's devices. [`Self::on_opened`] continues.
     pub(super) fn attach(
         &mut self,
         io: &mut Reactor,
@@ -130,6 +133,7 @@ impl Disks {
         }
     }
 
+    /// Makes the next attempt of a pending attach. It has to wait while the previous devices are being closed.
     fn try_attach(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
         let replica = self
             .replicas
@@ -209,8 +213,9 @@ impl Disks {
         }
         replica.open(key, resource.setup(), devices, &self.pool);
         replica.tell_disks(io, resource.setup());
-        // Before the attach, since the handshake that follows it tells the peer.
-        self.tell_abilities(io, resources, key);
+        // The engine needs the devices' capabilities before the attach, since the following handshake reports them to
+        // the peer.
+        self.update_capabilities(io, resources, key);
         resources.push(key, Input::Admin(AdminRequest::Attach(Box::new(request))));
     }
 
@@ -223,7 +228,7 @@ impl Disks {
         change: VolumeChange,
     ) {
         let Some(replica) = self.replicas.get_mut(key).filter(|it| it.is_open()) else {
-            return self.take_volumes(io, resources, key, change, Vec::new(), None);
+            return self.apply_volume_change(io, resources, key, change, Vec::new(), None);
         };
         if let Some(earlier) = replica.wanted().change.replace(change) {
             earlier.end(false);
@@ -232,7 +237,7 @@ impl Disks {
     }
 
     /// Makes the change if that is possible now, and answers it.
-    fn take_volumes(
+    fn apply_volume_change(
         &mut self,
         io: &mut Reactor,
         resources: &mut Resources,
@@ -250,6 +255,7 @@ impl Disks {
         let is_wanted = !change.begun.swap(true, Ordering::AcqRel) && !resource.is_removing();
         // Devices that are being opened or closed belong to the old row.
         let busy = self.attacher.is_pending(key) || replica.is_letting_go();
+        // The first `stay` volumes keep their devices, and the change must bring one for each further volume.
         let stay = resource.setup().row.count().min(row.count());
         let fits = stay + change.disks.len() == row.count();
         if !is_wanted
@@ -266,8 +272,8 @@ impl Disks {
         for request in [AdminRequest::Volumes(row), AdminRequest::Devices(devices)] {
             resources.push(key, Input::Admin(request));
         }
-        self.tell_abilities(io, resources, key);
-        tell_lengths(resources, key, lengths);
+        self.update_capabilities(io, resources, key);
+        report_lengths(resources, key, lengths);
         change.end(true);
     }
 
@@ -310,7 +316,7 @@ impl Disks {
         }
         match outcome {
             Outcome::Closed => self.try_attach(io, resources, key),
-            Outcome::Measured(lengths) => tell_lengths(resources, key, lengths),
+            Outcome::Measured(lengths) => report_lengths(resources, key, lengths),
             Outcome::Probed {
                 unmapping,
                 write_through,
@@ -323,13 +329,13 @@ impl Disks {
                         queue.note_unmapping(number, found);
                     }
                 }
-                self.tell_abilities(io, resources, key);
+                self.update_capabilities(io, resources, key);
             }
             Outcome::Inspected {
                 change,
                 identities,
                 lengths,
-            } => self.take_volumes(io, resources, key, change, identities, lengths),
+            } => self.apply_volume_change(io, resources, key, change, identities, lengths),
         }
         self.begin_job(io, resources, key);
         Some(key)
@@ -372,6 +378,8 @@ impl Disks {
         let mut replica = self.replicas.get_mut(key);
         if let Some((replica, resource)) = replica.as_mut().zip(resources.get(key)) {
             let is_write = !matches!(command, DiskCommand::Read(_) | DiskCommand::Flush);
+            // The first write after a guest's memory was saved must durably mark that image as stale. If that fails,
+            // refuse the write.
             if is_write && !resource.setup().save_watch.admit_write() {
                 let result = Err(DiskError::ReadOnly);
                 resources.push(key, Input::DiskDone { op, result });
@@ -414,13 +422,14 @@ impl Disks {
         }
     }
 
+    /// Applies a change of the configuration key `[disk] fua` to the resource's devices.
     fn follow_fua_setting(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
         if self
             .replicas
             .get(key)
             .is_some_and(|replica| replica.allows_fua() != io.allows_fua())
         {
-            self.tell_abilities(io, resources, key);
+            self.update_capabilities(io, resources, key);
         }
     }
 
@@ -437,6 +446,8 @@ impl Disks {
         Some(Op::Read { file, offset, buf })
     }
 
+    /// Passes the completion of a data operation to the engine. It may allow devices to be closed, or show that they
+    /// refuse discards.
     pub(super) fn on_disk(
         &mut self,
         io: &mut Reactor,
@@ -454,10 +465,11 @@ impl Disks {
             self.begin_job(io, resources, key);
         }
         if refuses_to_unmap {
-            self.tell_abilities(io, resources, key);
+            self.update_capabilities(io, resources, key);
         }
     }
 
+    /// Passes the completion of a metadata operation to the engine.
     pub(super) fn on_meta(
         &mut self,
         io: &mut Reactor,
@@ -500,7 +512,7 @@ impl Disks {
         event
     }
 
-    /// Takes notice of a mark that an engine has the voter store record.
+    /// Tells the replica of a fact, such as a disk failure, that its engine is having recorded in the voter store.
     pub(super) fn note_mark(&mut self, key: Key, mark: ReplicaMark) {
         if let Some(replica) = self.replicas.get_mut(key) {
             replica.note_mark(mark);
@@ -510,7 +522,7 @@ impl Disks {
     /// Tells the engine whether its devices have a volatile cache, and whether unmapping frees anything. Both may change
     /// while the daemon runs: a logical volume can move to other disks, and frees nothing while it has a snapshot. The
     /// engines on both nodes then let trims do nothing, instead of writing zeroes.
-    fn tell_abilities(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
+    fn update_capabilities(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
         let Some((replica, resource)) = self.replicas.get_mut(key).zip(resources.get_mut(key))
         else {
             return;
@@ -536,8 +548,8 @@ impl Disks {
                 .disks()
                 .all(|disk| disk.file().fua().flush_reason().is_none());
         resource.set_write_through(has_fua && queue.is_write_through());
-        // A full pool holds a write for a minute before it fails it. By then this may be the last replica, which
-        // outlives the failure of a plain write, but not that of a durable one.
+        // A full thin pool holds a write for a minute before it fails it. By then this may be the last replica, which
+        // survives the failure of a plain write, but not that of a durable one. So thin volumes get no durable writes.
         let mut places = 0..resource.setup().row.count();
         let has_thin = places.any(|place| queue.survey(place).is_some());
         resource.allow_durable_writes(!has_thin);
@@ -597,13 +609,14 @@ fn schedule_probe(io: &mut Reactor, key: Key, interval: Duration) {
     io.set_timer(next.rounded_up(interval), Timer::Probe(key));
 }
 
+/// Schedules an early probe if a durable write has found its device's FUA facts outdated by a uevent.
 fn probe_if_stale(io: &mut Reactor, key: Key, completed: &Op) {
     if matches!(completed, Op::Write { file, durable: true, .. } if file.fua().is_stale()) {
         schedule_probe(io, key, PROBE_INTERVAL_STALE);
     }
 }
 
-fn tell_lengths(resources: &mut Resources, key: Key, lengths: Option<Lengths>) {
+fn report_lengths(resources: &mut Resources, key: Key, lengths: Option<Lengths>) {
     if let Some(Lengths { device, meta }) = lengths {
         resources.push(key, Input::Admin(AdminRequest::Measured { device, meta }));
     }

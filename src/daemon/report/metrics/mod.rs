@@ -46,7 +46,7 @@ const HEAD_LEN_MAX: usize = 16 << 10;
 pub(crate) trait Source: Send + Sync + 'static {
     /// The current status.
     fn status(&self) -> Status;
-    /// The same with the operations.
+    /// The status with its costlier sections, such as tasks, disk speeds and network paths.
     fn report(&self) -> Status {
         self.status()
     }
@@ -83,9 +83,9 @@ impl Server {
         audience: Audience,
     ) -> io::Result<Self> {
         let stop = Arc::new(Mailbox::new(1)?);
-        let told = Arc::clone(&stop);
+        let stop_requests = Arc::clone(&stop);
         let thread = spawn_named("metrics", STACK_LEN, move || {
-            accept_until_told(&listener, &told, &source, audience);
+            accept_until_stopped(&listener, &stop_requests, &source, audience);
         })?;
         Ok(Self {
             stop,
@@ -104,7 +104,7 @@ impl Drop for Server {
     }
 }
 
-fn accept_until_told(
+fn accept_until_stopped(
     listener: &TcpListener,
     stop: &Mailbox<()>,
     source: &Arc<dyn Source>,
@@ -174,6 +174,7 @@ fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
+/// An HTTP response. `kind` is its content type.
 #[derive(Debug, PartialEq, Eq)]
 struct Answer {
     status: &'static str,
@@ -201,6 +202,7 @@ impl Answer {
     }
 }
 
+/// Builds the HTTP response to the request `head`. `may_read_status` is called only for the two restricted paths.
 fn answer(head: &[u8], source: &dyn Source, may_read_status: impl FnOnce() -> bool) -> Answer {
     let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let Ok(line) = std::str::from_utf8(line) else {

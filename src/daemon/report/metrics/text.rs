@@ -1,6 +1,9 @@
 //! Metrics in Prometheus' text format 0.0.4: base units, and `_total` only on counters. A state has one series for
 //! each possible value, of which exactly one is 1, so that no alert needs a magic number. Unknown values have no
 //! series.
+//!
+//! Each `of_` function writes the metrics of one object. On a `Series`, `with` adds a label, `put` writes a sample,
+//! `flag` writes 0 or 1, and `known` writes a sample only if there is a value.
 
 use std::collections::BTreeSet;
 
@@ -275,6 +278,7 @@ fn of_peer_volume(out: &Series<'_>, volume: &PeerVolumeStatus) {
         out.put("twinblk_resync_last_duration_seconds", seconds);
         out.known("twinblk_resync_last_end_timestamp_seconds", ended);
     }
+    // Skip the placeholder that stands for an unreadable verify record: its result is unknown.
     let last = volume.last_verify.as_ref().filter(|last| !is_lost(last));
     let complete = last.filter(|last| last.why.as_deref() == Some(VERIFY_DONE));
     let ended = complete.and_then(|last| unix_seconds(last.ended.as_ref()?));

@@ -18,6 +18,8 @@ use crate::state::board::BoardState;
 use crate::state::{health, readiness};
 use twinblk_quorum::controller::placement::reach::Target;
 
+/// Assembles the cluster section of `status`. Despite its name, its field `self_check` gets the problems of all
+/// background checks.
 pub(super) fn cluster_status(
     context: StatusContext<'_>,
     board: &BoardState,
@@ -29,6 +31,7 @@ pub(super) fn cluster_status(
         context.node == NodeId::ARBITRATOR || node.voters[NodeId::ARBITRATOR.index()].seen
     });
     let resources = || board.resources.values();
+    // Warns about a guest that has exited here, and now waits for an operator to start it.
     let stays_off = |it: &Arc<_>| exits::stays_off(board, it, config.node_name(context.node));
     ClusterStatus {
         name: config.cluster.clone(),
@@ -38,7 +41,7 @@ pub(super) fn cluster_status(
             .node
             .as_ref()
             .map_or(1, |node| count(node.voters_seen)),
-        // `concluded` fills these two.
+        // `Status::concluded` fills in these two fields, once all resources are known.
         problems: 0,
         node_problems: Vec::new(),
         other_nodes: other_nodes(context, board),
@@ -104,8 +107,11 @@ pub(super) fn cluster_status(
         },
         file_conflicts: board.file_conflicts.clone(),
         without_file: {
-            let is_back = |id| context.resources.iter().any(|it| it.id() == id);
-            let missing = board.without_file.iter().filter(|(id, _)| !is_back(*id));
+            let is_configured_again = |id| context.resources.iter().any(|it| it.id() == id);
+            let missing = board
+                .without_file
+                .iter()
+                .filter(|(id, _)| !is_configured_again(*id));
             missing.map(|(_, name)| name.clone()).collect()
         },
         unused_files: board.unused_files.clone(),
@@ -131,15 +137,18 @@ fn locks_left_over(board: &BoardState, problem: &Problem) -> bool {
     let id = problem.resource.as_deref().map(ResourceId::of_name);
     let known = id.and_then(|it| board.resources.get(&it));
     problem.id == Code::BeingReplaced
+        // The voters have removed the resource, and the replica here still belongs to it.
         && known.is_some_and(|it| it.had_ended_replica || it.has_ended && it.is_left_over())
 }
 
+/// What this node knows of each other node, from heartbeats and TCP probes.
 fn other_nodes(context: StatusContext<'_>, board: &BoardState) -> Vec<NodeStatus> {
     let of = |id: NodeId| {
         let node = context.config.node(id).filter(|_| id != context.node)?;
         let voter = (board.node.as_ref()).map_or_else(Default::default, |it| it.voters[id.index()]);
         let probed = board.probed[id.index()].clone();
-        // Heartbeats are newer than the last probe, and end what it found as soon as they contradict it.
+        // Heartbeats are newer than the last probe, so probe results that they contradict are hidden. While a drill
+        // cuts this node off, missing heartbeats are expected and need no diagnosis.
         let (seen, unseen) = (voter.seen, !voter.seen && !board.cut_off);
         Some(NodeStatus {
             node: node.name.clone(),
@@ -162,7 +171,8 @@ fn other_nodes(context: StatusContext<'_>, board: &BoardState) -> Vec<NodeStatus
     NodeId::ALL.into_iter().filter_map(of).collect()
 }
 
-/// The voters whose stores are unwell. If this node's has failed or is full, other fields say so.
+/// The voters whose voter store (the file with their votes) hangs or has failed. For this node only a hang is listed,
+/// since `store_error` and `store_full` report the rest.
 fn ailing_stores(
     context: StatusContext<'_>,
     board: &BoardState,
@@ -181,7 +191,7 @@ fn ailing_stores(
     NodeId::ALL.into_iter().filter_map(of).collect()
 }
 
-/// The results for `status`, and for the peer that asks.
+/// Whether each address of `[quorum] ping` answers, and for how long that has been so. The peer reads this, too.
 pub(crate) fn ping_status(targets: &[Target], now: Instant) -> Vec<PingStatus> {
     let seen = targets.iter().filter_map(|it| it.seen(now));
     seen.map(|it| PingStatus {

@@ -54,8 +54,8 @@ pub(super) fn last_verify_of_one(
     LastVerify { ranges, ..sums }
 }
 
-/// Whether a verify found nothing. It is still the newest one after everything was copied: without it, the replicas
-/// would seem never to have been compared.
+/// Whether a verify left no differences. Such a result is still shown after a full resync, or the replicas would seem
+/// never to have been compared.
 pub(super) fn is_clean(verify: &LastVerify) -> bool {
     verify.ranges.is_empty() && verify.unrepaired_bytes() == 0
 }
@@ -73,6 +73,7 @@ pub(super) fn is_assumed_equal(engine: &Snapshot) -> bool {
     engine.equality == Equality::Assumed && both == [DiskState::UpToDate; 2]
 }
 
+/// Summarises the running or last resync, with the reason why it was needed.
 pub(super) fn last_resync(
     progress: &Progress,
     engine: Option<&Snapshot>,
@@ -80,6 +81,8 @@ pub(super) fn last_resync(
 ) -> LastResync {
     let end = progress.ended.unwrap_or(moment.now);
     let verify = engine.and_then(|it| it.verify.as_ref()?.end);
+    // A verify that disproves `--assume-clean` causes a full resync, which has the same rule as one after `invalidate`.
+    // Report the verify as its cause.
     let refuted = verify.is_some_and(|(at, why)| why == VerifyEnd::Refuted && at <= progress.began);
     let why = match progress.rule {
         Some(Rule::NoLineage) if refuted => Some(VERIFY_REFUTED),
@@ -94,6 +97,7 @@ pub(super) fn last_resync(
     }
 }
 
+/// The progress of the running verify.
 pub(super) fn verify_status(
     report: &VerifyReport,
     known: &ResourceBoard,
@@ -110,6 +114,7 @@ pub(super) fn verify_status(
     }
 }
 
+/// The result of a verify that has ended, for the whole resource.
 pub(crate) fn last_verify(
     report: &VerifyReport,
     end: (Instant, VerifyEnd),

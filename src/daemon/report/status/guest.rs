@@ -28,21 +28,23 @@ pub(super) fn guest_status(
 ) -> GuestStatus {
     let shown = known.guest.shown.as_ref();
     let shortage = shown.and_then(|it| it.shortage);
-    let way_back = known.guest.way_back.as_ref();
+    let move_back = known.guest.way_back.as_ref();
+    // Set if the peer serves the resource. In a held view, an operator has demoted it and no node serves.
     let elsewhere = view.filter(|view| view.primary != context.node && !view.held);
     let mut obstacle = shown.and_then(|shown| shown.obstacle);
     let (node, state, why) = match (shown, elsewhere) {
-        // A guest that has migrated is off here, while its old process frees its memory.
+        // The peer is Primary, but the guest still has a process here. One in phase `Off` does not count: it has
+        // migrated, and only frees its memory.
         (Some(shown), Some(_)) if shown.here && shown.phase() != GuestPhase::Off => {
             (context.node, shown.word, shown.why.clone())
         }
         (shown, Some(view)) => {
             // This reason concerns this side alone: why the guest could not be started here.
-            let astray = shown.and_then(|shown| shown.astray.clone());
+            let wrong_disk = shown.and_then(|shown| shown.astray.clone());
             let is_silent = known.guest.is_libvirt_silent && known.guest.incoming.is_none();
             let fault = shortage
                 .map(Fault::NoRoom)
-                .or(astray)
+                .or(wrong_disk)
                 .or(is_silent.then_some(Fault::TimedOut));
             obstacle = fault.as_ref().and_then(|fault| match fault {
                 Fault::TimedOut => Some(GuestObstacle::LibvirtSilent),
@@ -61,7 +63,7 @@ pub(super) fn guest_status(
             (context.node, GuestPhase::Paused.word(), None)
         }
         (Some(shown), None) => {
-            let why = shown.why.clone().map(|why| match way_back {
+            let why = shown.why.clone().map(|why| match move_back {
                 Some(back) => format!("{why}; {}", back.text),
                 None => why,
             });
@@ -70,6 +72,7 @@ pub(super) fn guest_status(
         (None, None) => (context.node, "unknown", None),
     };
     let mut rules = rule_words(context, guest, &known.guest.rules, elsewhere.is_none());
+    // A guest whose lease expires is normally frozen until the lease returns. Warn if this one would be killed instead.
     if let Some(obstacle) = &known.guest.exits.freeze_obstacle
         && *obstacle != FreezeObstacle::Unknown
     {
@@ -100,7 +103,7 @@ pub(super) fn guest_status(
         lacks_memory_bytes: shortage.map(|it| it.needed_bytes - it.free_bytes),
         failed: known.guest.trial.as_ref().and_then(|it| it.failed.clone()),
         takes_back: elsewhere.and_then(|_| takes_back(guest, &known.guest, automation)),
-        goes_back: way_back.map(|it| it.goes),
+        goes_back: move_back.map(|it| it.goes),
         wanted_back: known.guest.rules.departure == Some(Departure::Shutdown),
         moved_by_hand: known.guest.rules.departure == Some(Departure::ByHand),
         rules,
@@ -116,7 +119,8 @@ pub(super) fn guest_status(
     }
 }
 
-/// libvirt has missed two probes of a guest that runs here. On the other host that is a finding about failover.
+/// Warns if libvirt has missed two probes of a guest that runs here. For a guest on the peer, `guest_status` reports
+/// that as an obstacle to failover instead.
 pub(super) fn silent_libvirt(context: StatusContext<'_>, board: &BoardState) -> Option<Problem> {
     let mut guests = board.resources.values().map(|known| &known.guest);
     let is_silent = guests.any(|guest| {
@@ -136,6 +140,7 @@ pub(super) fn silent_libvirt(context: StatusContext<'_>, board: &BoardState) -> 
     })
 }
 
+/// Describes the guest's start order (`after`) and anti-affinity (`apart-from`), and their present effect.
 fn rule_words(
     context: StatusContext<'_>,
     guest: &GuestConfig,
@@ -187,10 +192,13 @@ fn rule_words(
 /// the drain still waits for its guests to run there.
 fn takes_back(guest: &GuestConfig, known: &GuestBoard, automation: Automation) -> Option<bool> {
     let shown = known.shown.as_ref().filter(|it| it.looked)?;
+    // The record of earlier attempts: whether the guest ran here before it left, and whether its last start failed.
     let trial = known.trial.as_ref()?;
+    // `awaited` counts the moves that still wait for this guest to run on the peer.
     let drained = automation.standby && known.awaited == 0;
     let starts = guest.start_on_failover && shown.can_start && trial.failed.is_none();
-    // A service is never off on purpose.
+    // A guest that was off when it left is not wanted back. A service is never off on purpose.
     let is_wanted = trial.ran || guest.service.is_some();
+    // Maintenance and frozen automation (`keeps_places`) forbid automatic moves.
     Some(starts && is_wanted && !drained && !automation.keeps_places())
 }

@@ -130,6 +130,7 @@ pub(crate) fn assemble(
     status
 }
 
+/// The status of one resource on this node, with its volumes, its guest and its peer.
 fn resource_status(
     context: StatusContext<'_>,
     resource: &ResourceConfig,
@@ -150,7 +151,10 @@ fn resource_status(
     ResourceStatus {
         name: resource.name.clone(),
         up,
+        // `claimed`: a command is bringing it up or down, or attaching or detaching it. `retried`: the daemon keeps
+        // trying to attach it.
         changing: up && known.claimed && !known.retried,
+        // The controller has it as up, but the data path does not have it, and nothing is adding it.
         not_started: up
             && known.presence == Presence::Away
             && !known.claimed
@@ -226,7 +230,7 @@ fn resource_status(
         peers: vec![peer_status(context, resource, board, known, engine, moment)],
         // `Reporter::status` fills this in, since it knows what was ordered by hand.
         placement: None,
-        // `concluded` fills these.
+        // `Status::concluded` fills in these three fields.
         status: None,
         action: None,
         problem: None,
@@ -277,6 +281,8 @@ fn suspended(engine: &Snapshot, lease: Lease, wanted: OnNoQuorum) -> Option<&'st
         return None;
     }
     let errors = wanted == OnNoQuorum::IoError;
+    // Report `quorum` only if the lease has expired, and either no majority is seen or clients get errors. Otherwise
+    // the Primary just waits for the peer, or for the vote to continue without it.
     let held = match engine.held? {
         HeldReason::Peer if lease.lapsed && !lease.quorum => HeldReason::Lease,
         HeldReason::Lease if !lease.lapsed || (lease.quorum && !errors) => HeldReason::Peer,
@@ -295,6 +301,7 @@ fn suspended(engine: &Snapshot, lease: Lease, wanted: OnNoQuorum) -> Option<&'st
     })
 }
 
+/// The status of the local replica of one volume. `nr` is the volume's position in the configuration.
 fn volume_status(
     context: StatusContext<'_>,
     resource: &ResourceConfig,
@@ -305,7 +312,7 @@ fn volume_status(
     let shard = known.shard.as_ref().filter(|_| up);
     let view = known.controller.as_ref().and_then(|it| it.view.as_ref());
     let own = shard.and_then(|it| it.volumes.get(nr));
-    let of_row = |total: u64| {
+    let share_of_total = |total: u64| {
         let row = resource.row();
         row.place(volume.id)
             .map_or(0, |it| row.size_of(it, BlockCount(total)).0)
@@ -315,12 +322,12 @@ fn volume_status(
         None => shard
             .and_then(|it| it.engine.size_blocks)
             .or(view.map(|view| view.size_blocks))
-            .map(of_row),
+            .map(share_of_total),
     };
     let size_blocks = size_blocks.filter(|size| *size > 0);
     // Of several volumes, show the one that failed.
     let failed = shard.and_then(|it| it.failed_place.filter(|_| it.volumes.len() > 1));
-    let waits = waits_to_join(own);
+    let awaits_join = waits_to_join(own);
     let export = export_name(resource, nr, volume);
     let clients = |it: &ShardSnapshot| {
         it.nbd_clients
@@ -331,6 +338,8 @@ fn volume_status(
     let socket = context
         .config
         .nbd_socket(context.node, context.run_dir, &resource.name);
+    // The engine has one disk state for the whole resource, which is refined for this volume. A disk that the daemon
+    // keeps retrying is `Attaching`, unless the daemon has decided to leave it out.
     let disk = up.then(|| match shard {
         Some(_) if known.presence == Presence::Leaving => DiskState::Detaching,
         Some(shard)
@@ -341,7 +350,7 @@ fn volume_status(
             DiskState::Attaching
         }
         Some(shard) => match (shard.engine.disk, failed) {
-            (DiskState::UpToDate, _) if waits => DiskState::Attaching,
+            (DiskState::UpToDate, _) if awaits_join => DiskState::Attaching,
             (DiskState::Diskless, Some(failed)) if failed == nr => DiskState::Failed,
             (DiskState::Failed, Some(failed)) if failed != nr => DiskState::Detaching,
             (disk, _) => disk,
@@ -398,13 +407,14 @@ fn lag_bytes(engine: &Snapshot) -> u64 {
     engine.lag_bytes + bytes(marked)
 }
 
-/// Since when the peer lacks what is marked. If this Primary's own disk is being copied to, marks are about that one.
+/// Since when the peer has lacked the dirty blocks. `None` unless the local disk is up to date: otherwise the bitmap
+/// describes what this node lacks.
 fn behind_since(engine: &Snapshot) -> Option<Instant> {
     let is_whole = engine.disk == DiskState::UpToDate;
     engine.marked_since.filter(|_| is_whole)
 }
 
-/// Whether this is one of several volumes and the view does not reach it yet.
+/// Whether this volume was just added, and the size that the voters have agreed on does not include it yet.
 fn waits_to_join(own: Option<&VolumeSnapshot>) -> bool {
     own.is_some_and(|own| own.size_blocks == 0)
 }
@@ -480,6 +490,7 @@ fn statistics_of_one(counters: Counters, nr: usize, traffic: Traffic) -> VolumeS
     }
 }
 
+/// The connection to the peer for one resource, and the peer's replica as this node knows it.
 fn peer_status(
     context: StatusContext<'_>,
     resource: &ResourceConfig,
@@ -566,6 +577,8 @@ fn paths(
     };
     let (own, theirs) = (addresses(context.node), addresses(peer));
     let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
+    // A bit mask of the local heartbeat sockets on which the peer is heard. The last bit stands for all further
+    // sockets.
     let up = voter.filter(|it| it.seen).map_or(0, |it| it.paths_up);
     let each = theirs.iter().enumerate().map(|(nr, address)| {
         let socket = paired_address(own, nr, *address);
@@ -583,6 +596,7 @@ fn paths(
     each.collect()
 }
 
+/// The peer's replica of one volume, with resync and verify. `held` says why the running resync is paused or slow.
 fn peer_volume_status(
     (nr, volume): (usize, &VolumeConfig),
     (peer, known, row): (NodeId, &ResourceBoard, &VolumeRow),
@@ -598,6 +612,7 @@ fn peer_volume_status(
     let verify = engine.and_then(|it| it.verify.as_ref());
     let differs = |it: &VerifyReport| !own_ranges(it, row, own).is_empty();
     let verify = verify.filter(|it| nr == 0 || differs(it));
+    // The peer has reported, after this verify, that the copies are equal or were repaired.
     let settled = verify
         .and_then(|it| it.end)
         .is_some_and(|(at, _)| known.settled >= Some(at));
@@ -622,7 +637,7 @@ fn peer_volume_status(
         assumed_equal: engine.is_some_and(is_assumed_equal),
         out_of_sync_bytes: engine
             .filter(|it| it.disk != DiskState::Diskless)
-            // The peer serves for that disk, and lacks nothing.
+            // If the Primary's own disk has failed, it serves from the peer's, so the peer lacks nothing.
             .filter(|it| it.disk != DiskState::Failed || !leaves_primary_out(known))
             .map(|it| bytes(own.map_or(it.out_of_sync_blocks, |own| own.marked_blocks))),
         // All volumes share one stream to the peer, so its lag is shown once.
@@ -642,7 +657,8 @@ fn peer_volume_status(
                 .limited(engine.and_then(|it| it.resync_pace))
         }),
         verification: known.verification.clone().filter(|_| nr == 0),
-        // Whoever waits for its end relies on the result, also after a crash.
+        // A verify is shown as running until its findings are durable, since a client that waits for its end relies on
+        // them after a crash, too.
         verify: verify
             .filter(|it| (it.end.is_none() || is_finding_unrecorded(known)) && nr == 0)
             .map(|it| verify_status(it, known, engine)),
@@ -657,10 +673,12 @@ fn peer_volume_status(
             })
             // A verify that ended early does not hide what an earlier one found, possibly in an earlier run.
             .filter(|it| {
-                let tells = it.why.as_deref() == Some(VERIFY_DONE) || it.unrepaired_bytes() > 0;
-                tells || known.found.is_none()
+                let is_conclusive =
+                    it.why.as_deref() == Some(VERIFY_DONE) || it.unrepaired_bytes() > 0;
+                is_conclusive || known.found.is_none()
             })
             .or_else(|| known.found.clone().filter(|_| nr == 0))
+            // Hide differences that a full resync or a repair has removed since.
             .filter(|it| peer_found_later || is_clean(it) || !(copied_since || settled)),
     }
 }
@@ -818,6 +836,7 @@ pub(crate) fn refusal_words(refusal: SessionRefusal) -> String {
     .to_owned()
 }
 
+/// The fault of the local disk as a value, for the faults that clients treat specially.
 fn disk_fault(shard: &ShardSnapshot, disk: Option<DiskState>) -> Option<DiskFault> {
     let is_full = disk == Some(DiskState::Failed) && shard.disk_failure == Some(DiskError::NoSpace);
     match shard.engine.held {

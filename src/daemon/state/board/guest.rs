@@ -53,7 +53,7 @@ pub(crate) struct GuestBoard {
     pub(crate) exits: ExitBoard,
     /// It could not be started here, because libvirt does not answer.
     pub(crate) is_libvirt_silent: bool,
-    /// libvirt has not passed on the request of [`GuestShown::stop_failed`].
+    /// The failure in [`GuestShown::stop_failed`] is libvirt's: it did not pass the request on to the guest.
     pub(crate) has_libvirt_failed_stop: bool,
     /// The volumes for which it needs no connection: it does not use them, or connects without an error.
     pub(crate) harmless_unconnected: Option<Unconnected>,
@@ -103,7 +103,8 @@ pub(crate) struct ActivationBoard {
     pub(crate) number: u64,
     /// The view with which it began.
     pub(crate) view: ViewNumber,
-    /// Number of the newest activation that followed the peer's, or was lossy.
+    /// Number of the newest activation that followed the peer's, or was lossy; 0 if there was none. A guest process
+    /// from before it has stale memory.
     pub(crate) taken: u64,
     /// Acknowledged writes may have been lost before it.
     pub(crate) lossy: bool,
@@ -112,7 +113,8 @@ pub(crate) struct ActivationBoard {
 }
 
 impl GuestShown {
-    /// Whether a file of this host is in front of the volume, as after an external snapshot.
+    /// Whether the guest writes to a local overlay file instead of the replicated volume, as after an external
+    /// snapshot.
     pub(crate) fn is_past_mirror(&self) -> bool {
         matches!(self.astray, Some(Fault::PastMirror { .. }))
     }
@@ -130,7 +132,7 @@ pub(crate) struct GuestShown {
     /// Why it is in this state, if that needs an explanation.
     pub(crate) why: Option<String>,
     pub(crate) obstacle: Option<GuestObstacle>,
-    /// A process of the guest is on this node.
+    /// A process of the guest exists on this node, whether it runs or not.
     pub(crate) here: bool,
     /// Process id of the guest.
     pub(crate) pid: Option<i32>,
@@ -152,7 +154,8 @@ pub(crate) struct GuestShown {
     pub(crate) stop_failed: Option<(u64, Stop)>,
     /// The guest runs here.
     pub(crate) runs: bool,
-    /// A process of it that appears is taken for the target of a migration, by the next daemon process, too.
+    /// A QEMU process that appears is treated as the target of an incoming migration, even after a restart of the
+    /// daemon.
     pub(crate) awaits_incoming: bool,
     /// It would be started if the other host were known to be off.
     pub(crate) awaits_fence: bool,
@@ -167,7 +170,7 @@ pub(crate) struct GuestShown {
     pub(crate) can_start: bool,
     /// Set if lack of host memory is the only reason why the guest could not be started here.
     pub(crate) shortage: Option<Shortage>,
-    /// Why the guest's disk is not this resource, or would not be if it were started.
+    /// Set if the guest's disk is not this resource's volume, or would not be if it were started.
     pub(crate) astray: Option<Fault>,
     /// The guest was checked since the daemon started.
     pub(crate) looked: bool,
@@ -214,7 +217,8 @@ impl GuestBoard {
         }
     }
 
-    /// Returns whether the other node may have run the guest since the last activation.
+    /// Records a new activation. `follows_another`: the peer was Primary before it. Returns whether the peer may have
+    /// run the guest since the last activation, or writes may be lost.
     pub(super) fn record_activation(
         &mut self,
         view: ViewNumber,
@@ -238,8 +242,8 @@ impl GuestBoard {
         taken == number
     }
 
-    /// The other node may have run the guest. Then a file that it wrote here before is out of date, and must not be
-    /// merged into the volume.
+    /// Forgets that the guest has run here, because the peer may have run it since. An overlay file that it wrote here
+    /// is then stale, and must not be merged into the volume.
     pub(super) fn forget_run(&mut self) {
         if let Some(trial) = &mut self.trial {
             trial.ran = false;

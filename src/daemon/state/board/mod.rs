@@ -62,6 +62,7 @@ use twinblk_host::wait::Wait;
 #[cfg_attr(test, derive(Default))]
 pub(crate) struct Board(Arc<Shared>);
 
+/// The state, and the means to wake its waiters: the condition variable, and the callback of [`Board::watch`].
 #[derive(Default)]
 struct Shared {
     state: Mutex<BoardState>,
@@ -100,6 +101,7 @@ impl Board {
         result
     }
 
+    /// Ends a change: counts it, unlocks the board, and wakes all waiters.
     fn commit(&self, mut state: MutexGuard<'_, BoardState>) {
         state.generation += 1;
         drop(state);
@@ -149,30 +151,30 @@ impl Board {
         self.0.changed.notify_all();
     }
 
-    /// Whether the shard has the resource.
+    /// Whether the data path has the resource, lacks it, or is removing it.
     pub(crate) fn presence(&self, resource: &ResourceConfig) -> Presence {
         self.read(|board| board.known(resource.id()).presence)
     }
 
-    /// Whether the newest snapshot of the engine satisfies `is_so`.
+    /// Whether the newest published state of the resource's replication engine satisfies `predicate`.
     pub(crate) fn engine(
         &self,
         resource: &ResourceConfig,
-        is_so: impl Fn(&Snapshot) -> bool,
+        predicate: impl Fn(&Snapshot) -> bool,
     ) -> bool {
-        self.wait_engine(resource, Duration::ZERO, is_so)
+        self.wait_engine(resource, Duration::ZERO, predicate)
     }
 
-    /// Waits until the engine's snapshot satisfies `is_so`; `false` if it does not within `timeout`.
+    /// Waits until the engine's snapshot satisfies `predicate`; `false` if it does not within `timeout`.
     pub(crate) fn wait_engine(
         &self,
         resource: &ResourceConfig,
         timeout: impl Into<Duration>,
-        is_so: impl Fn(&Snapshot) -> bool,
+        predicate: impl Fn(&Snapshot) -> bool,
     ) -> bool {
         let found = self.wait(Wait::new(timeout), |board| {
             let shard = board.shard_state(resource.id());
-            shard.filter(|it| is_so(&it.engine)).map(|_| ())
+            shard.filter(|it| predicate(&it.engine)).map(|_| ())
         });
         found.is_some()
     }
@@ -183,7 +185,7 @@ impl Board {
     }
 
     fn lock(&self) -> MutexGuard<'_, BoardState> {
-        // A panic elsewhere ends the process; until then snapshots are whole values.
+        // Ignore poisoning: a panic ends the process anyway, and until then each field still holds a complete value.
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -59,7 +59,7 @@ pub(crate) struct BoardState {
     pub(crate) store_full: Option<String>,
     /// How long the voter store last needed to write all records; `None` before its first test.
     pub(crate) vote_took: Option<Duration>,
-    /// Since when this node writes to its voter store; `None`: it does not.
+    /// When the current write to the voter store began; `None` if none is in flight.
     pub(crate) votes_since: Option<Instant>,
     /// Which automatic decisions an operator has switched off on this node.
     pub(crate) automation: Automation,
@@ -79,11 +79,11 @@ pub(crate) struct BoardState {
     pub(crate) certificate_valid: Option<Range<u64>>,
     /// A drill cuts this node off from the others.
     pub(crate) cut_off: bool,
-    /// Explains a standby that ends with this process.
+    /// The warning that this node is in standby because of an evacuation. That standby ends with this process.
     pub(crate) evacuation: Option<Problem>,
     /// What the kernel refused although the daemon needs it to be on time on a busy machine: `priority`, `memory`.
     pub(crate) refused: Vec<&'static str>,
-    /// What this process runs without.
+    /// The optional features, such as listeners, that this process could not set up.
     pub(crate) lacking: Vec<Lack>,
     /// The addresses of `[quorum] ping`, and whether they answer.
     pub(crate) reach: Vec<Target>,
@@ -137,8 +137,8 @@ pub(crate) enum Presence {
     Away,
     /// The shard has it or is about to: from `ShardCommand::Add` on.
     Running,
-    /// The shard is removing it, and operations on its devices may be in flight: until `ShardEvent::Removed`. No
-    /// other instance may begin before (R14).
+    /// The shard is removing it, until `ShardEvent::Removed`. It must not be added again before that, since I/O of the
+    /// old engine may still reach its devices (R14).
     Leaving,
 }
 
@@ -154,9 +154,11 @@ pub(crate) struct ResourceBoard {
     pub(crate) failed_intact: bool,
     /// What has come of the attempts to attach it again.
     pub(crate) returns: Returns,
-    /// A command is bringing it up or down, attaching or detaching it. This only shows a lock of `operations`.
+    /// A command is bringing it up or down, attaching or detaching it. This is a copy for readers; `Claims` has the
+    /// lock itself.
     pub(crate) claimed: bool,
-    /// The commands that suspend writes or end the role of Primary. This only shows a lock of `operations`.
+    /// The running commands that suspend writes or demote this node. This is a copy for readers; `Claims` has the lock
+    /// itself.
     pub(crate) passage: Passage,
     /// Who ended the newest suspension of writes with `resume-io`; `None`: nobody did.
     pub(crate) resumed_by: Option<String>,
@@ -168,11 +170,12 @@ pub(crate) struct ResourceBoard {
     pub(crate) attach: Option<Result<ReplicaId, AttachFailure>>,
     /// It was up when the daemon stopped or died.
     pub(crate) was_up: bool,
-    /// What the voter store says of the replica here.
+    /// What the voter store has recorded about the local replica: which one it is, and whether it has failed.
     pub(crate) marks: StoredMarks,
     /// The newest view in the voter store has removed the resource.
     pub(crate) has_ended: bool,
-    /// That view names the replica that was attached here last: none was attached for a new resource of this name.
+    /// The view that removed the resource names the replica that was last attached here. So that replica is a leftover,
+    /// and not one of a new resource with the same name.
     pub(crate) had_ended_replica: bool,
     /// By order, its resync into this node comes before those of other resources, until it ends.
     pub(crate) sync_first: bool,
@@ -249,7 +252,7 @@ impl BoardState {
 }
 
 impl ResourceBoard {
-    /// Takes over what the voter store of `node` has of the resource.
+    /// Copies `marks`, `has_ended` and `had_ended_replica` from the record in the voter store of `node`.
     pub(crate) fn note_record(&mut self, node: NodeId, record: &controller::VoterRecord) {
         self.marks = StoredMarks::of(node, record);
         let end = record.newest().filter(|it| it.is_end());

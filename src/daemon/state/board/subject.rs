@@ -352,16 +352,19 @@ impl Step<'_, Engines> {
 
 /// These set `stop`, `stoppers`, `stop_request_id` and `ran` of the guest.
 impl Step<'_, WorkloadRequests> {
+    /// Adds one command's request to keep the guest stopped.
     pub(crate) fn begin_stop(&mut self, resource: ResourceId, stops: &mut Stops, stop: Stop) {
         stops.begin(stop, &mut self.state.resource(resource).guest);
     }
 
+    /// Withdraws one such request.
     pub(crate) fn end_stop(&mut self, resource: ResourceId, stops: &mut Stops) {
         stops.end(&mut self.state.resource(resource).guest);
     }
 }
 
 impl Step<'_, Moves> {
+    /// Forgets that the guest has run here, since the peer may have run it meanwhile.
     pub(crate) fn forget_run(&mut self, resource: ResourceId) {
         self.state.resource(resource).guest.forget_run();
     }
@@ -369,6 +372,7 @@ impl Step<'_, Moves> {
 
 /// These set `fence` of guests.
 impl Step<'_, Fences> {
+    /// Decides whether the guest must wait for the peer to be fenced, now that this node becomes Primary.
     pub(crate) fn note_predecessor(
         &mut self,
         resource: ResourceId,
@@ -378,14 +382,17 @@ impl Step<'_, Fences> {
         self.state.note_predecessor(resource, predecessor, now);
     }
 
+    /// Records that the peer is confirmed dead. Returns how many guests were waiting for that.
     pub(crate) fn note_dead(&mut self, witness: Witness, now: Instant) -> usize {
         self.state.note_dead(witness, now)
     }
 
+    /// Ends the wait for a fence of guests that already run here, and of all guests if there is no fence hook.
     pub(crate) fn end_void_debts(&mut self) {
         self.state.end_void_debts();
     }
 
+    /// Records the result of fencing for a guest that still waits for it. Returns whether that changed anything.
     pub(crate) fn settle(&mut self, guest: Waiting, fence: Fence) -> bool {
         self.state.settle(guest, fence)
     }

@@ -27,7 +27,9 @@ use twinblk_net::wire::Wire;
 /// Keeps forwarded guests paused until it is dropped, even if others could not be paused.
 pub(crate) struct ForwardedPause<'a> {
     daemon: &'a Daemon,
+    /// The open connection on which the peer was asked to pause. Closing it lets the peer resume its guests.
     request: Option<Wire>,
+    /// One locked file for each local resource. Its guests are not resumed while the lock is held.
     holds: Vec<File>,
 }
 
@@ -131,7 +133,8 @@ impl<'a> ForwardedPause<'a> {
     }
 }
 
-/// Answers [`Verb::CheckForwarded`]. Local clients, such as a backup, do not count.
+/// Answers [`Verb::CheckForwarded`], by which the Secondary asks before a resume whether all `count` connections of its
+/// guest have reached this Primary again. Local clients, such as a backup, do not count.
 pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> Outcome {
     let attached = board.read(|board| {
         let shard = board.shard_state(ResourceId::of_name(resource));
@@ -151,7 +154,8 @@ pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> 
     }
 }
 
-/// Answers [`Verb::PauseForwarded`]. TCP keepalive ends the connection of a dead host.
+/// Answers [`Verb::PauseForwarded`], and keeps the guests paused until the Primary closes the connection. If that host
+/// dies, TCP keepalive closes it.
 pub(crate) fn pause_for_peer(
     daemon: &Daemon,
     resources: &[String],

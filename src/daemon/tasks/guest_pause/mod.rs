@@ -58,9 +58,13 @@ impl VolumeUse {
             .collect()
     }
 
+    /// The guests that use `resource`: the `connected` clients, and the processes on record for `socket`, which may be
+    /// reconnecting.
     fn of(resource: &Arc<ResourceConfig>, socket: &Path, connected: &[NbdClient]) -> Vec<Self> {
         let row = resource.row();
         let recorded = shard::owners_on_record(socket, |_| true).into_iter();
+        // The record has each volume's place in the resource's address space. Convert that to its index in the
+        // configuration.
         let recorded = recorded.map(|(pid, place)| (pid, row.index_at(place)));
         let connected = connected
             .iter()
@@ -131,7 +135,8 @@ pub(crate) fn pause_guests(
     scope: Scope,
     on_wait: &mut dyn FnMut(),
 ) -> Result<Option<fs::File>, NotPaused> {
-    // A daemon that stops waits for each definition, and the command line usually has the answer, too.
+    // Do not insist on libvirt's answers: the stop waits for each of them, and QEMU's command line usually shows the
+    // same settings.
     let libvirt = daemon.libvirt().best_effort();
     pause_all(
         daemon.run_dir(),
@@ -143,6 +148,8 @@ pub(crate) fn pause_guests(
     )
 }
 
+/// Pauses the guests of `uses` in parallel, within `timeout`. Returns the lock that keeps them paused, or the first
+/// failure.
 fn pause_all(
     run_dir: &Path,
     libvirt: &Libvirt,
@@ -173,7 +180,7 @@ fn pause_all(
     });
     let results = in_pool("guest-pause", PARALLEL_MAX, jobs);
     let mut failure = None;
-    // A failure ends nothing: a daemon that has got SIGTERM stops anyway, and the other guests need their pause.
+    // Continue after a failure: a daemon that has got SIGTERM stops anyway, and the other guests need their pause.
     for (uses, result) in guests.iter().zip(results) {
         on_wait();
         let answer = Wait::new(deadline).reporting(&mut *on_wait).recv(&result);
@@ -198,6 +205,7 @@ fn pause(
         let Some(guest) = RunningGuest::of(pid, &used.resource, libvirt) else {
             return Ok(());
         };
+        // twinblk resumes a managed guest on the Primary after an I/O error, so fewer of its disks need the pause.
         for disk in guest.disks(&used.resource.name, used.volume_count) {
             needs_pause |= disk
                 .needs_pause(guest.management == Management::Managed && scope != Scope::Forwarded);
@@ -228,6 +236,6 @@ fn pause(
             }
             Ok(())
         });
-    // Any other guest survives a short interruption without the pause.
+    // A failure matters only for a fragile guest. Any other survives a short interruption without the pause.
     if is_fragile { paused } else { Ok(()) }
 }

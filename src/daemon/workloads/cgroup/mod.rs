@@ -56,6 +56,7 @@ pub(super) enum Unfit {
 pub(super) struct Cgroup {
     pub(super) version: Version,
     pub(super) dir: PathBuf,
+    /// The id of the guest's process.
     guest: i32,
     /// The file that freezes and thaws it.
     switch: File,
@@ -65,6 +66,7 @@ impl Version {
     /// In the order in which they are tried.
     const ALL: [Self; 2] = [Self::Two, Self::One];
 
+    /// The name of the control file that freezes and thaws a cgroup.
     fn switch(self) -> &'static str {
         match self {
             Self::Two => "cgroup.freeze",
@@ -72,6 +74,7 @@ impl Version {
         }
     }
 
+    /// The value to write to that file.
     fn word(self, frozen: bool) -> &'static str {
         match (self, frozen) {
             (Self::Two, true) => "1",
@@ -85,12 +88,12 @@ impl Version {
     fn path_in(self, cgroups: &str) -> Option<&Path> {
         cgroups.lines().find_map(|line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-            let is_it = match self {
+            let is_hierarchy = match self {
                 Self::Two => controllers.is_empty(),
                 Self::One => controllers.split(',').any(|it| it == FREEZER),
             };
             // With `..` it is outside of this process's cgroup namespace.
-            (is_it && !path.starts_with("/..")).then_some(Path::new(path))
+            (is_hierarchy && !path.starts_with("/..")).then_some(Path::new(path))
         })
     }
 
@@ -141,24 +144,26 @@ impl Cgroup {
 
     /// Checks that it holds only the guest and its helpers, such as a TPM or virtiofsd.
     pub(super) fn check(&self) -> Result<(), Unfit> {
-        let mut held = Vec::new();
-        list(&self.dir, &mut held).map_err(|error| self.barred(error))?;
-        if !held.contains(&self.guest) {
+        let mut members = Vec::new();
+        list(&self.dir, &mut members).map_err(|error| self.barred(error))?;
+        if !members.contains(&self.guest) {
             return Err(Unfit::NotItsOwn);
         }
         let name_of = |pid| ProcessStat::of(pid).ok().map(|it| it.name);
         let guest = name_of(self.guest);
         let is_guest = |name: String| name.starts_with("qemu-system") || Some(name) == guest;
-        // Such a scope may be that of a shell, from which the guest was started.
+        // A `systemd-run` scope may be that of the shell that started the guest, so no other process in it counts as a
+        // helper.
         let has_no_helpers = self.dir.file_name().is_some_and(|name| {
             let name = name.to_string_lossy();
             is_scope_of_command(&name)
         });
+        // Elsewhere, only this process and other guests must not be frozen with the guest.
         let is_stranger = |pid: &i32| {
             let is_own = *pid == std::process::id().cast_signed();
             *pid != self.guest && (has_no_helpers || is_own || name_of(*pid).is_some_and(is_guest))
         };
-        let stranger = held.into_iter().find(is_stranger);
+        let stranger = members.into_iter().find(is_stranger);
         stranger.map_or(Ok(()), |pid| Err(Unfit::Shared { pid }))
     }
 
@@ -176,7 +181,7 @@ impl Cgroup {
     fn set(&self, frozen: bool) -> Result<(), Unfit> {
         let word = self.version.word(frozen).as_bytes();
         match self.switch.write_all_at(word, 0) {
-            // It was removed with its last process.
+            // The cgroup was removed when its last process ended.
             Err(error) if error.raw_os_error() == Some(Errno::ENODEV as i32) => Ok(()),
             written => written.map_err(|error| self.barred(error)),
         }
@@ -198,9 +203,9 @@ pub(super) fn name_for(domain: &str) -> String {
     PREFIX.chars().chain(letters).collect()
 }
 
-/// Makes a cgroup below that of this process, and returns the file by which a process enters it; `None` if this process
-/// may not. The cgroup stays for the guest's next start. `gets_scope`: systemd will give the guest a scope, so only a
-/// host without the unified hierarchy needs one.
+/// Creates a cgroup below that of this process, and returns its `cgroup.procs`; `None` if that is not permitted or not
+/// needed. The cgroup stays for the guest's next start. `gets_scope`: systemd will give the guest a scope, so only a
+/// host without the unified hierarchy needs this cgroup.
 pub(super) fn make(name: &str, gets_scope: bool) -> Option<PathBuf> {
     let (cgroups, mounts) = tables_of("self");
     for version in Version::ALL {
@@ -245,10 +250,10 @@ fn is_scope_of_command(name: &str) -> bool {
     name.starts_with("run-") && name.ends_with(".scope")
 }
 
-/// Adds the processes of a cgroup and of all below it to `held`.
-fn list(dir: &Path, held: &mut Vec<i32>) -> io::Result<()> {
+/// Adds the processes of a cgroup and of all below it to `members`.
+fn list(dir: &Path, members: &mut Vec<i32>) -> io::Result<()> {
     match fs::read_to_string(dir.join(PROCESSES)) {
-        Ok(text) => held.extend(text.lines().filter_map(|it| it.parse::<i32>().ok())),
+        Ok(text) => members.extend(text.lines().filter_map(|it| it.parse::<i32>().ok())),
         // A cgroup of threads: their processes are listed above it.
         Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => return Ok(()),
         Err(error) => return Err(error),
@@ -256,7 +261,7 @@ fn list(dir: &Path, held: &mut Vec<i32>) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
-            list(&entry.path(), held)?;
+            list(&entry.path(), members)?;
         }
     }
     Ok(())

@@ -51,11 +51,13 @@ pub(crate) struct SourceGuest {
 /// A migration that was begun.
 pub(crate) struct LiveMigration {
     domain: Domain,
+    /// The running `virsh migrate`.
     call: Pending,
     record: JobRecord,
     /// The record has confirmed it. libvirt removes the record some time before virsh ends.
     is_confirmed: bool,
     reports: Receiver<Report>,
+    /// Judges from `reports` whether the migration is stuck.
     watch: Watch,
     /// Ends the thread that asks libvirt when it is dropped.
     _asking: Sender<()>,
@@ -80,14 +82,16 @@ impl LiveMigration {
     /// Begins to migrate the guest. `target`: the URI of the other libvirt, and further arguments.
     pub(crate) fn begin(guest: SourceGuest, target: &[String]) -> Result<Self, Fault> {
         let domain = guest.domain;
-        // A domain has one job at a time, and a backup can be repeated. If it stays, the migration reports that.
+        // Abort a running backup job: a domain has one job at a time, and a backup can be repeated. If that fails, the
+        // migration reports it.
         domain.end_backup(BACKUP_PREFIX).ok();
         let target = &spice::without_consoles(guest.pid, target);
-        // As late as possible: a small guest is gone before the first report.
+        // Check for an operator's pause just before the start, since a small guest may be migrated before the first
+        // report.
         let is_paused = domain.status()?.state == DomainState::Paused(PauseReason::Other);
         let (_asking, reports) = keep_asking(domain.clone())?;
         Ok(Self {
-            // It may take hours, and must not outlive this thread.
+            // `tied_command` ends virsh with this thread, since a migration may take hours.
             call: domain.begin_migration(target, tied_command)?,
             domain,
             record: guest.record,
@@ -147,7 +151,8 @@ impl LiveMigration {
 
     /// Gives the migration up. Returns it if it has succeeded in the last moment.
     pub(crate) fn abort(mut self) -> Option<Confirmed> {
-        // If libvirt has not begun it yet, it ends with virsh. If it has just confirmed it, this gets no answer.
+        // Do not wait for the abort alone. A job that libvirt has not begun ends with virsh, and the abort of a just
+        // confirmed one gets no answer.
         if let Ok(mut aborting) = self.domain.begin_abort(tied_command) {
             let deadline = detached(|| Deadline::after(Timeout::Query));
             while !aborting.ends_within(Duration::ZERO)
@@ -156,12 +161,13 @@ impl LiveMigration {
             {}
             aborting.finish(Duration::ZERO).ok();
         }
-        // virsh may wait for a dead host, while the guest is paused.
+        // Limit the wait: virsh may hang on a dead target while the guest is paused.
         self.ends_within(Timeout::Thread.get());
         self.outcome().ok()
     }
 
-    /// Kills a virsh that still runs without a confirmation.
+    /// Success if the migration is confirmed or virsh has succeeded. A virsh that still runs without a confirmation is
+    /// killed.
     fn outcome(self) -> Result<Confirmed, LibvirtError> {
         let call = match self.is_confirmed {
             true => Some(self.call),
@@ -195,7 +201,7 @@ fn was_cancelled(domain: &Domain) -> bool {
 /// a guest that has just arrived must not wait for that.
 fn keep_asking(domain: Domain) -> Result<(Sender<()>, Receiver<Report>), Fault> {
     let (asking, is_wanted) = channel();
-    let (tell, reports) = sync_channel(1);
+    let (sender, reports) = sync_channel(1);
     let ask = move || {
         let (mut pause, mut state) = (ASK_EVERY, None);
         while Wait::new(pause).recv(&is_wanted).is_timeout() {
@@ -207,7 +213,7 @@ fn keep_asking(domain: Domain) -> Result<(Sender<()>, Receiver<Report>), Fault> 
                 // Each virsh takes processor time from the migration.
                 _ => (clock::now().since(began) * 3).clamp(ASK_EVERY, ASK_PAUSE_MAX),
             };
-            if tell.send(report).is_err() {
+            if sender.send(report).is_err() {
                 return;
             }
         }

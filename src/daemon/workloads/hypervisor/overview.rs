@@ -95,9 +95,13 @@ impl Overview {
     /// What libvirt has said about a guest, if nothing has changed since.
     pub(crate) fn answer(&self, domain: &str) -> Option<Answer> {
         let state = self.lock();
-        // The thread notices a change late if it is just asking a slow libvirt.
-        let waits = state.events.as_ref().is_some_and(|it| !it.has_ended());
-        state.answers.get(domain).filter(|_| waits).cloned()
+        // Check `virsh event` here, too: the thread notices its end late while it waits for a slow libvirt.
+        let is_still_valid = state.events.as_ref().is_some_and(|it| !it.has_ended());
+        state
+            .answers
+            .get(domain)
+            .filter(|_| is_still_valid)
+            .cloned()
     }
 
     /// Keeps answers up to date until `events` ends, or `ask` returns none.
@@ -143,7 +147,7 @@ impl Overview {
     }
 }
 
-/// A guest without an answer here is asked about separately.
+/// Asks libvirt about all `domains` at once. Guests in a transient state are left out, so their callers ask separately.
 fn ask_about(libvirt: &Libvirt, domains: &[String]) -> Answers {
     let at = clock::now();
     let statuses = libvirt.statuses(domains).unwrap_or_default().into_iter();
@@ -153,13 +157,13 @@ fn ask_about(libvirt: &Libvirt, domains: &[String]) -> Answers {
             status,
             definition: xml.into(),
         };
-        lasts(status).then_some((name, answer))
+        is_stable(status).then_some((name, answer))
     });
     answers.collect()
 }
 
 /// Whether a status holds until libvirt's next event.
-fn lasts(status: DomainStatus) -> bool {
+fn is_stable(status: DomainStatus) -> bool {
     matches!(
         status.state,
         DomainState::Running | DomainState::Off(_) | DomainState::Paused(PauseReason::Other)
@@ -194,7 +198,7 @@ mod tests {
     fn a_pause_without_a_reason_is_not_cached() {
         let codes = [(1, 1), (5, 2), (3, 1), (3, 0)];
         let cached =
-            codes.map(|(state, reason)| lasts(DomainStatus::of_codes(state, reason).unwrap()));
+            codes.map(|(state, reason)| is_stable(DomainStatus::of_codes(state, reason).unwrap()));
         assert_eq!(cached, [true, true, true, false]);
     }
 

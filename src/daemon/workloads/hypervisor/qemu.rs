@@ -1,7 +1,7 @@
 //! Drives a guest without libvirt: the administrator's program starts its QEMU, and QMP does everything else.
 //!
-//! Nobody but QEMU knows how its guest ended. So QEMU is told to stay when the guest shuts down, and is ended here once
-//! that was seen. A QEMU that is gone without it has crashed.
+//! Only QEMU knows how its guest ended. So QEMU is told to pause instead of exiting when the guest shuts down, and is
+//! ended here once that state was seen. A QEMU that disappears otherwise counts as crashed.
 //!
 //! The guest's driver thread calls this through [`Backend`]. QEMU must start paused (`-S`), since a guest may run only
 //! once it has a guardian, the process that stops it when the host's lease expires.
@@ -41,8 +41,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// How a guest is ended, and how many milliseconds each signal has. At SIGTERM, QEMU first flushes its disks.
 const ENDINGS: [(Signal, u16); 2] = [(Signal::SIGTERM, 10_000), (Signal::SIGKILL, 5_000)];
 
-/// For this long after a request, a guest that runs counts as shutting down, so that its end is soon noticed. It is
-/// asked more often than that.
+/// For this long after a shutdown request, a running guest is reported as shutting down, so that it is probed often and
+/// its end is noticed soon. The request is repeated at shorter intervals.
 const SHUTS_DOWN_FOR: Duration = Duration::from_secs(30);
 
 /// A log that is longer begins anew: the run directory is in memory, and with `-nographic` the guest writes there, too.
@@ -64,14 +64,14 @@ pub(crate) struct Qemu {
     /// How the guest ended, or what it means if its process is gone now.
     ended: Cell<Ended>,
     /// When it was last asked to shut down.
-    asked: Cell<Option<Instant>>,
+    shutdown_asked_at: Cell<Option<Instant>>,
 }
 
 impl Backend for Qemu {
     fn status(&self) -> Result<DomainStatus, Fault> {
         self.bound_log();
         let Some(mut monitor) = self.connect(Timeout::Query.get())? else {
-            self.asked.set(None);
+            self.shutdown_asked_at.set(None);
             return match self.config.program.exists() {
                 true => Ok(DomainState::Off(self.ended.get()).into()),
                 false => Err(Fault::NoDomain),
@@ -85,15 +85,16 @@ impl Backend for Qemu {
         if matches!(status.as_str(), "shutdown" | "guest-panicked") {
             // It may end before it answers.
             monitor.ask("quit", &json!({})).ok();
-            // Its process ends within milliseconds. If this answer did not say how, the next daemon could not find out.
+            // Report the end now. The process exits within milliseconds, and after a restart the daemon could not find
+            // out how it ended.
             return Ok(DomainState::Off(self.ended.get()).into());
         }
-        let asked = self.asked.get();
-        let was_asked = asked.is_some_and(|at| clock::now().since(at) < SHUTS_DOWN_FOR);
+        let shutdown_asked_at = self.shutdown_asked_at.get();
+        let was_asked = shutdown_asked_at.is_some_and(|at| clock::now().since(at) < SHUTS_DOWN_FOR);
         Ok(status_of(&status, was_asked))
     }
 
-    /// Asks QEMU all the same, which takes no process as `virsh` does.
+    /// There is no cache, as there is for libvirt: a QMP query is cheap, since it starts no process.
     fn known(&self) -> Option<Answer> {
         Some(Answer {
             at: clock::now(),
@@ -103,11 +104,12 @@ impl Backend for Qemu {
     }
 
     fn disk_error(&self) -> Result<Option<String>, Fault> {
-        self.order("query-block").map(|disks| disk_error_in(&disks))
+        self.run_command("query-block")
+            .map(|disks| disk_error_in(&disks))
     }
 
-    /// There is none but QEMU's command line. The guest's process is recognised by it, and `create` accepts no other,
-    /// so its disk is always the resource.
+    /// There is no definition, so the NBD socket's path stands in for it. The guest's process is recognised by that
+    /// socket on its command line, so its disk is always the resource.
     fn definition(&self, _runs: bool) -> Result<String, Fault> {
         Ok(self.mark.socket().display().to_string())
     }
@@ -121,34 +123,34 @@ impl Backend for Qemu {
         if self.connect(Timeout::Query.get())?.is_some() {
             return Err(Fault::Said(format!("another QEMU listens at {monitor}")));
         }
-        // A request to its predecessor does not concern it.
-        self.asked.set(None);
+        // A shutdown request to the previous QEMU does not concern the new one.
+        self.shutdown_asked_at.set(None);
         let program = self.config.program.display();
         let mut child = self
             .start()
             .map_err(|error| Fault::Said(format!("{program} cannot be run: {error}")))?;
-        let made = self
+        let created = self
             .wait_for_start(&mut child, Timeout::Change.get(), IDLE_AFTER)
             .and_then(|mut monitor| self.check_new(&mut monitor));
-        if made.is_err() {
+        if created.is_err() {
             self.clean_up(&mut child);
         }
         // A thread waits for it, so that it does not stay a zombie.
         spawn_named("guest-qemu", WAITER_STACK_LEN, move || child.wait().ok()).ok();
-        made
+        created
     }
 
     fn resume(&self) -> Result<(), Fault> {
-        self.order("cont").map(drop)
+        self.run_command("cont").map(drop)
     }
 
     fn wake(&self) -> Result<(), Fault> {
-        self.order("system_wakeup").map(drop)
+        self.run_command("system_wakeup").map(drop)
     }
 
     fn shutdown(&self) -> Result<(), Fault> {
-        self.order("system_powerdown")?;
-        self.asked.set(Some(clock::now()));
+        self.run_command("system_powerdown")?;
+        self.shutdown_asked_at.set(Some(clock::now()));
         Ok(())
     }
 
@@ -177,7 +179,7 @@ impl Qemu {
             mark,
             log,
             ended: Cell::new(Ended::Never),
-            asked: Cell::new(None),
+            shutdown_asked_at: Cell::new(None),
         }
     }
 
@@ -190,7 +192,7 @@ impl Qemu {
     /// Connects to the guest's QEMU; `None` if none listens.
     fn connect(&self, timeout: Duration) -> Result<Option<Monitor>, Fault> {
         let connected = Monitor::open(&self.config.monitor, timeout).and_then(|mut monitor| {
-            // With a wrong path in the table, another guest would be shut down.
+            // Check the name: with a wrong monitor path in the configuration, another guest would be shut down.
             if monitor.ask("query-name", &json!({}))?["name"] != self.domain {
                 let wanted = format!("it lacks `-name guest={}`", self.domain);
                 return Err(io::Error::other(wanted));
@@ -207,7 +209,7 @@ impl Qemu {
         }
     }
 
-    fn order(&self, command: &str) -> Result<Value, Fault> {
+    fn run_command(&self, command: &str) -> Result<Value, Fault> {
         let monitor = self.connect(Timeout::Query.get())?;
         let mut monitor = monitor.ok_or_else(|| Fault::Said("its QEMU has ended".to_owned()))?;
         let answer = monitor.ask(command, &json!({}));
@@ -241,16 +243,16 @@ impl Qemu {
         log.set_len(0)?;
         let gets_scope = Path::new(SYSTEMD).exists() && geteuid().is_root();
         let name = cgroup::name_for(&self.domain);
-        let entrance = cgroup::make(&name, gets_scope).unwrap_or_default();
-        let launch = |program: &Path| subprocess::command_in(&entrance, program);
+        let cgroup_procs = cgroup::make(&name, gets_scope).unwrap_or_default();
+        let launch = |program: &Path| subprocess::command_in(&cgroup_procs, program);
         // In a scope of its own, a guest does not count as a part of the daemon's service.
         let mut command = match gets_scope {
             true => {
                 let mut command = launch(Path::new("systemd-run"));
                 command.args(["--scope", "--quiet", "--collect", "--slice=machine.slice"]);
-                // A helper of its predecessor may still keep that one's scope.
+                // The name is unique, since a helper of the previous QEMU may keep the old scope alive.
                 command.arg(format!("--unit={name}-{}.scope", clock::now().0));
-                // Without an order, a shutdown would end the guest before the drain has moved it.
+                // Without this unit ordering, a host shutdown would end the guest before the drain has moved it.
                 command.args([
                     "--property=Before=twinblk-drain.service",
                     "--property=After=twinblkd.service",
@@ -312,9 +314,9 @@ impl Qemu {
             if fault.is_some() {
                 subprocess::ends_within(child, Timeout::Brief.get());
             }
-            // A program that ends well has left QEMU in the background.
+            // A program that exits with 0 has left QEMU in the background, so only a failure ends the wait.
             if matches!(child.try_wait(), Ok(Some(status)) if !status.success()) {
-                return Err(self.last_words());
+                return Err(self.last_log_line());
             }
             if let Some(fault) = fault {
                 return Err(fault);
@@ -342,6 +344,7 @@ impl Qemu {
         self.ended.set(Ended::Never);
     }
 
+    /// Truncates the log once it exceeds [`LOG_LEN_MAX`].
     fn bound_log(&self) {
         if fs::metadata(&self.log).is_ok_and(|it| it.len() > LOG_LEN_MAX) {
             let log = File::options().write(true).open(&self.log);
@@ -350,7 +353,7 @@ impl Qemu {
     }
 
     /// The last line that the program or QEMU has printed.
-    fn last_words(&self) -> Fault {
+    fn last_log_line(&self) -> Fault {
         let said = fs::read(&self.log).unwrap_or_default();
         let said = String::from_utf8_lossy(&said);
         let mut lines = said.lines().map(str::trim).filter(|it| !it.is_empty());
@@ -485,7 +488,7 @@ mod tests {
         let dir = TestDir::new("qemu-asked");
         let guest = guest(&dir);
         fs::write(&guest.config.program, "").unwrap();
-        guest.asked.set(Some(clock::now()));
+        guest.shutdown_asked_at.set(Some(clock::now()));
         for seen in [DomainState::ShuttingDown, DomainState::Running] {
             let (said, _) = state(&guest, &guest.domain, "running");
             assert_eq!(said, Ok(seen));

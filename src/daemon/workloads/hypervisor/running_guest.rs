@@ -27,12 +27,13 @@ use twinblk_policy::guests::risk::{Management, OnDisconnect};
 pub(crate) struct RunningGuest {
     /// The name of its domain, or "process N".
     pub(crate) name: String,
+    /// Whether it is the resource's configured guest, another one, or the resource has none.
     pub(crate) management: Management,
     /// `None` for a QEMU that neither libvirt nor twinblk has started.
     pub(crate) control: Option<Control>,
     pid: i32,
     arguments: Vec<String>,
-    /// With the time that the caller has for reading a definition.
+    /// The libvirt client, with the caller's timeout.
     libvirt: Libvirt,
 }
 
@@ -64,6 +65,7 @@ impl RunningGuest {
                 .replace(",,", "\0");
             Some(value.split(',').next()?.replace('\0', ","))
         });
+        // libvirt names QEMU's monitor device `charmonitor`.
         let is_of_libvirt = arguments.iter().any(|word| word.contains("charmonitor"));
         let (management, qemu) = match &resource.guest {
             // The units of a service may start QEMU, but libvirt's guests are not theirs.
@@ -98,7 +100,8 @@ impl RunningGuest {
     pub(crate) fn disks(&self, resource: &str, volume_count: usize) -> Vec<OnDisconnect> {
         self.defined_disks(Xml::Live, resource).unwrap_or_else(|| {
             let mut disks = disk_error_policy::in_arguments(&self.arguments, resource);
-            // Without a monitor nothing could ever answer the question, or pause the guest.
+            // Some disks are missing from the command line. Count them as unknown only if the guest has a monitor,
+            // since otherwise it could be neither asked nor paused.
             if disks.len() < volume_count && self.control.is_some() {
                 disks.push(OnDisconnect::Unknown);
             }
@@ -116,6 +119,8 @@ impl RunningGuest {
         matches!(self.control, Some(Control::Libvirt { .. }))
     }
 
+    /// How each disk on `resource` reacts to a disconnect, by libvirt's definition; `None` if that is not available. A
+    /// disk whose reconnect delay twinblk has extended at runtime waits, whatever is defined.
     fn defined_disks(&self, which: Xml, resource: &str) -> Option<Vec<OnDisconnect>> {
         let Some(Control::Libvirt { uuid, .. }) = &self.control else {
             return None;
@@ -148,7 +153,7 @@ impl RunningGuest {
 }
 
 impl Control {
-    /// That of a managed guest, whose name stands in for the UUID.
+    /// The monitor of a configured guest. libvirt accepts the domain's name in place of its UUID.
     pub(crate) fn of(guest: &GuestConfig, libvirt: &Libvirt) -> Self {
         match &guest.qemu {
             Some(qemu) => Self::Qmp(qemu.monitor.clone()),
@@ -181,13 +186,14 @@ impl Control {
     /// Returns once the guest has no request in flight.
     pub(crate) fn pause(&self) -> Result<(), Fault> {
         match self {
-            // libvirt knows no reason for a pause that bypasses it.
+            // Pause through libvirt, not QMP, so that libvirt records the reason.
             Self::Libvirt { uri, uuid } => Ok(Libvirt::new(uri).domain(uuid).pause()?),
             Self::Qmp(_) => self.command("stop").map(drop),
         }
     }
 
-    /// QEMU's run state, once a pause that has timed out can no longer take effect.
+    /// QEMU's run state. If the guest runs, an earlier pause that timed out may still be queued in libvirt, so this
+    /// waits for that and asks again.
     pub(crate) fn await_pause(&self) -> Result<Value, Fault> {
         let state = self.command("query-status")?;
         if state["running"] != true || matches!(self, Self::Qmp(_)) {

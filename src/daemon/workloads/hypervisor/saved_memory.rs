@@ -3,6 +3,9 @@
 //! For example, a guest is saved here, and then runs on the other host. Its page cache in the saved memory would
 //! corrupt the newer filesystem. Each process of the guest gets a [`run_id`], which a save contains, and the
 //! [`SaveWatch`] knows after which run nothing was written. Saved memory is never deleted here.
+//!
+//! A *run* is the life of one QEMU process. The *data generation* is an id of the volume's history, which changes with
+//! a forced promotion or with writes that bypass twinblk. The *driver* is the thread that probes this guest.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +37,7 @@ pub(crate) struct SavedMemory {
     managed: ManagedSave,
 }
 
+/// The guest's present process, with the id that is stored in its live libvirt metadata, and so in any save of it.
 struct Run {
     process: ProcessId,
     id: String,
@@ -71,7 +75,8 @@ impl SavedMemory {
         matches!(self.managed, ManagedSave::Present { .. })
     }
 
-    /// Follows a probe that libvirt has answered.
+    /// Updates the state from a probe that libvirt has answered: tags a new run, or tells the watch how the last one
+    /// ended.
     pub(crate) fn follow(&mut self, process: Option<ProcessId>, status: DomainStatus) {
         match (process, status.state) {
             (Some(process), state) => self.follow_process(process, state),
@@ -83,13 +88,14 @@ impl SavedMemory {
                 }
                 // After a failure the next probe asks again, and so does a start.
                 if self.managed != ManagedSave::Absent {
-                    self.ask().ok();
+                    self.read_managed_save().ok();
                 }
             }
             (None, _) => {}
         }
     }
 
+    /// Gives a new process its run id, and stores that in the domain's live metadata once the guest has started.
     fn follow_process(&mut self, process: ProcessId, state: DomainState) {
         if self.exists() {
             self.managed = ManagedSave::Unknown;
@@ -106,7 +112,8 @@ impl SavedMemory {
         });
         let due_at = match state {
             DomainState::Running => run.record_at,
-            // A failover must not wait for this.
+            // The guest may be paused only because it is being started. Wait, so that this call does not delay a
+            // failover.
             DomainState::Paused(PauseReason::Other) => run.record_at.map(|at| at.plus(START_TIME)),
             _ => None,
         };
@@ -123,7 +130,7 @@ impl SavedMemory {
         }
     }
 
-    fn ask(&mut self) -> Result<(), Fault> {
+    fn read_managed_save(&mut self) -> Result<(), Fault> {
         self.managed = match self.domain.has_managed_save()? {
             true => ManagedSave::Present {
                 run_id: run_id::find(&self.domain.xml(Xml::Saved)?),
@@ -149,7 +156,7 @@ impl SavedMemory {
 
     /// Refuses a start that would restore stale memory. libvirt's hook does the same, but may be missing.
     pub(crate) fn check_start(&mut self) -> Result<(), Fault> {
-        self.ask()?;
+        self.read_managed_save()?;
         match &self.managed {
             ManagedSave::Present { run_id }
                 if !is_restorable(&self.board, &self.watch, self.resource, run_id.as_deref()) =>
@@ -176,10 +183,10 @@ pub(crate) fn is_restorable(
         return false;
     };
     let state = || watch.state_of(run_id, generation);
-    // A restore may follow its save at once. If libvirt does not answer the driver meanwhile, it has the domain locked
-    // for a start from its managed save, so there was a save.
+    // `Unconfirmed`: libvirt has not reported yet that a save ended the run, as when a restore follows at once. If it
+    // stays so, libvirt has the domain locked for a start from its managed save, so there was a save.
     Wait::new(Timeout::Brief).until(|| state() != SaveState::Unconfirmed);
-    // Any other replica may not have got the writes yet.
+    // A replica that is not up to date may lack writes that make the save stale.
     let is_up_to_date = board.read(|board| {
         let shard = board.shard_state(resource);
         shard.is_some_and(|shard| shard.engine.disk == DiskState::UpToDate)

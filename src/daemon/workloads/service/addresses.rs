@@ -48,7 +48,7 @@ pub(super) fn facts(addresses: &[Address]) -> Result<Facts, ServiceError> {
     let mut links =
         netlink::dump::links().map_err(ServiceError::io("the interfaces of this host"))?;
     for link in &mut links {
-        // Not those of every guest's tap device.
+        // Skip bridge ports, such as the many tap devices of guests, unless an address is configured on one.
         if link.master.is_none() || addresses.iter().any(|it| it.interface == link.name) {
             link.sysctls = sysctls_of(&link.name);
         }
@@ -110,14 +110,16 @@ pub(super) fn maintain(addresses: &[Address]) -> Result<(), ServiceError> {
     Ok(())
 }
 
+/// Carries out the plan for one address: its device, the ARP settings, the address itself, and its source route.
 fn apply(address: &Address, plan: &Plan) -> Result<(), ServiceError> {
     let (ip, device) = (address.ip, device_of(address));
     match address.mac {
         Some(mac) => add_macvlan(&device, address, mac)?,
         None => keep_secondaries(&device)?,
     }
+    // These interfaces would also answer ARP for the address, with their own MAC address.
     for rival in &plan.rivals {
-        // It may have gone since.
+        // The interface may have been removed since the plan was made.
         restrict_arp(rival).ok();
     }
     let index = index_of(&device)?;
@@ -148,6 +150,8 @@ fn apply(address: &Address, plan: &Plan) -> Result<(), ServiceError> {
     Ok(())
 }
 
+/// Creates the macvlan device `name` with the service's MAC address, unless it exists, and configures it and sets it
+/// up.
 fn add_macvlan(name: &str, address: &Address, mac: Mac) -> Result<(), ServiceError> {
     let parent = &address.interface;
     let failed = || ServiceError::io(format!("no macvlan device with {mac} on {parent}"));
@@ -202,6 +206,7 @@ impl Sysctl {
         fs::write(&self.0, value.to_string()).map_err(ServiceError::io(&self.0))
     }
 
+    /// Sets the sysctl to at least `value`.
     fn raise(&self, value: i32) -> Result<(), ServiceError> {
         self.set(self.get().map_or(value, |old| old.max(value)))
     }
@@ -210,12 +215,12 @@ impl Sysctl {
 /// Tells neighbours and switches where the addresses are.
 pub(super) fn announce(addresses: &[Address]) {
     for address in addresses {
-        // Like a frame that is lost: the announcement is repeated, and neighbours ask by themselves.
+        // An error is no worse than a lost frame: the announcement is repeated, and neighbours ask by themselves.
         neighbors::announce(&device_of(address), address.ip).ok();
     }
 }
 
-/// Removes the addresses. One error does not spare the others.
+/// Removes all addresses, even after an error, and returns the first error.
 pub(super) fn remove(addresses: &[Address]) -> Result<(), ServiceError> {
     let each = addresses.iter();
     let each = each.map(|it| delete(it, |index| netlink::delete_address(index, it)));

@@ -34,7 +34,7 @@ pub(super) fn halt(file: &RecordFile, keeper: &PidFd) -> Result<(), ServiceError
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
         Err(errno) => Err(ServiceError::io("its keeper takes no signal")(errno)),
     };
-    // First, so that it adds nothing that the record lacks.
+    // Stop the keeper first, so that it sets up nothing more after the record is read.
     signal(Signal::SIGSTOP)?;
     // Once the keeper has ended, the record may be that of its successor.
     if let Some(record) = file.read()?.filter(|_| !keeper.has_ended()) {
@@ -51,7 +51,7 @@ pub(super) fn finish(record: &Record) -> Result<(), ServiceError> {
     isolated
 }
 
-/// The units are frozen, not killed: systemd would restart them.
+/// Removes the addresses and freezes the units. They are not killed yet, since systemd would restart them.
 fn isolate(record: &Record) -> Result<(), ServiceError> {
     let addresses = match record.has_addresses {
         true => &record.config.addresses[..],
@@ -59,7 +59,7 @@ fn isolate(record: &Record) -> Result<(), ServiceError> {
     };
     let removed = addresses::remove(addresses);
     let frozen = units::freeze(&record.units);
-    // Last, since the kernel takes its time for that.
+    // Delete the macvlan devices last, since that is slow.
     removed
         .and(frozen)
         .and(addresses::remove_devices(addresses))
@@ -91,7 +91,8 @@ impl ServiceFence {
         halt(&self.file, keeper)
     }
 
-    /// Whether stopping the keeper would leave something running.
+    /// Whether the keeper may have set up anything, which a SIGSTOP to it would leave running. An unreadable record
+    /// counts as yes.
     pub(in crate::workloads) fn has_begun(&self) -> bool {
         !matches!(self.file.read(), Ok(Some(record)) if record.phase == Phase::Waiting)
     }
@@ -99,7 +100,8 @@ impl ServiceFence {
     /// Does [`finish`], and then makes the block devices fail and detaches their mounts. The kernel may hold that up
     /// for as long as the daemon is stopped.
     pub(in crate::workloads) fn finish(&self) -> Result<(), ServiceError> {
-        // A daemon that works does the same meanwhile, and may start the service again.
+        // A working daemon cleans up concurrently, and may start the service again. So before each step, check that the
+        // record is still this keeper's, and not yet undone.
         let own = || -> Result<_, ServiceError> {
             let record = self.file.read()?;
             Ok(record.filter(|it| it.keeper() == Some(self.keeper) && !it.is_undone))
@@ -114,7 +116,7 @@ impl ServiceFence {
     }
 }
 
-/// Halts a service for the thread that looks after all guests, which must not wait for a lock of the kernel.
+/// Halts a service on a separate thread, since the supervisor of all guests must not wait for a kernel lock.
 pub(in crate::workloads) struct Halter {
     pub(in crate::workloads) file: RecordFile,
     thread: Option<JoinHandle<()>>,

@@ -57,8 +57,8 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
         complain("only the daemon starts a service");
         return ExitCode::from(exit::USAGE);
     };
-    let kept = Keeper::new(RecordFile::at(Path::new(path))).and_then(Keeper::run);
-    match kept {
+    let result = Keeper::new(RecordFile::at(Path::new(path))).and_then(Keeper::run);
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             complain(&error.to_string());
@@ -67,6 +67,7 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     }
 }
 
+/// The keeper's state. `may_start` and `must_stop` are set once [`START`] or [`STOP`] has arrived.
 struct Keeper {
     file: RecordFile,
     record: Record,
@@ -76,6 +77,8 @@ struct Keeper {
 }
 
 impl Keeper {
+    /// Blocks the two signals, waits for the record that names this process, and reports to the daemon that it is
+    /// ready.
     fn new(file: RecordFile) -> Result<Self, ServiceError> {
         let mask = SigSet::from_iter([START, STOP]);
         let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
@@ -97,8 +100,9 @@ impl Keeper {
         })
     }
 
+    /// Waits for [`START`], runs the service until [`STOP`] or a failure, and then undoes it.
     fn run(mut self) -> Result<(), ServiceError> {
-        while !self.may_start && self.pause(CHECK_INTERVAL) {}
+        while !self.may_start && self.wait_unless_stopped(CHECK_INTERVAL) {}
         if let Err(error) = self.start().and_then(|()| self.watch()) {
             complain(&format!("{}: {error}", self.record.resource));
             self.record.failure = Some(self.record.failure_by(&error));
@@ -111,7 +115,7 @@ impl Keeper {
     }
 
     /// Waits for a signal, at most `time`. Returns whether the service is still wanted.
-    fn pause(&mut self, time: Duration) -> bool {
+    fn wait_unless_stopped(&mut self, time: Duration) -> bool {
         if !self.must_stop {
             let mut fds = [PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
             poll_until(&mut fds, Some(clock::now().plus(time)));
@@ -123,35 +127,36 @@ impl Keeper {
         !self.must_stop
     }
 
-    fn note(&mut self, change: impl FnOnce(&mut Record)) -> Result<(), ServiceError> {
+    fn update_record(&mut self, change: impl FnOnce(&mut Record)) -> Result<(), ServiceError> {
         change(&mut self.record);
         self.file.write(&self.record)
     }
 
+    /// Sets up mounts, addresses and units. Returns early, without an error, if [`STOP`] arrives.
     fn start(&mut self) -> Result<(), ServiceError> {
         if self.must_stop {
             return Ok(());
         }
         let config = self.record.config.clone();
-        self.note(|it| it.phase = Phase::Starting)?;
+        self.update_record(|it| it.phase = Phase::Starting)?;
         for (mount, device) in config.mounts.iter().zip(&self.record.devices) {
             mounts::check_and_mount(mount, device)?;
         }
-        if !self.pause(Duration::ZERO) {
+        if !self.wait_unless_stopped(Duration::ZERO) {
             return Ok(());
         }
-        // Only now: the check of a filesystem may take minutes.
+        // Probe the addresses only now: checking a filesystem may take minutes, and an earlier result would be stale.
         addresses::probe(&config.addresses)?;
-        self.note(|it| it.has_addresses = true)?;
+        self.update_record(|it| it.has_addresses = true)?;
         addresses::maintain(&config.addresses)?;
         for unit in &config.units {
-            if self.pause(Duration::ZERO) {
+            if self.wait_unless_stopped(Duration::ZERO) {
                 self.start_unit(unit)?;
             }
         }
         match self.must_stop {
             true => Ok(()),
-            false => self.note(|it| it.phase = Phase::Running),
+            false => self.update_record(|it| it.phase = Phase::Running),
         }
     }
 
@@ -162,13 +167,14 @@ impl Keeper {
             cgroup: None,
             has_exited: false,
         };
-        self.note(|it| it.units.push(unit.clone()))?;
+        self.update_record(|it| it.units.push(unit.clone()))?;
         units::start(&unit.name)?;
-        while self.check_units()? && self.pause(START_POLL) {}
+        while self.check_units()? && self.wait_unless_stopped(START_POLL) {}
         Ok(())
     }
 
-    /// Fails if a unit has; returns whether one is being started or restarted.
+    /// Records each unit's cgroup, and fails if a unit has failed or ended. Returns whether one is still starting or
+    /// restarting.
     fn check_units(&mut self) -> Result<bool, ServiceError> {
         let names: Vec<_> = self.record.units.iter().map(|it| it.name.clone()).collect();
         // systemd does not answer while it is upgraded, and its units run on.
@@ -178,18 +184,18 @@ impl Keeper {
         for (nr, state) in states.iter().enumerate() {
             let unit = state.update(&self.record.units[nr]);
             if unit != self.record.units[nr] {
-                self.note(|it| it.units[nr] = unit)?;
+                self.update_record(|it| it.units[nr] = unit)?;
             }
         }
         states.iter().try_for_each(units::UnitState::check_alive)?;
         Ok(states.iter().any(units::UnitState::has_job))
     }
 
-    /// Returns when the service has to stop.
+    /// Checks units and mounts, and maintains the addresses, until [`STOP`] or a failure.
     fn watch(&mut self) -> Result<(), ServiceError> {
         let config = self.record.config.clone();
         let mut checks = 0;
-        while self.pause(CHECK_INTERVAL) {
+        while self.wait_unless_stopped(CHECK_INTERVAL) {
             self.check_units()?;
             mounts::check_mounted(&config.mounts, &self.record.devices)?;
             // A network manager removes the addresses that it does not know when it configures an interface.

@@ -72,7 +72,8 @@ pub(super) struct Service {
 }
 
 impl Backend for Service {
-    /// A service is never off on purpose: whoever ends it, it is started again.
+    /// Reports the service as a domain. It also kills a keeper that has lost a device or is stuck after a failure, and
+    /// cleans up after one that has ended. Every end counts as a crash, so that the service is always started again.
     fn status(&self) -> Result<DomainStatus, Fault> {
         let Some(record) = self.file.read()? else {
             return Ok(DomainState::Off(Ended::Crashed).into());
@@ -85,11 +86,12 @@ impl Backend for Service {
                     let failure = record.failure_by(&ServiceError::DeviceLost { volume });
                     self.failure.replace(Some(failure));
                 }
+                // The keeper has failed and has not managed to stop in time, so it is killed below.
                 (None, Some(failure)) if failure.age() >= Timeout::Change.get() => {}
                 (None, None) if record.phase == Phase::Running => {
                     return Ok(DomainState::Running.into());
                 }
-                // After a failure it stops in order to be started again.
+                // The keeper is starting, or is stopping after a failure in order to be started again.
                 (None, _) => return Ok(DomainState::Paused(PauseReason::Starting).into()),
             }
             self.destroy()?;
@@ -111,7 +113,8 @@ impl Backend for Service {
         Ok(None)
     }
 
-    /// Its disk is always the resource.
+    /// A service has no definition. The path of the NBD socket stands in for one, so that the driver's check of the
+    /// disk passes.
     fn definition(&self, _runs: bool) -> Result<String, Fault> {
         Ok(self.socket.display().to_string())
     }
@@ -124,13 +127,14 @@ impl Backend for Service {
         self.failure.borrow().clone()
     }
 
+    /// Maps the volumes and starts a keeper, which then waits, like a guest that is created paused.
     fn create(&self) -> Result<(), Fault> {
         if !matches!(self.state()?, DomainState::Off(_)) {
             return Err(ServiceError::Runs.into());
         }
         self.failure.replace(None);
         let mut volumes = self.config.mounts.iter().map(|it| it.volume);
-        // Somebody may be formatting or repairing it.
+        // Refuse a volume that an operator has mapped by hand, perhaps to format or repair it.
         if let Some(volume) = volumes.find(|it| self.is_mapped(*it)) {
             let resource = self.resource.clone();
             return Err(ServiceError::MappedByHand { resource, volume }.into());
@@ -146,8 +150,10 @@ impl Backend for Service {
         Ok(self.start_keeper(record)?)
     }
 
+    /// Tells the keeper to start the service, and waits briefly until it runs.
     fn resume(&self) -> Result<(), Fault> {
-        // This ends a keeper that has lost a device while it waited: the number may be another volume's by now.
+        // The status check kills a keeper that has lost a device while it waited: that `/dev/nbdN` may be another
+        // volume's by now.
         self.state()?;
         let Some(keeper) = self.signal(keeper::START)? else {
             return Ok(());
@@ -201,7 +207,7 @@ impl Service {
 
     /// Checks what can be known before a start, on either host.
     fn check_host(&self) -> Result<(), ServiceError> {
-        // What is there may be its own.
+        // With a record, the mounts, addresses and units on this host may be the service's own, and are no conflict.
         if self.file.exists() {
             return Ok(());
         }
@@ -258,10 +264,11 @@ impl Service {
 /// the block devices.
 fn clear(file: &RecordFile, record: &Record, mapper: &Mapper) -> Result<(), ServiceError> {
     fence::finish(record)?;
-    // Before anything waits for the units: a process that waits for its filesystem ends only when the device fails.
-    // From then on, nothing that is left in the page cache can reach the volume.
+    // Disconnect the devices before waiting for the units: a process that is blocked on its filesystem ends only when
+    // the device fails. From then on, nothing in the page cache can reach the volume.
     for mount in &record.config.mounts {
         let (resource, volume) = (&record.resource, VolumeId(mount.volume));
+        // Try a plain unmap after an orderly stop. Otherwise force it (`true`).
         if !record.is_undone || mapper.unmap(resource, volume, false).is_err() {
             let revoked = mapper.unmap(resource, volume, true);
             revoked.map_err(ServiceError::Map)?;
@@ -285,8 +292,8 @@ pub(crate) fn has_volume(run_dir: &Path, resource: &str, volume: VolumeId) -> bo
     matches!(record, Ok(Some(it)) if it.config.mounts.iter().any(|it| it.volume == volume.0))
 }
 
-/// Stops a service whose table was removed while no daemon ran. Unlike a guest it must not run on: its addresses would
-/// stay on this host wherever the resource goes.
+/// Stops a service that was removed from the configuration while no daemon ran. Unlike a guest it must not run on: its
+/// addresses would stay on this host wherever the resource goes.
 pub(super) fn retire(file: RecordFile, mapper: Arc<Mapper>) {
     let stop = move || {
         if let Some((_, keeper)) = file.keeper() {

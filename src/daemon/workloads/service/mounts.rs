@@ -55,6 +55,7 @@ pub(super) fn facts(mounts: &[Mount], is_here: bool) -> Result<Vec<MountFacts>, 
     each.collect()
 }
 
+/// Whether `path` is on a filesystem of an NBD device, which this thread must not touch.
 fn is_below_volume(path: &Path) -> Result<bool, ServiceError> {
     let is_volume = |it: &MountEntry| it.source.to_string_lossy().starts_with("/dev/nbd");
     Ok(mounted()?
@@ -84,7 +85,8 @@ pub(super) fn lacks(mounts: &[Mount]) -> Vec<Lack> {
     if !Path::new("/sys/module/nbd").exists() && !has_module("nbd") {
         lacks.push(Lack::NbdDriver);
     }
-    // Settings such as `PrivateTmp=` or `ProtectSystem=` for the daemon's unit give it one.
+    // The host would not see mounts in a private mount namespace, which `PrivateTmp=` or `ProtectSystem=` gives the
+    // daemon.
     let namespaces = ["self", "1"].map(|it| fs::read_link(format!("/proc/{it}/ns/mnt")));
     if matches!(namespaces, [Ok(own), Ok(host)] if own != host) {
         lacks.push(Lack::HostMounts);
@@ -117,7 +119,8 @@ fn check_free(path: &Path) -> Result<(), ServiceError> {
     })
 }
 
-/// Mounts `device`, if it has the right filesystem and that passes the check of a boot. Only for the keeper.
+/// Mounts `device`, if it has the configured filesystem and that passes the automatic fsck of a boot. Only the keeper
+/// calls this.
 pub(super) fn check_and_mount(mount: &Mount, device: &Path) -> Result<(), ServiceError> {
     let (volume, wanted) = (mount.volume, mount.fs_type.clone());
     let probe = ["--probe", "--match-tag=TYPE", "--output=value"];
@@ -148,7 +151,7 @@ pub(super) fn check_and_mount(mount: &Mount, device: &Path) -> Result<(), Servic
     let path = fs::create_dir_all(&mount.path).and_then(|()| mount.path.canonicalize());
     let path = path.map_err(ServiceError::io(mount.path.display().to_string()))?;
     check_free(&path)?;
-    seal(&path).ok();
+    make_immutable(&path).ok();
     let options = mount.options.as_deref().unwrap_or("defaults");
     let options = ["--types", &wanted, "--options", options, "--"];
     program::check("mount", &options, &[device, &path], NO_TIMEOUT)?;
@@ -157,7 +160,7 @@ pub(super) fn check_and_mount(mount: &Mount, device: &Path) -> Result<(), Servic
 
 /// Makes an empty mount point immutable, if its filesystem can. A process that outlives the mount then gets errors,
 /// where it would write to the host's own disk.
-fn seal(path: &Path) -> io::Result<()> {
+fn make_immutable(path: &Path) -> io::Result<()> {
     if fs::read_dir(path)?.next().is_none() {
         let dir = File::open(path)?;
         ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::IMMUTABLE)?;
@@ -168,7 +171,7 @@ fn seal(path: &Path) -> io::Result<()> {
 /// Fails if somebody has unmounted one: the units would write to the host's own disk.
 pub(super) fn check_mounted(mounts: &[Mount], devices: &[PathBuf]) -> Result<(), ServiceError> {
     for (mount, device) in mounts.iter().zip(devices) {
-        // The kernel's list may skip a line while it changes.
+        // Read the mount table twice, since it may skip a line while it changes.
         if !is_mounted(device)? && !is_mounted(device)? {
             return Err(ServiceError::Unmounted(mount.path.clone()));
         }
@@ -181,7 +184,7 @@ pub(super) fn check_mounted(mounts: &[Mount], devices: &[PathBuf]) -> Result<(),
 pub(super) fn unmount(mount: &Mount, device: &Path) -> Result<(), ServiceError> {
     let mut tries = 0;
     while is_mounted(device)? {
-        // Also since `umount` writes nothing while another mount namespace has the filesystem.
+        // Sync first: `umount` may fail, and flushes nothing while another mount namespace has the filesystem.
         let synced = program::check("sync", &["--file-system"], &[&mount.path], NO_TIMEOUT);
         let unmounted = program::check("umount", &["--all-targets"], &[device], NO_TIMEOUT);
         tries += 1;
@@ -197,7 +200,7 @@ pub(super) fn unmount(mount: &Mount, device: &Path) -> Result<(), ServiceError> 
 
 /// Detaches the mounts of a service whose devices fail all I/O, whoever still uses them.
 pub(super) fn detach(run_dir: &Path, record: &Record) -> Result<(), ServiceError> {
-    let own = || -> Result<_, ServiceError> {
+    let last_own_mount = || -> Result<_, ServiceError> {
         // The number of a device that is free may be somebody else's by now.
         let mut devices = nbd_device::all(run_dir);
         devices.retain(|device| {
@@ -207,10 +210,12 @@ pub(super) fn detach(run_dir: &Path, record: &Record) -> Result<(), ServiceError
         let is_own = |it: &MountEntry| devices.iter().any(|device| device.node() == it.source);
         Ok(mounted()?.into_iter().rfind(is_own))
     };
-    // One may take others with it, and what was mounted over one goes first. Guardian and daemon may both be at it, so
-    // only the result counts.
+    // Read the table again after each lazy unmount, which may remove nested mounts, or only one that covers ours. The
+    // guardian and the daemon may both run this, so only the final state counts.
     for _ in 0..UNMOUNT_TRIES as usize * record.devices.len() {
-        let Some(mounted) = own()? else { break };
+        let Some(mounted) = last_own_mount()? else {
+            break;
+        };
         let options = ["--lazy", "--no-canonicalize", "--internal-only"];
         run(
             "umount",
@@ -219,7 +224,7 @@ pub(super) fn detach(run_dir: &Path, record: &Record) -> Result<(), ServiceError
             Timeout::Query.get(),
         )?;
     }
-    own()?.map_or(Ok(()), |it| check_free(&it.mount_point))
+    last_own_mount()?.map_or(Ok(()), |it| check_free(&it.mount_point))
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
 //! Probes and announces an address on an Ethernet: by ARP (RFC 5227), or by neighbour discovery (RFC 4861 and 4862).
+//!
+//! A service's floating address is probed before this host takes it, to detect a duplicate. It is announced afterwards,
+//! so that clients and switches learn where it has moved. The frames are built by hand and sent on a packet socket.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -15,7 +18,8 @@ use replicator::io::clock;
 use twinblk_host::config::Mac;
 use twinblk_os::polling::poll_until;
 
-/// Far quicker than the RFCs have it: a failover waits for this, and a neighbour answers within milliseconds.
+/// The number of probes, and the wait after each. Far shorter than in the RFCs: a failover waits for this, and a
+/// neighbour answers within milliseconds.
 const PROBES: u32 = 3;
 const PROBE_WAIT: Duration = Duration::from_millis(100);
 
@@ -80,7 +84,8 @@ fn open(interface: &str) -> nix::Result<Option<(OwnedFd, Mac)>> {
     Ok(Some((packets, Mac(mac))))
 }
 
-/// Its sender has no address, so that no neighbour learns anything from it.
+/// An ARP probe or neighbour solicitation for `ip`. Its source address is unspecified, so that no neighbour caches
+/// anything.
 fn probe_frame(mac: Mac, ip: IpAddr) -> Vec<u8> {
     match ip {
         IpAddr::V4(ip) => arp_request(mac, Ipv4Addr::UNSPECIFIED, ip),
@@ -134,6 +139,8 @@ fn icmpv6(mac: Mac, from: Ipv6Addr, to: Ipv6Addr, mut message: Vec<u8>) -> Vec<u
 /// The sender of `frame`, if it says that it has `ip`.
 fn claimant(frame: &[u8], ip: IpAddr) -> Option<Mac> {
     let has = |at: usize, bytes: &[u8]| frame.get(at..at + bytes.len()) == Some(bytes);
+    // Frame offsets: 12 is the EtherType and 28 the ARP sender address; 20 is the IPv6 next header, 54 the ICMPv6 type
+    // and 62 its target.
     let claims = match ip {
         IpAddr::V4(ip) => has(12, &ARP) && has(28, &ip.octets()),
         IpAddr::V6(ip) => {

@@ -66,7 +66,8 @@ pub(super) fn add_source_route(index: u32, ip: IpAddr, prefix_len: u8) -> nix::R
     Ok(())
 }
 
-/// Errors do not count: usually there is none to delete, and without the address it matches no packet.
+/// Removes the rules and the route of [`add_source_route`]. Errors are ignored: usually there are none to delete, and
+/// without the address they match no packet.
 pub(super) fn delete_source_route(ip: IpAddr) {
     // There is at most one rule for each length of the prefix.
     for _ in 0..=u128::BITS {
@@ -221,6 +222,7 @@ fn receive<'a>(kernel: &OwnedFd, buffer: &'a mut [u8]) -> nix::Result<&'a [u8]> 
     Ok(&buffer[..len])
 }
 
+/// Sends one request, and returns the result from the kernel's acknowledgement.
 fn request(message: RouteNetlinkMessage, flags: u16) -> nix::Result<()> {
     let kernel = send(message, NLM_F_ACK | flags)?;
     let mut buffer = [0; ACK_LEN_MAX];

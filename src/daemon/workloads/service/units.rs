@@ -2,6 +2,9 @@
 //!
 //! An orderly stop goes through systemd. Fencing the service after a lost lease has a deadline, so it writes to the
 //! units' cgroups directly and does not wait for systemd.
+//!
+//! A unit that has *exited* is active without a process, as the kernel's NFS server is. Only its stop commands can end
+//! it, so its cgroup is neither frozen nor killed at first.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -48,7 +51,8 @@ impl UnitState {
         matches!(self.get("ActiveState"), "inactive" | "failed") && !self.has_job()
     }
 
-    /// What a fence has to know about the unit, of which `known` was recorded.
+    /// Updates the recorded facts, `known`, that fencing needs without asking systemd: the unit's cgroup, and whether
+    /// it has exited.
     pub(super) fn update(&self, known: &StartedUnit) -> StartedUnit {
         let is_empty = |dir: PathBuf| match fs::read_to_string(dir.join("cgroup.events")) {
             Ok(events) => events.contains("populated 0"),
@@ -69,7 +73,7 @@ impl UnitState {
     /// Directory of its cgroup.
     fn cgroup(&self) -> Option<PathBuf> {
         let path = Path::new(self.get("ControlGroup"));
-        // The root would be the whole host.
+        // Never return the root cgroup: freezing it would stop the whole host.
         cgroup::unified_dir(path.parent().and(Some(path))?)
     }
 
@@ -107,6 +111,7 @@ impl UnitState {
         }
     }
 
+    /// The unit's `User=`, if it names a user that should exist on this host, but does not.
     fn unknown_user(&self) -> Option<&str> {
         let user = self.get("User");
         let is_of_host = ["DynamicUser", "RootDirectory", "RootImage"]
@@ -116,6 +121,7 @@ impl UnitState {
         (is_of_host && is_name && matches!(User::from_name(user), Ok(None))).then_some(user)
     }
 
+    /// Whether this unit keeps running when `unit` stops.
     fn outlives(&self, unit: &str) -> bool {
         let mut bound = ["BindsTo", "PartOf"]
             .into_iter()
@@ -159,6 +165,7 @@ pub(super) fn has_systemd() -> bool {
     Path::new(SYSTEMD).exists() && cgroup::unified_dir("/".as_ref()).is_some()
 }
 
+/// The readiness facts of `units`, including an NFS client tracker that would outlive the NFS server.
 pub(super) fn facts(units: &[String]) -> Result<Vec<UnitFacts>, ServiceError> {
     let each = show(units)?.into_iter().map(|state| {
         let mut facts = state.facts();
@@ -178,7 +185,7 @@ pub(super) fn facts(units: &[String]) -> Result<Vec<UnitFacts>, ServiceError> {
 pub(super) fn in_scope(resource: &str, program: &str) -> Option<Command> {
     Path::new(SYSTEMD).exists().then(|| {
         let mut command = Command::new("systemd-run");
-        // A program that hangs on a filesystem may still keep the scope of its predecessor.
+        // The name is unique, since a program that hangs on a filesystem may keep the previous scope alive.
         let unit = format!("--unit=twinblk-service-{resource}-{}.scope", clock::now().0);
         command.args(["--scope", "--quiet", "--collect", &unit]);
         command.arg(format!("--description=twinblk: service {resource}"));
@@ -231,6 +238,7 @@ pub(super) fn kill(units: &[StartedUnit]) {
         )
         .ok();
     }
+    // Thaw the cgroups, so that stop commands and the next start can run in them.
     write_all(units, "cgroup.freeze", "0").ok();
     if queued.is_err() {
         stop(Timeout::Change.get()).ok();
@@ -263,7 +271,7 @@ fn kill_until_dead(units: &[StartedUnit], timeout: Duration) -> Result<(), Servi
     Ok(())
 }
 
-/// Writes to a file of each cgroup that still exists, unless only stop commands can be in it.
+/// Writes `text` to the control file `file` of each unit's cgroup that still exists, except for units that have exited.
 fn write_all(units: &[StartedUnit], file: &str, text: &str) -> io::Result<()> {
     let dirs = units
         .iter()

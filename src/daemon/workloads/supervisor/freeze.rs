@@ -33,13 +33,13 @@ const REPLY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A freeze of this length ends with a [pause](super::thaw_pause). Linux suspects a lockup after twice as long.
 const PAUSED_AFTER: Duration = Duration::from_secs(5);
 
-/// How far the pause at the end of a freeze is.
+/// The state of the hypervisor pause that precedes the thaw after a long freeze.
 #[derive(Default)]
 enum ThawPause {
     #[default]
     NotDue,
     Due,
-    /// It is being asked for, until the flag is set.
+    /// A thread is requesting the pause, and sets the flag once the thaw may proceed.
     Asked(Arc<AtomicBool>),
 }
 
@@ -57,7 +57,7 @@ pub(super) struct FreezeWatch {
     pub(super) limit: Duration,
     /// Why the guest cannot stay frozen, such as a passed-through device. Its guardian then gets a limit of zero.
     pub(super) obstacle: Option<FreezeObstacle>,
-    /// The lease of the newest role; `None` while this node is not active.
+    /// The end of the current lease; `None` while this node is not Primary.
     until: Option<Instant>,
     /// The guardian cannot have begun a freeze before this time; `None` if that is unknown.
     runs_until: Option<Instant>,
@@ -65,7 +65,7 @@ pub(super) struct FreezeWatch {
     /// When a frozen guest last lacked its lease or its disk.
     unserved_at: Option<Instant>,
     pause: ThawPause,
-    /// The supervisor takes them in each round.
+    /// Freezes and thaws that the supervisor has not recorded in the history yet.
     pub(super) events: Vec<FreezeEvent>,
 }
 
@@ -86,19 +86,21 @@ impl FreezeWatch {
         let now = clock::now();
         let frozen_for = self.frozen_since.map_or(Duration::ZERO, |at| now.since(at));
         match &mut role {
+            // The volume is served under a valid lease. For at most `REPLY_WAIT_MAX`, the thaw waits for the pause and
+            // for I/O replies.
             ResourceRole::Primary(activation) if activation.serves && until > Some(now) => {
-                let is_early = self
+                let may_delay_thaw = self
                     .unserved_at
                     .is_some_and(|at| now.since(at) < REPLY_WAIT_MAX);
                 let awaits_pause = match &self.pause {
-                    _ if !is_early || frozen_for < PAUSED_AFTER => false,
+                    _ if !may_delay_thaw || frozen_for < PAUSED_AFTER => false,
                     ThawPause::Asked(is_asked) => !is_asked.load(Ordering::Acquire),
                     ThawPause::NotDue | ThawPause::Due => {
                         self.pause = ThawPause::Due;
                         true
                     }
                 };
-                let awaits_replies = is_early && frozen_for >= LONG_FREEZE && has_requests;
+                let awaits_replies = may_delay_thaw && frozen_for >= LONG_FREEZE && has_requests;
                 activation.serves = !awaits_pause && !awaits_replies;
             }
             _ => (self.unserved_at, self.pause) = (Some(now), ThawPause::NotDue),
@@ -125,17 +127,19 @@ impl FreezeWatch {
         guest.set_freeze_confirmed(is_frozen);
     }
 
-    /// Tells the guardians what the machine has made of `role`. Returns `false` if the lease has changed meanwhile, so
-    /// that the machine has to judge again.
+    /// Sends the guardians the freeze limit, and the permit to thaw if the machine allows that under `role`. Returns
+    /// `false` if the lease has changed meanwhile, so that the machine has to judge again.
     pub(super) fn tell_guardians(
         &mut self,
         links: &GuardLinks,
         guest: &Guest,
         role: ResourceRole,
     ) -> bool {
-        // The first probe may hang on the frozen guest.
+        // After a restart of the daemon, the first probe may hang on the frozen guest. Until it returns, the role alone
+        // decides on the thaw.
         let is_unprobed = guest.state() == State::Unknown;
         let own = FreezeTerms {
+            // `None` keeps the guardian's present limit, and zero makes it kill instead of freeze.
             limit: match &self.obstacle {
                 _ if is_unprobed => None,
                 _ if self.is_frozen() || self.limit.is_zero() => Some(self.limit),
@@ -145,7 +149,8 @@ impl FreezeWatch {
             },
             may_run: guest.may_continue() || is_unprobed && may_thaw(role, clock::now()),
         };
-        // Nobody would thaw a guest that the configuration no longer names.
+        // Any other guarded process is a guest that the configuration no longer names. Nobody would thaw it, so it is
+        // killed instead of frozen.
         let other = FreezeTerms {
             limit: Some(Duration::ZERO),
             may_run: false,

@@ -195,6 +195,7 @@ enum Since {
 
 /// The state of the supervisor thread.
 struct Guests {
+    /// Ends the daemon if this thread panics.
     _essential: PanicGuard,
     daemon: Arc<Daemon>,
     history: Arc<History>,
@@ -225,20 +226,20 @@ impl Guests {
                     return;
                 };
                 // The result is judged by what the node may do now, so update that first.
-                self.look_at(report.resource);
+                self.update_guest(report.resource);
                 let one = self.watched.get_mut(&report.resource);
                 if let Some(one) = one.filter(|it| it.guest.awaits(report.order)) {
                     one.job_done(*report);
                 }
             }
             self.follow_configuration(Since::Adjust);
-            self.look_at_warden();
+            self.replace_dead_warden();
             (self.measurement).update(&self.daemon, &mut self.watched);
             (self.measurement).share_out(&mut self.room.lock(), &mut self.watched);
-            self.set_turns();
+            self.apply_start_priorities();
             let all: Vec<_> = self.watched.keys().copied().collect();
             for resource in &all {
-                self.look_at(*resource);
+                self.update_guest(*resource);
             }
             let planned = self.room.lock().planned(&tenants(&mut self.watched));
             for resource in all {
@@ -248,7 +249,8 @@ impl Guests {
     }
 
     /// Tells each guest whether it has to wait for others before it is started.
-    fn set_turns(&mut self) {
+    fn apply_start_priorities(&mut self) {
+        // A guest waits while one of higher priority (a lower value) is due for its first start in this activation.
         let starting = self.watched.values().filter(|it| it.guest.goes_first());
         let first = starting.map(|it| it.priority).min();
         // Right after the daemon has started, it is not known yet which guests use the memory.
@@ -263,7 +265,7 @@ impl Guests {
 
     /// Notices when the warden was killed: it leaves the watchdog running, and another one has to be started within
     /// seconds.
-    fn look_at_warden(&mut self) {
+    fn replace_dead_warden(&mut self) {
         if self.warden_process.take_if(|it| it.has_ended()).is_some() {
             let registrations: Vec<_> = self
                 .watched
@@ -298,7 +300,7 @@ impl Guests {
 
     /// Adds, changes and removes guests by the present configuration. None of that stops a guest that runs.
     fn follow_configuration(&mut self, since: Since) {
-        // Before the resources, so that a change in between is followed next time.
+        // Read the version before the resources, so that a change in between is noticed in the next round.
         let version = Some((
             self.daemon.resources().version(),
             self.daemon.power().is_evacuating(),
@@ -319,12 +321,15 @@ impl Guests {
                     one.config.clone_from(guest);
                     return true;
                 }
+                // The table was removed during a start, stop or migration. Keep the guest for now, and check again in
+                // the next round.
                 Some((_, None)) if self.daemon.read(|board| one.is_in_transit(board)) => {
                     self.followed = None;
                     return true;
                 }
                 Some((_, None)) => one.release(&self.warden),
-                // The guardian of a guest that is replaced keeps its successor from being started beside it.
+                // The table names another guest now, or the resource is gone. The old guardian stays, which keeps a new
+                // guest from starting beside the old one.
                 Some((_, Some(_))) | None => {}
             }
             self.publisher.publish(|step| {
@@ -384,7 +389,7 @@ impl Guests {
     }
 
     /// Updates one guest's state machine: what the node may do, what operators want, and whether the process lives.
-    fn look_at(&mut self, resource: ResourceId) {
+    fn update_guest(&mut self, resource: ResourceId) {
         let Some(one) = self.watched.get_mut(&resource) else {
             return;
         };
@@ -400,6 +405,8 @@ impl Guests {
             let cluster_stop = &board.power.stop;
             let is_overdue = cluster_stop.is_on() && clock::now() >= cluster_stop.kill_at();
             one.guest.set_cluster_stop_overdue(is_overdue);
+            // Pass on what may keep the guest from starting: frozen automation, standby, its `after` dependencies, an
+            // operator's stop, and an automatic move in progress.
             one.guest.set_still(board.automation.frozen);
             one.guest.set_standby(board.automation.standby);
             one.guest
@@ -441,6 +448,8 @@ impl Guests {
         if requests.has_started {
             one.guest.note_started();
         }
+        // Until the first probe returns, guests that the previous daemon process left frozen are handled directly:
+        // killed if their memory is stale, thawed if they may run.
         one.may_be_frozen &= one.guest.state() == State::Unknown;
         if one.guest.state() == State::Unknown {
             kill_superseded(&self.daemon, &one.name, role);
@@ -451,10 +460,12 @@ impl Guests {
         }
         one.guest.set_elsewhere(elsewhere);
         let pid = one.guest.process().map(|it| it.pid);
-        let is_back = (pid.zip(clients.as_ref()))
+        let has_reconnected = (pid.zip(clients.as_ref()))
             .is_some_and(|(pid, clients)| one.volume_clients.may_have_reconnected(pid, clients));
+        // Whether another client, such as a repair tool, has opened the volume since the guest ended.
         let used = clients.is_some_and(|it| one.volume_clients.look(pid.is_some(), &it));
-        // Nobody could start a service by hand afterwards. Its start fails while somebody else has the volume.
+        // That keeps a guest off until an operator starts it. A service has no such manual start, so its start just
+        // fails while the other client has the volume.
         one.guest.set_used(used && one.service.is_none());
         one.look(clock::now(), role, (stop, stop_request_id), arrival);
         // Start requests come after the role: a new activation would withdraw a request that the machine already has.
@@ -467,7 +478,8 @@ impl Guests {
             one.guest.request_resume();
             one.look(clock::now(), role, (stop, stop_request_id), arrival);
         }
-        if is_back {
+        // The guest has reconnected to its volume, so it may be resumed if the disconnect has paused it.
+        if has_reconnected {
             let mut orders = Vec::new();
             let now = clock::now();
             one.confirm_freeze(now);
@@ -492,7 +504,8 @@ impl Guests {
             is_asked.store(true, Ordering::Release);
             mailbox.wake();
         };
-        // A migration would take the pause for the administrator's, and a stop would end it.
+        // Pause only a virtual machine that is not being stopped or migrated: a migration would mistake the pause for
+        // an operator's, and a stop would end it.
         let is_steady = one.service.is_none() && one.guest.runs_here() && one.stop == Stop::No;
         let pause = one
             .guest
@@ -537,15 +550,15 @@ impl Guests {
             note_local(&self.daemon, &self.history, resource, kind, text);
         }
         let is_guest = one.service.is_none() && one.process.is_some();
-        let is_tried = is_guest && !one.freeze.limit.is_zero() && !one.freeze.is_frozen();
+        let would_freeze = is_guest && !one.freeze.limit.is_zero() && !one.freeze.is_frozen();
         one.exits.freeze_limit = is_guest.then_some(one.freeze.limit);
-        one.exits.freeze_obstacle = one.freeze.obstacle.clone().filter(|_| is_tried);
+        one.exits.freeze_obstacle = one.freeze.obstacle.clone().filter(|_| would_freeze);
         one.exits != before
     }
 
     /// Puts a guest's state on the board if it has changed. `planned`: the room that is left for it.
     fn show(&mut self, resource: ResourceId, planned: &Room) {
-        let has_freeze = self.record_freezes(resource);
+        let have_freezes_changed = self.record_freezes(resource);
         let Some(one) = self.watched.get_mut(&resource) else {
             return;
         };
@@ -557,6 +570,7 @@ impl Guests {
         });
         let needed = one.build.memory_bytes.filter(|_| one.guest.can_start());
         let shortage = needed.and_then(|needed| planned.shortage(resource, needed));
+        // A blocked guest may still be retried periodically. If so, say when.
         let retry_hint = match one.guest.is_tried_on() {
             true if one.guest.lacks_room() => "; it starts as soon as there is room".to_owned(),
             true => format!(
@@ -577,14 +591,17 @@ impl Guests {
             config: &one.config,
         };
         let failure = one.failure.as_ref().map(|it| it.why.as_str());
-        let has_exit = log.follow(&mut one.guest, failure, &mut one.exits) || has_freeze;
+        // Record a new exit in the history and in `one.exits`.
+        let have_exits_changed =
+            log.follow(&mut one.guest, failure, &mut one.exits) || have_freezes_changed;
         let has_libvirt = one.service.is_none() && one.config.qemu.is_none();
         let is_silent = has_libvirt
             && one.config.start_on_failover
             && !one.freeze.is_frozen()
             && one.guest.is_hypervisor_silent()
             && !one.guest.can_start();
-        let is_as_silent = core::mem::replace(&mut one.is_libvirt_silent, is_silent) == is_silent;
+        let is_silence_unchanged =
+            core::mem::replace(&mut one.is_libvirt_silent, is_silent) == is_silent;
         let why = match (&state, one.exits.last) {
             (State::Killing(_), Some(Exit::Killed(kill))) => {
                 Some(exits::kill_reason(kill).to_owned())
@@ -631,14 +648,15 @@ impl Guests {
             activation: one.guest.activation(),
             given_up: one.guest.given_up().map(|it| errors::given_up(it) + &cause),
         };
-        // A start of a guest that has a process has its answer only after the resume, or the end of that process.
+        // A command that waits for its start or probe is answered only once the state machine has finished that
+        // request.
         let needs_publish = !one.guest.has_demand() && core::mem::take(&mut one.needs_publish);
         let is_same = core::mem::replace(&mut one.condition, condition) == condition;
         if one.shown.as_ref() == Some(&shown)
             && is_same
-            && is_as_silent
+            && is_silence_unchanged
             && !needs_publish
-            && !has_exit
+            && !have_exits_changed
         {
             return;
         }
@@ -650,6 +668,7 @@ impl Guests {
             }
         }
         let before = one.shown.replace(shown.clone());
+        // The peer is told of these changes.
         let is_news = before.is_none_or(|before| {
             (before.word, &before.why, before.is_switched_off)
                 != (shown.word, &shown.why, shown.is_switched_off)
@@ -699,8 +718,8 @@ fn role_of(
     }
 }
 
-/// Hides how the activation `added_in` came about. That was before the guest was configured, so it is no reason to kill
-/// the guest, or to start one that somebody has switched off.
+/// Hides a takeover or data loss that preceded the guest's addition to the configuration, in activation `added_in`.
+/// That is no reason to kill the guest, or to start one that somebody has switched off.
 fn since_added(mut role: ResourceRole, added_in: u64) -> ResourceRole {
     if let ResourceRole::Primary(activation) = &mut role {
         if activation.taken <= added_in {
@@ -714,6 +733,7 @@ fn since_added(mut role: ResourceRole, added_in: u64) -> ResourceRole {
     role
 }
 
+/// How far an incoming live migration of the guest is, if there is one.
 fn arrival(board: &BoardState, resource: ResourceId) -> Arrival {
     let known = board.resources.get(&resource);
     let incoming = known.and_then(|it| it.guest.incoming);

@@ -208,8 +208,10 @@ impl Watched {
             settings_of(&supervisor.daemon, resource, guest, timing),
             clock::now(),
         );
+        // Restore what the state machine knew in the previous daemon process.
         machine.recall(memo.known());
         machine.recall_exits(memo.exits());
+        // The current activation, if this node serves the resource now.
         let added_in = supervisor.daemon.read(|board| {
             let known = board.resources.get(&id)?;
             let view = known.controller.as_ref()?.view.as_ref()?;
@@ -262,20 +264,21 @@ impl Watched {
     /// Its removal from the configuration has to wait then, since an unsupervised guest might stay paused.
     pub(super) fn is_in_transit(&self, board: &BoardState) -> bool {
         let known = board.resources.get(&self.resource);
-        let is_ordered = known.is_some_and(|it| it.guest.stop != Stop::No);
+        let has_stop_request = known.is_some_and(|it| it.guest.stop != Stop::No);
         let arrives = arrival(board, self.resource) != Arrival::None;
         let starts = self.process.is_some() && self.guest.state() == State::Starting;
         let remains = self.service.as_ref().is_some_and(|it| it.file.exists());
-        is_ordered || arrives || starts || remains || self.guest.is_made()
+        has_stop_request || arrives || starts || remains || self.guest.is_made()
     }
 
     /// The process of a virtual machine that a command is stopping or starting, unless it is known to be exiting. The
     /// supervisor polls it, since a pidfd reports only the end of an exit, and freeing a large memory takes long.
     pub(super) fn stopping(&self) -> Option<ProcessId> {
+        // A command waits for this process: it is stopping it, or its request to start, resume or probe is still open.
         let is_awaited = !matches!(self.stop, Stop::No | Stop::Migrates) || self.guest.has_demand();
-        let is_asked = is_awaited && self.service.is_none();
+        let is_polled = is_awaited && self.service.is_none();
         let lives = self.guest.condition() != Some(Condition::Exiting);
-        let process = self.process.as_ref().filter(|_| is_asked && lives);
+        let process = self.process.as_ref().filter(|_| is_polled && lives);
         process.map(|(id, _)| *id)
     }
 

@@ -87,6 +87,8 @@ pub(super) fn rehearse(
     })
 }
 
+/// Calls `try_one` for each permitted watchdog, `left` first, and returns the first success, or else the reason against
+/// each.
 fn first_usable<T>(
     sys: &Path,
     dev: &Path,
@@ -99,9 +101,9 @@ fn first_usable<T>(
     all.sort_by_key(|found| Some(dev.join(&found.name).as_path()) != left);
     for found in all {
         let path = dev.join(&found.name);
-        // A watchdog that is running has to be fed or stopped, whatever kind it is.
-        let may = terms.required || Some(path.as_path()) == left;
-        let taken = match found.kind == Kind::Software && !may {
+        // softdog is used only if a watchdog is required, or if it is running already and so must be fed or stopped.
+        let allows_software = terms.required || Some(path.as_path()) == left;
+        let taken = match found.kind == Kind::Software && !allows_software {
             true => Err(ONLY_SOFTWARE.to_owned()),
             false if found.is_nowayout => Err(NOWAYOUT.to_owned()),
             false => try_one(&found, &path),
@@ -175,9 +177,10 @@ fn attribute(dir: &Path, name: &str) -> String {
     text.trim().to_owned()
 }
 
+/// Opens a watchdog, disables its pretimeout, and sets a timeout of at most `timeout` seconds.
 fn open(found: &Candidate, path: &Path, timeout: u32) -> Result<Taken, String> {
     let watchdog = Watchdog::open(path).map_err(|error| refusal(&error))?;
-    // Before the timeout: a management controller refuses one that is shorter than its pretimeout.
+    // Clear the pretimeout first: a management controller refuses a timeout that is shorter than it.
     without_pretimeout(|| watchdog.pretimeout(), || watchdog.clear_pretimeout())?;
     match set_timeout(&watchdog, timeout) {
         Some(timeout) => Ok(Taken {

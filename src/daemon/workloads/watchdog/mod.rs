@@ -73,9 +73,11 @@ const TRIES: usize = 3;
 pub(crate) struct Warden {
     dir: PathBuf,
     state_dir: PathBuf,
+    /// The configured mode: off, automatic or required.
     wanted: WatchdogMode,
     /// The warden's settings, or why no watchdog is armed.
     terms: Result<Terms, String>,
+    /// The connected socket to the warden.
     link: Guarded<Option<UnixDatagram>>,
     /// A warden runs, or did so a moment ago.
     expected: AtomicBool,
@@ -128,6 +130,8 @@ impl Warden {
     ) -> Self {
         let terms = Terms::new(wanted, longest).and_then(|terms| {
             if !terms.required {
+                // A marker file of an earlier boot means that the watchdog may have reset this host. To avoid a loop of
+                // resets, it is then armed only if it is required.
                 let marker = Marker::new(&state_dir).map_err(|error| error.to_string())?;
                 marker.check()?;
             }
@@ -142,6 +146,7 @@ impl Warden {
             expected: AtomicBool::new(false),
             missed: AtomicBool::new(false),
         };
+        // A timeout of 0 tells a surviving warden that no watchdog is wanted any more.
         let timeout = warden.terms.as_ref().map_or(0, |it| it.timeout);
         let is_there = match warden.send(&Word::Timeout(timeout)) {
             Ok(()) => true,
@@ -165,7 +170,8 @@ impl Warden {
         }
     }
 
-    /// Makes the warden let go of the guest of `resource`.
+    /// Ends the warden's supervision of the guest of `resource`. The deadline is lifted first, in case the release is
+    /// lost.
     pub(super) fn release(&self, resource: ResourceId) {
         self.tell(&[(resource, Instant::NEVER)]);
         self.send(&Word::Release(resource)).ok();
@@ -177,8 +183,8 @@ impl Warden {
         self.missed.swap(false, Ordering::AcqRel)
     }
 
-    /// Makes the warden answer for a guest, and starts it if need be; that may take a while. `newest` returns the
-    /// present end of the guest's lease.
+    /// Registers a guest with the warden, and starts the warden if need be, which may take a while. `newest` returns
+    /// the present end of the guest's lease.
     ///
     /// # Errors
     /// Why there is no watchdog, if one is required.
@@ -208,6 +214,7 @@ impl Warden {
         }
     }
 
+    /// Sends the registration. If no warden listens, starts one and tries again.
     fn try_guard(
         &self,
         registration: &Registration,
@@ -226,7 +233,7 @@ impl Warden {
                 .spawn(terms, &[], Stdio::piped())
                 .map_err(|error| error.to_string())?;
             let said = await_greeting(&mut child, KEEPS, START_TIMEOUT);
-            collect(child);
+            reap_in_background(child);
             match said {
                 Ok(()) => {}
                 Err(NotReady::Refused(why)) => return Err(why),
@@ -247,8 +254,8 @@ impl Warden {
         }
     }
 
-    /// Called when the daemon ends, and the host may be going down: has an idle warden end at once, so that it removes
-    /// its note while there is still a disk.
+    /// Called when the daemon ends, and the host may be going down. Has an idle warden exit at once, so that it removes
+    /// its marker file ("the watchdog is armed") while the disk is still mounted.
     pub(crate) fn leave(&self) {
         if let Some(State::Held { running: false, .. }) = State::read(&self.dir)
             && let Some(process) = self.process()
@@ -277,7 +284,7 @@ impl Warden {
             "the process that feeds this host's watchdog was killed; a new one is started"
         );
         match self.spawn(terms, registrations, Stdio::null()) {
-            Ok(child) => collect(child),
+            Ok(child) => reap_in_background(child),
             Err(error) => tracing::error!(%error, "it cannot be started"),
         }
     }
@@ -298,8 +305,8 @@ impl Warden {
         }
     }
 
-    /// Whether the warden has outlived an upgrade, and would kill a frozen guest. It is not replaced, since the guests
-    /// would be without a watchdog meanwhile.
+    /// Whether the running warden is of an older version, which would kill a frozen guest. It is not replaced, since
+    /// the guests would be without a watchdog meanwhile.
     pub(super) fn kills_frozen(&self) -> bool {
         let Some(State::Held { pid, .. }) = State::read(&self.dir) else {
             return false;
@@ -387,7 +394,7 @@ impl Warden {
 }
 
 /// Waits for a child on a thread, so that it does not stay a zombie when it ends.
-fn collect(mut child: Child) {
+fn reap_in_background(mut child: Child) {
     if let Err(error) = spawn_named("warden", WAITER_STACK_LEN, move || child.wait().ok()) {
         tracing::warn!(%error, "nobody collects the warden when it ends");
     }

@@ -78,6 +78,8 @@ fn parse(arguments: &[OsString]) -> Option<(PathBuf, PathBuf, Terms, Vec<Registr
     ))
 }
 
+/// Takes the lock and a watchdog, answers the daemon on stdout, serves until no guest is left, and removes its files.
+/// `dir` holds the socket and the state file.
 fn watch(
     dir: &Path,
     state_dir: &Path,
@@ -97,7 +99,7 @@ fn watch(
     };
     let (sys, dev) = (Path::new(device::SYS), Path::new(device::DEV));
     let take = || device::take(sys, dev, terms, left.as_deref());
-    // To open that watchdog stops it. This is done in any case, and before anything that takes time.
+    // `take` leaves a watchdog stopped. Do that first, before anything that takes time or may fail.
     let stopped = left.is_some().then(take);
     let protected = realtime::lock_all_memory().and_then(|()| realtime::schedule_current_thread());
     if let Err(errno) = protected {
@@ -106,7 +108,8 @@ fn watch(
         ));
     }
     let marker = Marker::new(state_dir)?;
-    // The watchdog is stopped, so there is time to write to the disk.
+    // Write the marker file that says that the watchdog is armed in this boot. It is stopped now, so a slow disk does
+    // no harm.
     let noted = || match marker.set() {
         Err(error) if !terms.required => Err(format!(
             "the note that the watchdog is armed cannot be written: {error}"
@@ -146,6 +149,7 @@ fn watch(
     for registration in registrations {
         warden.guard(registration);
     }
+    // Show the daemon that this warden, unlike older versions, does not kill frozen guests.
     fs::write(dir.join(SPARES), std::process::id().to_string()).ok();
     let shown = warden.state().write(dir)?;
     writeln!(io::stdout(), "{KEEPS}")?;
@@ -158,7 +162,7 @@ fn watch(
     Ok(())
 }
 
-/// A guest that the warden answers for.
+/// A registered guest. A `Stillness` watches its CPU time to tell whether it has stopped running.
 struct Held {
     registration: Registration,
     process: PidFd,
@@ -167,19 +171,20 @@ struct Held {
     /// Set once its guardian was found to have frozen it: shows whether it still runs.
     frozen: Option<Stillness>,
     /// It runs no more, even if its process still exists. For a frozen guest, that lasts until its next lease.
-    is_over: bool,
+    has_stopped: bool,
 }
 
 impl Held {
+    /// Sets the new end of the lease. A frozen guest may be thawed under it, so it is watched again.
     fn renew(&mut self, until: Instant) {
         self.registration.bound.until = until;
         if clock::now() < until && self.frozen.take().is_some() {
-            self.is_over = false;
+            self.has_stopped = false;
         }
     }
 
-    /// Checks a guest that is past its deadline, and returns whether a freeze spares it (G1). One that still uses CPU
-    /// time is killed early enough to prevent the reset.
+    /// Checks a guest that is past its deadline, and returns whether it is spared because its guardian has frozen it
+    /// (G1). One that still uses CPU time is killed early enough to prevent the reset.
     fn is_spared(&mut self, now: Instant) -> bool {
         let (guest, bound) = (self.registration.process, self.registration.bound);
         let mut still = self.frozen.take();
@@ -188,15 +193,16 @@ impl Held {
         else {
             return false;
         };
-        self.is_over = still
+        self.has_stopped = still
             .get_or_insert(Stillness::new(now, ticks))
             .look(now, ticks);
         let has_time = bound.dead_by().since(now) > bound.kill_after / 2;
-        self.frozen = still.filter(|_| self.is_over || has_time);
+        self.frozen = still.filter(|_| self.has_stopped || has_time);
         self.frozen.is_some()
     }
 }
 
+/// The state of the warden's loop. `taken` is the open watchdog.
 struct Warden {
     taken: Taken,
     feeder: Feeder,
@@ -218,12 +224,12 @@ impl Warden {
             while let Ok(len) = socket.recv(&mut buffer) {
                 let text = core::str::from_utf8(&buffer[..len]).unwrap_or_default();
                 if let Some(word) = Word::parse(text) {
-                    self.hear(word);
+                    self.on_message(word);
                 }
             }
             self.leaving |= signals.read_signal().is_ok_and(|it| it.is_some());
             let now = clock::now();
-            self.look_at_guests(now);
+            self.enforce_deadlines(now);
             let was_running = self.feeder.is_running();
             self.feed(now);
             if self.feeder.is_running() != was_running {
@@ -239,7 +245,7 @@ impl Warden {
         }
     }
 
-    fn hear(&mut self, word: Word) {
+    fn on_message(&mut self, word: Word) {
         match word {
             Word::Guard(registration) => self.guard(registration),
             Word::Until(all) => {
@@ -250,7 +256,7 @@ impl Warden {
                         .filter(|it| it.registration.resource == resource);
                     for held in its {
                         held.renew(until);
-                        if !held.is_over {
+                        if !held.has_stopped {
                             self.feeder
                                 .guard(held.registration.process, held.registration.bound);
                         }
@@ -269,12 +275,15 @@ impl Warden {
         }
     }
 
+    /// Registers a guest, or updates its deadline.
     fn guard(&mut self, registration: Registration) {
         let known = |held: &&mut Held| held.registration.process == registration.process;
         match self.registrations.iter_mut().find(known) {
-            Some(held) if held.is_over => return,
+            Some(held) if held.has_stopped => return,
             Some(held) => held.registration = registration.clone(),
             None => {
+                // The lease seems expired, but may have been renewed while this process started. Leave the guest to its
+                // guardian.
                 if !registration.bound.can_be_taken_over(clock::now()) {
                     return;
                 }
@@ -282,7 +291,8 @@ impl Warden {
                 let Some(process) = process::hold(registration.process) else {
                     return;
                 };
-                // This process could not kill the guest either, and no host is reset for that.
+                // Do not register a guest that this process may not signal: a missing permission must not reset the
+                // host.
                 if kill(Pid::from_raw(registration.process.pid), None) == Err(Errno::EPERM) {
                     return complain(&format!(
                         "{}: its guest cannot be sent signals",
@@ -294,7 +304,7 @@ impl Warden {
                     process,
                     killed: None,
                     frozen: None,
-                    is_over: false,
+                    has_stopped: false,
                 });
             }
         }
@@ -313,7 +323,7 @@ impl Warden {
         self.feeder = Feeder::new(Duration::from_secs(u64::from(self.taken.timeout)));
         match taken {
             Some(_) => {
-                for held in self.registrations.iter().filter(|it| !it.is_over) {
+                for held in self.registrations.iter().filter(|it| !it.has_stopped) {
                     self.feeder
                         .guard(held.registration.process, held.registration.bound);
                 }
@@ -327,9 +337,9 @@ impl Warden {
     }
 
     /// Notices guests that have ended, and kills those that their guardians should have killed.
-    fn look_at_guests(&mut self, now: Instant) {
+    fn enforce_deadlines(&mut self, now: Instant) {
         for held in &mut self.registrations {
-            if held.is_over || held.process.has_ended() {
+            if held.has_stopped || held.process.has_ended() {
                 continue;
             }
             if now < held.registration.bound.kill_at() {
@@ -344,9 +354,10 @@ impl Warden {
             match (&mut held.killed, process::user_ticks(process)) {
                 (Some(still), Ok(ticks)) => {
                     let dying = process::is_dying(process).unwrap_or(false);
-                    held.is_over = still.look(now, ticks) && dying;
+                    held.has_stopped = still.look(now, ticks) && dying;
                 }
-                // Only a keeper that its guardian or the daemon has killed shows that the addresses are gone.
+                // Never kill a service's keeper here: its end must prove that the guardian or the daemon has removed
+                // the service's addresses. Only watch it.
                 (None, ticks) if is_keeper(process) => {
                     held.killed = ticks.ok().map(|ticks| Stillness::new(now, ticks));
                 }
@@ -366,17 +377,18 @@ impl Warden {
             }
         }
         for held in &self.registrations {
-            if held.is_over || held.process.has_ended() {
+            if held.has_stopped || held.process.has_ended() {
                 self.feeder.release(held.registration.process);
             }
         }
         self.registrations.retain(|held| !held.process.has_ended());
     }
 
+    /// Starts, feeds or stops the watchdog, as the [`Feeder`] decides.
     fn feed(&mut self, now: Instant) {
         let watchdog = &self.taken.watchdog;
         let (what, result) = match self.feeder.look(now) {
-            Step::Nothing => return self.warn_of_the_end(now),
+            Step::Nothing => return self.announce_reset(now),
             Step::Start => ("started", watchdog.start().map_err(io::Error::from)),
             Step::Feed => ("fed", watchdog.feed()),
             Step::Stop => {
@@ -406,10 +418,12 @@ impl Warden {
 
     /// Announces a coming reset, also in the kernel's log, which may reach another machine: it is the last that is
     /// seen of this host.
-    fn warn_of_the_end(&mut self, now: Instant) {
+    fn announce_reset(&mut self, now: Instant) {
         let survives_kill = |held: &&Held| {
             let left = held.registration.bound.dead_by().since(now);
-            held.killed.is_some() && !held.is_over && left <= held.registration.bound.kill_after / 4
+            held.killed.is_some()
+                && !held.has_stopped
+                && left <= held.registration.bound.kill_after / 4
         };
         let Some(held) = self.registrations.iter().find(survives_kill) else {
             return;
@@ -424,8 +438,9 @@ impl Warden {
         }
     }
 
+    /// Sleeps until a message, a signal, a guest's exit, or the next deadline.
     fn wait(&self, socket: &UnixDatagram, signals: &SignalFd, now: Instant) {
-        let alive = self.registrations.iter().filter(|held| !held.is_over);
+        let alive = self.registrations.iter().filter(|held| !held.has_stopped);
         let deaths = alive.map(|held| match held.killed {
             Some(_) => now.plus(LOOK_EVERY),
             None => held.registration.bound.kill_at().max(now.plus(LOOK_EVERY)),
@@ -491,7 +506,7 @@ mod tests {
             process: process::hold(id).unwrap(),
             killed: None,
             frozen: None,
-            is_over: false,
+            has_stopped: false,
         };
         held.process.signal(Signal::SIGSTOP).unwrap();
         assert!(!held.is_spared(bound.kill_at()), "SIGCONT would wake it");
@@ -502,12 +517,12 @@ mod tests {
             poll_until(&mut [], Some(clock::now().plus(LOOK_EVERY)));
         }
         assert!(!held.is_spared(bound.dead_by()), "too late to measure");
-        assert!(held.is_spared(bound.kill_at()) && !held.is_over);
-        assert!(held.is_spared(bound.kill_at().plus(Stillness::LASTS)) && held.is_over);
+        assert!(held.is_spared(bound.kill_at()) && !held.has_stopped);
+        assert!(held.is_spared(bound.kill_at().plus(Stillness::LASTS)) && held.has_stopped);
         held.renew(bound.until);
-        assert!(held.is_over, "that lease has expired");
+        assert!(held.has_stopped, "that lease has expired");
         held.renew(Instant::NEVER);
         guardian.finish();
-        assert!(!held.is_over && !held.is_spared(bound.kill_at()));
+        assert!(!held.has_stopped && !held.is_spared(bound.kill_at()));
     }
 }

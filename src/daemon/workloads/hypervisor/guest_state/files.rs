@@ -1,4 +1,7 @@
-//! Reads and replaces files with secrets, in directories that QEMU or swtpm may write to.
+//! Reads and replaces a guest's UEFI variables and TPM state, and twinblk's copies of them.
+//!
+//! These files contain secrets, and lie in directories that QEMU or swtpm may write to. So they are created with mode
+//! 0600, symlinks are never followed, and every replacement is atomic and durable.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -25,7 +28,7 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Opens neither the target of a link, nor waits for a pipe.
+/// Open options that refuse a symlink, and do not block on a FIFO.
 fn options() -> fs::OpenOptions {
     let mut options = File::options();
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
@@ -68,7 +71,8 @@ pub(super) fn create_dir(path: &Path, mode: u32, mode_above: u32) -> Result<(), 
     files::create_dir_all(path, mode).map_err(at(path))
 }
 
-/// Replaces a file atomically and durably. Only its owner can read it: the previous one, or that of the directory.
+/// Replaces a file atomically and durably. The new file has mode 0600, and the owner of the old file, or else of the
+/// directory.
 pub(super) fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
     let write = |fresh: &Path| {
         let directory = path.parent().unwrap_or(path);
@@ -129,7 +133,8 @@ pub(super) fn lock_out_swtpm(file: &Path) -> Result<Option<File>, StateError> {
     Ok(Some(lock))
 }
 
-/// Changes whenever a file does, except within one tick of the kernel's clock.
+/// The inode and ctime of a file, which reveal a change without reading it. Two changes within one tick of the kernel's
+/// clock give the same stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     inode: u64,
@@ -149,7 +154,7 @@ impl Stamp {
         })
     }
 
-    /// Whether each change after this time gives another stamp.
+    /// Whether the last change is so far from `unix_millis` that any later one must give another stamp.
     pub(crate) fn is_settled(self, unix_millis: u64) -> bool {
         let now = i128::from(unix_millis) * 1_000_000;
         now.abs_diff(self.changed_unix_nanos) > Self::SETTLES_NANOS

@@ -120,9 +120,9 @@ pub(crate) struct Installed {
 /// What is known about the host from which state comes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sender {
-    /// See [`Versions`].
+    /// The guest does not run on the sender, and its files there are unchanged since the sender received them.
     pub(crate) is_unused: bool,
-    /// It got this host's present definition while this host was Primary. So that has no edit of which it is unaware.
+    /// The sender got this host's present definition while this host was Primary, so overwriting it loses no edit.
     pub(crate) has_received_definition: bool,
 }
 
@@ -233,6 +233,7 @@ impl GuestState {
         self.with_files(&state_files(&definition)?, Some(definition))
     }
 
+    /// Reads the UEFI variables and TPM state at `files`, and combines them with `definition` into one state.
     fn with_files(
         &self,
         files: &StateFiles,
@@ -329,7 +330,9 @@ impl GuestState {
         }
     }
 
-    /// Makes `incoming` the state here. `definition` is the present one.
+    /// Installs the state `incoming`; `definition` is this host's present one. A [`Plan`] compares the digests of the
+    /// local, the incoming and the last received state, and says for each part whether to keep it, replace it, or back
+    /// it up first. The receipt is written last.
     pub(crate) fn install(
         &self,
         _lock: &InstallLock,
@@ -344,6 +347,7 @@ impl GuestState {
         let (received, mut installed) = (digests(incoming), digests(&local));
         let stored_digest = || self.stored_definition().as_deref().map(digest_of);
         let mut stored_definition = stored_digest();
+        // If libvirt's file is unchanged, the definition was not edited, even if libvirt now formats it differently.
         if stored_definition.is_some() && stored_definition == before.stored_definition {
             before.installed.definition = installed.definition.clone();
         }
@@ -365,7 +369,8 @@ impl GuestState {
             installed: &before.installed,
             is_unused,
         });
-        // Another order is no edit. It is installed all the same, so that the digests match from then on.
+        // No backup is needed if the sender knows this definition, or if only the order of its elements differs. It is
+        // still installed, so that the digests match from then on.
         let both = local.definition.as_ref().zip(incoming.definition.as_ref());
         if plan.definition == Step::BackUpAndInstall
             && (sender.has_received_definition
@@ -375,6 +380,7 @@ impl GuestState {
         }
         let mut backup = None;
         if plan == Plan::default() {
+            // Every part is kept, so only the record is brought up to date.
             self.record_installed(old)?;
             self.store.set_pending(None)?;
         } else {
@@ -390,6 +396,8 @@ impl GuestState {
                 nvram: pending.nvram.clone().or(local.nvram),
                 tpm: pending.tpm.clone().or(local.tpm),
             };
+            // Back up the recorded and the local state, if their generation ends or they have changes that the sender
+            // lacks.
             let of_record = recorder.keep_replaced(&recorder.read().state, &new, Fact::Yes)?;
             backup = recorder
                 .keep_replaced(&old, &new, (!plan.backs_up()).into())?
@@ -410,11 +418,11 @@ impl GuestState {
             installed = digests(&self.with_files(&files, definition)?);
         }
         // A file that was kept although it differs is still this host's own, and is backed up before it is replaced.
-        let own = |digest: &mut Option<String>, received: &Option<String>| {
+        let forget_if_different = |digest: &mut Option<String>, received: &Option<String>| {
             digest.take_if(|it| Some(&*it) != received.as_ref());
         };
-        own(&mut installed.nvram, &received.nvram);
-        own(&mut installed.tpm, &received.tpm);
+        forget_if_different(&mut installed.nvram, &received.nvram);
+        forget_if_different(&mut installed.tpm, &received.tpm);
         self.store.set_receipt(Some(&Receipt {
             received,
             installed,
@@ -474,6 +482,7 @@ impl GuestState {
         self.store.set_receipt(None)
     }
 
+    /// The paths of the files that the definition in `state` names. Fails if it defines another domain.
     fn files_of(&self, state: &Parts) -> Result<StateFiles, StateError> {
         let files = state_files(state.definition.as_deref().unwrap_or_default())?;
         match files.name == self.domain.name() {
@@ -498,7 +507,8 @@ impl GuestState {
         }
     }
 
-    /// Carries out the journal, and removes it. Each step can be repeated.
+    /// Carries out the journal `pending`, and removes it. Each step can be repeated. `is_defined`: libvirt has its
+    /// definition already.
     fn apply(&self, pending: &Parts, is_defined: bool) -> Result<(), StateError> {
         let files = self.files_of(pending)?;
         let target = |path: &Option<String>, content: &Option<String>| {
@@ -509,7 +519,7 @@ impl GuestState {
         let tpm = target(&files.tpm, &pending.tpm)?;
         let _swtpm = tpm.as_ref().map(|(path, _)| files::lock_out_swtpm(path));
         let _swtpm = _swtpm.transpose()?;
-        // First, since libvirt may refuse it. Then nothing has changed, and the old state remains usable.
+        // Define the domain first. If libvirt refuses, nothing has changed, and the old state remains usable.
         if !is_defined {
             self.define(pending)?;
         }
@@ -522,8 +532,8 @@ impl GuestState {
         self.store.set_pending(None)
     }
 
-    /// Installed state is meant, even if it does not fit the record. A stale record could refuse it at the next start,
-    /// so one that cannot be replaced is removed.
+    /// Makes `state` the record, even if it does not continue the old one. If the write fails, the record is removed,
+    /// since a stale one could refuse the next start.
     fn record_installed(&self, state: Parts) -> Result<(), StateError> {
         let recorder = self.recorder();
         let mut record = recorder.completed(state.clone()).unwrap_or_default();
@@ -538,7 +548,7 @@ impl GuestState {
             .or_else(|_| self.store.set_record(None))
     }
 
-    /// Only a refusal ends the journal. Without an answer, libvirt may have the new definition.
+    /// Defines the domain. Only a refusal drops the journal: after a timeout, libvirt may have the new definition.
     fn define(&self, pending: &Parts) -> Result<(), StateError> {
         let definition = pending.definition.as_deref().unwrap_or_default();
         let defined = self.domain.libvirt().define(definition);
@@ -546,7 +556,7 @@ impl GuestState {
             self.store.set_pending(None)?;
         }
         defined?;
-        // What is left of this is harmless: a guest cannot start on a host that does not serve its disk.
+        // A failure is harmless: even with autostart, a guest cannot start on a host that does not serve its disk.
         self.domain.disable_autostart().ok();
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! Keeps a guest's state with its UUID when its name changes.
 //!
 //! For example, libvirt before 9.2 may derive the path of the UEFI variables from the name, so a renamed guest would
-//! start with blank ones. Only [`Naming::rename`] asks libvirt, so its hook may use the rest.
+//! start with blank ones. Only [`Naming::rename`] calls libvirt, so the other methods are safe within libvirt's hook
+//! script, where such a call would deadlock.
 //!
 //! The state is the guest's definition, UEFI variables and TPM state. Three names may disagree: that in the *table*
 //! (the guest's section of twinblk's configuration), that in libvirt, and that in the *record* (twinblk's copy of the
@@ -20,7 +21,8 @@ use twinblk_policy::guests::definition::{StateFiles, escaped, state_files, with_
 pub(crate) struct Naming<'a>(pub(super) &'a GuestState);
 
 impl Naming<'_> {
-    /// Changes with any definition of this host.
+    /// The inode and ctime of libvirt's directory of definitions, which change whenever any domain is defined or
+    /// renamed.
     pub(crate) fn stamp(&self) -> Option<Stamp> {
         Stamp::of(&self.0.path(DEFINITIONS))
     }
@@ -34,8 +36,9 @@ impl Naming<'_> {
         files::xml_in(self.0.path(DEFINITIONS)).filter(|(name, _)| name != self.0.domain.name())
     }
 
-    /// The guest's name, if the table's domain lacks the resource, and another one has it. That one must have the
-    /// recorded UUID; without `replicate-state` there is none.
+    /// The guest's new name if it was renamed in libvirt: the configured domain does not use the resource's socket, but
+    /// another one does. That one must have the recorded UUID, if there is a record; without `replicate-state` there is
+    /// none.
     pub(crate) fn other_name(&self) -> Option<String> {
         let socket = format!("/{}.sock", self.0.store.resource);
         if self
@@ -80,7 +83,8 @@ impl Naming<'_> {
         };
         let old = state_files(&before)?.name;
         domain.rename(self.0.domain.name())?;
-        // Otherwise the new name would count as an edit of this host.
+        // Update the digest of the last installed definition, or the rename would count as a local edit at the next
+        // transfer.
         let digest = |definition: Option<String>| definition.as_deref().map(super::digest_of);
         if let Some(mut receipt) = self.0.store.receipt()
             && receipt.installed.definition == digest(Some(before))
@@ -107,6 +111,7 @@ impl Naming<'_> {
             return Ok(());
         }
         let _lock = lock.is_none().then(|| guest.lock()).transpose()?;
+        // Check again under the lock.
         let Some((old, mut record)) = outdated().zip(guest.store.record()) else {
             return Ok(());
         };
@@ -119,8 +124,9 @@ impl Naming<'_> {
         let Some((from, to)) = paths.filter(|(from, to)| from != to) else {
             return guest.store.set_record(Some(&record));
         };
+        // The path of the UEFI variables has changed. Refuse it if another domain uses that file.
         guest.check_own(&new, None)?;
-        // A new guest with the old name may have written to the old file.
+        // If a new guest has the old name, it may have written to the old file. The recorded variables are used then.
         let from = self.other_user(from).is_none().then(|| guest.path(from));
         let content = from.as_ref().map(|path| files::read(path, STATE_LEN_MAX));
         if let Some(content) = content

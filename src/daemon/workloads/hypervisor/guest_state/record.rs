@@ -1,4 +1,4 @@
-//! This host's record of a guest's last complete state, by [`twinblk_policy::guest_generation`].
+//! Keeps this host's record of a guest's last complete state. [`twinblk_policy::guest_generation`] has the rules.
 //!
 //! The Primary records each change before its peer gets it, and the peer records what it installs. So either host can
 //! replace a deleted TPM state while the other one is away.
@@ -38,6 +38,8 @@ pub(crate) struct Record {
 /// Keeps the [`Record`] of one guest.
 pub(crate) struct Recorder<'a>(pub(super) &'a GuestState);
 
+/// What a definition says about the state: the UUID, the paths of both files, and the firmware's template of blank
+/// variables.
 pub(crate) fn state_layout(definition: &str) -> Result<StateLayout, StateError> {
     let (files, mut layout) = (state_files(definition)?, StateLayout::default());
     (layout.uuid, layout.nvram, layout.tpm) = (files.uuid, files.nvram, files.tpm);
@@ -72,6 +74,8 @@ impl Recorder<'_> {
         })
     }
 
+    /// Judges the present file of `part` against the recorded one: sound, lost (with the content to restore), or
+    /// rightly absent. Fails if it cannot belong to this guest.
     pub(crate) fn examine<'a>(
         &self,
         part: StatePart,
@@ -132,7 +136,8 @@ impl Recorder<'_> {
         if old == *new {
             return Ok(());
         }
-        // A blank file may follow, in a format that does not tell it from a changed one.
+        // A file has just been lost, so back up the last complete state. The next start may create a blank file, which
+        // its format does not tell from a changed one.
         if old.lost.is_empty() && !new.lost.is_empty() {
             self.0.copies().keep(&old.state, CopyKind::Generation)?;
         }
@@ -140,7 +145,8 @@ impl Recorder<'_> {
         self.0.store.set_record(Some(new))
     }
 
-    /// Keeps `old` if `new` must not simply overwrite it. Returns the directory of a copy that is worth a message.
+    /// Backs up `old` before `new` overwrites it, if its generation ends or it has changes of its own. `is_shared`: the
+    /// author of `new` had all of `old`. Returns the backup's directory, unless the backup is only a precaution.
     pub(super) fn keep_replaced(
         &self,
         old: &Parts,
@@ -159,7 +165,8 @@ impl Recorder<'_> {
         Ok((kind != CopyKind::Unverified).then_some(copy))
     }
 
-    /// Replaces a lost file of `present`. A damaged one is kept, with the definition of `source`.
+    /// Restores `content` as the file of `part`, unless that has changed since `present` was read. A damaged file is
+    /// first backed up, with the rest of `source`.
     pub(crate) fn put_back(
         &self,
         part: StatePart,
@@ -194,6 +201,7 @@ impl Recorder<'_> {
             ..Record::default()
         };
         let (present, mut recorded) = (unit_of(&new.state)?, unit_of(&self.read().state)?);
+        // Compare as if the record had the present UUID, which is also part of the TPM's path.
         let uuid = &present.layout.uuid;
         let old_uuid = std::mem::replace(&mut recorded.layout.uuid, uuid.clone());
         recorded.layout.tpm = recorded
@@ -245,7 +253,9 @@ impl Recorder<'_> {
         Ok(())
     }
 
-    /// Whether the guest has never had this file, by the traces on this host.
+    /// Whether the guest has never had this file, so that starting with a blank one is safe. The evidence is the
+    /// receipt of the last state from the peer, and swtpm's log. After a takeover without a receipt, only the peer
+    /// could know.
     pub(crate) fn is_first_use(&self, part: StatePart, has_taken_over: bool) -> Fact {
         let log = format!(
             "/var/log/swtpm/libvirt/qemu/{}-swtpm.log",

@@ -45,7 +45,7 @@ pub(crate) struct LeftOut {
     obstacle: Option<DefinitionObstacle>,
     /// The saved files that do not fit the present definition.
     unfit: Vec<StatePart>,
-    /// The files that the guest has got since, as at its first start.
+    /// The files that the guest did not have when the state was saved. It keeps them.
     later: Vec<StatePart>,
     /// The directory with the whole saved state.
     copy: Option<PathBuf>,
@@ -86,7 +86,7 @@ impl GuestState {
             saved.definition.is_some(),
             !saved.has_files_of(&Parts::default()),
         );
-        // Another guest may have the old name.
+        // If the guest was renamed in libvirt, touch nothing: another guest may have its configured name now.
         let restored = match self.naming().other_name() {
             Some(name) => Err(StateError::Renamed(name)),
             None => match self.domain.discard_managed_save() {
@@ -97,7 +97,8 @@ impl GuestState {
             },
         };
         match restored {
-            // The disks boot with any definition, but not with another TPM.
+            // Failing to restore only a definition is a warning, since the disks boot with the present one. Without
+            // their TPM state they may not.
             Err(error) if !has_files => Ok(has_definition.then_some(LeftOut {
                 obstacle: Some(DefinitionObstacle::Failed(error)),
                 ..LeftOut::default()
@@ -106,6 +107,8 @@ impl GuestState {
         }
     }
 
+    /// Installs all of `saved` if its definition can be used. Otherwise keeps the present definition, installs the
+    /// saved files that fit it, and stores a copy of the whole. Returns what was left out, if anything.
     fn install_saved(
         &self,
         daemon: &Daemon,
@@ -195,8 +198,8 @@ fn unmet_need(
     Ok(unmet.next().map(|finding| problem(finding, &subject).what))
 }
 
-/// Compares the saved definition with the present one. The volumes that a resource has do not go back, so neither may
-/// the guest's disks.
+/// Why the saved definition cannot replace the present one, if so. A restore does not change which volumes the resource
+/// has, so both must have the same disks.
 fn obstacle(
     (saved, then): (&str, &StateLayout),
     (present, now): (&str, &StateLayout),

@@ -38,7 +38,8 @@ const SHARED_FILESYSTEMS: [u32; 6] = [
 /// The types of FUSE mounts that have a server.
 const SHARED_FUSE: [&str; 3] = ["fuse.glusterfs", "fuse.ceph-fuse", "fuse.sshfs"];
 
-/// Bytes at each end of a file that its fingerprint covers. Formats with more keep their dates or checksums there.
+/// Bytes at each end of a file that its fingerprint covers. Larger formats, such as ISO images, keep dates or checksums
+/// there.
 const SAMPLE_LEN: u32 = 1 << 20;
 
 /// Where helpers of QEMU are installed, apart from `PATH`.
@@ -51,7 +52,7 @@ pub(super) fn facts(needs: &[Need], qemu_uid: u32) -> impl Iterator<Item = Fact>
             Need::File { path, .. } | Need::Directory(path) | Need::Path(path) => {
                 let (need, place) = (need.clone(), path.clone());
                 let answer = unless_hung(path, Timeout::Thread.get(), move || {
-                    look(&need, Path::new(&place), qemu_uid)
+                    examine_path(&need, Path::new(&place), qemu_uid)
                 });
                 answer.unwrap_or((Supply::Lacking(Lack::Silent), None))
             }
@@ -77,6 +78,8 @@ fn hung() -> MutexGuard<'static, BTreeSet<String>> {
     HUNG.lock()
 }
 
+/// Runs `work` on its own thread. Returns `None` if it exceeds `timeout`, or if an earlier thread for `path` still
+/// hangs.
 fn unless_hung<T: Send + 'static>(
     path: &str,
     timeout: Duration,
@@ -91,7 +94,7 @@ fn unless_hung<T: Send + 'static>(
         hung().remove(&own);
     };
     spawn_named("guest-files", WAITER_STACK_LEN, run).ok()?;
-    // A file is not at fault if earlier steps have used up the time of the caller.
+    // Ignore the caller's deadline: earlier steps may have used it up, which would make a healthy path look hung.
     detached(|| Wait::new(timeout).recv(&receiver))
         .known()
         .or_else(|| {
@@ -103,7 +106,8 @@ fn unless_hung<T: Send + 'static>(
         })
 }
 
-fn look(need: &Need, path: &Path, qemu_uid: u32) -> (Supply, Option<Need>) {
+/// Examines one path. Also returns the backing file of a qcow2 image, as a further need.
+fn examine_path(need: &Need, path: &Path, qemu_uid: u32) -> (Supply, Option<Need>) {
     let metadata = match fs::metadata(path) {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -129,7 +133,7 @@ fn look(need: &Need, path: &Path, qemu_uid: u32) -> (Supply, Option<Need>) {
             Supply::Lacking(Lack::LostAtBoot)
         }
         _ if is_shared => Supply::Remote,
-        // libvirt gives QEMU's user the file, but not the way to it.
+        // libvirt changes the file's owner for QEMU, but not that of the directories above it.
         Need::File { .. } => {
             closed_directory(path, qemu_uid).map_or(Supply::Present, |directory| {
                 Supply::Lacking(Lack::Unreachable {
@@ -150,6 +154,8 @@ fn is_shared_fuse(device: u64) -> bool {
     own.any(|mount| SHARED_FUSE.contains(&mount.fs_type.as_str()))
 }
 
+/// Whether a directory on a volatile filesystem comes back after a reboot: it is `/tmp`, tmpfiles.d lists it or a path
+/// below it, or it holds a mount point.
 fn is_created_at_boot(directory: &Path) -> bool {
     let directory = directory.canonicalize().unwrap_or_default();
     let lists = ["/etc/tmpfiles.d", "/usr/lib/tmpfiles.d"]
@@ -242,7 +248,7 @@ mod tests {
             fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).unwrap();
             assert_eq!(closed_directory(&file, 64_999), closed);
         }
-        let supply = |path: &Path| look(&Need::Directory(String::new()), path, 0).0;
+        let supply = |path: &Path| examine_path(&Need::Directory(String::new()), path, 0).0;
         assert_eq!(supply(&dir), Supply::Lacking(Lack::LostAtBoot));
         assert_eq!(supply("/tmp".as_ref()), Supply::Present);
     }

@@ -31,9 +31,10 @@ const BOOT_SETTINGS: [&str; 9] = [
     "/etc/tmpfiles.d",
 ];
 
-/// `None` if the kernel knows nothing about this kind of need. `memory_limit_bytes` is `guest-memory`.
+/// What this host has for `need`; `None` if the kernel knows nothing about that kind. `memory_limit_bytes` is the
+/// configured `guest-memory`.
 pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Supply> {
-    let unless = |holds, lack| {
+    let present_if = |holds, lack| {
         if holds {
             Supply::Present
         } else {
@@ -51,7 +52,7 @@ pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Sup
         Need::HugePages {
             page_bytes, nodes, ..
         } => huge_pages("/sys".as_ref(), *page_bytes, nodes.as_ref()),
-        Need::HugePageMount { page_bytes } => unless(
+        Need::HugePageMount { page_bytes } => present_if(
             has_hugetlbfs(&mounts::read().ok()?, *page_bytes),
             Lack::Missing,
         ),
@@ -62,17 +63,17 @@ pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Sup
         Need::Interface(name) if if_nametoindex(name.as_str()).is_err() => {
             Supply::Lacking(Lack::Missing)
         }
-        Need::Interface(name) => unless(has_link(name).unwrap_or(true), Lack::NoLink),
-        Need::Address(address) => unless(UdpSocket::bind((*address, 0)).is_ok(), Lack::Missing),
-        Need::Port(port) => unless(!is_listening(*port), Lack::InUse),
+        Need::Interface(name) => present_if(has_link(name).unwrap_or(true), Lack::NoLink),
+        Need::Address(address) => present_if(UdpSocket::bind((*address, 0)).is_ok(), Lack::Missing),
+        Need::Port(port) => present_if(!is_listening(*port), Lack::InUse),
         Need::Usb { vendor, product } => {
             let has = |device: &Path, file, id| {
                 u32::from_str_radix(text(device.join(file)).trim(), 16) == Ok(id)
             };
-            let is_it =
+            let is_wanted =
                 |it: PathBuf| has(&it, "idVendor", *vendor) && has(&it, "idProduct", *product);
-            unless(
-                entries("/sys/bus/usb/devices".as_ref()).any(is_it),
+            present_if(
+                entries("/sys/bus/usb/devices".as_ref()).any(is_wanted),
                 Lack::Missing,
             )
         }
@@ -84,6 +85,7 @@ pub(crate) fn processor() -> Processor {
     processor::parse(&text("/proc/cpuinfo"))
 }
 
+/// The content of a file; empty if it cannot be read.
 pub(super) fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
@@ -108,6 +110,8 @@ fn has_hugetlbfs(mounts: &[MountEntry], page_bytes: Option<u64>) -> bool {
         .any(|it| it.fs_type == "hugetlbfs" && fits(it))
 }
 
+/// The bytes available in huge pages of this size, on the NUMA `nodes` if given. They count as surviving a reboot if a
+/// file of [`BOOT_SETTINGS`] mentions huge pages.
 fn huge_pages(sysfs: &Path, page_bytes: Option<u64>, nodes: Option<&BTreeSet<u32>>) -> Supply {
     let default_kib = || {
         text("/proc/meminfo")
@@ -152,7 +156,8 @@ fn huge_pages(sysfs: &Path, page_bytes: Option<u64>, nodes: Option<&BTreeSet<u32
     }
 }
 
-/// A bridge has a link if one of its uplinks has, or if it has none: its own carrier depends on the guests that run.
+/// Whether an interface has a link. A bridge's own carrier depends on the guests that run, so it counts as linked if
+/// one of its uplinks has a carrier, or if it has no uplink.
 fn has_link(name: &str) -> Option<bool> {
     let all: Vec<_> = getifaddrs().ok()?.collect();
     let flags = |name: &str| Some(all.iter().find(|it| it.interface_name == name)?.flags);

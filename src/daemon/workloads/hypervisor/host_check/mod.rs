@@ -37,7 +37,7 @@ const ACCEPTED_FOR: Duration = Duration::from_secs(600);
 
 const HOOKS: &str = "/etc/libvirt/hooks";
 
-/// This host.
+/// Surveys this host, and caches the expensive answers between surveys.
 pub(crate) struct HostCheck {
     libvirt: Libvirt,
     /// The needs that libvirt has accepted, and when. They are cached, since each costs a run of `virsh`.
@@ -61,7 +61,8 @@ impl HostCheck {
         }
     }
 
-    /// For a step of a long command, which no later pass repeats. The command's own resync may keep libvirt busy.
+    /// Like [`Self::new`], with longer libvirt timeouts. It is for commands, which cannot rely on a later pass, and
+    /// whose own resync may slow libvirt down.
     pub(crate) fn patient(daemon: &Daemon) -> Self {
         Self::of(daemon.libvirt().patient())
     }
@@ -101,6 +102,7 @@ impl HostCheck {
             .retain(|(_, at)| is_same && clock::now().since(*at) < ACCEPTED_FOR);
         self.qemu_uid.take_if(|_| self.accepted.is_empty());
         let mut facts: Vec<Fact> = Vec::new();
+        // Resolve the needs level by level: each round examines those that the previous one has implied.
         let mut asked: Vec<_> = guests.iter().flat_map(Guest::questions).collect();
         for _ in 0..DEPTH_MAX {
             let mut needs = Vec::new();
@@ -139,6 +141,8 @@ impl HostCheck {
         })
     }
 
+    /// libvirt's verdict on a need such as a machine type; `None` if libvirt does not judge that kind. Acceptances are
+    /// cached.
     fn ask_libvirt(&mut self, need: &Need) -> Result<Option<Supply>, Fault> {
         if self.accepted.iter().any(|(it, _)| it == need) {
             return Ok(Some(Supply::Present));
@@ -151,6 +155,8 @@ impl HostCheck {
     }
 }
 
+/// Whether libvirt has an executable QEMU hook other than twinblk's. It might provide a missing need when the guest
+/// starts.
 fn has_start_hook(hooks: &Path) -> bool {
     let is_foreign = |it: &PathBuf| {
         it.file_name()

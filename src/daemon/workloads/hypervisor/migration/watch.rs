@@ -40,7 +40,7 @@ pub(super) enum Job {
     Sending(Progress),
 }
 
-/// libvirt's answers to two questions, in this order.
+/// One poll of libvirt: the domain's state (`None` without an answer), then the job's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Report {
     pub(super) state: Option<DomainState>,
@@ -51,7 +51,8 @@ pub(super) struct Report {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pause {
     No,
-    /// libvirt gives the migration as the reason of every pause that begins during it. This much memory remained.
+    /// The guest is paused, but it is unknown by whom: libvirt blames the migration for every pause during it.
+    /// `remaining` is the memory that was still to be sent.
     Unexplained {
         remaining: u64,
     },
@@ -77,7 +78,7 @@ pub(super) struct Watch {
     memory_timeout: Duration,
     last: Option<Progress>,
     /// When more was last found to have been sent. Like the next two, this begins with the migration.
-    moved_at: Instant,
+    progressed_at: Instant,
     /// When libvirt last reported the progress.
     answered_at: Instant,
     /// When libvirt last reported that the guest runs.
@@ -90,7 +91,7 @@ impl Watch {
         Self {
             memory_timeout: memory_timeout(memory_bytes),
             last: None,
-            moved_at: now,
+            progressed_at: now,
             answered_at: now,
             ran_at: now,
             pause: if is_paused {
@@ -110,6 +111,7 @@ impl Watch {
         self.pause == Pause::Deliberate
     }
 
+    /// Takes a new report into account.
     pub(super) fn note(&mut self, now: Instant, report: Report) {
         self.pause = self.pause.after(report);
         if report.state == Some(DomainState::Running) {
@@ -120,15 +122,16 @@ impl Watch {
         }
         if let Job::Sending(progress) = report.job {
             if self.last.is_none_or(|last| last.sent < progress.sent) {
-                self.moved_at = now;
+                self.progressed_at = now;
             }
             self.last = Some(progress);
         }
     }
 
+    /// Fails if the migration has not begun, has stalled, cannot converge, or libvirt has been silent for too long.
     pub(super) fn verdict(&self, now: Instant) -> Result<(), Stuck> {
-        // Only answers show that nothing was sent.
-        let still = self.answered_at.since(self.moved_at);
+        // Count a stall only up to libvirt's last answer: its silence does not show that nothing was sent.
+        let stalled_for = self.answered_at.since(self.progressed_at);
         let silence = now.since(self.answered_at);
         // QEMU answers nothing while it prepares a large memory for dirty logging, which harms no guest that runs.
         let silence_max = match now.since(self.ran_at) < scaled(SILENCE_MAX) || self.is_paused() {
@@ -137,8 +140,8 @@ impl Watch {
         };
         match self.last {
             _ if silence >= silence_max => Err(Stuck::Silent(silence)),
-            None if still >= self.memory_timeout => Err(Stuck::NotBegun(still)),
-            Some(_) if still >= scaled(STALL_MAX) => Err(Stuck::Stalled(still)),
+            None if stalled_for >= self.memory_timeout => Err(Stuck::NotBegun(stalled_for)),
+            Some(_) if stalled_for >= scaled(STALL_MAX) => Err(Stuck::Stalled(stalled_for)),
             Some(last) if last.sent / PASSES_MAX > last.memory => {
                 Err(Stuck::Diverging { sent: last.sent })
             }

@@ -1,4 +1,5 @@
-//! Reads the interfaces and their addresses. sysfs would show those of the namespace that has mounted it.
+//! Reads this host's network interfaces and their addresses over rtnetlink, to plan a service's floating addresses.
+//! sysfs is not used, since it shows the network namespace that has mounted it.
 //!
 //! Messages are decoded attribute by attribute. `LinkMessage::parse` rejects a whole interface for one attribute that
 //! it cannot decode, such as an alias that is not UTF-8, or driver data whose size differs on this kernel.
@@ -24,7 +25,7 @@ use twinblk_policy::readiness::service::network::{Assigned, Cidr, Link, LinkKind
 /// Twice the size to which the kernel fills a datagram of a dump.
 const DATAGRAM_LEN_MAX: usize = 64 << 10;
 
-/// How often a list is read that changes meanwhile.
+/// How often a dump is restarted when the kernel reports that the list has changed meanwhile.
 const TRIES: usize = 20;
 
 /// All interfaces, without their sysctls.
@@ -38,6 +39,7 @@ pub(in super::super) fn links() -> nix::Result<Vec<Link>> {
     Ok(links)
 }
 
+/// Decodes one interface from the payload of `RTM_NEWLINK`.
 fn link_in(payload: &[u8]) -> Option<Link> {
     let header = LinkHeader::parse(payload).ok()?;
     let attributes = payload.get(header.buffer_len()..)?;
@@ -97,6 +99,7 @@ fn address_in(payload: &[u8]) -> Option<(u32, Assigned)> {
             ip: local.or(address)?,
             len: header.prefix_len,
         },
+        // twinblk marks its own addresses with this metric.
         is_floating: metric == Some(METRIC),
         has_prefix_route: !flags.contains(AddressFlags::Noprefixroute),
     };

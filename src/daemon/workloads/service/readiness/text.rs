@@ -1,4 +1,8 @@
 //! Says why a host is not ready for a service, and what to do about it.
+//!
+//! A service is a set of mounts, IP addresses and systemd units that fails over with its resource. Each
+//! [`ServiceFinding`] of the readiness check becomes a cause and a [`Remedy`]; the `of_` functions have the words for
+//! each kind of finding.
 
 use std::net::IpAddr;
 
@@ -8,19 +12,21 @@ use twinblk_api::{Code, Problem};
 use twinblk_policy::readiness::service::network::AddressFault;
 use twinblk_policy::readiness::service::{Effect, Lack, MountFault, ServiceFinding, UnitFault};
 
+/// How an operator fixes a finding.
 enum Remedy {
     /// A command for the host.
     Run(String),
     /// Other work on the host.
     Do(String),
+    /// A setting for `sysctl -w`.
     Sysctl(String),
-    /// A change to the service's table.
+    /// A change to the service's configuration.
     Configure(String),
 }
 
 use Remedy::{Configure, Do, Run, Sysctl};
 
-/// `is_here`: the service is on `node`.
+/// The `status` problem for a finding on `node`. `is_here`: the service runs there now.
 pub(super) fn problem(
     finding: &ServiceFinding,
     node: &str,
