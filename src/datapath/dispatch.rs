@@ -41,7 +41,8 @@ impl Frontends<'_> {
         }
     }
 
-    /// Cuts every client of a resource off without an answer (R9): they reconnect to the node that serves.
+    /// Disconnects every client of a resource without a reply, so that it retries on the node that serves (R9). An
+    /// error reply would reach the guest as an I/O error.
     pub(super) fn disconnect_all(&mut self, resource: Key) {
         self.nbd.disconnect_all(&mut self.cx, resource);
         self.vhost.disconnect_all(&mut self.cx, resource);
@@ -58,7 +59,8 @@ impl Frontends<'_> {
         self.nbd.disconnect_forwarded(&mut self.cx, resource);
     }
 
-    /// Before held writes are released: cuts off clients that have left with requests waiting behind them.
+    /// Disconnects clients that have hung up with requests still queued. Called before suspended writes resume, so that
+    /// those stale requests are not executed.
     pub(super) fn disconnect_departed(&mut self, resource: Key) {
         self.nbd.disconnect_departed(&mut self.cx, resource);
     }
@@ -71,8 +73,8 @@ impl Frontends<'_> {
         self.disconnect_forwarded(resource);
     }
 
-    /// Disconnects the clients of a volume that is leaving. They came in the very turn in which it was closed, and must
-    /// not be there when another volume gets its blocks.
+    /// Disconnects the clients of a volume that is being removed. They connected in the turn in which it was closed,
+    /// and must be gone before another volume reuses its blocks.
     pub(super) fn on_volume_closed(&mut self, key: Key) {
         if let Some(resource) = self.cx.resources.get(key) {
             self.cx
@@ -98,7 +100,7 @@ impl Frontends<'_> {
     pub(super) fn resume_waiting(&mut self) {
         self.nbd.resume_waiting(&mut self.cx);
         while let Some(resource) = self.vhost.attach_next(&mut self.cx) {
-            // What earlier clients have left unread must not land on the writes of this one.
+            // Unread requests of NBD clients that have hung up must not overwrite this new client's writes.
             self.nbd.cut_off_departed(&mut self.cx, resource);
         }
         if self.cx.clients.has_evicted() {

@@ -48,12 +48,14 @@ pub(super) struct Shard {
     pub(super) io: Reactor,
     pub(super) resources: Resources,
     pub(super) disks: Disks,
+    /// Tells an overloaded disk from a hung one, by the kernel's I/O statistics.
     busy: BusyDisks,
     pub(super) links: PeerLinks,
     buffers: Buffers,
     pub(super) clients: Clients,
     pub(super) admission: Admission,
     requests: Requests,
+    /// Reports client requests that stay unanswered for long.
     long_waits: LongWaits,
     pub(super) nbd: NbdServer,
     pub(super) vhost: VhostServer,
@@ -118,17 +120,23 @@ impl Shard {
         self.io.tell(ShardEvent::Fatal { error });
     }
 
+    /// The loop itself. Returns after a stop command, or when the I/O backend fails.
     fn turns(&mut self) -> Result<(), Errno> {
-        let mut done = Vec::new();
+        let mut completions = Vec::new();
         let mut is_stopping = false;
         while !is_stopping {
             let deadline = self.resources.settle(|key, it| self.links.dial_at(key, it));
             let deadline = earliest(deadline, self.long_waits.deadline());
-            // A single guest write on an idle pair: nothing can be done before both the disk and the peer have
-            // answered.
-            let for_two = self.links.take_fresh_writes() == 1 && self.requests.count() == 1;
-            self.io
-                .wait(deadline, for_two, &mut self.vhost, &mut done)?;
+            // With a single guest write in flight, nothing can be done before both the disk and the peer have
+            // answered. Waiting for two completions saves a wake-up.
+            let awaits_disk_and_peer =
+                self.links.take_fresh_writes() == 1 && self.requests.count() == 1;
+            self.io.wait(
+                deadline,
+                awaits_disk_and_peer,
+                &mut self.vhost,
+                &mut completions,
+            )?;
             self.poll_suspension();
             self.poll_leases();
             self.drive_links(PeerLinks::poll_paths);
@@ -138,12 +146,12 @@ impl Shard {
             is_stopping = self.take_commands().is_break();
             // Each completion reaches its engine before anything else does: after a failed metadata write, the
             // engine must not ask for operations that rely on those dropped with it.
-            for completion in done.drain(..) {
+            for completion in completions.drain(..) {
                 self.on_completion(completion);
                 self.work();
             }
             self.end_disk_jobs();
-            self.meet_deadlines();
+            self.handle_expired_timers();
             self.drive_links(PeerLinks::retry_starved);
             self.frontends().resume_waiting();
             self.share_memory();
@@ -160,6 +168,7 @@ impl Shard {
         Ok(())
     }
 
+    /// Borrows both servers together with the shard's parts that they use.
     pub(super) fn frontends(&mut self) -> Frontends<'_> {
         Frontends {
             cx: Context {
@@ -227,6 +236,7 @@ impl Shard {
         }
     }
 
+    /// Passes the completion of a data or metadata operation to `take`. `place` identifies the resource.
     fn on_disk(
         &mut self,
         place: Place,
@@ -254,7 +264,7 @@ impl Shard {
         }
     }
 
-    fn meet_deadlines(&mut self) {
+    fn handle_expired_timers(&mut self) {
         while let Some(key) = self.resources.next_due(self.io.now()) {
             self.links.dial(&mut self.io, &mut self.resources, key);
         }
@@ -310,7 +320,8 @@ impl Shard {
         self.actions = actions;
     }
 
-    /// `blamed`: place of the volume whose error the engine has just heard of.
+    /// Carries out one action of an engine. `blamed`: position of the volume whose I/O error the engine has just
+    /// received.
     fn act(&mut self, key: Key, action: Action, blamed: Option<usize>) {
         let (io, resources) = (&mut self.io, &mut self.resources);
         match action {
@@ -338,17 +349,20 @@ impl Shard {
         }
     }
 
+    /// Passes an engine's event to the disks and frontends, and then reports it to the rest of the daemon.
     fn on_event(&mut self, key: Key, event: Event, blamed: Option<usize>) {
         let Some(resource) = self.resources.get_mut(key) else {
             return;
         };
         resource.note_change();
+        // Report a disk failure, and whether the failed replica still holds every acknowledged write.
         let is_intact = resource.engine().failed_without_loss();
         if is_intact || matches!(event, Event::DiskFailed(_)) {
             self.io
                 .tell_disk_failed(resource.setup().resource, is_intact);
         }
         let resource = resource.setup().resource;
+        // `doubtful`: a disk request is overdue. Start sampling the disk's statistics, to tell overload from a hang.
         if matches!(event, Event::Replica(facts) if facts.doubtful) && !self.busy.is_sampled(key) {
             self.busy
                 .sample(&mut self.io, &mut self.resources, &self.disks, key);
@@ -383,10 +397,12 @@ impl Shard {
         );
         self.resources.void_leases();
         self.work();
-        self.drop_clients_at_shut_gates();
+        self.disconnect_clients_without_lease();
     }
 
-    fn drop_clients_at_shut_gates(&mut self) {
+    /// After a stall or suspend: disconnects the clients of each Primary that has lost its lease, so that their queued
+    /// replies are never sent.
+    fn disconnect_clients_without_lease(&mut self) {
         for key in self.resources.keys_where(|it| it.role() == Role::Primary) {
             self.resources.recheck_lease(key);
             self.work();
@@ -408,6 +424,7 @@ impl Shard {
     /// Reports to the other shards how much memory guests use and need here, and makes sure that those that wait are
     /// checked again.
     fn share_memory(&mut self) {
+        // This is the daemon's only shard.
         if self.buffers.is_alone() {
             return;
         }
@@ -419,8 +436,9 @@ impl Shard {
         }
     }
 
+    /// Publishes a new snapshot of each resource that has changed and is due for one.
     fn publish(&mut self) {
-        let mut news = Vec::new();
+        let mut snapshots = Vec::new();
         let mut nr = 0;
         while let Some(key) = self.resources.stirred(nr) {
             nr += 1;
@@ -430,12 +448,12 @@ impl Shard {
                 .is_some_and(|it| it.is_publication_due(self.io.now()))
             {
                 self.frontends().on_resource_changed(key);
-                news.extend(self.next_snapshot(key).map(|(id, it)| (id, Some(it))));
+                snapshots.extend(self.next_snapshot(key).map(|(id, it)| (id, Some(it))));
                 self.links.dial(&mut self.io, &mut self.resources, key);
             }
         }
-        if !news.is_empty() {
-            self.io.publish(news);
+        if !snapshots.is_empty() {
+            self.io.publish(snapshots);
         }
     }
 
@@ -491,7 +509,7 @@ impl Shard {
             // with their connections.
             self.io.read_clock();
             self.poll_leases();
-            self.drop_clients_at_shut_gates();
+            self.disconnect_clients_without_lease();
         }
         self.frontends().flush();
         self.drive_links(PeerLinks::flush);

@@ -123,7 +123,8 @@ struct Shared {
 }
 
 impl Shared {
-    /// For `count` shards, as the first one sees them; `accepts_tcp`: NBD clients can connect by TCP.
+    /// The shared state of `count` shards, with the handle of the first one. `accepts_tcp`: NBD clients can connect by
+    /// TCP.
     fn among(count: usize, accepts_tcp: bool) -> Self {
         Self {
             group: ShardGroup::of(count),
@@ -155,7 +156,7 @@ pub(crate) fn start_in(
                         shard.run();
                     }
                 }
-                // If the caller no longer waits, nothing is lost: nothing was started.
+                // A failed send can be ignored: the caller is gone, and the shard has not started.
                 Err(error) => drop(ready.send(Err(error))),
             }
         })?;

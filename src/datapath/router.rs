@@ -38,10 +38,13 @@ pub fn start(
     let group = shared.group.clone();
     let mut setups: Vec<_> = (1..count).map(|_| setup.without_sockets()).collect();
     let inherited = std::mem::take(&mut setup.inherited_sockets);
+    // Only shard `LISTENER` gets the TCP listeners. Each Unix socket inherited from the previous daemon process goes to
+    // the shard of its resource.
     setups.insert(LISTENER, setup);
     for socket in inherited {
         let shard = group.assign_shard(resource_of(&socket.path));
         if socket.awaited {
+            // The resource is expected to come up again, and TCP clients wait for that.
             shared.nbd.note_returning(shard);
         }
         setups[shard].inherited_sockets.push(socket);
@@ -84,8 +87,8 @@ struct Shards {
 }
 
 impl Shards {
-    /// Number of the shard that a command goes to. One for an unknown resource has no effect, which any shard can
-    /// find out.
+    /// Number of the shard that a command goes to. A command for an unknown resource has no effect, so it goes to the
+    /// listening shard.
     fn shard_for(&self, command: &ShardCommand) -> usize {
         let resource = match command {
             ShardCommand::Add(setup) => return self.group.assign_shard(setup.resource),
@@ -116,7 +119,8 @@ impl Shards {
         self.group.shard_of(resource).unwrap_or(LISTENER)
     }
 
-    fn at_work(&self) -> impl Iterator<Item = (usize, &Arc<ShardQueue>)> {
+    /// The number and command queue of each shard that has work.
+    fn busy_queues(&self) -> impl Iterator<Item = (usize, &Arc<ShardQueue>)> {
         let queues = self.queues.iter().enumerate();
         queues.filter(|(nr, _)| self.group.has_work(*nr))
     }
@@ -135,14 +139,14 @@ impl ShardHandle for Shards {
     }
 
     fn wake(&self) {
-        self.at_work().for_each(|(_, queue)| queue.wake());
+        self.busy_queues().for_each(|(_, queue)| queue.wake());
     }
 
     /// Number of rounds in which every shard with work has made a turn. A shard that hangs stops the count, however
     /// busy the others are.
     fn turns(&self) -> u64 {
         let mut rounds = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
-        let turns = self.at_work().map(|(nr, queue)| (nr, queue.turns()));
+        let turns = self.busy_queues().map(|(nr, queue)| (nr, queue.turns()));
         rounds.note(&turns.collect::<Vec<_>>())
     }
 }

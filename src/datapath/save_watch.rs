@@ -20,13 +20,14 @@ use serde::{Deserialize, Serialize};
 use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
-/// Most processes that are remembered as disconnected. A guest needs its entry only until its exit is explained.
+/// Most processes that are remembered as disconnected. A guest needs its entry only until the hypervisor reports why it
+/// exited.
 const DISCONNECTED_MAX: usize = 64;
 
-/// Without the file, saved memory is refused.
+/// How the record of a save is stored. A damaged file can be replaced, since saved memory is refused without it.
 const KIND: Kind<Save> = Kind::new(Format::JSON, OnDamage::Replace, OnFull::Fail);
 
-/// Saved memory that fits the volumes.
+/// The record of a save whose memory image still matches the volumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Save {
     run_id: String,
@@ -39,7 +40,7 @@ struct Save {
 struct Run {
     id: String,
     pid: i32,
-    /// Set once the hypervisor has said that it was saved.
+    /// The data generation at the time of the save; set once the hypervisor has reported that a save ended this run.
     saved_in: Option<DataGeneration>,
 }
 
@@ -68,7 +69,7 @@ pub enum SaveState {
 #[derive(Debug, Default)]
 pub struct SaveWatch {
     file: Option<StateFile<Save>>,
-    /// A write would change `state`. Spares all other writes the lock.
+    /// Set while a write would change `state`. All other writes skip the lock.
     is_armed: AtomicBool,
     state: Guarded<State>,
 }
@@ -107,7 +108,7 @@ impl SaveWatch {
         is_removed
     }
 
-    /// Whether a write would end a save.
+    /// Whether a save may be on record, which the next write would invalidate.
     pub(crate) fn may_have_save(&self) -> bool {
         let state = self.state.lock();
         state.save.is_some() || state.stored.is_some()
@@ -147,6 +148,7 @@ impl SaveWatch {
                     state.save = Some(Save::new(run.id.clone(), generation));
                     state.run = None;
                 }
+                // Saved, but the shard has not seen the disconnect yet: the next call checks again.
                 Some(_) => {}
                 None => state.run = None,
             }
@@ -173,6 +175,7 @@ impl SaveWatch {
         }
     }
 
+    /// Writes `save` to the file, or removes the file for `None`, unless it has that content already.
     fn store(&self, state: &mut State, save: Option<Save>) {
         let Some(file) = self.file.as_ref().filter(|_| state.stored != save) else {
             return;

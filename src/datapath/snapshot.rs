@@ -28,7 +28,7 @@ pub const READ_ONLY_SUFFIX: &str = "/ro";
 /// What the voter store remembers of a resource's replica on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoredMarks {
-    /// The replica failed earlier (R23).
+    /// The replica's disk failed earlier. This is stored on the root disk, since a failed disk cannot record it (R23).
     pub failed: bool,
     /// The replica that was attached last, and the one that the newest view counts on.
     pub known: KnownReplicas,
@@ -72,7 +72,7 @@ pub struct NbdClient {
     /// Position of the volume that it has opened; 0 while that is not known. Within the shard this is its place, and
     /// in a [`ShardSnapshot`] the index of its disk.
     pub place: usize,
-    /// It came over TCP and cannot write: as a rule a backup, which can be repeated.
+    /// It came over TCP and cannot write. That is usually a backup, which can be repeated.
     pub only_reads: bool,
     /// It is the block device of a mapped volume.
     pub is_device: bool,
@@ -117,8 +117,8 @@ impl NbdClient {
         }
     }
 
-    /// Whether this node should stay Primary for it. The peer's clients find the resource there, and a backup does not
-    /// hold up a change of roles.
+    /// Whether this node should stay Primary for this client. A forwarded client can be served by the peer itself, and
+    /// a read-only TCP client, usually a backup, does not block a role change.
     pub fn needs_this_node(&self) -> bool {
         !self.forwarded && !self.only_reads
     }

@@ -30,6 +30,7 @@ pub(crate) type Devices = (Vec<Disk>, Disk);
 pub(crate) type Opener =
     Arc<dyn Fn(&[PathBuf], &MetaPlace) -> Result<Devices, OpenError> + Send + Sync>;
 
+/// The default [`Opener`]. Internal metadata are split off the first data disk.
 pub(crate) fn open_devices(disks: &[PathBuf], meta: &MetaPlace) -> Result<Devices, OpenError> {
     let opened: Result<Vec<_>, _> = disks.iter().map(|disk| Disk::open(disk)).collect();
     let mut opened = opened?;
@@ -98,7 +99,10 @@ impl Opening {
         }
     }
 
-    /// Opens the devices, and checks that they belong to the resource. May block.
+    /// Opens the devices, checks that they belong to the resource, and records writes that bypassed twinblk. May block.
+    ///
+    /// Also returns the disks' identities, and the result of comparing them with the sample checksums in the metadata
+    /// (`None` without a valid superblock).
     pub(super) fn open(&self) -> Result<(Devices, Identified, Option<Evidence>), OpenError> {
         let (disks, meta) = (&self.disks, &self.meta);
         let mut devices = (self.opener)(disks, meta)
@@ -109,14 +113,15 @@ impl Opening {
             .check((disks, meta), &devices, &identified.devices)?;
         // Devices that are too short are closed on this thread.
         row_len(&self.expected.row, disks, &devices.0)?;
-        let (mut evidence, mut found) = (None, None);
+        // `detected_change` stays `None` if no stamp can tell whether the disks have changed.
+        let (mut evidence, mut detected_change) = (None, None);
         if let Some(own) = &own {
             super::postponed_merge::check(own, disks)?;
             self.expected
                 .note_past_writes(own, (disks, meta), &devices, &self.socket)?;
             self.expected.protect_if_filled(own, meta, &devices)?;
-            found = self.expected.change(own, &devices.0, &self.socket);
-            let change = found.unwrap_or(Change::NotSeen);
+            detected_change = self.expected.change(own, &devices.0, &self.socket);
+            let change = detected_change.unwrap_or(Change::NotSeen);
             let change = (self.expected).note_change((disks, meta), &devices.1, change)?;
             evidence = self
                 .expected
@@ -132,12 +137,14 @@ impl Opening {
             keep_private(&devices.1);
         }
         identified.devices = self.expected.row.by_place(identified.devices);
+        // `filled` means that the content is not what the metadata imply: a new replica is no longer all zeroes,
+        // the stamp shows a change, or writes to a failed replica cannot be ruled out.
         identified.filled = own.is_some_and(|own| {
             // The stamp of a file shows every write. That of a device does not.
             let is_file = |disk: &Disk| matches!(disk.number(), DiskNumber::File { .. });
-            let is_proven = found.is_some() && devices.0.iter().all(is_file);
+            let is_proven = detected_change.is_some() && devices.0.iter().all(is_file);
             is_filled(&own, &devices.0)
-                || found > Some(Change::NotSeen)
+                || detected_change > Some(Change::NotSeen)
                 || !is_proven && may_be_written(&self.socket, &own, &devices.0)
         });
         Ok((devices, identified, evidence))
@@ -197,6 +204,7 @@ pub(super) fn row_len(
                 needed: needed.bytes(),
             });
         }
+        // The volume that owns the last segment is the one whose device determines where the row ends.
         if row.growing() == Some(place) {
             growing = own;
         }

@@ -30,8 +30,8 @@ pub(super) struct LastRecord {
 }
 
 impl LastRecord {
-    /// Takes notice of a mark for the voter store. The last one before an orderly end says how often the superblock was
-    /// written, with the record of that end.
+    /// Remembers the replica id or superblock sequence number in `mark`. The last mark before an orderly close includes
+    /// the superblock write that records this close.
     pub(super) fn note(&mut self, mark: ReplicaMark) {
         match mark {
             ReplicaMark::Attached(replica) => self.replica = Some(replica),
@@ -51,17 +51,21 @@ impl LastRecord {
         let Some(replica) = self.replica else {
             return;
         };
-        let (counts, unseen): (Vec<_>, Vec<_>) = disks
+        let (counts, unreliable): (Vec<_>, Vec<_>) = disks
             .map(|it| (Count::of(it), may_change_unseen(it)))
             .unzip();
         if counts.iter().all(Option::is_none) {
             return;
         }
-        let last = if unseen.contains(&true) { UNSEEN } else { "" };
-        let kept = head(replica, self.sequence).and_then(|head| {
-            state_file::replace_volatile(&file_of(socket), &(text(&head, &counts) + last))
+        let last = if unreliable.contains(&true) {
+            UNRELIABLE_MARKER
+        } else {
+            ""
+        };
+        let saved = head(replica, self.sequence).and_then(|head| {
+            state_file::replace_volatile(&counts_path(socket), &(text(&head, &counts) + last))
         });
-        if let Err(error) = kept {
+        if let Err(error) = saved {
             tracing::warn!(%error, "the next attach will not notice it if others write to the disk now");
         }
     }
@@ -73,29 +77,29 @@ pub(super) fn first_written(socket: &Path, own: &Superblock, disks: &[Disk]) -> 
     if own.open || matches!(own.state, ReplicaState::Blank | ReplicaState::Failed) {
         return None;
     }
-    let text = fs::read_to_string(file_of(socket)).ok()?;
+    let text = fs::read_to_string(counts_path(socket)).ok()?;
     let head = head(own.replica, own.sequence).ok()?;
     let counts: Vec<_> = disks.iter().map(Count::of).collect();
     first_grown(&text, &head, &counts)
 }
 
-/// Whether others may have written to the disks of a failed replica since it was let go. If it was a
-/// Primary's, it gets only what it has missed. Here a false alarm costs a copy of everything, but no decision:
-/// so what is not known counts as written.
+/// Whether others may have written to the disks of a failed replica since they were closed. An untouched replica of a
+/// Primary needs only a bitmap resync. A false alarm costs a full resync but no operator's decision, so an unknown
+/// count is treated as a write.
 pub(super) fn may_be_written(socket: &Path, own: &Superblock, disks: &[Disk]) -> bool {
     if own.state != ReplicaState::Failed {
         return false;
     }
-    let text = fs::read_to_string(file_of(socket)).unwrap_or_default();
+    let text = fs::read_to_string(counts_path(socket)).unwrap_or_default();
     let counts: Vec<_> = disks.iter().map(Count::of).collect();
     let head = head(own.replica, own.sequence);
-    let is_untouched = head.is_ok_and(|head| are_same(&text, &head, &counts));
+    let is_untouched = head.is_ok_and(|head| counts_are_unchanged(&text, &head, &counts));
     !is_untouched
 }
 
-/// Last line of the file if the counts may stay the same although a disk gets other content. There is no disk for it:
-/// so the counts never seem to be the same (`are_same`), and greater ones still show writes.
-const UNSEEN: &str = "unseen\n";
+/// Extra last line of the file, added if a disk's content may change without a greater count. The file then has more
+/// lines than there are disks, so `counts_are_unchanged` never holds, while a greater count still proves a write.
+const UNRELIABLE_MARKER: &str = "unseen\n";
 
 /// Whether the disk may get other content without a greater count. LVM merges a snapshot into the volume beneath the
 /// counted one. What is behind a loop device, or around a partition, may be written to directly. And only `diskseq`
@@ -157,7 +161,8 @@ pub(super) fn sectors_written(stat: &str) -> Option<u64> {
     Some(fields.get(6)?.saturating_add(discarded))
 }
 
-fn file_of(socket: &Path) -> PathBuf {
+/// The file with the counts: a hidden file beside the resource's NBD socket, in the run directory.
+fn counts_path(socket: &Path) -> PathBuf {
     let name = socket.file_stem().unwrap_or_default().to_string_lossy();
     socket.with_file_name(format!(".{name}.writes"))
 }
@@ -190,7 +195,7 @@ fn first_grown(text: &str, head: &str, now: &[Option<Count>]) -> Option<usize> {
 }
 
 /// Whether all disks are known, and their counts are those of `text`, which begins with `head`.
-fn are_same(text: &str, head: &str, now: &[Option<Count>]) -> bool {
+fn counts_are_unchanged(text: &str, head: &str, now: &[Option<Count>]) -> bool {
     let then = text.strip_prefix(head).map(str::lines);
     let is_same = then.is_some_and(|then| then.map(Count::parse).eq(now.iter().cloned()));
     is_same && now.iter().all(Option::is_some)
@@ -240,23 +245,27 @@ mod tests {
         let head = head(ReplicaId(7), 9).unwrap();
         let both = [count(80, web), count(500, mail)];
         let then = text(&head, &both);
-        assert!(are_same(&then, &head, &both));
+        assert!(counts_are_unchanged(&then, &head, &both));
         for now in [
             [count(81, web), count(500, mail)],
             [count(8, web), count(500, mail)],
             [count(80, web), None],
         ] {
-            assert!(!are_same(&then, &head, &now), "{now:?}");
+            assert!(!counts_are_unchanged(&then, &head, &now), "{now:?}");
         }
-        assert!(!are_same(&then, &head, &both[..1]));
-        assert!(!are_same("", &head, &both));
+        assert!(!counts_are_unchanged(&then, &head, &both[..1]));
+        assert!(!counts_are_unchanged("", &head, &both));
         let later = super::head(ReplicaId(7), 10).unwrap();
-        assert!(!are_same(&then, &later, &both));
+        assert!(!counts_are_unchanged(&then, &later, &both));
         let unknown = [count(80, web), None];
-        assert!(!are_same(&text(&head, &unknown), &head, &unknown));
+        assert!(!counts_are_unchanged(
+            &text(&head, &unknown),
+            &head,
+            &unknown
+        ));
 
-        let unseen = then + UNSEEN;
-        assert!(!are_same(&unseen, &head, &both));
+        let unseen = then + UNRELIABLE_MARKER;
+        assert!(!counts_are_unchanged(&unseen, &head, &both));
         let written = [count(80, web), count(501, mail)];
         assert_eq!(first_grown(&unseen, &head, &written), Some(1));
         assert_eq!(first_grown(&unseen, &head, &both), None);

@@ -86,7 +86,7 @@ impl Expected {
         for (place, ((path, disk), found)) in places {
             let known = own.devices.get(place);
             if known != Some(found) {
-                self.check_one(path, disk, found)?;
+                self.check_not_neighbours_disk(path, disk, found)?;
             }
         }
         Ok(Some(own))
@@ -105,6 +105,7 @@ impl Expected {
         let Some(mut own) = own_superblock(&place.path, meta)? else {
             return Ok(None);
         };
+        // LVM is merging a snapshot into the volume, so the metadata no longer describe its content.
         if identified.reverting {
             own.forget_content();
         }
@@ -125,15 +126,21 @@ impl Expected {
             let others = paths.iter().filter(|other| *other != path);
             let others = others.chain(self.neighbours.iter().flat_map(|other| &other.disks));
             let rivals = others.filter_map(|other| offered.in_place_of(other));
+            // The samples match, but the disk could be a clone: it has no identity, and is plugged in elsewhere or has
+            // a rival that matches as well.
             if verdict == DiskTrust::Trusted
-                && self.is_copied_to(&own, place)
+                && self.would_be_overwritten(&own, place)
                 && recorded.is_ambiguous((&own, &self.row, place), &offered, rivals, is_same_boot)
             {
                 ambiguous = Some(path);
             }
-            // The stamp explains why the replica's own disk lacks some samples.
+            // `Related` means that only some samples match. That is expected of the replica's own disk if the stamp
+            // shows a change.
             let is_explained = verdict == DiskTrust::Related && change != Change::NotSeen;
-            if verdict != DiskTrust::Trusted && !is_explained && self.is_copied_to(&own, place) {
+            if verdict != DiskTrust::Trusted
+                && !is_explained
+                && self.would_be_overwritten(&own, place)
+            {
                 let known = own.devices.get(place).cloned().unwrap_or_default();
                 check_empty(
                     path,
@@ -147,18 +154,19 @@ impl Expected {
             tracing::warn!(
                 "{disk} has no identity, and may be a clone of the replica's disk, so all of it is compared with the peer's"
             );
-            self.record_doubt(place, meta)?;
+            self.record_full_comparison(place, meta)?;
         }
         Ok(Some(evidence))
     }
 
+    /// Whether this replica is the only up-to-date one, by this node's own record or by the newest view.
     fn is_only_copy(&self) -> bool {
         self.known.only_copy || self.alone
     }
 
-    /// Has every block compared with the peer's. A doubted Primary waits for its peer by itself. A Secondary becomes
-    /// outdated, or it could be promoted, and overwrite the better copy.
-    fn record_doubt(&self, place: &MetaPlace, meta: &Disk) -> Result<(), OpenError> {
+    /// Records that every block must be compared with the peer's. A Primary with this flag waits for its peer before it
+    /// serves. A Secondary is also marked outdated, or it could be promoted and overwrite the better copy.
+    fn record_full_comparison(&self, place: &MetaPlace, meta: &Disk) -> Result<(), OpenError> {
         match self.was_secondary && !self.is_only_copy() {
             true => record(place, meta, note_changed_content),
             false => record(place, meta, require_comparison),
@@ -177,6 +185,7 @@ impl Expected {
         let is_known = |disk: &&Disk| own.devices.contains(&disk_identity::of(disk.file()));
         let after_crash =
             || change_since_crash(socket, used().map(|(_, disk)| disk).filter(is_known));
+        // A superblock that is still marked open means a crash, which leaves no stamp.
         self.stamp
             .change(own, used())
             .or_else(|| own.open.then(after_crash)?)
@@ -191,7 +200,7 @@ impl Expected {
     ) -> Result<Change, OpenError> {
         // A new replica has checks of its own, and one that has failed or was restored is no base for a resync.
         let is_concerned = |own: &Superblock| {
-            !own.is_new() && own.state != ReplicaState::Failed && !self.is_put_back(own)
+            !own.is_new() && own.state != ReplicaState::Failed && !self.is_restored_from_backup(own)
         };
         if !own_superblock(&place.path, meta)?.is_some_and(|own| is_concerned(&own)) {
             return Ok(Change::NotSeen);
@@ -214,7 +223,7 @@ impl Expected {
                 tracing::warn!(
                     "the replica on {disk} may have changed while it was down, so all of it is compared with the peer's"
                 );
-                self.record_doubt(place, meta)?;
+                self.record_full_comparison(place, meta)?;
             }
         }
         Ok(change)
@@ -231,6 +240,8 @@ impl Expected {
         let was_empty = own.state == ReplicaState::Blank && own.zero_proven;
         let has_data =
             |disk: &Disk| matches!(is_blank(&path_of(disk.file()), disk.len()), Ok(false));
+        // Only a new replica that `create-md` found to be all zeroes, and that now holds data, needs protection,
+        // unless it is marked as one that may be overwritten.
         if !was_empty || own.is_expendable() || !disks.iter().any(has_data) {
             return Ok(());
         }
@@ -278,6 +289,7 @@ impl Expected {
     /// Whether a guest has a disk that holds data of this replica. `found`: the configured path that a guest has. It
     /// may lead to another disk, because a restart exchanged two names, or to that of a volume that waits to join.
     fn is_written_to(&self, own: &Superblock, disks: &[PathBuf], found: &Path) -> bool {
+        // The superblock's resource id depends on the row, which may have gained volumes since it was written.
         let mut rows = own.row.iter().cloned().chain(self.row.beginnings());
         let is_own =
             own.node == self.node && rows.any(|row| row.identity(self.resource) == own.resource);
@@ -303,7 +315,13 @@ impl Expected {
         self.row.up_to(reaches).count()
     }
 
-    fn check_one(&self, path: &Path, disk: &Disk, found: &DeviceIdentity) -> Result<(), OpenError> {
+    /// Refuses a disk that belongs to another resource of this node.
+    fn check_not_neighbours_disk(
+        &self,
+        path: &Path,
+        disk: &Disk,
+        found: &DeviceIdentity,
+    ) -> Result<(), OpenError> {
         match owner_among(&self.neighbours, &path_of(disk.file()), found) {
             None => Ok(()),
             Some(owner) => Err(OpenError::OfOther {
@@ -316,16 +334,16 @@ impl Expected {
     /// Whether the engine would accept another disk at `place` and have everything copied to it. It refuses that by
     /// itself for a new replica and for the only up-to-date copy, with more to say about them; a volume that waits
     /// to join gets no data yet.
-    fn is_copied_to(&self, own: &Superblock, place: usize) -> bool {
+    fn would_be_overwritten(&self, own: &Superblock, place: usize) -> bool {
         place < self.joined(own)
             && own.state != ReplicaState::Blank
             && !self.known.only_copy
-            && !self.is_put_back(own)
+            && !self.is_restored_from_backup(own)
     }
 
     /// Whether the metadata are older than what this node remembers: they were restored from a backup, and their
     /// disk with them.
-    fn is_put_back(&self, own: &Superblock) -> bool {
+    fn is_restored_from_backup(&self, own: &Superblock) -> bool {
         self.known.last == Some(own.replica) && own.sequence < self.known.written
     }
 }
@@ -425,6 +443,7 @@ fn opened_place(meta: &Disk) -> MetaPlace {
     }
 }
 
+/// Records writes that bypassed twinblk. `is_only_copy`: the newest view counts on no other replica.
 fn record_outside_writes(
     place: &MetaPlace,
     meta: &Disk,
@@ -433,6 +452,7 @@ fn record_outside_writes(
     record(place, meta, |own| own.note_outside_writes(is_only_copy))
 }
 
+/// Applies `change` to the superblock on the open metadata device.
 fn record(
     place: &MetaPlace,
     meta: &Disk,

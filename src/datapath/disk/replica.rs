@@ -42,8 +42,9 @@ pub(crate) struct Replica {
     letting_go: bool,
     /// The engine's refusal of the devices. It is reported once they are closed, since its remedy may need them.
     refusal: Option<Event>,
-    /// The jobs that wait to be begun.
+    /// The jobs that are requested but not started yet.
     wanted: Wanted,
+    /// A job is running; there is at most one at a time.
     has_job: bool,
     /// Which record of its metadata is valid once the replica has ended.
     last_record: LastRecord,
@@ -61,7 +62,7 @@ pub(crate) struct Replica {
     errors: Vec<(OpId, usize)>,
     /// `[disk] fua`, as its devices have it.
     allows_fua: bool,
-    /// As they were reported last.
+    /// Why each device needs a flush in place of FUA writes, as last reported to the daemon.
     flush_reasons: FlushReasons,
 }
 
@@ -72,6 +73,7 @@ pub(crate) struct DiskStatus {
     pub attach_error: Option<AttachFailure>,
     pub failed_place: Option<usize>,
     pub disk_failure: Option<DiskError>,
+    /// The devices have failed or are being released, but operations on them are still in flight.
     pub unfinished: bool,
     pub devices: Option<OpenDevices>,
 }
@@ -252,7 +254,9 @@ impl Replica {
         self.last_record.note(mark);
     }
 
-    /// Follows an event of its engine, and returns it unless it is to be reported later.
+    /// Updates the recorded errors and the release state from an engine event. Returns the event, unless it is a
+    /// refused attach, which is reported after the close. `blamed`: place of the volume whose operation has just
+    /// failed.
     pub(super) fn on_event(
         &mut self,
         name: &str,
@@ -298,6 +302,7 @@ impl Replica {
         let job = match self.letting_go || resource.is_removing() {
             true => {
                 if let Some(change) = std::mem::take(&mut self.wanted).change {
+                    // The pending change of volumes is reported as not applied.
                     change.end(false);
                 }
                 self.closing_job(resource.setup())
@@ -311,7 +316,7 @@ impl Replica {
         job
     }
 
-    /// Returns the event that has waited for the job.
+    /// Records that the job has ended. Returns the engine's postponed refusal if the devices are now closed.
     pub(super) fn end_job(&mut self) -> Option<Event> {
         self.has_job = false;
         self.letting_go &= self.is_open();
@@ -328,6 +333,8 @@ impl Replica {
         let activity = self.activity.take();
         let meta = self.meta.take().map(|it| it.disk().clone());
         let record = self.letting_go.then_some(self.last_record);
+        // A refused attach gets no stamp. After a disk failure the stamp has no sequence number, since the last
+        // superblock writes may be lost.
         let superblock = record
             .and_then(LastRecord::superblock)
             .filter(|_| self.refusal.is_none())
@@ -349,6 +356,7 @@ impl Replica {
         }))
     }
 
+    /// If requested, a job that reads the current lengths of the metadata area and of the disk at the end of the row.
     fn measuring_job(&mut self, row: &VolumeRow) -> Option<Job> {
         if !std::mem::take(&mut self.wanted.measure) {
             return None;
@@ -361,6 +369,7 @@ impl Replica {
         }))
     }
 
+    /// If requested, a job that checks again whether the devices support discard and FUA, and have a write cache.
     fn probing_job(&mut self) -> Option<Job> {
         if !std::mem::take(&mut self.wanted.probe) {
             return None;
@@ -444,7 +453,7 @@ impl Replica {
     /// The file that guests of the volume at `place` read now; `None` if that is no file, or on the peer.
     pub(crate) fn file_of_guests(&self, resource: &Resource, place: usize) -> Option<&IoFile> {
         let disk = self.queue()?.disk(place)?;
-        let knows_holes = disk.kind() == DiskKind::File && believes_holes(resource);
+        let knows_holes = disk.kind() == DiskKind::File && may_report_holes(resource);
         knows_holes.then(|| disk.file())
     }
 
@@ -457,15 +466,16 @@ impl Replica {
         (offset, len): (u64, u64),
         count_max: usize,
     ) -> Vec<KnownExtent> {
-        let queue = self.queue().filter(|_| believes_holes(resource));
+        let queue = self.queue().filter(|_| may_report_holes(resource));
         queue.map_or_else(Vec::new, |queue| {
             queue.known_extents(place, offset, len, count_max)
         })
     }
 
-    pub(super) fn status(&self, state: DiskState, of_loop: BackendKind) -> DiskStatus {
+    /// The devices' part of the status. `state`: the engine's view of the disk.
+    pub(super) fn status(&self, state: DiskState, loop_backend: BackendKind) -> DiskStatus {
         let disks = self.queue();
-        let is_given_up = self.letting_go || state == DiskState::Failed;
+        let is_abandoned = self.letting_go || state == DiskState::Failed;
         DiskStatus {
             // Commands wait for `Diskless` before they hand the devices to other programs.
             state: match state {
@@ -473,11 +483,11 @@ impl Replica {
                 DiskState::Diskless if self.letting_go => DiskState::Detaching,
                 state => state,
             },
-            io_backend: disks.map(|_| of_loop.word()),
+            io_backend: disks.map(|_| loop_backend.word()),
             attach_error: self.attach_error.clone(),
             failed_place: self.failed_place,
             disk_failure: self.disk_failure,
-            unfinished: is_given_up && self.is_open() && !self.is_idle(),
+            unfinished: is_abandoned && self.is_open() && !self.is_idle(),
             devices: disks
                 .zip(self.meta.as_ref())
                 .map(|(disks, meta)| OpenDevices {
@@ -498,7 +508,7 @@ impl Replica {
 
 /// Whether guests may be told where the disk has holes. With an integrity map they must read there, too: a hole may
 /// be a write that the disk has lost.
-fn believes_holes(resource: &Resource) -> bool {
+fn may_report_holes(resource: &Resource) -> bool {
     resource.engine().reads_are_local() && !resource.engine().checks_integrity()
 }
 

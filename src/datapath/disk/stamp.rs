@@ -1,7 +1,7 @@
 //! Notices that a disk has changed while its replica was closed, also across a reboot
 //! (docs/dev/design.md#writes-that-bypass-twinblk).
 //!
-//! Example: the resource is down, and `virt-customize` edits the image file. No mark covers those blocks. So each orderly
+//! Example: the resource is down, and `virt-customize` edits the image file. The dirty bitmap misses that. So each orderly
 //! close records a *stamp* in the state directory: a file's times, or a block device's count of written sectors.
 //!
 //! Invariant: a stamp counts only while the superblock is as the replica left it. An attach also removes the stamp
@@ -101,7 +101,7 @@ impl StampFile {
             Some(now.change_since(then))
         });
         let change = changes.max().unwrap_or(Change::NotSeen);
-        // A later time may be that of a write which twinblk had given up.
+        // On a failed disk, a later time may come from twinblk's own timed-out write, so it proves no outside write.
         Some(
             stamp
                 .sequence
@@ -114,6 +114,8 @@ impl StampFile {
     }
 }
 
+/// The content of a stamp file. `sequence` is the superblock's write count at the close; `None` if the disks had
+/// failed.
 #[derive(Debug, Serialize, Deserialize)]
 struct Stamp {
     replica: u128,
@@ -122,6 +124,7 @@ struct Stamp {
     disks: BTreeMap<u16, DiskStamp>,
 }
 
+/// The observable state of one data disk at the close.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct DiskStamp {
     /// Empty if the disk has none.
@@ -158,7 +161,7 @@ impl DiskStamp {
     }
 
     fn change_since(&self, then: &Self) -> Change {
-        // Another disk is no change of the replica's, which may come back.
+        // This is a different disk. The replica's own disk may be unchanged, and may be attached again later.
         if self.identity != then.identity {
             return Change::NotSeen;
         }
@@ -175,6 +178,7 @@ impl DiskStamp {
 /// Seconds and nanoseconds.
 type Time = (i64, i64);
 
+/// What `stat` reports about an image file.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Times {
     inode: u64,

@@ -63,6 +63,7 @@ pub(crate) enum Denial {
     /// Another guest is being migrated away. Its memory on the target matches the volume only as long as no other guest
     /// writes.
     Migrating,
+    /// The process may have cached data that no longer match the volume, so it must be restarted.
     Stale {
         pid: i32,
         staleness: Staleness,
@@ -130,6 +131,7 @@ pub(crate) struct Admission {
     rules: KeyMap<Rules>,
 }
 
+/// The admission state of one resource.
 struct Rules {
     /// Id of the only process that may attach; `None`: any.
     reserved: Option<i32>,
@@ -139,6 +141,7 @@ struct Rules {
     migration: Option<MigrationSide>,
     sharing: Sharing,
     owners: VolumeOwners,
+    /// Detects lost writes in the views that this node learns from others.
     losses: LossDetector,
     /// Time since boot at which this node last learned of a loss.
     loss_at: Duration,
@@ -181,8 +184,8 @@ impl Admission {
         resource: &Resource,
         client: Option<&Identity>,
     ) -> Option<Denial> {
-        let is_awaited = client.is_some_and(|it| self.awaits(key, resource, it));
-        if resource.role() != Role::Primary && !is_awaited {
+        let is_incoming_migration = client.is_some_and(|it| self.awaits(key, resource, it));
+        if resource.role() != Role::Primary && !is_incoming_migration {
             return Some(Denial::NotPrimary);
         }
         if resource.snapshot().size_blocks.is_none() {
@@ -192,17 +195,19 @@ impl Admission {
         if clients.served_count(key) >= clients_max {
             return Some(Denial::TooManyClients { most: clients_max });
         }
-        let (rules, own) = (self.rules.get(key)?, client?.pid);
-        if let Some(pid) = rules.reserved.filter(|pid| own != Some(*pid)) {
+        let (rules, client_pid) = (self.rules.get(key)?, client?.pid);
+        if let Some(pid) = rules.reserved.filter(|pid| client_pid != Some(*pid)) {
             return Some(Denial::Reserved { pid });
         }
         if rules.is_locked && rules.reserved.is_none() {
             return Some(Denial::Locked);
         }
+        // While a guest migrates away, no other guest may attach. Tools may.
         let Some(MigrationSide::Source { pid }) = rules.migration else {
             return None;
         };
-        own.filter(|own| *own != pid && ClientProcess::is_guest(*own))
+        client_pid
+            .filter(|client_pid| *client_pid != pid && ClientProcess::is_guest(*client_pid))
             .map(|_| Denial::Migrating)
     }
 
@@ -262,7 +267,8 @@ impl Admission {
         side == Some(MigrationSide::Target) && resource.role() != Role::Primary
     }
 
-    /// Whether this client may attach although this node is not Primary.
+    /// Whether this client is the QEMU of an incoming live migration, which may attach although this node is not
+    /// Primary.
     pub(crate) fn awaits(&self, key: Key, resource: &Resource, client: &Identity) -> bool {
         self.is_migration_target(key, resource)
             && resource.snapshot().disk == DiskState::UpToDate
@@ -294,6 +300,7 @@ impl Admission {
             return false;
         };
         rules.loss_at = clock::since_boot();
+        // Only a loss that was not known before makes the existing claims stale.
         if loss == Loss::New {
             rules.owners.update(Ownership::note_loss_elsewhere);
         }
@@ -367,6 +374,7 @@ impl Admission {
     ) -> Option<Denial> {
         let info = clients.get(client).filter(|info| !info.is_guest())?;
         let (pid, is_tcp) = (info.identity.pid, info.identity.address.is_some());
+        // Neither a process id nor an address: the peer forwards this client, and has not identified it as a tool.
         if pid.is_none() && !is_tcp && info.forwarded_kind != ClientKind::Tool {
             return None;
         }
@@ -390,9 +398,10 @@ impl Admission {
             }
             None => return None,
         };
-        // A TCP client that came first may be that guest on its way here, or another one that must not get errors.
-        let came_first = guests().map(|guest| guest.born).min() > Some(info.born);
-        (!(is_tcp && came_first)).then_some(denial)
+        // A TCP client that connected before every guest is exempt: it may be the same guest migrating here, or a
+        // remote guest that must not get I/O errors.
+        let predates_guests = guests().map(|guest| guest.born).min() > Some(info.born);
+        (!(is_tcp && predates_guests)).then_some(denial)
     }
 
     /// Whether a device has a claim on the volume at `place`.
@@ -498,7 +507,7 @@ impl Admission {
         }
     }
 
-    /// Notes that a process has given the volume at `place` back.
+    /// Drops the claim of process `pid` on the volume at `place`.
     pub(super) fn release(&mut self, clients: &Clients, key: Key, place: usize, pid: i32) {
         if let Some(owners) = self.refresh(clients, key) {
             owners.release(place, pid);
@@ -552,7 +561,8 @@ impl Admission {
     }
 }
 
-/// Place under which a forwarded process is recorded.
+/// Place under which a forwarded process is recorded. With several volumes it is the wildcard `SOME_VOLUME`, since only
+/// the Primary sees which one the client chooses.
 fn forwarded_place(resource: &Resource) -> usize {
     match resource.setup().row.is_several() {
         true => Claim::SOME_VOLUME,

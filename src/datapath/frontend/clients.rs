@@ -22,15 +22,15 @@ pub(crate) struct ClientInfo {
     /// `None`: it came by a socket for several resources and has not chosen one, or its resource was removed.
     pub resource: Option<Key>,
     pub identity: Identity,
-    /// Its process, if that is known to connect again by itself and may write.
+    /// The client's process, if it may write and is known to reconnect by itself, as QEMU does.
     pub process: Option<ClientProcess>,
-    /// What the peer says about it, if the peer forwards it.
+    /// Whether the client is a guest or a tool according to the peer, if the peer forwards it.
     pub(super) forwarded_kind: ClientKind,
     /// It has chosen an export that it can write to.
     can_write: bool,
     /// Sequence number of the connection; older connections have smaller ones.
     pub(crate) born: u64,
-    /// `None` until its frontend says.
+    /// How far its session has progressed; `None` until the frontend calls [`Clients::set_stage`].
     pub stage: Option<Stage>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Clients {
     all: Slab<ClientInfo>,
     rosters: KeyMap<Roster>,
     /// The clients without a resource.
-    undecided: Roster,
+    unassigned: Roster,
     /// Clients that their frontends have yet to cut off.
     evicted: Vec<(Frontend, Key)>,
 }
@@ -129,11 +129,13 @@ impl Clients {
         };
         let before = std::mem::replace(&mut info.stage, stage);
         let Some(key) = info.resource else {
-            return self.undecided.note(client, info.born, before, stage);
+            return self.unassigned.note(client, info.born, before, stage);
         };
         if let (Some(roster), Some(resource)) = (self.rosters.get_mut(key), resources.get_mut(key))
         {
             roster.note(client, info.born, before, stage);
+            // A change that is large for the list's length is published at once, a small one with the next periodic
+            // status.
             if roster.is_due() {
                 resource.note_change();
             } else if roster.has_changed() {
@@ -234,7 +236,7 @@ impl Clients {
     fn roster(&self, resource: Option<Key>) -> &Roster {
         static EMPTY: LazyLock<Roster> = LazyLock::new(Roster::default);
         match resource {
-            None => &self.undecided,
+            None => &self.unassigned,
             Some(key) => self.rosters.get(key).unwrap_or_else(|| &EMPTY),
         }
     }
@@ -273,7 +275,7 @@ impl Clients {
         writer.map(|it| &it.identity)
     }
 
-    /// Has the clients of a resource for which `is_stale` is true cut off, by whichever frontend serves them.
+    /// Marks the clients of a resource for which `is_stale` is true. Their frontends then disconnect them.
     pub(crate) fn evict(&mut self, resource: Key, is_stale: impl Fn(&ClientInfo) -> bool) {
         let stale = self
             .all
@@ -328,9 +330,9 @@ impl Clients {
         let keys = resources.iter().map(|(key, _)| key);
         assert!(keys.eq(self.rosters.iter().map(|(key, _)| key)));
         let rosters = self.rosters.iter().map(|(key, it)| (Some(key), it));
-        let mut listed = 0;
-        for (resource, roster) in rosters.chain([(None, &self.undecided)]) {
-            listed += roster.check_invariants(|key| {
+        let mut roster_count = 0;
+        for (resource, roster) in rosters.chain([(None, &self.unassigned)]) {
+            roster_count += roster.check_invariants(|key| {
                 let info = self.listed(key);
                 assert_eq!(info.resource, resource);
                 info.stage
@@ -343,6 +345,6 @@ impl Clients {
                 .is_none_or(|key| self.rosters.get(key).is_some());
             has_roster && !matches!(stage, Stage::Leaving | Stage::Closed)
         };
-        assert_eq!(listed, self.all.iter().filter(is_listed).count());
+        assert_eq!(roster_count, self.all.iter().filter(is_listed).count());
     }
 }

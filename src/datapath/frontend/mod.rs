@@ -125,8 +125,8 @@ impl Context<'_> {
             return None;
         }
         let denial = Denial::Access(self.io.check_access(setup.resource, pid, uid).err()?);
-        static TOLD: LogRateLimiter = LogRateLimiter::new();
-        if TOLD.may_log_unknown_caller() {
+        static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+        if LOG_LIMITER.may_log_unknown_caller() {
             let (resource, why) = (&setup.name, denial.describe(&setup.name));
             tracing::warn!(resource, pid, uid, "a client is refused: {why}");
         }
@@ -162,7 +162,7 @@ impl Context<'_> {
     /// Attaches a client to the volume that it chose. `None` if it may not have that (any more): it must then be cut
     /// off without an answer, and connects again.
     ///
-    /// A guest evicts what is left of guests that have ended: see [`Clients::take_evicted`].
+    /// A new guest evicts the leftover connections of processes that have exited: see [`Clients::take_evicted`].
     pub(super) fn attach(&mut self, client: Key, selection: Selection) -> Option<Volume> {
         let Selection {
             resource: key,
@@ -171,9 +171,11 @@ impl Context<'_> {
             is_read_only,
         } = selection;
         let (resource, info) = (self.resources.live(key)?, self.clients.get(client)?);
+        // Since the offer, this node's role may have changed, or the volume may have been removed.
         if self.denial(key, Some(&info.identity)).is_some() || !resource.still_has(place, len) {
             return None;
         }
+        // A volume that is mapped as /dev/nbdX is writable only by that device, and a device only while it is mapped.
         if !is_read_only && info.identity.is_device != self.admission.is_mapped(key, place) {
             return None;
         }
@@ -194,7 +196,7 @@ impl Context<'_> {
         })
     }
 
-    /// Notes a client's goodbye: its guest has given the volume back, unless it has another connection.
+    /// Handles an orderly disconnect: the guest's claim on the volume ends, unless it has another connection to it.
     pub(super) fn note_goodbye(&mut self, client: Key, volume: Volume) {
         let info = self.clients.get(client);
         if info.is_some_and(|it| it.identity.is_device) {
@@ -205,10 +207,14 @@ impl Context<'_> {
         let Some(pid) = info.and_then(ClientInfo::process_id) else {
             return;
         };
-        let is_its_own = |(key, it): (Key, &ClientInfo)| {
+        let is_other_connection = |(key, it): (Key, &ClientInfo)| {
             key != client && it.identity.place == volume.place && it.process_id() == Some(pid)
         };
-        if !self.clients.attached(volume.resource).any(is_its_own) {
+        if !self
+            .clients
+            .attached(volume.resource)
+            .any(is_other_connection)
+        {
             self.admission
                 .release(self.clients, volume.resource, volume.place, pid);
         }
@@ -232,6 +238,8 @@ impl Context<'_> {
         let Some(resource) = self.resources.get_mut(key) else {
             return;
         };
+        // The QEMU of an incoming migration reads straight from the local replica, since a Secondary's engine would
+        // disconnect it.
         if let GuestKind::Read { offset, len } = kind
             && self.admission.is_migration_target(key, resource)
             && self
@@ -247,7 +255,8 @@ impl Context<'_> {
         };
         match route(&resource.setup().row, volume.place, kind) {
             Routed::Whole(kind) => self.resources.push(key, input(request, kind)),
-            // All at once: a later request of any client must not get between them.
+            // The request spans several segments of the row. Its parts are queued together, so that no later request
+            // gets between them.
             Routed::Parts(kinds) => {
                 for (part, kind) in self
                     .requests
@@ -278,6 +287,7 @@ impl Context<'_> {
     /// Has the engine drop a request that it has not started yet. The client is gone, so a late write must not
     /// overwrite what the next client of the volume writes.
     pub(super) fn abandon(&mut self, request: Key, volume: Volume) {
+        // A split request has one engine id for each part.
         for id in self.requests.known_as(request) {
             let gone = Input::GuestGone(RequestId(id.to_u64()));
             self.resources.push(volume.resource, gone);

@@ -30,7 +30,8 @@ pub(super) struct VolumeOwners {
     /// The processes of its claims, with their names.
     processes: Vec<ClientProcess>,
     /// File from which the daemon restores the claims after a restart. Removing it frees the volumes of all guests
-    /// without a connection: if a disk was detached while it had none, nothing said goodbye.
+    /// without a connection. That is needed because QEMU sends no disconnect for a disk that is unplugged while it is
+    /// reconnecting.
     file: PathBuf,
     /// The file was written, so if it is missing, somebody has removed it.
     is_written: bool,
@@ -50,9 +51,9 @@ impl<F: Fn(i32) -> bool> Processes for Host<F> {
 }
 
 /// For decisions that do not ask about connections.
-const ANY_HOST: Host<fn(i32) -> bool> = Host(|_| false);
+const HOST_WITHOUT_CLIENTS: Host<fn(i32) -> bool> = Host(|_| false);
 
-/// A line of the owners' file.
+/// A claim as parsed from the owners' file. `began` is the process's start time, which guards against a reused pid.
 struct RecordedClaim {
     place: usize,
     pid: i32,
@@ -76,7 +77,7 @@ impl VolumeOwners {
         let found = fs::read_to_string(&file);
         let is_written = found.is_ok();
         let text = found.unwrap_or_default();
-        let running = recorded(&text).filter_map(|it| {
+        let running = parse_claims(&text).filter_map(|it| {
             let process = ClientProcess::of(it.pid).filter(|own| own.id().began == it.began)?;
             let claim = Claim {
                 place: it.place,
@@ -100,7 +101,7 @@ impl VolumeOwners {
         }
     }
 
-    /// Like [`Self::of`], but also writes down what is different for this daemon process: commands read the file.
+    /// Like [`Self::of`], but also rewrites the file with the restored state, since commands read it.
     pub(super) fn restored(socket: &Path) -> Self {
         let mut owners = Self::of(socket);
         if owners.is_written {
@@ -132,7 +133,13 @@ impl VolumeOwners {
         pid: Option<i32>,
         sharing: Sharing,
     ) -> Option<Process> {
-        guest_beside_tool(&mut self.ownership, place, pid, sharing, &ANY_HOST)
+        guest_beside_tool(
+            &mut self.ownership,
+            place,
+            pid,
+            sharing,
+            &HOST_WITHOUT_CLIENTS,
+        )
     }
 
     /// The places of the volumes that are mapped as block devices of this host.
@@ -142,18 +149,18 @@ impl VolumeOwners {
 
     /// A running process that may write to the volume at `place`.
     pub(super) fn writer(&self, place: usize) -> Option<Process> {
-        self.ownership.writer(place, &ANY_HOST)
+        self.ownership.writer(place, &HOST_WITHOUT_CLIENTS)
     }
 
     /// Whether the running process `pid` has a claim, even a stale one.
     pub(super) fn has_claim(&self, pid: i32) -> bool {
         let mut processes = self.ownership.claims().iter().map(|claim| claim.process);
-        processes.any(|process| process.pid == pid && ANY_HOST.is_running(process))
+        processes.any(|process| process.pid == pid && HOST_WITHOUT_CLIENTS.is_running(process))
     }
 
     /// Why process `pid` must be restarted before it may attach again, if it must.
     pub(super) fn staleness(&self, pid: i32) -> Option<Staleness> {
-        self.ownership.staleness(pid, &ANY_HOST)
+        self.ownership.staleness(pid, &HOST_WITHOUT_CLIENTS)
     }
 
     /// A process with a claim, for messages.
@@ -174,7 +181,7 @@ impl VolumeOwners {
         if !self.processes.iter().any(|it| it.id() == claim.process) {
             self.processes.push(process);
         }
-        self.update(|it| it.claim(claim, &ANY_HOST));
+        self.update(|it| it.claim(claim, &HOST_WITHOUT_CLIENTS));
     }
 
     pub(super) fn release(&mut self, place: usize, pid: i32) {
@@ -182,7 +189,7 @@ impl VolumeOwners {
         self.save();
     }
 
-    /// Makes a change, and stores it if `change` says so.
+    /// Applies `change`, and saves the file if it returns `true`.
     pub(super) fn update(&mut self, change: impl FnOnce(&mut Ownership) -> bool) {
         if change(&mut self.ownership) {
             self.save();
@@ -191,7 +198,7 @@ impl VolumeOwners {
 
     /// Frees the volumes of processes without a connection if somebody has removed the file.
     pub(super) fn notice_removal(&mut self, is_connected: impl Fn(i32) -> bool) {
-        if self.were_freed() {
+        if self.was_file_removed() {
             self.ownership.release_idle(&Host(is_connected));
             self.is_written = false;
             self.save();
@@ -199,7 +206,7 @@ impl VolumeOwners {
     }
 
     /// Whether somebody has removed the owners' file.
-    fn were_freed(&self) -> bool {
+    fn was_file_removed(&self) -> bool {
         !self.ownership.claims().is_empty() && self.is_written && !self.file.exists()
     }
 
@@ -245,7 +252,7 @@ pub fn owners_file(socket: &Path) -> PathBuf {
 }
 
 /// The processes in the text of an owners' file.
-fn recorded(text: &str) -> impl Iterator<Item = RecordedClaim> {
+fn parse_claims(text: &str) -> impl Iterator<Item = RecordedClaim> {
     text.lines().filter_map(|line| {
         let mut words = line.split(' ');
         Some(RecordedClaim {
@@ -268,21 +275,21 @@ fn header<T: FromStr>(text: &str, keyword: &str) -> Option<T> {
     lines.find_map(|line| line.strip_prefix(keyword)?.trim().parse().ok())
 }
 
-/// The running processes of this host that have a volume of a resource to write to, and would get it back. `socket`:
-/// the resource's socket. `counts`: whether the caller asks about this process id; for others `/proc` is not read.
-pub fn owners_on_record(socket: &Path, counts: impl Fn(i32) -> bool) -> Vec<(i32, VolumePlace)> {
+/// The running processes of this host with a claim that is not stale, each with its volume. `socket`: the resource's
+/// socket. `is_wanted` filters by process id before `/proc` is read.
+pub fn owners_on_record(socket: &Path, is_wanted: impl Fn(i32) -> bool) -> Vec<(i32, VolumePlace)> {
     let text = fs::read_to_string(owners_file(socket)).unwrap_or_default();
     let may_return = |it: &RecordedClaim| {
-        it.state.staleness().is_none() && counts(it.pid) && is_running(it.pid, it.began)
+        it.state.staleness().is_none() && is_wanted(it.pid) && is_running(it.pid, it.began)
     };
-    let theirs = recorded(&text).filter(may_return);
+    let theirs = parse_claims(&text).filter(may_return);
     theirs.map(|it| (it.pid, VolumePlace(it.place))).collect()
 }
 
 /// Ids of the processes that this node passes on to the Primary, running or not. `socket`: the resource's socket.
 pub fn pids_passed_on(socket: &Path) -> Vec<i32> {
     let text = fs::read_to_string(owners_file(socket)).unwrap_or_default();
-    let theirs = recorded(&text).filter(|it| it.state == ClaimState::Forwarded);
+    let theirs = parse_claims(&text).filter(|it| it.state == ClaimState::Forwarded);
     theirs.map(|it| it.pid).collect()
 }
 
@@ -495,12 +502,15 @@ mod tests {
         let socket = dir.join("nbd/vm-web.sock");
         let mut owners = VolumeOwners::of(&socket);
         owners.claim(0, guest(7, 99, "web"), ClaimState::Served);
-        assert!(!owners.were_freed(), "there is no directory to write to");
+        assert!(
+            !owners.was_file_removed(),
+            "there is no directory to write to"
+        );
         fs::create_dir(dir.join("nbd")).unwrap();
         owners.update(|it| it.note_activation(&view(3, NodeId::A, false)));
-        assert!(!owners.were_freed());
+        assert!(!owners.was_file_removed());
         fs::remove_file(owners_file(&socket)).unwrap();
-        assert!(owners.were_freed());
+        assert!(owners.was_file_removed());
     }
 
     /// Story: a guest that twinblk does not manage is left behind, paused, when its volume moves. It is started on

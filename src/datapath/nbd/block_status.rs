@@ -57,7 +57,7 @@ pub(super) struct StatusQuery {
     holes: Vec<KnownExtent>,
     /// When the search for holes is given up; `None` while there is none.
     search_deadline: Option<Instant>,
-    /// The survey that it waits for instead of a search.
+    /// Number of the thin pool survey that it waits for instead of a search.
     survey: Option<u64>,
 }
 
@@ -87,18 +87,22 @@ impl StatusQueries {
         question: StatusQuestion,
     ) -> Key {
         let (resource, place) = (volume.resource(), volume.place());
-        let own = cx
+        // `None` unless the client asks for `base:allocation`; the dirty bitmap needs no search.
+        let allocation_resource = cx
             .resources
             .get(resource)
             .filter(|_| question.contexts.allocation);
-        let file = own.and_then(|own| {
+        let file = allocation_resource.and_then(|allocation_resource| {
             cx.disks
                 .replica(resource)?
-                .file_of_guests(own, place)
+                .file_of_guests(allocation_resource, place)
                 .cloned()
         });
         let file = file.filter(|_| self.shared.looks.get() < HOLE_SEARCHES_MAX);
-        let survey = own.and_then(|own| cx.disks.survey_to_await(cx.io, resource, own, place));
+        let survey = allocation_resource.and_then(|allocation_resource| {
+            cx.disks
+                .survey_to_await(cx.io, resource, allocation_resource, place)
+        });
         let search_deadline = match survey {
             Some((_, until)) => Some(until),
             None => file
@@ -208,14 +212,14 @@ impl StatusQuery {
                     len: run.count.bytes().0,
                     status: if run.is_marked { status::DIRTY } else { 0 },
                 });
-                known.dirty = from_within(runs.collect(), self.question.range);
+                known.dirty = trim_to_range_start(runs.collect(), self.question.range);
             }
         }
         nbd_frontend::Completion::Status(known)
     }
 }
 
-/// The runs of marked and unmarked blocks in a range of the volume at `place`, at most `count_max`.
+/// The runs of dirty and clean blocks in a range of the volume at position `place`, at most `count_max`.
 fn marks(
     resource: &Resource,
     place: usize,
@@ -230,6 +234,7 @@ fn marks(
     Some(runs)
 }
 
+/// Most extents in the reply: a single one if the client has set `NBD_CMD_FLAG_REQ_ONE`.
 fn extent_count_max(question: StatusQuestion) -> usize {
     if question.one {
         1
@@ -249,8 +254,8 @@ fn allocation(extent: &KnownExtent) -> StatusExtent {
     }
 }
 
-/// Cuts off what lies before the first byte of `range` in extents that begin with a whole block.
-fn from_within(mut extents: Vec<StatusExtent>, range: ByteRange) -> Vec<StatusExtent> {
+/// Shortens the first extent, which begins at a block boundary, so that it begins at the first byte of `range`.
+fn trim_to_range_start(mut extents: Vec<StatusExtent>, range: ByteRange) -> Vec<StatusExtent> {
     if let Some(first) = extents.first_mut() {
         first.len -= range.offset().0 % BLOCK_LEN;
     }

@@ -69,8 +69,8 @@ pub(super) struct Catalog {
     shared: Arc<SharedNbd>,
     /// Whether an empty export name means the only resource that is configured.
     has_default: bool,
-    /// The clients that may open each resource, as of the last change of the configuration. Empty until then:
-    /// what the resources were set up with counts.
+    /// The clients that may open each resource, as of the last configuration reload. Empty before the first one; the
+    /// list in each resource's setup applies then.
     allowed: BTreeMap<ResourceId, Option<NbdAllow>>,
 }
 
@@ -146,7 +146,7 @@ impl Catalog {
         // An `up` that was under way when the configuration changed still has the old `allow`.
         match self.allowed.get(&resource).unwrap_or(allow) {
             None => Ok(Access::ReadWrite),
-            Some(allow) => access_by(allow, name, who),
+            Some(allow) => access_by_allow_list(allow, name, who),
         }
     }
 
@@ -183,18 +183,21 @@ impl Catalog {
         // This runs for each option of each client, of which there may be thousands after a restart, so exports
         // that are refused already are skipped.
         let open = choice.filter(|(index, _)| !client.session.refuses(ExportIndex(*index)));
-        let mut elsewhere = None;
+        let mut other_offers = None;
         let refused = open.filter_map(|(index, it)| {
             let index = ExportIndex(index);
             let refusal = match it.shard == cx.io.group().nr() {
-                true => refusal_here(cx, it, client.session.export(index), &info.identity)
+                true => refusal_on_this_shard(cx, it, client.session.export(index), &info.identity)
                     .map(ExportRefusal::NotNow),
-                false => refusal_in(elsewhere.get_or_insert_with(|| self.shared.offers()), it),
+                false => refusal_on_other_shard(
+                    other_offers.get_or_insert_with(|| self.shared.offers()),
+                    it,
+                ),
             };
             Some((index, refusal?))
         });
         let mut refused: Vec<_> = refused.collect();
-        // Another guest may have got a volume after it was offered to this one.
+        // Another guest may have claimed a volume since it was offered; `refuse_held` marks such exports as refused.
         if let (Some(key), Some(process)) = (info.resource, &info.process) {
             let mut offered = exports(cx, key, None);
             refuse_held(cx, process, &mut offered);
@@ -207,12 +210,13 @@ impl Catalog {
     }
 }
 
+/// A resource's exports before any check of a client's identity. They carry a refusal if this node cannot serve now.
 fn exports_for_anybody(cx: &Context<'_>, key: Key) -> Vec<(Export, Choice)> {
     exports(cx, key, describe(cx, key, cx.denial(key, None)))
 }
 
 /// Why a client cannot have a volume of this shard now that was offered to it as `export`; `None` if it can.
-fn refusal_here(
+fn refusal_on_this_shard(
     cx: &Context<'_>,
     choice: &Choice,
     export: Option<&Export>,
@@ -222,12 +226,16 @@ fn refusal_here(
     let Some(resource) = cx.resources.live(key) else {
         return Some(TAKEN_DOWN.to_owned());
     };
-    let left = || (!resource.still_has(choice.place, export?.size)).then(|| TAKEN_DOWN.to_owned());
-    describe(cx, key, cx.denial(key, Some(client))).or_else(left)
+    let removed =
+        || (!resource.still_has(choice.place, export?.size)).then(|| TAKEN_DOWN.to_owned());
+    describe(cx, key, cx.denial(key, Some(client))).or_else(removed)
 }
 
 /// Why what another shard offered before is no longer available; `None` if it is. `offers`: the present ones.
-fn refusal_in(offers: &[(ResourceId, Arc<Offer>)], choice: &Choice) -> Option<ExportRefusal> {
+fn refusal_on_other_shard(
+    offers: &[(ResourceId, Arc<Offer>)],
+    choice: &Choice,
+) -> Option<ExportRefusal> {
     let mut exports = offers.iter().flat_map(|(_, offer)| &offer.exports);
     match exports.find(|(_, it)| it == choice) {
         Some((export, _)) => export.refusal.clone(),
@@ -235,8 +243,8 @@ fn refusal_in(offers: &[(ResourceId, Arc<Offer>)], choice: &Choice) -> Option<Ex
     }
 }
 
-/// What a client may do with a resource that is not for everybody; an error says why it may not open it.
-fn access_by(allow: &NbdAllow, name: &str, who: &Who) -> Result<Access, String> {
+/// What a client may do with a resource that has `nbd-allow`; an error says why it may not open it.
+fn access_by_allow_list(allow: &NbdAllow, name: &str, who: &Who) -> Result<Access, String> {
     match who {
         Who::Local { .. } => Err(format!("{name} is only for clients with a certificate")),
         Who::Certified(Some(subject)) if allow.write.contains(subject) => Ok(Access::ReadWrite),
@@ -264,7 +272,7 @@ mod tests {
         };
         let offered = |who: &Who| {
             let mut exports = [Export::new("r0", 4096)];
-            restrict(exports.iter_mut(), &access_by(&allow, "r0", who));
+            restrict(exports.iter_mut(), &access_by_allow_list(&allow, "r0", who));
             let [export] = exports;
             (export.access, export.refusal)
         };

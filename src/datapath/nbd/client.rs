@@ -25,8 +25,7 @@ use crate::reactor::Counted;
 
 /// Length of the receive buffer during the handshake, when hundreds of idle connections may be open.
 const RECEIVE_LEN_HANDSHAKE: usize = 4 << 10;
-/// A buffer that was filled is followed by one this many times as long. So a client that writes a block now and then
-/// does not take what a busy one needs.
+/// Factor by which the receive buffer grows after a receive has filled it. Only busy clients thus get large buffers.
 const RECEIVE_GROWTH: usize = 4;
 
 /// What a session asks for.
@@ -82,7 +81,7 @@ pub(super) struct Client {
     /// How much of its reply stream was sent and acknowledged.
     pub(super) delivery: Delivery,
     /// Last known state of its socket, and the turn of the event loop in which it was read.
-    seen: Option<(u64, Presence)>,
+    cached_presence: Option<(u64, Presence)>,
     /// It no longer receives: answers are dropped, but the requests that it sent are still carried out.
     pub(super) is_deaf: bool,
     /// Its write-zeroes requests may punch holes, because a marker file for its process asks for that.
@@ -155,7 +154,7 @@ impl Client {
             was_full: false,
             unread: false,
             delivery: Delivery::default(),
-            seen: None,
+            cached_presence: None,
             is_deaf: false,
             is_sparse: false,
             account: buffers.open_account(),
@@ -213,8 +212,8 @@ impl Client {
     }
 
     pub(super) fn is_shaking_hands(&self) -> bool {
-        let is_greeted = self.session.phase() != Phase::Handshake && !self.is_on_its_way();
-        !is_greeted && !self.closing
+        let is_negotiated = self.session.phase() != Phase::Handshake && !self.is_on_its_way();
+        !is_negotiated && !self.closing
     }
 
     /// Whether it has been sent more than the greeting: it has asked for something.
@@ -282,7 +281,7 @@ impl Client {
         self.socket.shutdown();
     }
 
-    /// Whether it has taken any bytes since the last call.
+    /// Whether any reply bytes were sent to it since the last call.
     pub(super) fn has_taken_more(&mut self) -> bool {
         let before = std::mem::replace(&mut self.reads.sent_before, self.reads.sent);
         before != self.reads.sent
@@ -312,11 +311,11 @@ impl Client {
 
     /// Like [`Self::presence`], but reads the socket only once in each turn of the event loop.
     pub(super) fn presence_in(&mut self, turn: u64) -> Presence {
-        match self.seen {
-            Some((seen, presence)) if seen == turn => presence,
+        match self.cached_presence {
+            Some((cached_presence, presence)) if cached_presence == turn => presence,
             _ => {
                 let presence = self.presence();
-                self.seen = Some((turn, presence));
+                self.cached_presence = Some((turn, presence));
                 presence
             }
         }
@@ -336,8 +335,8 @@ impl Client {
         }
         let finds_nothing = |since: u64| turn >= since + u64::from(TURNS_TO_POLL) - 1;
         // A receive into a payload stays in flight until that is complete, or has come a long way.
-        let is_any = matches!(self.incoming, Incoming::Receiving);
-        !(is_any && self.receives_since.is_some_and(finds_nothing))
+        let is_stream_receive = matches!(self.incoming, Incoming::Receiving);
+        !(is_stream_receive && self.receives_since.is_some_and(finds_nothing))
     }
 
     /// Updates whether the socket may hold unread data. `receives`: all received bytes were consumed, and the next
@@ -401,14 +400,14 @@ struct ReadAnswers {
 /// Gives a session its memory from the budget of all frontends.
 pub(super) struct SessionPool<'a> {
     allowance: Allowance<'a>,
-    /// For a client that has gone: its memory for reads before this allowance.
-    room_if_deaf: Option<usize>,
+    /// Set if the client no longer receives: the bytes that were reserved for its reads when this pool was made.
+    reserved_at_disconnect: Option<usize>,
 }
 
 impl<'a> SessionPool<'a> {
     pub(super) fn new(allowance: Allowance<'a>, is_deaf: bool) -> Self {
         Self {
-            room_if_deaf: is_deaf.then(|| allowance.read_room()),
+            reserved_at_disconnect: is_deaf.then(|| allowance.read_room()),
             allowance,
         }
     }
@@ -431,8 +430,9 @@ impl nbd_frontend::BufferPool for SessionPool<'_> {
 
     fn reserved(&self) -> usize {
         let room = self.allowance.read_room();
-        // The answers to a client that has gone are dropped at once, and nothing would end a pause for them.
-        self.room_if_deaf
+        // Replies to a disconnected client are dropped at once, so no completed send would resume a session that has
+        // paused for them. Report a fixed amount plus the new reservations instead of the true total.
+        self.reserved_at_disconnect
             .map_or(room, |before| UNSENT_BYTES_MAX + (room - before))
     }
 }

@@ -43,10 +43,10 @@ const FORWARDS_MAX: usize = 128;
 const BUFFER_LEN: usize = 64 << 10;
 /// How long a new client waits for the Primary to carry out what earlier clients had sent before they left. Then
 /// those are cut off.
-const LEAVERS_WAIT: Duration = Duration::from_secs(5);
+const EARLIER_CLIENTS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client that cannot be passed on waits for this node to become Primary. A move takes some hundredths of a
 /// second.
-const ARRIVAL_WAIT: Duration = Duration::from_millis(300);
+const PROMOTION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// One client that is passed on.
 struct Forward {
@@ -61,7 +61,7 @@ struct Forward {
 enum State {
     /// It waits, at most until this time, for the Primary to receive the last requests of earlier clients that have
     /// disconnected.
-    Behind(Socket, Instant),
+    AwaitingEarlierClients(Socket, Instant),
     /// The Primary is being called.
     Calling(Socket),
     /// No Primary accepted it. It is greeted locally when this node becomes Primary. Otherwise it is refused at this
@@ -83,7 +83,7 @@ struct End {
     /// This end sends nothing more.
     ended: bool,
     /// TLS has told this end that nothing more will be sent to it.
-    told_end: bool,
+    close_notify_sent: bool,
 }
 
 impl End {
@@ -108,24 +108,23 @@ impl End {
         let Some(tls) = &mut self.tls else {
             return Some(received.to_vec());
         };
-        let mut inside = tls.take_kept();
+        let mut plaintext = tls.take_kept();
         let mut piece = Vec::new();
         let mut rest = received;
         while !rest.is_empty() {
             let taken = tls.open(rest, &mut piece).ok()?;
             rest = &rest[taken..];
-            inside.append(&mut piece);
+            plaintext.append(&mut piece);
         }
         self.ended |= tls.has_ended();
-        Some(inside)
+        Some(plaintext)
     }
 
-    /// What tells this end within TLS that nothing more will be sent; `None` without TLS, or if that was sent
-    /// already.
+    /// The batch with TLS's `close_notify` for this end; `None` without TLS, or if it was sent already.
     fn begin_close_notify(&mut self) -> Option<SendBatch> {
-        let tls = self.tls.as_mut().filter(|_| !self.told_end)?;
+        let tls = self.tls.as_mut().filter(|_| !self.close_notify_sent)?;
         tls.end_session();
-        self.told_end = true;
+        self.close_notify_sent = true;
         self.begin_send()
     }
 }
@@ -137,7 +136,7 @@ impl Forward {
                 Side::Client => &mut ends[0],
                 Side::Primary => &mut ends[1],
             }),
-            State::Behind(..) | State::Calling(_) | State::Postponed(..) => None,
+            State::AwaitingEarlierClients(..) | State::Calling(_) | State::Postponed(..) => None,
         }
     }
 
@@ -145,7 +144,7 @@ impl Forward {
     fn is_leaving(&self) -> bool {
         match &self.state {
             State::Open(ends) => ends[0].socket.has_hung_up(),
-            State::Behind(..) | State::Calling(_) | State::Postponed(..) => false,
+            State::AwaitingEarlierClients(..) | State::Calling(_) | State::Postponed(..) => false,
         }
     }
 }
@@ -219,7 +218,8 @@ impl Forwarder {
         }
         match client.pid.map(|pid| (pid, process_began(pid))) {
             Some((_, Some(began))) if cx.admission.may_forward(key, resource, began) => Ok(true),
-            // This node may be about to serve it again, after a restart.
+            // Without a replication link, this node may be about to become Primary again after a restart. The client
+            // is greeted locally instead of being refused as stale.
             _ if resource.snapshot().connection != ConnectionState::Connected => Ok(false),
             Some((pid, _)) => Err(format!(
                 "process {pid} started before this node became Secondary, so what it knows about the data may be \
@@ -238,7 +238,7 @@ impl Forwarder {
         client: Socket,
         identity: Identity,
     ) {
-        let until = cx.io.now().plus(LEAVERS_WAIT);
+        let until = cx.io.now().plus(EARLIER_CLIENTS_TIMEOUT);
         let forward = cx
             .clients
             .add(cx.io, Frontend::Nbd, Some(key), identity, None);
@@ -248,26 +248,28 @@ impl Forwarder {
             forward,
             Forward {
                 resource: key,
-                state: State::Behind(client, until),
+                state: State::AwaitingEarlierClients(client, until),
                 is_deaf: false,
                 _counted: self.shared.forwards.one_more(),
             },
         );
         cx.io.set_timer(until, NbdTimer::Forward(forward));
-        self.call_if_first(cx, forward);
+        self.call_unless_waiting(cx, forward);
     }
 
     /// Called in each turn: calls the Primary for clients that no longer have to wait for others.
     pub(super) fn call_primaries(&mut self, cx: &mut Context<'_>) {
-        let waits = |it: &Forward| matches!(it.state, State::Behind(..));
+        let waits = |it: &Forward| matches!(it.state, State::AwaitingEarlierClients(..));
         for key in self.keys_where(waits) {
-            self.call_if_first(cx, key);
+            self.call_unless_waiting(cx, key);
         }
     }
 
-    fn call_if_first(&mut self, cx: &mut Context<'_>, key: Key) {
+    /// Calls the Primary for a waiting client once no disconnected client of its resource is left. After the timeout,
+    /// those are dropped instead.
+    fn call_unless_waiting(&mut self, cx: &mut Context<'_>, key: Key) {
         let Some((resource, until)) = self.forwards.get(&key).and_then(|it| match &it.state {
-            State::Behind(_, until) => Some((it.resource, *until)),
+            State::AwaitingEarlierClients(_, until) => Some((it.resource, *until)),
             State::Calling(_) | State::Postponed(..) | State::Open(_) => None,
         }) else {
             return;
@@ -280,15 +282,16 @@ impl Forwarder {
         }
     }
 
+    /// Starts the thread that connects to the Primary for this client. The result arrives in [`Self::on_called`].
     fn call_primary(&mut self, cx: &mut Context<'_>, forward: Key) {
         let Some(own) = self.forwards.get_mut(&forward) else {
             return;
         };
-        if let State::Behind(client, _) = &own.state {
+        if let State::AwaitingEarlierClients(client, _) = &own.state {
             own.state = State::Calling(client.clone());
         }
-        let on = own.resource;
-        let Some(resource) = cx.resources.get(on) else {
+        let resource_key = own.resource;
+        let Some(resource) = cx.resources.get(resource_key) else {
             return self.drop_forward(cx, forward);
         };
         // Without the data link, nothing shows that the other node means the same resource: its name may belong to
@@ -305,7 +308,7 @@ impl Forwarder {
             resource: id,
         };
         let (caller, queue) = (Arc::clone(&self.caller), cx.io.queue());
-        let path = cx.links.data_path(on);
+        let path = cx.links.data_path(resource_key);
         let pid = cx.clients.get(forward).and_then(|info| info.identity.pid);
         let call = move || {
             let kind = pid.map_or(ClientKind::Unknown, kind_of);
@@ -357,7 +360,7 @@ impl Forwarder {
                     tls,
                     buffer: Some(self.pool.take(BUFFER_LEN)),
                     ended: false,
-                    told_end: false,
+                    close_notify_sent: false,
                 };
                 let mut ends = [end(client, None), end(primary, tls)];
                 // The Primary may have sent its greeting right behind its answer.
@@ -392,8 +395,8 @@ impl Forwarder {
             return;
         };
         match &forward.state {
-            State::Behind(client, _) | State::Calling(client) => {
-                let until = cx.io.now().plus(ARRIVAL_WAIT);
+            State::AwaitingEarlierClients(client, _) | State::Calling(client) => {
+                let until = cx.io.now().plus(PROMOTION_TIMEOUT);
                 forward.state = State::Postponed(client.clone(), until, refusal);
                 cx.io.set_timer(until, NbdTimer::Forward(key));
             }
@@ -452,6 +455,7 @@ impl Forwarder {
         cx.io.submit(NbdOp::ForwardRecv(key, side), receive);
     }
 
+    /// Decrypts bytes from `side` if necessary, and sends them to the other side.
     pub(super) fn on_received(
         &mut self,
         cx: &mut Context<'_>,
@@ -479,15 +483,15 @@ impl Forwarder {
         };
         from.ended |= count == 0;
         let received = &buf.as_ref()[..count];
-        let inside = match from.tls {
+        let plaintext = match from.tls {
             None => None,
             Some(_) => match from.open(received) {
-                Some(inside) => Some(inside),
+                Some(plaintext) => Some(plaintext),
                 None => return self.drop_forward(cx, key),
             },
         };
         if let Some(to) = forward.end(side.other()).filter(|_| !is_for_nobody) {
-            to.push(inside.as_deref().unwrap_or(received));
+            to.push(plaintext.as_deref().unwrap_or(received));
         }
         if let Some(from) = forward.end(side) {
             from.buffer = Some(buf);
@@ -534,6 +538,7 @@ impl Forwarder {
         }
     }
 
+    /// Continues after a send of bytes that came from `side`.
     pub(super) fn on_sent(
         &mut self,
         cx: &mut Context<'_>,
@@ -558,6 +563,7 @@ impl Forwarder {
         if count == Ok(len) {
             self.send_forwarded(cx, key, side);
         } else if is_gone {
+            // The client has closed its socket: drop the replies, but go on forwarding its remaining requests.
             to.queue = SendQueue::default();
             if let Some(forward) = self.forwards.get_mut(&key) {
                 forward.is_deaf = true;
@@ -573,7 +579,9 @@ impl Forwarder {
             return;
         };
         match &forward.state {
-            State::Behind(client, _) | State::Calling(client) | State::Postponed(client, ..) => {
+            State::AwaitingEarlierClients(client, _)
+            | State::Calling(client)
+            | State::Postponed(client, ..) => {
                 client.shutdown();
             }
             State::Open(ends) => ends.iter().for_each(|end| end.socket.shutdown()),
@@ -593,7 +601,7 @@ impl Forwarder {
         for (&key, forward) in &self.forwards {
             let stage = match forward.state {
                 State::Open(_) => Stage::Forwarded,
-                State::Behind(..) | State::Calling(_) | State::Postponed(..) => {
+                State::AwaitingEarlierClients(..) | State::Calling(_) | State::Postponed(..) => {
                     Stage::ForwardPending
                 }
             };

@@ -59,8 +59,8 @@ enum Accept {
 /// An NBD socket whose resource is not up.
 struct IdleSocket {
     socket: InheritedSocket<Socket>,
-    /// The accept in flight; `None` while the resource is awaited.
-    turning_away: Option<OpKey>,
+    /// The accept in flight, whose client is disconnected at once; `None` while the resource is awaited.
+    rejecting_accept: Option<OpKey>,
 }
 
 /// The listening NBD sockets of a shard.
@@ -71,7 +71,7 @@ pub(super) struct Listeners {
     /// The accept in flight on the TCP listener.
     tcp_accept: Option<OpKey>,
     /// The daemon is restarting: this process accepts no more clients, the next one will.
-    keeps_listeners: bool,
+    is_restarting: bool,
     shared: Arc<SharedNbd>,
 }
 
@@ -90,7 +90,7 @@ impl Listeners {
                 .map(|it| io.adopt(OwnedFd::from(it.listener)))
                 .transpose()?,
             tcp_accept: None,
-            keeps_listeners: false,
+            is_restarting: false,
             shared,
         };
         match is_awaited {
@@ -135,7 +135,7 @@ impl Listeners {
                 awaited: false,
             });
         };
-        if let Some(accept) = idle.turning_away {
+        if let Some(accept) = idle.rejecting_accept {
             io.cancel(accept);
         }
         Ok(idle.socket)
@@ -193,7 +193,7 @@ impl Listeners {
         if let Accept::InFlight(operation) = accept {
             io.cancel(operation);
         }
-        if self.keeps_listeners {
+        if self.is_restarting {
             return;
         }
         if !is_own {
@@ -222,7 +222,7 @@ impl Listeners {
             return;
         };
         let listener = socket.listener.clone();
-        socket.accept = match self.keeps_listeners {
+        socket.accept = match self.is_restarting {
             true => Accept::Idle,
             false => Accept::InFlight(io.submit(NbdOp::Accept(key), Op::Accept { listener })),
         };
@@ -249,7 +249,7 @@ impl Listeners {
             Ok(Done::Accepted(client)) => Some(client),
             Ok(Done::Count(_)) | Err(Errno::ECONNABORTED) => None,
             // This process has cancelled the accept.
-            Err(_) if self.keeps_listeners => None,
+            Err(_) if self.is_restarting => None,
             Err(errno) => {
                 let resource = cx.resources.get(key).map(Resource::name);
                 tracing::warn!(resource, %errno, "accepting an NBD client");
@@ -264,7 +264,7 @@ impl Listeners {
     }
 
     pub(super) fn arm_tcp_accept(&mut self, io: &mut Reactor) {
-        let armed = self.tcp_accept.is_some() || self.keeps_listeners;
+        let armed = self.tcp_accept.is_some() || self.is_restarting;
         if let Some(listener) = self.tcp.clone().filter(|_| !armed) {
             self.tcp_accept = Some(io.submit(NbdOp::TcpAccept, Op::Accept { listener }));
         }
@@ -281,7 +281,7 @@ impl Listeners {
             Ok(Done::Accepted(client)) => Some(client),
             Ok(Done::Count(_)) | Err(Errno::ECONNABORTED) => None,
             // This process has cancelled the accept.
-            Err(_) if self.keeps_listeners => None,
+            Err(_) if self.is_restarting => None,
             Err(errno) => {
                 // EINVAL: the socket does not listen yet, because its address is taken. `status` says so.
                 if errno != Errno::EINVAL {
@@ -300,7 +300,7 @@ impl Listeners {
         let awaited = socket.awaited;
         let key = self.idle_sockets.insert(IdleSocket {
             socket,
-            turning_away: None,
+            rejecting_accept: None,
         });
         if awaited {
             io.set_timer(io.now().plus(RETURN_TIMEOUT), NbdTimer::IdleSocket(key));
@@ -311,7 +311,7 @@ impl Listeners {
 
     /// Disconnects clients that come to a socket, since its resource is not there, or not in time.
     pub(super) fn turn_away(&mut self, io: &mut Reactor, key: Key) {
-        if self.keeps_listeners {
+        if self.is_restarting {
             return;
         }
         let Some(idle) = self.idle_sockets.get_mut(key) else {
@@ -320,7 +320,7 @@ impl Listeners {
         let listener = idle.socket.socket.clone();
         let accept = Op::Accept { listener };
 
-        idle.turning_away = Some(io.submit(NbdOp::IdleSocket(key), accept));
+        idle.rejecting_accept = Some(io.submit(NbdOp::IdleSocket(key), accept));
     }
 
     pub(super) fn on_turned_away(&mut self, io: &mut Reactor, key: Key, completion: Completion) {
@@ -332,7 +332,7 @@ impl Listeners {
                 // No file descriptor is left: try again later. If the resource is up by now, this has no effect.
                 let at = io.now().plus(ACCEPT_PAUSE);
                 if let Some(idle) = self.idle_sockets.get_mut(key) {
-                    idle.turning_away = None;
+                    idle.rejecting_accept = None;
                     io.set_timer(at, NbdTimer::IdleSocket(key));
                 }
                 return;
@@ -356,7 +356,7 @@ impl Listeners {
             self.arm_accept(io, key);
         }
         if serves || snapshot.peer_role == Role::Primary {
-            self.let_tcp_clients_in(io, resources);
+            self.accept_tcp_if_none_awaited(io, resources);
         }
     }
 
@@ -369,13 +369,15 @@ impl Listeners {
 
     /// Accepts TCP clients once no shard (data path thread) awaits a resource any more, since one listener serves all
     /// resources.
-    fn let_tcp_clients_in(&mut self, io: &mut Reactor, resources: &Resources) {
-        let comes = |(key, resource): (Key, &Resource)| {
+    fn accept_tcp_if_none_awaited(&mut self, io: &mut Reactor, resources: &Resources) {
+        let is_expected_here = |(key, resource): (Key, &Resource)| {
             self.is_awaited(key) && resource.snapshot().peer_role != Role::Primary
         };
-        let awaits = |idle: &IdleSocket| idle.socket.awaited && idle.turning_away.is_none();
+        let awaits = |idle: &IdleSocket| idle.socket.awaited && idle.rejecting_accept.is_none();
         let shard = io.group().nr();
-        if !resources.iter().any(comes)
+        // `note_returned` records that this shard is ready, and is true once all are. `LISTENER` is the shard that
+        // owns the TCP listener.
+        if !resources.iter().any(is_expected_here)
             && !self.idle_sockets.iter().any(|(_, idle)| awaits(idle))
             && self.shared.note_returned(shard)
         {
@@ -390,7 +392,7 @@ impl Listeners {
 
     /// Stops accepting clients, but keeps the sockets: new clients wait for the next process of this daemon.
     pub(super) fn keep_for_successor(&mut self, io: &mut Reactor) {
-        self.keeps_listeners = true;
+        self.is_restarting = true;
         for socket in self.sockets.values_mut() {
             if let Accept::InFlight(accept) = std::mem::replace(&mut socket.accept, Accept::Idle) {
                 io.cancel(accept);
@@ -399,7 +401,7 @@ impl Listeners {
         let of_idle = self
             .idle_sockets
             .iter()
-            .filter_map(|(_, idle)| idle.turning_away);
+            .filter_map(|(_, idle)| idle.rejecting_accept);
         for accept in of_idle.chain(self.tcp_accept.take()) {
             io.cancel(accept);
         }
@@ -411,9 +413,9 @@ impl Listeners {
             live.map(|(key, _)| key)
                 .eq(self.sockets.iter().map(|(key, _)| key))
         );
-        let is_deaf = |(_, it): (Key, &ResourceSocket)| matches!(it.accept, Accept::Idle);
+        let is_not_accepting = |(_, it): (Key, &ResourceSocket)| matches!(it.accept, Accept::Idle);
         assert!(
-            self.keeps_listeners || !self.sockets.iter().any(is_deaf),
+            self.is_restarting || !self.sockets.iter().any(is_not_accepting),
             "a socket accepts nobody"
         );
     }

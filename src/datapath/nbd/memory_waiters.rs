@@ -21,11 +21,11 @@ const NEWCOMER_EVERY: Duration = Duration::from_secs(1);
 /// A payload has stalled if neither its end nor [`PAYLOAD_STEP`] more bytes arrive in this time. By then, TCP has sent a
 /// lost packet again several times.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes that count as progress: a byte now and then keeps no memory. Also the most that one receive into a payload
-/// waits for, since nothing is seen of it before it ends.
+/// Bytes that count as progress, so that a client cannot hold memory by trickling single bytes. Also the most that one
+/// receive into a payload waits for, since progress is visible only when a receive completes.
 pub(super) const PAYLOAD_STEP: usize = 1 << 20;
 /// Interval between further checks while a client waits for memory.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Clients that do not read their replies are left alone while they hold less than this on a shard, since they are then
 /// not the cause of the shortage.
 const UNREAD_REPLY_BYTES_MIN: usize = 8 << 20;
@@ -57,7 +57,7 @@ pub(super) struct MemoryWaiters {
     waiting: Vec<Key>,
     /// Earliest time at which a newcomer gets buffer priority again.
     newcomer_next: Instant,
-    /// [`NbdTimer::Payloads`] is set.
+    /// The timer of the check for stalled clients, [`NbdTimer::Payloads`], is set.
     is_watching: bool,
 }
 
@@ -74,6 +74,7 @@ impl MemoryWaiters {
         self.waiting.is_empty()
     }
 
+    /// Queues a client that was denied memory, unless it is queued already.
     pub(super) fn push(&mut self, io: &mut Reactor, key: Key, client: &mut Client) {
         if !std::mem::replace(&mut client.starved, true) {
             self.waiting.push(key);
@@ -87,7 +88,7 @@ impl MemoryWaiters {
     pub(super) fn take_in_order(&mut self, now: Instant, clients: &KeyMap<Client>) -> Vec<Key> {
         let mut waiting = std::mem::take(&mut self.waiting);
         let is_new = |key: &Key| clients.get(*key).is_some_and(|it| !it.had_answer);
-        put_in_order(&mut waiting, now >= self.newcomer_next, is_new);
+        sort_newcomers_last(&mut waiting, now >= self.newcomer_next, is_new);
         waiting
     }
 
@@ -124,7 +125,7 @@ impl MemoryWaiters {
             // A client whose send has been blocked for long is held up by its own unread replies.
             if client
                 .sends_since
-                .is_none_or(|since| now < since.plus(LOOK_INTERVAL))
+                .is_none_or(|since| now < since.plus(CHECK_INTERVAL))
             {
                 return Pressure::Starved;
             }
@@ -151,7 +152,7 @@ impl MemoryWaiters {
         self.is_watching = self.pressure(now, buffers, clients) != Pressure::None
             || buffers.is_short_elsewhere(now);
         if self.is_watching {
-            io.set_timer(now.plus(LOOK_INTERVAL), NbdTimer::Payloads);
+            io.set_timer(now.plus(CHECK_INTERVAL), NbdTimer::Payloads);
         }
         self.is_watching
     }
@@ -165,12 +166,12 @@ impl MemoryWaiters {
         clients: &KeyMap<Client>,
     ) -> Option<Key> {
         let has_stalled = |since: Instant| now >= since.plus(STALL_TIMEOUT);
-        let deaf = || {
+        let non_readers = || {
             clients
                 .iter()
                 .filter(|(_, it)| it.sends_since.is_some_and(has_stalled))
         };
-        let held: usize = deaf().map(|(_, it)| it.account.read_room()).sum();
+        let held: usize = non_readers().map(|(_, it)| it.account.read_room()).sum();
         let is_anybody_starved = || {
             self.pressure(now, buffers, clients) == Pressure::Starved
                 || buffers.is_starved_elsewhere(now)
@@ -178,7 +179,7 @@ impl MemoryWaiters {
         if held < UNREAD_REPLY_BYTES_MIN || !is_anybody_starved() {
             return None;
         }
-        deaf()
+        non_readers()
             .max_by_key(|(_, it)| it.account.read_room())
             .map(|(key, _)| key)
     }
@@ -201,7 +202,7 @@ pub(super) fn stalled_writers(now: Instant, clients: &KeyMap<Client>) -> Vec<Key
 
 /// Puts those that are new last, each group in its old order. `newcomer_first`: the first new one goes before all
 /// others.
-fn put_in_order<T>(waiting: &mut [T], newcomer_first: bool, is_new: impl Fn(&T) -> bool) {
+fn sort_newcomers_last<T>(waiting: &mut [T], newcomer_first: bool, is_new: impl Fn(&T) -> bool) {
     waiting.sort_by_key(&is_new);
     let newcomer = waiting.partition_point(|it| !is_new(it));
     if newcomer_first && newcomer < waiting.len() {
@@ -219,13 +220,13 @@ mod tests {
     fn who_was_answered_goes_first_but_not_always() {
         let sorted = |newcomer_first| {
             let mut waiting = ["new 1", "old 1", "new 2", "old 2"];
-            put_in_order(&mut waiting, newcomer_first, |it| it.starts_with("new"));
+            sort_newcomers_last(&mut waiting, newcomer_first, |it| it.starts_with("new"));
             waiting
         };
         assert_eq!(sorted(false), ["old 1", "old 2", "new 1", "new 2"]);
         assert_eq!(sorted(true), ["new 1", "old 1", "old 2", "new 2"]);
         let mut old = ["old"];
-        put_in_order(&mut old, true, |_| false);
+        sort_newcomers_last(&mut old, true, |_| false);
         assert_eq!(old, ["old"]);
     }
 }

@@ -133,7 +133,9 @@ impl NbdServer {
     pub(super) fn on_timer(&mut self, cx: &mut Context<'_>, timer: NbdTimer) {
         match timer {
             NbdTimer::Client(key) => self.sessions.on_client_timer(cx, key),
+            // The search for holes of a block status request has timed out, so it reports none.
             NbdTimer::Look(key) => self.sessions.statuses().end_look(cx, key, Vec::new()),
+            // Reading from this client was postponed: resume it.
             NbdTimer::Handshake { client, .. } | NbdTimer::Passed(client) => {
                 self.sessions.pump(cx, client)
             }
@@ -149,6 +151,7 @@ impl NbdServer {
     /// Serves or forwards a client that has come to the socket of a resource.
     fn on_connected(&mut self, cx: &mut Context<'_>, key: Key, socket: Socket) {
         let identity = local_identity(&socket);
+        // `Ok(true)`: forward the client. `Ok(false)`: greet it here. `Err`: greet it here, and refuse its exports.
         let verdict = match exports::describe(cx, key, cx.access_denial(key, &identity)) {
             Some(refusal) => Err(refusal),
             None => self.forwarder.is_to_forward(cx, key, &identity),
@@ -235,7 +238,8 @@ impl NbdServer {
         self.listeners.keep_for_successor(io);
     }
 
-    /// Called after each input of a resource's engine.
+    /// Called after each input of a resource's engine. After a restart, this begins to accept the clients that wait for
+    /// the resource to be served again.
     pub(super) fn after_input(&mut self, io: &mut Reactor, resources: &Resources, key: Key) {
         self.listeners.poll_return(io, resources, key);
     }
@@ -328,7 +332,7 @@ impl NbdServer {
         self.sessions.flush(cx);
     }
 
-    /// The accounts of its clients.
+    /// The buffer memory accounts of its clients.
     pub(super) fn accounts(&self) -> impl Iterator<Item = &Account> {
         self.sessions.accounts()
     }

@@ -75,7 +75,7 @@ struct EarlierClient {
 #[derive(Clone, Copy, Debug)]
 struct ClientProgress {
     /// Its NBD session still accepts requests.
-    is_served: bool,
+    accepts_requests: bool,
     /// The state of its socket: open (`Here`), half-closed TCP (`Silent`), or closed (`Gone`).
     presence: Presence,
     /// It uses TCP and may have sent more than was received, so an EOF may be queued behind those data.
@@ -124,9 +124,10 @@ enum EarlierClientAction {
 }
 
 impl ClientProgress {
+    /// Decides whether to wait for, keep, overtake or drop this client. The first matching rule applies.
     fn verdict(self, waited: Waited) -> EarlierClientAction {
         match self.presence {
-            _ if !self.is_served => EarlierClientAction::Keep,
+            _ if !self.accepts_requests => EarlierClientAction::Keep,
             Presence::Here if !self.may_have_unread_eof => EarlierClientAction::Keep,
             Presence::Here | Presence::Silent if self.is_proven_alive(waited) => {
                 EarlierClientAction::Keep
@@ -354,7 +355,7 @@ impl EarlierClient {
             || resource.is_some_and(|resource| resource.snapshot().suspension.is_some());
         let submitted = client.submitted_count();
         let progress = ClientProgress {
-            is_served: client.is_attached(),
+            accepts_requests: client.is_attached(),
             presence: client.presence_in(turn),
             may_have_unread_eof: client.is_by_tcp && client.has_unread(turn),
             is_suspended: client.session.pause().is_some() && is_resource_suspended(),
@@ -378,7 +379,7 @@ mod tests {
     use super::*;
 
     const GONE: ClientProgress = ClientProgress {
-        is_served: true,
+        accepts_requests: true,
         presence: Presence::Gone,
         may_have_unread_eof: true,
         is_suspended: false,
@@ -416,7 +417,7 @@ mod tests {
                 EarlierClientAction::CutOff
             );
             let at_its_end = ClientProgress {
-                is_served: false,
+                accepts_requests: false,
                 ..is_suspended
             };
             assert_eq!(

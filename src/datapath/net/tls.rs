@@ -42,7 +42,7 @@ pub(crate) struct Tls {
     must_notify: bool,
     waiting: Outgoing,
     /// Plain bytes in what was last handed over to be sent.
-    under_way: usize,
+    plaintext_in_flight: usize,
     /// Decrypted bytes that the session has not taken yet.
     kept: Vec<u8>,
 }
@@ -68,7 +68,7 @@ impl Tls {
             ended: false,
             must_notify: false,
             waiting: Outgoing::default(),
-            under_way: in_the_clear,
+            plaintext_in_flight: in_the_clear,
             kept: Vec::new(),
         };
         let mut kept = Vec::new();
@@ -94,7 +94,7 @@ impl Tls {
     }
 
     /// Carries out a step of this connection. A panic in it ends this connection, and no other.
-    fn contained<T>(&mut self, step: impl FnOnce(&mut Self) -> T) -> Result<T, rustls::Error> {
+    fn catch_panic<T>(&mut self, step: impl FnOnce(&mut Self) -> T) -> Result<T, rustls::Error> {
         catch_unwind(AssertUnwindSafe(|| step(self))).map_err(|_| {
             self.has_crashed = true;
             rustls::Error::General("bug in the server: TLS panicked".to_owned())
@@ -117,7 +117,7 @@ impl Tls {
         if self.has_crashed {
             return Ok(wire.len());
         }
-        self.contained(|tls| tls.decrypt(wire, inside))?
+        self.catch_panic(|tls| tls.decrypt(wire, inside))?
     }
 
     fn decrypt(&mut self, wire: &[u8], inside: &mut Vec<u8>) -> Result<usize, rustls::Error> {
@@ -137,7 +137,7 @@ impl Tls {
                 .process_new_packets()
                 .inspect_err(|_| self.failed = true)?;
             self.ended = state.peer_has_closed();
-            self.take_opened(inside);
+            self.drain_decrypted(inside);
             if was_handshaking && !self.is_handshaking() {
                 break;
             }
@@ -146,7 +146,7 @@ impl Tls {
     }
 
     /// Moves everything that is decrypted to `inside`.
-    fn take_opened(&mut self, inside: &mut Vec<u8>) {
+    fn drain_decrypted(&mut self, inside: &mut Vec<u8>) {
         let mut reader = self.connection.reader();
         loop {
             // Reading fails only when there is nothing to read.
@@ -169,10 +169,12 @@ impl Tls {
         std::mem::take(&mut self.kept)
     }
 
+    /// Stores decrypted bytes that the session cannot take yet.
     pub(crate) fn keep(&mut self, inside: &[u8]) {
         self.kept.extend_from_slice(inside);
     }
 
+    /// Discards the first `len` stored bytes, which the session has now taken.
     pub(crate) fn drop_kept(&mut self, len: usize) {
         self.kept.drain(..len);
         if self.kept.is_empty() {
@@ -180,6 +182,7 @@ impl Tls {
         }
     }
 
+    /// Queues plain bytes for the next [`Self::seal`].
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.waiting.push(bytes);
     }
@@ -202,8 +205,8 @@ impl Tls {
     /// panics, [`Self::has_crashed`] tells.
     pub(crate) fn seal(&mut self, wire: impl FnMut(&[u8])) {
         if !self.has_crashed {
-            // The caller asks for the outcome, since it has to look for an older crash as well.
-            self.contained(|tls| tls.encrypt(wire)).ok();
+            // The error is ignored: the caller checks `has_crashed`, which also covers an earlier panic.
+            self.catch_panic(|tls| tls.encrypt(wire)).ok();
         }
     }
 
@@ -214,7 +217,7 @@ impl Tls {
                 break;
             }
             self.seal_record();
-            self.hand_over(&mut wire);
+            self.write_records(&mut wire);
         }
         if self.must_notify && self.waiting.is_empty() {
             self.must_notify = false;
@@ -222,9 +225,10 @@ impl Tls {
                 self.connection.send_close_notify();
             }
         }
-        self.hand_over(&mut wire);
+        self.write_records(&mut wire);
     }
 
+    /// Encrypts one record from the front of the queue.
     fn seal_record(&mut self) {
         let mut pieces = [IoSlice::new(&[]); RECORD_PIECES_MAX];
         let (mut count, mut len) = (0, 0);
@@ -234,14 +238,14 @@ impl Tls {
         }
         // Without a buffer limit it takes everything, and writing to memory cannot fail on a sound connection.
         match self.connection.writer().write_vectored(&pieces[..count]) {
-            Ok(written) if written == len => self.under_way += len,
+            Ok(written) if written == len => self.plaintext_in_flight += len,
             Ok(_) | Err(_) => self.failed = true,
         }
         self.waiting.consume(len);
     }
 
     /// Hands everything that is encrypted to `wire`.
-    fn hand_over(&mut self, wire: &mut impl FnMut(&[u8])) {
+    fn write_records(&mut self, wire: &mut impl FnMut(&[u8])) {
         while self.connection.wants_write() {
             if self.connection.write_tls(&mut Sink(&mut *wire)).is_err() {
                 self.failed = true;
@@ -252,7 +256,7 @@ impl Tls {
 
     /// Called when everything that was handed over has been sent. Returns how many plain bytes that was.
     pub(crate) fn take_sent(&mut self) -> usize {
-        std::mem::take(&mut self.under_way)
+        std::mem::take(&mut self.plaintext_in_flight)
     }
 }
 

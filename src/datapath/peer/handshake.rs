@@ -81,6 +81,7 @@ impl PeerLinks {
         self.arm_link_accept(io, index);
     }
 
+    /// Registers an accepted connection, and waits for its preamble for a limited time.
     fn begin_incoming(
         &mut self,
         io: &mut Reactor,
@@ -88,6 +89,7 @@ impl PeerLinks {
         socket: Socket,
         listener: u32,
     ) {
+        // A failover test isolates this node on purpose.
         if self.setup.isolation.holds(clock::now()) {
             return socket.shutdown();
         }
@@ -137,7 +139,7 @@ impl PeerLinks {
         let Some((_, attempt)) = next.filter(|(at, _)| *at <= io.now()) else {
             return;
         };
-        let is_cut = resources
+        let is_isolated = resources
             .get(resource_key)
             .is_some_and(|it| self.setup.isolation.cuts(io.now(), it.setup().resource));
         let Some(peering) = self.peerings.get_mut(resources, resource_key) else {
@@ -148,7 +150,7 @@ impl PeerLinks {
         let Some(&address) = self.setup.peer_addresses.get(path) else {
             return;
         };
-        if is_cut {
+        if is_isolated {
             dialer.note_failure(path, PathFault::NoConnection, io.now());
             return;
         }
@@ -179,6 +181,7 @@ impl PeerLinks {
         self.limit_link(io, key, limit);
     }
 
+    /// After the TCP connect: sends a probe, a request for TLS, or the preamble.
     pub(super) fn on_link_connected(
         &mut self,
         io: &mut Reactor,
@@ -201,7 +204,7 @@ impl PeerLinks {
         self.limit_link(io, key, HANDSHAKE_TIMEOUT);
         match self.secure_opening() {
             _ if is_probe => self.send_probe(key, session),
-            None => self.introduce(io, resources, key, session),
+            None => self.send_preamble(io, resources, key, session),
             Some(opening) => {
                 if let Some(link) = self.links.get_mut(key) {
                     link.phase = LinkPhase::AwaitTls { session };
@@ -232,7 +235,7 @@ impl PeerLinks {
     }
 
     /// Sends the preamble, which says what this connection is for.
-    fn introduce(
+    fn send_preamble(
         &mut self,
         io: &mut Reactor,
         resources: &mut Resources,
@@ -284,8 +287,8 @@ impl PeerLinks {
                 self.hand_call_over(io, resources, key, Call::Secure(opening))
             }
             Err(error) => {
-                static TOLD: LogRateLimiter = LogRateLimiter::new();
-                if TOLD.may_log_unknown_caller() {
+                static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+                if LOG_LIMITER.may_log_unknown_caller() {
                     tracing::warn!(%error, "a connection to the data port does not come from the peer");
                 }
                 self.drop_link(io, resources, key);
@@ -302,7 +305,7 @@ impl PeerLinks {
         preamble: &Preamble,
     ) {
         let within_tls = self.links.get(key).is_some_and(|it| it.tls.is_some());
-        let (status, resource) = self.judge(resources, preamble, within_tls);
+        let (status, resource) = self.check_preamble(resources, preamble, within_tls);
         let version = preamble.versions.newest_common(VersionRange::LINK);
         let reply = PreambleReply {
             status,
@@ -317,8 +320,8 @@ impl PeerLinks {
         match resource {
             Some(resource) => self.link_is_up(io, resources, key, resource, preamble.session),
             None => {
-                static TOLD: LogRateLimiter = LogRateLimiter::new();
-                if preamble.resource != PROBED_RESOURCE && TOLD.may_log_unknown_caller() {
+                static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+                if preamble.resource != PROBED_RESOURCE && LOG_LIMITER.may_log_unknown_caller() {
                     let reason = refusal_words(status);
                     tracing::info!(reason, "the peer's connection is refused");
                 }
@@ -341,8 +344,8 @@ impl PeerLinks {
         };
         // The caller must wait for an answer before it sends more: bytes received here could not be handed over.
         if !link.is_taken() || link.tls.is_some() {
-            static TOLD: LogRateLimiter = LogRateLimiter::new();
-            if TOLD.may_log_unknown_caller() {
+            static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+            if LOG_LIMITER.may_log_unknown_caller() {
                 tracing::warn!("a forwarded connection did not wait for the answer");
             }
             return self.drop_link(io, resources, key);
@@ -362,7 +365,7 @@ impl PeerLinks {
     }
 
     /// Decides whether to accept a preamble. Returns the reply, and the resource if it is accepted.
-    fn judge(
+    fn check_preamble(
         &self,
         resources: &Resources,
         preamble: &Preamble,
@@ -387,15 +390,16 @@ impl PeerLinks {
         let Some(key) = resources.key_of(preamble.resource) else {
             return (PreambleStatus::Resource, None);
         };
-        let is_cut = self.setup.isolation.cuts(clock::now(), preamble.resource);
+        let is_isolated = self.setup.isolation.cuts(clock::now(), preamble.resource);
         match resources.get(key) {
-            Some(resource) if wants_link(resource) && !is_cut => {
+            Some(resource) if wants_link(resource) && !is_isolated => {
                 (PreambleStatus::Accepted, Some(key))
             }
             _ => (PreambleStatus::Busy, None),
         }
     }
 
+    /// Handles the peer's answer to a probe, a request for TLS, or the preamble.
     pub(super) fn on_reply(
         &mut self,
         io: &mut Reactor,
@@ -518,7 +522,7 @@ impl PeerLinks {
         if self.links.get(key).is_some_and(|it| it.tls.is_some()) {
             return self.drop_link(io, resources, key);
         }
-        let status = self.judge_secure(opening);
+        let status = self.check_tls_request(opening);
         let reply = PreambleReply {
             status,
             version: VersionRange::SECURE.max,
@@ -529,8 +533,8 @@ impl PeerLinks {
         link.queue.push(&reply.encode());
         self.note_dirty_link(key);
         if status != PreambleStatus::Accepted {
-            static TOLD: LogRateLimiter = LogRateLimiter::new();
-            let due = TOLD.is_due(io.now(), TELL_INTERVAL);
+            static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+            let due = LOG_LIMITER.is_due(io.now(), TELL_INTERVAL);
             if due && status == PreambleStatus::Tls {
                 tracing::warn!(
                     "a connection of the peer uses TLS, but [net] tls is not \"required\" here"
@@ -545,10 +549,11 @@ impl PeerLinks {
         let peer = self.setup.node.peer();
         let server =
             security.map(|it| server_config(&it.peers(peer)).and_then(UnbufferedTls::server));
-        self.begin_link_tls(io, resources, key, server, true);
+        self.begin_link_tls(io, resources, key, server, /* is_server */ true);
     }
 
-    fn judge_secure(&self, opening: &SecurePreamble) -> PreambleStatus {
+    /// The status with which to answer the peer's request for TLS.
+    fn check_tls_request(&self, opening: &SecurePreamble) -> PreambleStatus {
         let covers_links = |it: &std::sync::Arc<twinblk_net::security::Security>| it.covers_links();
         if opening
             .versions
@@ -580,8 +585,8 @@ impl PeerLinks {
         let client = security.map(|it| client_config(&it.peers(peer), peer.index()));
         let client =
             client.map(|it| it.and_then(|(config, name)| UnbufferedTls::client(config, name)));
-        self.begin_link_tls(io, resources, key, client, false);
-        self.introduce(io, resources, key, session);
+        self.begin_link_tls(io, resources, key, client, /* is_server */ false);
+        self.send_preamble(io, resources, key, session);
     }
 
     fn begin_link_tls(
@@ -590,11 +595,11 @@ impl PeerLinks {
         resources: &mut Resources,
         key: Key,
         connection: Option<Result<UnbufferedTls, rustls::Error>>,
-        listens: bool,
+        is_server: bool,
     ) {
         match (connection, self.links.get_mut(key)) {
             (Some(Ok(tls)), Some(link)) => {
-                link.tls = Some(Box::new(LinkTls::new(tls, listens)));
+                link.tls = Some(Box::new(LinkTls::new(tls, is_server)));
                 self.note_dirty_link(key);
             }
             (Some(Err(error)), Some(_)) => {

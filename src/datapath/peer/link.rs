@@ -29,7 +29,7 @@ pub(super) struct Link {
     pub(super) phase: LinkPhase,
     /// Version of the protocol that the preambles have agreed.
     version: u16,
-    /// Frames pass it on their way to TLS and `queue`.
+    /// Compresses outgoing frames on their way to TLS and `queue`.
     pub(super) packer: Packer,
     pub(super) queue: SendQueue,
     /// TLS, once it has begun: everything is then sent and received within it.
@@ -110,7 +110,7 @@ struct Unpacking {
     payload: AlignedBuf,
 }
 
-/// A receive for the backend.
+/// A receive for the I/O backend, into `buf[start..end]`. With `fill` it completes only when that range is full.
 pub(super) struct Receive {
     pub(super) buf: AlignedBuf,
     pub(super) start: usize,
@@ -162,7 +162,7 @@ impl Link {
         }
     }
 
-    /// Called before the first frame.
+    /// Sets the negotiated protocol version. Called before the first frame.
     pub(super) fn set_version(&mut self, version: u16) {
         self.version = version;
         self.packer = Packer::new(version);
@@ -218,6 +218,7 @@ impl Link {
         packer.send_round(&mut outlet)
     }
 
+    /// Borrows the packer together with the destination of its output.
     fn sending(&mut self) -> (&mut Packer, LinkOutlet<'_>) {
         let outlet = LinkOutlet {
             socket: &self.socket,
@@ -311,6 +312,7 @@ impl Link {
         }
     }
 
+    /// Decodes the partial frame if its payload is now complete.
     fn take_complete(&mut self) -> Result<Option<Arrived>, FrameError> {
         let Some(partial) = self.partial.take_if(|partial| partial.missing() == 0) else {
             return Ok(None);

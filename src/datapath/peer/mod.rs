@@ -256,7 +256,7 @@ impl PeerLinks {
                 io.wake();
             }
             if is_full || must_yield {
-                // There are only a few links.
+                // A linear search is enough, since there are only a few links.
                 if !self.starved.contains(&key) {
                     self.starved.push(key);
                 }
@@ -264,7 +264,7 @@ impl PeerLinks {
             }
             match link.next(self.buffers.pool()) {
                 Ok(Some(arrived)) => self.on_arrived(io, resources, key, arrived),
-                Ok(None) => match self.open_link(io, resources, key) {
+                Ok(None) => match self.decrypt_next_record(io, resources, key) {
                     Opened::More => {}
                     Opened::All => break,
                     Opened::Wait => return,
@@ -311,6 +311,7 @@ impl PeerLinks {
         }
     }
 
+    /// Handles one complete message: a preamble, the reply to one, or a frame for the engine.
     fn on_arrived(
         &mut self,
         io: &mut Reactor,
@@ -331,7 +332,7 @@ impl PeerLinks {
                 let Some(link) = self.links.get(key) else {
                     return;
                 };
-                // R21: a frame of another session than its connection's is late or foreign.
+                // A frame of another session is stale or foreign, and must not reach the engine (R21).
                 if link.session() != Some(session) {
                     tracing::warn!(session = session.0, "frame of another session");
                     self.lose_link(io, resources, key, LinkEnd::Damaged);
@@ -343,7 +344,12 @@ impl PeerLinks {
     }
 
     /// Decrypts the next record of what was received, if this link uses TLS.
-    fn open_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) -> Opened {
+    fn decrypt_next_record(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+    ) -> Opened {
         let Some(link) = self.links.get_mut(key) else {
             return Opened::Wait;
         };
@@ -384,8 +390,8 @@ impl PeerLinks {
         match opened {
             Ok(taken) => *start += taken,
             Err(error) => {
-                static TOLD: LogRateLimiter = LogRateLimiter::new();
-                let due = TOLD.is_due(io.now(), TELL_INTERVAL);
+                static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+                let due = LOG_LIMITER.is_due(io.now(), TELL_INTERVAL);
                 if due && handshaking {
                     tracing::warn!(%error, "the TLS handshake with the peer failed");
                 } else if due {
@@ -404,13 +410,14 @@ impl PeerLinks {
             self.lose_link(io, resources, key, LinkEnd::Closed);
             return Opened::Wait;
         }
+        // The handshake of an incoming connection has just ended: the certificate must be the peer's own.
         if handshaking && !secure.tls.is_handshaking() && secure.listens {
             let peer = self.setup.node.peer();
             let security = self.setup.security.as_ref();
-            let shown = secure.tls.peer_certificate();
-            if !security.is_some_and(|it| it.peers(peer).is_of(shown, peer.index())) {
-                static TOLD: LogRateLimiter = LogRateLimiter::new();
-                if TOLD.is_due(io.now(), TELL_INTERVAL) {
+            let certificate = secure.tls.peer_certificate();
+            if !security.is_some_and(|it| it.peers(peer).is_of(certificate, peer.index())) {
+                static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+                if LOG_LIMITER.is_due(io.now(), TELL_INTERVAL) {
                     tracing::warn!("the caller has the certificate of a node other than the peer");
                 }
                 self.drop_link(io, resources, key);
@@ -478,7 +485,12 @@ impl PeerLinks {
             if reason == CloseReason::Timeout {
                 self.abort_link(io, resources, link, LinkEnd::Stalled);
             } else {
-                self.log_link_end(resources, link, &close_words(reason), false);
+                self.log_link_end(
+                    resources,
+                    link,
+                    &close_words(reason),
+                    /* is_fault */ false,
+                );
                 self.close_link(io, resources, link);
             }
             // Forwarded clients are cut off from this side, since a partitioned peer does not notice the end.
@@ -488,7 +500,7 @@ impl PeerLinks {
 
     /// Closes a link after sending what is queued. Its resource has no link from here on.
     fn close_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
-        self.forget_link(io, resources, key, None);
+        self.detach_link(io, resources, key, None);
         let Some(link) = self.links.get_mut(key) else {
             return;
         };
@@ -533,7 +545,7 @@ impl PeerLinks {
                 tracing::debug!(%errno, "SO_LINGER");
             }
         }
-        self.forget_link(io, resources, key, fault);
+        self.detach_link(io, resources, key, fault);
         self.drop_link(io, resources, key);
     }
 
@@ -553,8 +565,9 @@ impl PeerLinks {
         }
     }
 
+    /// Closes a link at once, without sending what is queued or telling the engine.
     fn drop_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
-        self.forget_link(io, resources, key, None);
+        self.detach_link(io, resources, key, None);
         if let Some(link) = self.links.remove(key) {
             if let LinkPhase::Connecting { operation, .. } = link.phase {
                 io.cancel(operation);
@@ -563,9 +576,9 @@ impl PeerLinks {
         }
     }
 
-    /// Takes a link away from its resource; the dialling side tries again later. `fault`: what a session that it
-    /// carried has shown of its path.
-    fn forget_link(
+    /// Detaches a link from its resource, and informs the dialer, which tries again later. `fault`: the problem of the
+    /// network path that ended its session, if any.
+    fn detach_link(
         &mut self,
         io: &mut Reactor,
         resources: &mut Resources,
@@ -601,12 +614,12 @@ impl PeerLinks {
     /// Drops links on paths where the peer has fallen silent while its beacons still arrive by another path: what
     /// is sent there is lost, and there is no need to wait for a timeout. Also passes new grades to the dialers.
     pub(super) fn poll_paths(&mut self, io: &mut Reactor, resources: &mut Resources) {
-        let heard = self.setup.silent_paths.load(Ordering::Acquire);
+        let silent_paths = self.setup.silent_paths.load(Ordering::Acquire);
         let grades = self.setup.caller.grades.load();
-        if heard == self.silent_paths && grades == self.grades {
+        if silent_paths == self.silent_paths && grades == self.grades {
             return;
         }
-        (self.silent_paths, self.grades) = (heard, grades);
+        (self.silent_paths, self.grades) = (silent_paths, grades);
         let (silent, grades) = (self.silent_addresses(), self.path_grades());
         for key in resources.keys_where(|_| true) {
             if let Some(peering) = self.peerings.get_mut(resources, key) {
@@ -685,6 +698,7 @@ impl PeerLinks {
         self.dirty.drain(..count);
     }
 
+    /// Compresses and encrypts what a link has queued, and starts the send. Drops a closing link that has nothing left.
     fn flush_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
         let Some(link) = self.links.get_mut(key) else {
             return;
@@ -692,7 +706,7 @@ impl PeerLinks {
         link.dirty = false;
         if link.is_round_due() {
             if self.has_compressed {
-                // It comes first in the next turn.
+                // Only one link compresses in each turn, which bounds the turn's length. This one goes first in the next.
                 io.wake();
                 return self.note_dirty_link(key);
             }
@@ -736,13 +750,13 @@ impl PeerLinks {
         let len = batch.len();
         link.queue.end_send(batch);
         link.packer.note_sent(io.now(), count.unwrap_or(0));
-        let leaves = link.departure.is_some();
+        let changes_shard = link.departure.is_some();
         if let Some(traffic) = self.peerings.traffic_of(link) {
             traffic.sent += count.unwrap_or(0) as u64;
         }
         if count == Ok(len) {
             self.note_dirty_link(key);
-            if leaves {
+            if changes_shard {
                 self.hand_link_over(io, key);
             }
         } else {

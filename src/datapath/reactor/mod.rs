@@ -50,6 +50,7 @@ pub(super) struct Reactor {
     group: ShardGroup,
     /// Connections made so far, clients and links together.
     connections: u64,
+    /// Chooses the thread's scheduler time slice from how long it works and waits.
     slice: TimeSlice,
 }
 
@@ -176,6 +177,7 @@ impl Reactor {
         self.sink.tell(event);
     }
 
+    /// Reports a volume that an interrupted restore or rollback has left half written.
     pub(super) fn tell_half_written(&self, resource: ResourceId, volume: VolumeId) {
         self.sink.tell_half_written(resource, volume);
     }
@@ -184,6 +186,7 @@ impl Reactor {
         self.sink.tell_long_wait(pid, resource, since);
     }
 
+    /// Reports a disk failure. `is_intact`: the disk can serve again without a loss of acknowledged writes.
     pub(super) fn tell_disk_failed(&self, resource: ResourceId, is_intact: bool) {
         self.sink.tell_disk_failed(resource, is_intact);
     }
@@ -192,10 +195,12 @@ impl Reactor {
         self.sink.allows_fua()
     }
 
+    /// Whether the resource's configuration sets the key `vhost-user`.
     pub(super) fn has_vhost_key(&self, resource: ResourceId) -> bool {
         self.sink.has_vhost_key(resource)
     }
 
+    /// Asks the daemon whether a local process or user may open the resource.
     pub(super) fn check_access(
         &self,
         resource: ResourceId,
@@ -230,8 +235,9 @@ impl Reactor {
         self.sink.tell_compression(resource, state, saved);
     }
 
-    pub(super) fn publish(&self, news: Vec<(ResourceId, Option<ShardSnapshot>)>) {
-        self.sink.publish(news);
+    /// Hands new status snapshots to the daemon; `None` stands for a removed resource.
+    pub(super) fn publish(&self, snapshots: Vec<(ResourceId, Option<ShardSnapshot>)>) {
+        self.sink.publish(snapshots);
     }
 
     pub(super) fn group(&self) -> &ShardGroup {

@@ -27,6 +27,7 @@ impl Place {
         }
     }
 
+    /// The low half of a disk token: the generation, above the bits that the disk queue uses.
     fn low_bits(self) -> u32 {
         u32::from(self.generation) << DiskQueue::TOKEN_BITS
     }
@@ -39,7 +40,8 @@ pub(crate) enum Owner {
     Disk(Place),
     /// The metadata area of a resource.
     Meta(Place),
-    /// A read for a guest that is being migrated here; the key is that of its request.
+    /// A read from the local replica on a Secondary, for a guest that is migrating here. The key is that of its
+    /// request.
     Peek(Key),
     Link(LinkOp),
     Nbd(NbdOp),
@@ -146,7 +148,7 @@ impl Owner {
         Token(u64::from(kind) << 56 | u64::from(index) << 32 | u64::from(low))
     }
 
-    /// `None` for a token this shard never gave.
+    /// Decodes a token. `None` if its kind is not one that [`Self::token`] produces.
     pub(crate) fn of(token: Token) -> Option<Self> {
         let [kind, i0, i1, i2, g0, g1, g2, g3] = token.0.to_be_bytes();
         let index = u32::from_be_bytes([0, i0, i1, i2]);

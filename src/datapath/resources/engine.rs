@@ -18,7 +18,7 @@ pub(crate) trait ReplicationEngine {
     fn next_deadline(&self) -> Option<Instant>;
     /// A snapshot of its state, for the rest of the daemon.
     fn snapshot(&self) -> Snapshot;
-    /// Like [`Engine::role`]: asked for each input, where a snapshot would cost too much.
+    /// Like [`Engine::role`]. It is called for each input, where a whole snapshot would cost too much.
     fn role(&self) -> Role {
         self.snapshot().role
     }
@@ -35,7 +35,7 @@ pub(crate) trait ReplicationEngine {
         let _ = place;
         true
     }
-    /// Whether its disk has been silent for so long that it may soon be given up.
+    /// Whether a disk request is overdue, so that the disk may soon be detached as failed.
     fn doubts_disk(&self) -> bool {
         false
     }
@@ -184,6 +184,7 @@ pub(crate) fn engines() -> EngineFactory {
     Box::new(|shard, resource| Box::new(Engine::new(config(shard, resource))))
 }
 
+/// Collects the engine's configuration from the settings of the node and of the resource.
 pub(crate) fn config(shard: &ShardSetup, resource: &ResourceSetup) -> EngineConfig {
     EngineConfig {
         node: shard.node,

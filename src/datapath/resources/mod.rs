@@ -98,7 +98,7 @@ impl Resources {
         self.key_of(id).filter(|key| self.live(*key).is_some())
     }
 
-    /// The resource of a disk operation; `None` if that belongs to an earlier one in its place.
+    /// The resource that a disk operation's token names; `None` if its slab slot has been freed or reused.
     pub(super) fn key_at(&self, place: Place) -> Option<Key> {
         self.all
             .key_at(place.index)
@@ -114,6 +114,7 @@ impl Resources {
         self.get(key).filter(|it| !it.is_removing())
     }
 
+    /// Also marks the resource as dirty, so that its deadline and status are checked at the end of the turn.
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Resource> {
         let entry = self.all.get_mut(key)?;
         if !std::mem::replace(&mut entry.is_stirred, true) {
@@ -176,6 +177,7 @@ impl Resources {
             if let Some(resource) = self.get_mut(key) {
                 resource.lease_mut().void();
             }
+            // A lease until time zero has expired.
             let until = Instant::ZERO;
             self.push(key, Input::Lease { until });
         }
@@ -197,7 +199,7 @@ impl Resources {
             .sum()
     }
 
-    /// Like [`Self::suspended_bytes`], but 0 if this resource holds none of them.
+    /// Like [`Self::suspended_bytes`], but 0 if this resource holds no suspended writes itself.
     pub(super) fn suspended_bytes_beside(&self, key: Key) -> usize {
         match self.get(key).map_or(0, |it| it.engine().suspended_bytes()) {
             0 => 0,
@@ -241,7 +243,8 @@ impl Resources {
                 entry.resource.next_deadline(),
                 dial_at(key, &entry.resource),
             );
-            // A deadline that was put off, as all are while data flow, is corrected only when the old time comes.
+            // Only an earlier deadline updates the set. Under load, deadlines move later with every request; one early
+            // wake-up is cheaper than an update each time.
             if let Some(next) = next
                 && entry.check_at.is_none_or(|noted| next < noted)
             {

@@ -67,11 +67,14 @@ impl Resource {
         }
     }
 
+    /// Gives one input to the engine, and records whether its status may have changed and whether it stopped being
+    /// Primary.
     pub(crate) fn handle(&mut self, now: Instant, input: Input, out: &mut Outbox) {
-        let (is_tick, is_beat) = (matches!(input, Input::Tick), is_beat(&input));
+        let (is_tick, is_keep_alive) = (matches!(input, Input::Tick), is_keep_alive(&input));
         self.engine.handle(now, input, out);
-        // A tick that sends nothing may still have changed any part of the state.
-        let may_be_idle = is_beat || is_tick && !out.is_empty();
+        // A step that only exchanges keep-alives needs no new snapshot. A tick that sends nothing does not count as
+        // idle, since it may have changed any part of the state.
+        let may_be_idle = is_keep_alive || is_tick && !out.is_empty();
         let is_idle =
             may_be_idle && out.iter().all(is_ping) && self.engine.held() == self.published().held;
         self.publication.note_activity(is_idle);
@@ -151,8 +154,8 @@ impl Resource {
         self.removing
     }
 
-    /// Whether the resource still has a volume that was offered with `len` bytes. All volumes but the first
-    /// may leave, and others may get their place or their blocks.
+    /// Whether the volume at `place` still exists with at least the `len` bytes that a client was offered. Every volume
+    /// but the first can be removed, and another may then get its place or its blocks.
     pub(crate) fn still_has(&self, place: usize, len: u64) -> bool {
         let row = &self.setup.row;
         place == 0 || row.size_of(place, self.engine.offered_blocks()).bytes().0 >= len.max(1)
@@ -178,7 +181,7 @@ impl Resource {
         to
     }
 
-    /// Replaces the row of volumes: its end has changed beyond the view, or a removed volume has lost its disk.
+    /// Replaces the row, after volumes were added or dropped at its end, or a removed volume has lost its disk.
     pub(crate) fn set_row(&mut self, row: VolumeRow) {
         if self.traffic.is_empty() {
             // The engine counted the traffic of the only volume so far.
@@ -220,7 +223,7 @@ impl Resource {
 
     /// Notes a change that can wait for the next regular publication.
     pub(crate) fn note_minor_change(&mut self) {
-        self.publication.note_activity(false);
+        self.publication.note_activity(/* is_idle */ false);
     }
 
     pub(crate) fn note_client_error(&mut self, error: GuestError) {
@@ -279,7 +282,7 @@ impl Resource {
 }
 
 /// Whether the input is a mere keep-alive: a ping, a pong or a lease renewal.
-fn is_beat(input: &Input) -> bool {
+fn is_keep_alive(input: &Input) -> bool {
     match input {
         Input::Lease { until } => *until > Instant::ZERO,
         Input::Received { message, .. } => matches!(message, Message::Ping | Message::Pong),

@@ -36,7 +36,8 @@ struct VolumeSocket {
 }
 
 impl VolumeSocket {
-    /// Listens for the volume, in place of what a killed daemon has left. `None` if the resource has no vhost-user.
+    /// Creates a volume's socket, replacing one that a killed daemon has left. `None` if the resource has no separate
+    /// vhost-user path.
     fn open(
         io: &Reactor,
         setup: &ResourceSetup,
@@ -89,6 +90,7 @@ fn listen(io: &Reactor, path: &Path, setup: &ResourceSetup) -> io::Result<Socket
         Ok(()) | Err(_) => {}
     }
     let listener = UnixListener::bind(path)?;
+    // With `vhost-user = true`, QEMU's group gets the socket in any case; otherwise only if it can open the NBD socket.
     match io.has_vhost_key(setup.resource) {
         true => socket_group::share_like(path, &setup.nbd_socket)?,
         false => socket_group::share_no_wider(path, &setup.nbd_socket)?,
@@ -134,7 +136,7 @@ impl Listeners {
         self.volumes.get(resource).is_some()
     }
 
-    /// Makes the sockets of a resource follow its volumes.
+    /// Creates sockets for a resource's new volumes, and removes those of volumes that are gone.
     pub(super) fn update(&mut self, io: &mut Reactor, resource: Key, setup: &ResourceSetup) {
         let known = self.volumes.get_mut(resource);
         let Some(known) = known.filter(|it| !setup.row.disk_ids().eq(it.iter().copied())) else {
@@ -151,6 +153,7 @@ impl Listeners {
         }
     }
 
+    /// Creates a volume's socket and starts accepting on it. A failure is only logged.
     fn open(
         &mut self,
         io: &mut Reactor,
@@ -174,6 +177,7 @@ impl Listeners {
         }
     }
 
+    /// Returns the new client, if any, and starts the next accept: at once, or after a pause if this one failed.
     pub(super) fn on_accepted(
         &mut self,
         io: &mut Reactor,

@@ -35,9 +35,10 @@ pub(super) struct VhostServer {
     sessions: KeyMap<Session>,
     /// By resource: the connections that have ended before their queues were stopped.
     interruptions: KeyMap<u64>,
-    /// Clients whose admission is judged in this turn.
-    to_judge: Vec<Key>,
-    /// Clients that may have requests to take or answers to publish, or whose guests do not kick. Each is listed once.
+    /// Waiting clients whose admission is checked in this turn.
+    pending_admission: Vec<Key>,
+    /// Clients that may have requests to take or replies to publish, or whose rings are polled because notifications
+    /// (kicks) are off. Each is listed once.
     active: Vec<Key>,
     /// In this turn a request has found no memory.
     is_starved: bool,
@@ -103,7 +104,7 @@ impl VhostServer {
     pub(super) fn on_timer(&mut self, io: &mut Reactor, timer: VhostTimer) {
         match timer {
             VhostTimer::Accept(key) => self.listeners.accept(io, key),
-            VhostTimer::Admission(key) => self.to_judge.push(key),
+            VhostTimer::Admission(key) => self.pending_admission.push(key),
             VhostTimer::Settle(key) => self
                 .sessions
                 .get_mut(key)
@@ -114,7 +115,7 @@ impl VhostServer {
 
     /// Attaches the next waiting client that may have its volume now, and returns its resource.
     pub(super) fn attach_next(&mut self, cx: &mut Context<'_>) -> Option<Key> {
-        while let Some(key) = self.to_judge.pop() {
+        while let Some(key) = self.pending_admission.pop() {
             if let Some(session) = self.sessions.get_mut(key)
                 && session.try_attach(cx)
             {
@@ -140,7 +141,7 @@ impl VhostServer {
             }
         }
         if self.is_starved {
-            // Another one is first when memory comes back.
+            // Rotate for fairness, so that another client is served first when memory is free again.
             self.active.rotate_left(1);
             cx.buffers.ask_again(cx.io);
         }
@@ -174,6 +175,7 @@ impl VhostServer {
             let Err(error) = session.device.publish() else {
                 let has_requests = session.device.has_requests();
                 session.is_active = has_requests || session.device.is_polled();
+                // Run the next turn at once for the remaining requests, unless they wait for memory and none was freed.
                 if has_requests && (self.has_replies || !session.is_starved()) {
                     cx.io.wake();
                 }
@@ -224,6 +226,7 @@ impl VhostServer {
         }
     }
 
+    /// Sets up the device for a new connection, and queues the client for admission.
     fn begin(
         &mut self,
         cx: &mut Context<'_>,
@@ -270,11 +273,11 @@ impl VhostServer {
             .add(cx.io, Frontend::Vhost, Some(resource), identity, process);
         self.sessions
             .insert(key, Session::new(cx, key, (resource, volume), device));
-        self.to_judge.push(key);
+        self.pending_admission.push(key);
     }
 
     /// Calls `look` for the device of each active client; returns whether any call has found a request.
-    fn look_at_active(&mut self, look: fn(&mut Device) -> bool) -> bool {
+    fn poll_active(&mut self, look: fn(&mut Device) -> bool) -> bool {
         let mut has_found = false;
         for &key in &self.active {
             has_found |= self
@@ -292,10 +295,11 @@ impl VhostServer {
         }
     }
 
+    /// Ends a session after an error, or because the client has closed its socket.
     fn fail(&mut self, cx: &mut Context<'_>, key: Key, error: &Error) {
         if let Some(session) = self.sessions.remove(key) {
             session.note_error(cx, error);
-            // A QEMU that ends need not have started its queues.
+            // A close is orderly if no queue is running. QEMU may also exit without ever having started one.
             let is_orderly = matches!(error, Error::Closed) && !session.device.is_running();
             self.end(cx, session, is_orderly);
         }
@@ -303,10 +307,11 @@ impl VhostServer {
 
     fn close(&mut self, cx: &mut Context<'_>, key: Key) {
         if let Some(session) = self.sessions.remove(key) {
-            self.end(cx, session, false);
+            self.end(cx, session, /* is_orderly */ false);
         }
     }
 
+    /// Closes a session. It counts as an interruption if the client was attached and had not stopped its queues.
     fn end(&mut self, cx: &mut Context<'_>, session: Session, is_orderly: bool) {
         if session.is_attached()
             && !(is_orderly || session.device.is_shut_down())
@@ -328,11 +333,11 @@ impl VhostServer {
 
 impl Polled for VhostServer {
     fn poll(&mut self) -> bool {
-        self.look_at_active(Device::poll_rings)
+        self.poll_active(Device::poll_rings)
     }
 
     fn arm(&mut self) -> bool {
-        self.look_at_active(Device::enable_kicks)
+        self.poll_active(Device::enable_kicks)
     }
 }
 

@@ -53,10 +53,11 @@ pub(super) struct Session {
     access: Access,
     pub(super) device: Device,
     pub(super) account: Account,
-    /// By tag.
+    /// The requests in flight, indexed by the device's tag.
     open: Vec<Option<OpenRequest>>,
     /// The wait for the device's next event.
     watch: OpKey,
+    /// When [`SETTLE_TIME`] will have passed since the client's last message.
     settles_at: Option<Instant>,
     /// It is in the server's list of active clients.
     pub(super) is_active: bool,
@@ -114,11 +115,11 @@ impl Session {
         let Access::Waiting(before) = &self.access else {
             return false;
         };
-        let judged = self.judge(cx).and_then(|selection| {
+        let admission = self.check_admission(cx).and_then(|selection| {
             let volume = cx.attach(self.key, selection).ok_or(Denial::SizeUnknown)?;
             Ok((volume, selection.len))
         });
-        match judged {
+        match admission {
             Ok((volume, len)) => {
                 self.access = Access::Attached(volume);
                 self.device.serve(len);
@@ -127,12 +128,13 @@ impl Session {
             }
             Err(denial) => {
                 if matches!(denial, Denial::Held { .. }) && before.as_ref() != Some(&denial) {
-                    static TOLD: LogRateLimiter = LogRateLimiter::new();
-                    self.warn(cx, &TOLD, |name| {
+                    static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+                    self.warn(cx, &LOG_LIMITER, |name| {
                         format!("gets no volume: {}", denial.describe(name))
                     });
                 }
-                // A stale process stays so. It keeps its connection, or it would come again every second.
+                // A process with stale cached data can never be admitted, so there is no retry. It keeps its
+                // connection, since it would otherwise reconnect every second.
                 if !matches!(denial, Denial::Stale { .. }) {
                     cx.io.set_timer(
                         cx.io.now().plus(ADMISSION_RETRY),
@@ -168,7 +170,7 @@ impl Session {
     /// Called after [`SETTLE_TIME`] without messages: frees guest memory that the device no longer needs.
     pub(super) fn on_settled(&mut self) {
         self.settles_at = None;
-        free_elsewhere(self.device.settle());
+        unmap_in_background(self.device.settle());
     }
 
     /// Hands the guest's new requests to the engine.
@@ -196,8 +198,8 @@ impl Session {
                 Taken::Answered | Taken::Nothing => {}
                 Taken::Denied => self.is_starved = true,
                 Taken::Halted(error) => {
-                    static TOLD: LogRateLimiter = LogRateLimiter::new();
-                    self.warn(cx, &TOLD, |_| match self.device.has_memory() {
+                    static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+                    self.warn(cx, &LOG_LIMITER, |_| match self.device.has_memory() {
                         true => format!("is not served until its guest resets the disk: {error}"),
                         false => "is not served: it has shared no memory. A QEMU before 9.1 can do that after a \
                                   restart of the daemon (W0663), and then has to be killed and started anew".to_owned(),
@@ -230,25 +232,27 @@ impl Session {
     /// Notes why the connection is about to end.
     pub(super) fn note_error(&self, cx: &mut Context<'_>, error: &Error) {
         match (error, &self.access) {
-            // The protocol has no goodbye. QEMU closes a stopped device only if it ends or the disk is detached.
+            // The protocol has no disconnect message. QEMU closes a stopped device only when it exits or the disk is
+            // unplugged, so this releases its claim on the volume.
             (Error::Closed, Access::Attached(volume)) if self.device.is_shut_down() => {
                 cx.note_goodbye(self.key, *volume)
             }
             (Error::Closed, _) => {}
             (Error::NotServed, Access::Waiting(Some(denial))) => {
-                static TOLD: LogRateLimiter = LogRateLimiter::new();
-                self.warn(cx, &TOLD, |name| {
+                static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+                self.warn(cx, &LOG_LIMITER, |name| {
                     format!("is refused: {}", denial.describe(name))
                 });
             }
             _ => {
-                static TOLD: LogRateLimiter = LogRateLimiter::new();
-                self.warn(cx, &TOLD, |_| format!("is disconnected: {error}"));
+                static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+                self.warn(cx, &LOG_LIMITER, |_| format!("is disconnected: {error}"));
             }
         }
     }
 
-    /// Ends the connection. Requests in flight get no answer (R9): the client's record keeps them for the next one.
+    /// Ends the connection. Requests in flight get no reply (R9): they stay in the client's in-flight log, and are
+    /// executed again after it reconnects.
     pub(super) fn close(mut self, cx: &mut Context<'_>) {
         for open in self.open.iter().flatten() {
             if let Access::Attached(volume) = self.access {
@@ -259,7 +263,7 @@ impl Session {
         cx.io.cancel(self.watch);
         cx.buffers.forget(&mut self.account);
         cx.clients.remove(cx.resources, self.key);
-        free_elsewhere(self.device.close());
+        unmap_in_background(self.device.close());
     }
 
     pub(super) fn check_invariants(&self, cx: &Context<'_>) {
@@ -294,7 +298,7 @@ impl Session {
     }
 
     /// Checks whether the client may attach now, and returns its volume or the reason why not.
-    fn judge(&self, cx: &mut Context<'_>) -> Result<Selection, Denial> {
+    fn check_admission(&self, cx: &mut Context<'_>) -> Result<Selection, Denial> {
         let resource = self.resource;
         cx.admission.notice_removed_record(cx.clients, resource);
         let info = cx.clients.get(self.key).expect("a session is a client");
@@ -345,7 +349,8 @@ impl Session {
         cx.submit(request, volume, kind);
     }
 
-    /// Logs what a client can cause as often as it likes. `what` gets the name of the resource.
+    /// Logs a warning about this client, rate-limited since a client can cause it at will. `what` gets the resource's
+    /// name.
     fn warn(&self, cx: &Context<'_>, limit: &LogRateLimiter, what: impl FnOnce(&str) -> String) {
         if let (Some(info), Some(resource)) =
             (cx.clients.get(self.key), cx.resources.get(self.resource))
@@ -359,8 +364,9 @@ impl Session {
 
 /// Translates a request for the engine.
 ///
-/// A read takes the engine's way and is copied afterwards. Straight into the guest's memory it would miss the locks
-/// that keep it behind the peer (R15), the checksums, and the peer's copy of an unreadable block.
+/// A read goes through the engine and is copied afterwards. A direct read into the guest's memory would bypass the
+/// checksums, the repair of an unreadable block from the peer, and the range locks that keep it from returning data
+/// that the peer does not have yet (R15).
 fn guest_kind(request: Request<AlignedBuf>) -> GuestKind {
     match request {
         Request::Read { offset, len } => GuestKind::Read {
@@ -393,7 +399,7 @@ fn guest_kind(request: Request<AlignedBuf>) -> GuestKind {
 }
 
 /// Unmaps a guest's memory on another thread: after its QEMU has ended, that frees all of it, which may take seconds.
-fn free_elsewhere(memory: Option<impl Send + 'static>) {
+fn unmap_in_background(memory: Option<impl Send + 'static>) {
     if let Some(memory) = memory {
         // Without a thread it is dropped here.
         spawn_named("vhost-unmap", WAITER_STACK_LEN, move || drop(memory)).ok();

@@ -54,8 +54,8 @@ impl Sessions {
         let Some((has_requests, _, key)) = first else {
             return;
         };
-        static TOLD: LogRateLimiter = LogRateLimiter::new();
-        if has_requests && TOLD.may_log_unknown_caller() {
+        static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+        if has_requests && LOG_LIMITER.may_log_unknown_caller() {
             tracing::warn!(
                 "too many NBD clients wait after their goodbye: the last requests of some are dropped"
             );
@@ -82,11 +82,12 @@ impl Sessions {
         };
         let phase = client.session.phase();
         let is_served = matches!(phase, Phase::Transmission(_) | Phase::Draining(_));
-        // A client that is there and refuses its answers would be served for ever.
+        // Only an attached client that has really disconnected is read to its end. One that stays connected and
+        // rejects its replies would be served for ever.
         if !is_served || client.is_on_its_way() || !client.is_gone() {
             return self.drop_client(cx, key);
         }
-        // Its unread requests would land on what its successor wrote.
+        // A successor has overtaken this client, so its unread requests would overwrite newer data.
         if client.is_in_doubt() {
             return self.cut_off(cx, key);
         }
@@ -135,6 +136,7 @@ impl Sessions {
         self.receive_leftovers(cx, key);
     }
 
+    /// Starts the next receive from a lingering client. The bytes are discarded.
     pub(super) fn receive_leftovers(&mut self, cx: &mut Context<'_>, key: Key) {
         let Some(client) = self.clients.get_mut(key) else {
             return;
@@ -155,12 +157,15 @@ impl Sessions {
         cx.io.submit(NbdOp::Recv(key), receive);
     }
 
+    /// Drops a client whose handshake or closing has timed out. One that is still reading its last replies gets more
+    /// time.
     pub(crate) fn on_client_timer(&mut self, cx: &mut Context<'_>, key: Key) {
         let Some(client) = self.clients.get_mut(key) else {
             return;
         };
         let Some(deadline) = client.leave_by else {
-            // A client with an `entry` waits for others instead, as long as those make progress.
+            // The handshake has timed out. A client with an `entry` is exempt: it waits for the requests of
+            // disconnected clients, which has its own timeout.
             if client.is_shaking_hands() && client.entry.is_none() {
                 self.drop_client(cx, key);
             }
@@ -175,6 +180,7 @@ impl Sessions {
         }
     }
 
+    /// Starts or renews the time that a closing client has to read its queued replies.
     pub(super) fn await_last_answers(&mut self, cx: &mut Context<'_>, key: Key) {
         let deadline = cx.io.now().plus(LAST_ANSWERS_TIMEOUT);
         if let Some(client) = self.clients.get_mut(key) {
@@ -196,7 +202,7 @@ impl Sessions {
     pub(super) fn drop_client(&mut self, cx: &mut Context<'_>, key: Key) {
         self.forget_requests_of(cx, key);
         if let Some((mut client, _)) = self.take_client(cx, key) {
-            // An engine whose role ends never answers them (R9).
+            // End the requests here, since the engine never answers them once this node stops being Primary (R9).
             for request in client.requests() {
                 cx.requests.end(request.key);
                 request.status.and_then(|key| self.statuses.remove(key));
@@ -244,8 +250,8 @@ impl Sessions {
     /// leaves by itself. Returns `false` for any other client: that has to be cut off.
     fn refuse_all(&mut self, key: Key) -> bool {
         let client = self.clients.get_mut(key);
-        let greeting = client.filter(|it| it.is_shaking_hands() && !it.is_on_its_way());
-        let Some(client) = greeting else {
+        let in_handshake = client.filter(|it| it.is_shaking_hands() && !it.is_on_its_way());
+        let Some(client) = in_handshake else {
             return false;
         };
         let why =
@@ -268,8 +274,8 @@ impl Sessions {
         }
     }
 
-    /// Drops a client that left before a newcomer that has to be served, with the requests that were not read yet.
-    /// Neither of them is told.
+    /// Drops a disconnected client with its unread requests, so that its successor can be served. Only the log reports
+    /// this.
     pub(super) fn cut_off(&mut self, cx: &mut Context<'_>, key: Key) {
         if let Some(info) = cx.clients.get(key) {
             let own = info.resource.and_then(|it| cx.resources.get(it));
@@ -293,14 +299,14 @@ impl Sessions {
         if cx.requests.count() == 0 && self.memory_waiters.is_empty() {
             return;
         }
-        let left = |client: &Client| {
+        let has_disconnected = |client: &Client| {
             client.volume.map(Volume::resource) == Some(resource)
                 // After a DISC it has nothing that could still land, and may still read.
                 && matches!(client.session.phase(), Phase::Transmission(_))
                 && client.session.pause().is_some()
                 && client.is_gone()
         };
-        for client in self.clients.keys_where(left) {
+        for client in self.clients.keys_where(has_disconnected) {
             self.drop_client(cx, client);
         }
     }
@@ -308,12 +314,12 @@ impl Sessions {
     /// Before a client of another frontend is served: drops all that have left, since their unread requests would land
     /// after its own.
     pub(crate) fn cut_off_departed(&mut self, cx: &mut Context<'_>, resource: Key) {
-        let left = |client: &Client| {
+        let has_disconnected = |client: &Client| {
             client.volume.map(Volume::resource) == Some(resource)
                 && matches!(client.session.phase(), Phase::Transmission(_))
                 && client.is_gone()
         };
-        for client in self.clients.keys_where(left) {
+        for client in self.clients.keys_where(has_disconnected) {
             self.cut_off(cx, client);
         }
     }
@@ -328,17 +334,17 @@ impl Sessions {
         }
         let now = cx.io.now();
         for key in stalled_writers(now, &self.clients) {
-            self.take_memory_from(cx, key, "sends a write too slowly");
+            self.disconnect_stalled(cx, key, "sends a write too slowly");
         }
         if let Some(key) = self
             .memory_waiters
             .deaf_reader(now, cx.buffers, &self.clients)
         {
-            self.take_memory_from(cx, key, "takes no answers");
+            self.disconnect_stalled(cx, key, "takes no answers");
         }
     }
 
-    fn take_memory_from(&mut self, cx: &mut Context<'_>, key: Key, offence: &str) {
+    fn disconnect_stalled(&mut self, cx: &mut Context<'_>, key: Key, offence: &str) {
         if let Some(info) = cx.clients.get(key) {
             let (pid, address) = (info.identity.pid, info.identity.address);
             tracing::warn!(

@@ -30,7 +30,8 @@ use twinblk_net::security::LogRateLimiter;
 
 /// Most handshakes on a resource's socket, at some 5 KiB each: as many as may attach by default can come at once.
 const LOCAL_MAX: usize = 1024;
-/// Most handshakes by TCP, where strangers may call. More than reconnect at once after a move.
+/// Most handshakes by TCP, where unauthenticated hosts can connect. More than the clients that reconnect at once after
+/// a failover.
 const TCP_MAX: usize = 256;
 
 impl Sessions {
@@ -54,6 +55,7 @@ impl Sessions {
             .and_then(ClientProcess::of);
         let mut offered = exports(cx, key, refusal);
         if let Some(process) = &process {
+            // Refuse the volumes that another guest has open for writing.
             refuse_held(cx, process, &mut offered);
         }
         let (exports, choice) = offered.into_iter().unzip();
@@ -67,6 +69,7 @@ impl Sessions {
         let session = Session::new(exports, &mut self.outbox);
         let mut client = Client::new(socket, session, choice, &identity, cx.buffers);
         client.tls = tls;
+        // A marker file for the client's process allows its write-zeroes requests to punch holes.
         client.is_sparse = identity.pid.is_some_and(|pid| {
             let socket = resource.setup().nbd_socket.to_string_lossy();
             Path::new(&sparse_marker(&socket, pid)).exists()
@@ -78,7 +81,8 @@ impl Sessions {
         Some(key)
     }
 
-    /// Greets a device, which has a claim on the volume that `identity` names. It is offered only that.
+    /// Greets a mapped `/dev/nbdX` device. It is offered only the volume that `identity` names, which is reserved for
+    /// it.
     pub(crate) fn begin_device(
         &mut self,
         cx: &mut Context<'_>,
@@ -207,8 +211,8 @@ impl Sessions {
         }
     }
 
-    /// Logs a refusal that its client asked for: to a guest, whose user sees only an I/O error, and to a client by TCP
-    /// that the configuration does not let in.
+    /// Logs the refusal of an export that a client has requested, in two cases: for a guest, whose user sees only an
+    /// I/O error, and for a TCP client that the configuration does not admit.
     pub(super) fn tell_refusal(&mut self, cx: &Context<'_>, key: Key) {
         let refusal = self
             .clients
@@ -223,8 +227,8 @@ impl Sessions {
             tracing::warn!(resource, "{process} is refused: {why}");
         } else if let ExportRefusal::NotAllowed(why) = refusal {
             // It may ask again and again.
-            static TOLD: LogRateLimiter = LogRateLimiter::new();
-            if TOLD.may_log_unknown_caller() {
+            static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
+            if LOG_LIMITER.may_log_unknown_caller() {
                 let address = info.identity.address.map(tracing::field::display);
                 tracing::warn!(address, "an NBD client is refused: {why}");
             }
@@ -329,6 +333,7 @@ impl Sessions {
         }
         client.dirty = false;
         client.starved = false;
+        // Charge the client's buffer memory to this shard.
         cx.buffers
             .welcome(&mut client.account, client.session.awaited_len());
         let key = cx.clients.add(cx.io, Frontend::Nbd, None, identity, None);
@@ -340,7 +345,7 @@ impl Sessions {
             self.note_stage(cx, key);
         } else {
             self.clients.insert(key, client);
-            self.enter(cx, key, outputs);
+            self.attach_deferred(cx, key, outputs);
         }
     }
 
@@ -354,17 +359,17 @@ impl Sessions {
                 self.cut_off(cx, leaver);
             }
             if let Some(outputs) = progress.outputs {
-                self.enter(cx, key, outputs);
+                self.attach_deferred(cx, key, outputs);
             }
         }
     }
 
     /// Serves a client that has waited, unless what it chose is no longer available.
-    fn enter(&mut self, cx: &mut Context<'_>, key: Key, outputs: Vec<SessionOutput>) {
+    fn attach_deferred(&mut self, cx: &mut Context<'_>, key: Key, outputs: Vec<SessionOutput>) {
         let Some(client) = self.clients.get(key) else {
             return;
         };
-        // It left before it heard that it may send requests.
+        // The client has disconnected before it got the reply to its choice, so it can be dropped.
         let is_gone = client.presence() == Presence::Gone;
         if is_gone || !self.attach_chosen(cx, key) {
             return self.drop_client(cx, key);

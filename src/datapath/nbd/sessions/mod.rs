@@ -114,6 +114,7 @@ impl Sessions {
         if matches!(stage, Stage::Leaving | Stage::Closed) {
             self.leavers.entry(key).or_insert(cx.io.now());
         }
+        // Only attached clients can have unread writes that a new client must wait for.
         match client.volume.map(Volume::resource) {
             Some(resource) if stage == Stage::Attached => {
                 self.successors.note_unread(resource, key)
@@ -184,6 +185,7 @@ impl Sessions {
         }
     }
 
+    /// Passes a request to the engine, or queues its refusal. The reads of a deaf client are not carried out.
     fn submit_request(
         &mut self,
         cx: &mut Context<'_>,
@@ -205,13 +207,13 @@ impl Sessions {
             read_len: request.kind.reply_room(),
             status: None,
         };
-        let only_asks = open.read_len > 0;
+        let only_reads = open.read_len > 0;
         let kind = match client.is_sparse {
             true => bridge::sparse(request.kind),
             false => request.kind,
         };
         match bridge::order(kind, replicator::types::ByteOffset(0), AlignedBuf::freeze) {
-            _ if client.is_deaf && only_asks => self.refused.push_back((id, NbdError::Io)),
+            _ if client.is_deaf && only_reads => self.refused.push_back((id, NbdError::Io)),
             IoRequest::Engine(
                 GuestKind::Write { .. } | GuestKind::Trim { .. } | GuestKind::Zeroes { .. },
             )
@@ -299,6 +301,7 @@ impl Sessions {
         ))
     }
 
+    /// Gives a request's result to the session, which encodes the reply, and resumes the session if it was paused.
     fn answer(
         &mut self,
         cx: &mut Context<'_>,
@@ -330,6 +333,7 @@ impl Sessions {
         self.dirty.drain(..count);
     }
 
+    /// Starts a send of the client's queued bytes. Once a closing client has none left, waits for it to close its end.
     fn flush_client(&mut self, cx: &mut Context<'_>, key: Key) {
         let Some(client) = self.clients.get_mut(key) else {
             return;
@@ -377,18 +381,20 @@ impl Sessions {
             return self.end_answers(cx, key);
         }
         client.delivery.note_taken(len);
+        // The session counts plain bytes. With TLS, that count is known once all encrypted bytes are sent.
         let len = match &mut client.tls {
             None => len,
             Some(tls) if client.queue.is_idle() => tls.take_sent(),
             Some(_) => 0,
         };
         client.note_sent(len, cx.buffers);
-        let waits = client.session.pause().is_some() || client.was_passed();
-        let leaves = client.departure.is_some();
+        // `was_passed`: a newer client has overtaken this one, which is read again once it acknowledges a reply.
+        let is_paused = client.session.pause().is_some() || client.was_passed();
+        let changes_shard = client.departure.is_some();
         self.mark_dirty(key);
-        if leaves {
+        if changes_shard {
             self.hand_client_over(cx, key);
-        } else if waits {
+        } else if is_paused {
             self.pump(cx, key);
         }
     }

@@ -20,6 +20,7 @@ use crate::nbd::tcp::log_tls_failure;
 use crate::reactor::{NbdOp, NbdTimer};
 
 impl Sessions {
+    /// Handles a completed receive: feeds the session, or ends it after EOF or an error.
     pub(crate) fn on_received(&mut self, cx: &mut Context<'_>, key: Key, completion: Completion) {
         let count = completion.count();
         let Op::Recv { buf, start, .. } = completion.op else {
@@ -33,6 +34,7 @@ impl Sessions {
         if let (None, Some(arrival)) = (&client.tls, &mut client.arrival) {
             arrival.note(count.unwrap_or(0), cx.io.now());
         }
+        // The session is over, and further bytes are discarded until the client closes, up to a limit.
         if client.lingering.is_some() {
             let (start, end) = (0, 0);
             client.incoming = Incoming::Here {
@@ -41,8 +43,9 @@ impl Sessions {
                 end,
             };
             client.leftovers += count.unwrap_or(0);
-            let goes_on = count.is_ok_and(|count| count > 0) && client.leftovers <= LEFTOVERS_MAX;
-            return match goes_on {
+            let keeps_discarding =
+                count.is_ok_and(|count| count > 0) && client.leftovers <= LEFTOVERS_MAX;
+            return match keeps_discarding {
                 true => self.receive_leftovers(cx, key),
                 false => self.drop_client(cx, key),
             };
@@ -88,6 +91,8 @@ impl Sessions {
 
     /// Gives received bytes to the session, and receives more as long as the session accepts them.
     pub(crate) fn pump(&mut self, cx: &mut Context<'_>, key: Key) {
+        // A client that a newer one has overtaken is not read until it proves to be alive, and is dropped if it has
+        // disconnected: its old writes could overwrite newer data.
         match self.clients.get_mut(key).map(|it| it.reading(cx.io, key)) {
             Some(Reading::Allowed) => self.renew_refusals(cx, key),
             Some(Reading::CutOff) => return self.cut_off(cx, key),
@@ -128,6 +133,7 @@ impl Sessions {
             client.account.forget_denial();
         }
         let receive = all_taken && client.session.can_receive();
+        // The socket may now hold unread requests, which a new client of the resource may have to wait for.
         if client.note_receiving(receive)
             && let Some(volume) = client.volume.filter(|_| client.is_attached())
         {
@@ -154,6 +160,7 @@ impl Sessions {
         }
     }
 
+    /// Starts the next receive, straight into a write's payload if the session allows that.
     fn receive_from_client(&mut self, cx: &mut Context<'_>, key: Key) {
         let Some(client) = self.clients.get_mut(key) else {
             return;
@@ -222,6 +229,7 @@ impl Sessions {
         if tls.kept().is_empty() && start != end {
             let handshaking = tls.is_handshaking();
             let mut open = || tls.open(&buffer.as_ref()[*start..*end], inside);
+            // The acceptor limits the CPU time of TLS handshakes. Its `Err` is the time at which to try again.
             let opened = match self.tls.as_mut().filter(|_| handshaking) {
                 Some(acceptor) => acceptor.step(open),
                 None => Ok(open()),
@@ -243,12 +251,12 @@ impl Sessions {
                 self.greet_secured(cx, key);
             }
         }
-        self.give_inside(cx, key, inside)
+        self.feed_plaintext(cx, key, inside)
     }
 
     /// Gives the session the decrypted bytes that it has not taken yet. Returns whether it took all of them and
     /// there is more to decrypt.
-    fn give_inside(&mut self, cx: &mut Context<'_>, key: Key, inside: &[u8]) -> bool {
+    fn feed_plaintext(&mut self, cx: &mut Context<'_>, key: Key, inside: &[u8]) -> bool {
         let Some(client) = self.clients.get_mut(key) else {
             return false;
         };
@@ -274,7 +282,7 @@ impl Sessions {
         if let Some(arrival) = &mut client.arrival {
             arrival.note(inside.len(), cx.io.now());
         }
-        let all_opened = match &client.incoming {
+        let all_decrypted = match &client.incoming {
             Incoming::Here { start, end, .. } => start == end,
             Incoming::Receiving | Incoming::Direct { .. } => true,
         };
@@ -283,8 +291,8 @@ impl Sessions {
             self.forget_requests_of(cx, key);
         }
         self.mark_dirty(key);
-        self.end_pump(cx, key, before, all_given && all_opened);
-        all_given && !all_opened
+        self.end_pump(cx, key, before, all_given && all_decrypted);
+        all_given && !all_decrypted
     }
 
     /// Ends a client whose TLS failed; it is only sent an alert.

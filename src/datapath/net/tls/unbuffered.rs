@@ -4,6 +4,8 @@
 //! right behind that, and on AMD's Zen 3 a copy over a little more than whole pages takes longer than the cipher.
 //!
 //! Like [`Tls`](super::Tls), this only transforms bytes, and encrypts one round at a time.
+//!
+//! Bytes on the *wire* are encrypted, and those *inside* are plain. A *round* is a bounded batch of records.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -124,6 +126,7 @@ impl UnbufferedTls {
         Ok(taken)
     }
 
+    /// Decrypts within `wire`. An incomplete record at its end is copied to `unfinished`.
     fn decrypt_in_place(
         &mut self,
         wire: &mut [u8],
@@ -133,12 +136,12 @@ impl UnbufferedTls {
         if stop != Stop::Blocked {
             return Ok((used, stop));
         }
-        self.keep(&wire[used..])?;
+        self.append_unfinished(&wire[used..])?;
         Ok((wire.len(), stop))
     }
 
-    /// Only rustls knows where the unfinished record ends, so more than its rest may be copied. What lies behind it
-    /// is still intact in `wire`.
+    /// Completes the record in `unfinished` with bytes from `wire`. Only rustls knows where that record ends, so too
+    /// much may be copied. The excess is dropped again, since it is still intact in `wire`.
     fn decrypt_unfinished(
         &mut self,
         wire: &[u8],
@@ -147,7 +150,7 @@ impl UnbufferedTls {
         let kept = self.unfinished.len();
         let missing_max = (RECORD_BYTES_MAX + RECORD_OVERHEAD).saturating_sub(kept);
         let copied = missing_max.max(EXTENSION_LEN_MIN).min(wire.len());
-        self.keep(&wire[..copied])?;
+        self.append_unfinished(&wire[..copied])?;
         let (used, stop) = self.endpoint.advance(&mut self.unfinished, inside)?;
         let taken = match stop {
             Stop::Blocked => copied,
@@ -158,7 +161,7 @@ impl UnbufferedTls {
         Ok((taken, stop))
     }
 
-    fn keep(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    fn append_unfinished(&mut self, bytes: &[u8]) -> Result<(), Error> {
         if self.unfinished.len() + bytes.len() > UNFINISHED_LEN_MAX {
             return Err(rustls::InvalidMessage::HandshakePayloadTooLarge.into());
         }
@@ -281,12 +284,12 @@ impl Endpoint {
     ) -> Result<(usize, Option<Stop>), Error> {
         let control = &mut self.control;
         match &mut self.connection {
-            Connection::Client(it) => follow(it.process_tls_records(wire), control, inside),
-            Connection::Server(it) => follow(it.process_tls_records(wire), control, inside),
+            Connection::Client(it) => handle_status(it.process_tls_records(wire), control, inside),
+            Connection::Server(it) => handle_status(it.process_tls_records(wire), control, inside),
         }
     }
 
-    /// After an error. rustls hands over its alert before it looks at any received bytes.
+    /// After an error, moves the alert for the other end to `control`. rustls hands it over before it reads any input.
     fn take_alert(&mut self) {
         while self.common().wants_write() && self.step(&mut [], &mut |_| {}).is_ok() {}
     }
@@ -310,7 +313,7 @@ impl Endpoint {
 }
 
 /// Does what rustls asks for. Returns how many received bytes it has used, and whether it stops.
-fn follow<Side>(
+fn handle_status<Side>(
     status: UnbufferedStatus<'_, '_, Side>,
     control: &mut Vec<u8>,
     inside: &mut dyn FnMut(&[u8]),
@@ -346,6 +349,7 @@ fn follow<Side>(
     Ok((used, stop))
 }
 
+/// Encrypts `plain` as one record, straight into the send queue.
 fn write<Side>(
     status: UnbufferedStatus<'_, '_, Side>,
     plain: &[u8],
@@ -356,7 +360,7 @@ fn write<Side>(
     };
     let mut push = |len| queue.push_with(len, |wire| traffic.encrypt(plain, wire));
     let pushed = match push(plain.len() + RECORD_OVERHEAD) {
-        // A change of keys goes first.
+        // rustls needs more room if it sends a key update before the record.
         Err(EncryptError::InsufficientSize(size)) => push(size.required_size),
         pushed => pushed,
     };
