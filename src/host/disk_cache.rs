@@ -26,7 +26,7 @@ const UNFLUSHED: [&str; 5] = [
     "fsync=volatile",
 ];
 
-/// Deeper than anybody stacks devices.
+/// Limit of the recursion through stacked devices; more than any real setup has.
 pub(crate) const DEPTH_MAX: usize = 16;
 
 /// A disk with a write cache that flushes do not reach.
@@ -50,7 +50,7 @@ pub enum Layer {
 /// The unflushed caches below the block device that sysfs describes at `device`.
 pub fn unflushed_below(device: &Path) -> BTreeSet<UnflushedCache> {
     let mut found = BTreeSet::new();
-    descend(device, Vec::new(), 0, &mut found);
+    collect_unflushed(device, Vec::new(), 0, &mut found);
     found
 }
 
@@ -125,18 +125,20 @@ pub fn all_rotate(disks: &[String]) -> bool {
     !disks.is_empty() && disks.iter().all(|it| rotates(Path::new(SYS), it))
 }
 
-/// Whether the disk has platters. Virtual disks say so, whatever is below them.
+/// Whether the disk has platters. Virtual disks are excluded, since they report `rotational` whatever is below them.
 fn rotates(sys: &Path, disk: &str) -> bool {
     let place = sys.join("block").join(disk);
     let vendor = line_of(&place.join("device/vendor")).unwrap_or_default();
     let model = line_of(&place.join("device/model")).unwrap_or_default();
     let name = format!("{vendor} {model}").to_lowercase();
-    let marks = ["qemu", "vbox", "vmware", "virtual", "google"];
-    let is_real = disk.starts_with("sd") && !marks.iter().any(|it| name.contains(it));
+    let virtual_vendors = ["qemu", "vbox", "vmware", "virtual", "google"];
+    let is_real = disk.starts_with("sd") && !virtual_vendors.iter().any(|it| name.contains(it));
     is_real && line_of(&place.join("queue/rotational")).as_deref() == Some("1")
 }
 
-fn descend(
+/// Walks from the device at `place` down to its physical disks, and adds each one whose cache gets no flushes to
+/// `found`. `dropped_by`: the write-through devices passed on the way.
+fn collect_unflushed(
     place: &Path,
     mut dropped_by: Vec<Layer>,
     depth: usize,
@@ -154,7 +156,7 @@ fn descend(
     }
     let below = entries(&place.join("slaves"));
     for lower in below.iter().filter(|_| depth < DEPTH_MAX) {
-        descend(lower, dropped_by.clone(), depth + 1, found);
+        collect_unflushed(lower, dropped_by.clone(), depth + 1, found);
     }
     let has_cache = || mode.as_deref() == Some("write back") || driver_has_cache(&place);
     if below.is_empty() && !dropped_by.is_empty() && has_cache() {
@@ -165,6 +167,7 @@ fn descend(
     }
 }
 
+/// The paths in a directory; empty if it cannot be read.
 pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(directory).into_iter().flatten().flatten();
     all.map(|it| it.path()).collect()

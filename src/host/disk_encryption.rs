@@ -2,6 +2,9 @@
 //!
 //! A pool on LUKS whose filesystem is not mounted is an ordinary directory. A copy there is in clear text, and
 //! everything works as before.
+//!
+//! Each `of_*` function answers whether its argument is encrypted, and `None` means unknown. A device's *place* is its
+//! directory in sysfs. `depth` counts the layers passed, to bound the recursion.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -42,12 +45,14 @@ pub fn of_place(path: &Path) -> Option<bool> {
     }
 }
 
+/// Whether all devices that hold the block device, file or directory at `path` are encrypted.
 fn of_path(path: &Path, depth: usize) -> Option<bool> {
     let found = fs::metadata(path).ok()?;
     let devices = match found.file_type().is_block_device() {
         true => vec![place_of(found.rdev())],
         false if !found.is_file() && !found.is_dir() => return None,
         false if major(found.dev()) != 0 => vec![place_of(found.dev())],
+        // Major 0 is an anonymous device, as ZFS and btrfs use: the mount table leads to the real ones.
         false => match mounts::holding(path)? {
             mount if mount.fs_type == "zfs" => return of_dataset(mount.source.to_str()?, depth),
             mount => btrfs_devices(Path::new("/sys"), &place_of_device(&mount.source)?),
@@ -84,7 +89,8 @@ fn of_device(place: &Path, depth: usize) -> Option<bool> {
     }
 }
 
-/// Data may be on any of `devices`, so a single one in clear text decides.
+/// Whether all `devices` are encrypted. Data may be on any of them, so one in clear text gives `Some(false)` even if
+/// others are unknown.
 fn of_all(devices: &[PathBuf], depth: usize) -> Option<bool> {
     if devices.is_empty() || depth > DEPTH_MAX {
         return None;

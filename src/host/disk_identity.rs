@@ -38,8 +38,9 @@ pub struct Identified {
     pub devices: Vec<DeviceIdentity>,
     /// LVM is merging a snapshot into one of them, which brings back old data.
     pub reverting: bool,
-    /// Others may have written to the disks: those of a new replica, which were all zeroes when its metadata were made,
-    /// are not any more; or those of a failed one, unless the kernel has counted no writes since it was let go.
+    /// The disks may have been written to outside twinblk. Either a new replica's disks, which were all zeroes when its
+    /// metadata were created, no longer are; or writes to a failed replica's disks since it was closed cannot be ruled
+    /// out.
     pub filled: bool,
 }
 
@@ -69,7 +70,7 @@ pub fn path_of(file: &impl AsFd) -> PathBuf {
 pub fn at(path: &Path) -> DeviceIdentity {
     match fs::metadata(path) {
         Ok(found) if found.file_type().is_block_device() => of_device(found.rdev()),
-        Ok(found) if found.is_file() && keeps_files(path) => of_file(&found),
+        Ok(found) if found.is_file() && has_stable_inodes(path) => of_file(&found),
         Ok(_) | Err(_) => DeviceIdentity::default(),
     }
 }
@@ -79,16 +80,23 @@ pub fn at(path: &Path) -> DeviceIdentity {
 pub fn location(path: &Path) -> Option<u32> {
     let found = fs::metadata(path).ok()?;
     let device = found.file_type().is_block_device().then(|| found.rdev())?;
-    Some(crc32c::crc32c(port(&sysfs(device))?.as_bytes()).max(1))
+    Some(crc32c::crc32c(hardware_path(&sysfs(device))?.as_bytes()).max(1))
 }
 
 /// The hardware path of a device, or of the first one beneath it. A virtual device has only its name.
-fn port(device: &Path) -> Option<String> {
+fn hardware_path(device: &Path) -> Option<String> {
     let device = fs::canonicalize(device).ok()?;
     if let Ok(number) = fs::read_to_string(device.join("partition")) {
-        return Some(format!("{}/{}", port(device.parent()?)?, number.trim()));
+        return Some(format!(
+            "{}/{}",
+            hardware_path(device.parent()?)?,
+            number.trim()
+        ));
     }
-    if let Some(lower) = beneath(&device).filter_map(|lower| port(&lower)).min() {
+    if let Some(lower) = beneath(&device)
+        .filter_map(|lower| hardware_path(&lower))
+        .min()
+    {
         return Some(lower);
     }
     let hardware = fs::canonicalize(device.join("device")).unwrap_or(device);
@@ -111,21 +119,23 @@ fn without_probe_order(hardware: &str) -> String {
 
 /// Whether a file can be recognised after the next mount. An overlay makes a new file at the first write, and some
 /// filesystems number their files with each mount.
-fn keeps_files(path: &Path) -> bool {
+fn has_stable_inodes(path: &Path) -> bool {
     // statfs(2): overlayfs, FAT, exFAT, CIFS, SMB2.
-    const NOT: [i64; 5] = [0x794c_7630, 0x4d44, 0x2011_bab0, 0xff53_4d42, 0xfe53_4d42];
-    statfs(path).is_ok_and(|it| !NOT.contains(&it.filesystem_type().0))
+    const UNSTABLE_FILESYSTEMS: [i64; 5] =
+        [0x794c_7630, 0x4d44, 0x2011_bab0, 0xff53_4d42, 0xfe53_4d42];
+    statfs(path).is_ok_and(|it| !UNSTABLE_FILESYSTEMS.contains(&it.filesystem_type().0))
 }
 
+/// Identifies a file by its inode number and creation time. The identity is unknown without a creation time.
 fn of_file(file: &Metadata) -> DeviceIdentity {
-    let made = file.created().ok();
-    let made = made.and_then(|made| made.duration_since(UNIX_EPOCH).ok());
+    let created = file.created().ok();
+    let created = created.and_then(|created| created.duration_since(UNIX_EPOCH).ok());
     // A filesystem that does not record the time of creation may say 1970.
-    let Some(made) = made.filter(|made| made.as_secs() > 0) else {
+    let Some(created) = created.filter(|created| created.as_secs() > 0) else {
         return DeviceIdentity::default();
     };
-    let second = rfc3339_seconds(made.as_secs() * 1000);
-    let (second, nanos) = (second.trim_end_matches('Z'), made.subsec_nanos());
+    let second = rfc3339_seconds(created.as_secs() * 1000);
+    let (second, nanos) = (second.trim_end_matches('Z'), created.subsec_nanos());
     DeviceIdentity::new("file", &format!("{} of {second}.{nanos:09}Z", file.ino()))
 }
 
@@ -160,6 +170,7 @@ fn beneath(device: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries(&device.join("slaves")).into_iter()
 }
 
+/// Identifies the block device with this number, from sysfs and udev's database.
 fn of_device(number: u64) -> DeviceIdentity {
     let sysfs = sysfs(number);
     let read = |path: &Path| fs::read_to_string(path).ok();
@@ -199,10 +210,12 @@ struct Facts<'a> {
 }
 
 impl Facts<'_> {
+    /// Takes the first kind of identifier that applies: device-mapper UUID, partition UUID, ZFS GUID, MD UUID, WWID,
+    /// serial number. An empty value makes the identity unknown.
     fn identity(&self) -> DeviceIdentity {
         let has = |name: &str| (self.attribute)(name).filter(|it| !it.trim().is_empty());
         if let Some(uuid) = (self.attribute)("dm/uuid") {
-            return mapped(uuid.trim());
+            return of_dm_uuid(uuid.trim());
         }
         if has("partition").is_some() {
             let uuid = self
@@ -243,7 +256,7 @@ impl Facts<'_> {
 }
 
 /// Identifies a device-mapper device by that part of its UUID that never changes.
-fn mapped(uuid: &str) -> DeviceIdentity {
+fn of_dm_uuid(uuid: &str) -> DeviceIdentity {
     let own = uuid
         .strip_prefix("LVM-")
         .and_then(|it| it.get(LVM_UUID_LEN..));
@@ -316,7 +329,7 @@ mod tests {
         };
         assert_eq!(opened("web"), opened("web-old"));
         let alone = DeviceIdentity::new("disk", "naa.3600a");
-        let [first, other] = ["mpath-3600a", "mpath-3600b"].map(mapped);
+        let [first, other] = ["mpath-3600a", "mpath-3600b"].map(of_dm_uuid);
         assert!(!first.is_other_than(&alone) && first.is_other_than(&other));
         let disk = [("wwid", ""), ("device/wwid", "naa.5000c500a1b2c3d4\n")];
         assert_eq!(identity(&disk, ""), "disk naa.5000c500a1b2c3d4");

@@ -57,10 +57,11 @@ pub fn replace_with_spare(path: &Path, content: &[u8]) -> io::Result<()> {
 pub fn reserve_spare(path: &Path, len: usize) -> io::Result<()> {
     let mut spare = open_spare(path, File::options().create(true).append(true))?;
     let missing = (len as u64 + SPARE_GROWTH_LEN).saturating_sub(spare.metadata()?.len());
-    // Written, since a preallocated block may need space when it is first used.
+    // Real bytes instead of `fallocate`, since a preallocated block may still need space when it is first written.
     io::copy(&mut io::repeat(b' ').take(missing), &mut spare).map(drop)
 }
 
+/// Overwrites the spare file in place, which needs no new blocks, and exchanges it with `path` atomically.
 fn swap_with_spare(path: &Path, content: &[u8]) -> io::Result<()> {
     // If the last swap is not durable, a crash would give `path` the file that is overwritten here.
     sync_parent(path)?;
@@ -84,6 +85,7 @@ fn spare_of(path: &Path) -> PathBuf {
     with_suffix(path, ".spare")
 }
 
+/// Writes `content` to `PATH.new`, created with `mode`, and renames that to `path`.
 fn replace_content(
     path: &Path,
     content: &[u8],
@@ -181,10 +183,11 @@ pub fn create_shared_dir_all(path: &Path, mode: u32) -> io::Result<()> {
     })
 }
 
-/// Closes a regular file to all but its owner, before a guest's data go into it. A device keeps the mode of udev's rules.
+/// Removes the group's and others' permissions from a regular file, before a guest's data go into it. A device keeps
+/// the mode from udev's rules.
 ///
 /// # Errors
-/// Also if its filesystem ignores that.
+/// If the mode cannot be changed, or the filesystem ignores the change.
 pub fn make_private(path: &Path) -> io::Result<()> {
     let metadata = fs::metadata(path)?;
     let mode = metadata.permissions().mode();

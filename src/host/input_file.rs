@@ -155,6 +155,7 @@ pub fn read_argument(path: &Path, limit: u64) -> Result<Text, ReadError> {
     bytes.and_then(decode).map_err(|cause| cause.at(path))
 }
 
+/// Reads a FIFO to its end. It is opened without blocking, so that a missing writer is an error instead of a hang.
 fn read_fifo(path: &Path, limit: u64) -> Result<Vec<u8>, Cause> {
     use std::os::fd::AsFd;
     use std::os::unix::fs::OpenOptionsExt;
@@ -186,6 +187,7 @@ pub(crate) fn read_stream(from: impl Read, limit: u64) -> Result<Vec<u8>, Cause>
     let mut bytes = Vec::new();
     let mut limited = from.take(limit.saturating_add(1));
     limited.read_to_end(&mut bytes)?;
+    // One byte more than `limit` was allowed, so an exhausted allowance means that the input is too long.
     match limited.limit() {
         0 => Err(Cause::TooLarge { limit }),
         _ => Ok(bytes),

@@ -51,7 +51,7 @@ impl PrivilegedLock {
     /// If it cannot be opened, or stays locked for `timeout`.
     pub fn on_directory(path: &Path, timeout: Duration) -> Result<Self, LockError> {
         let directory = open_directory(path)?;
-        let trusted = trusted_in(&directory)?;
+        let trusted = trusted_uids(&directory)?;
         Self::take(&directory, GUARD, &directory, &trusted, timeout)
     }
 
@@ -61,11 +61,13 @@ impl PrivilegedLock {
     /// If it cannot be opened, or is locked.
     pub fn on_file(path: &Path, name: &str) -> Result<Self, LockError> {
         let directory = open_directory(path)?;
-        let (file, trusted) = (open_private(&directory, name)?, trusted_in(&directory)?);
+        let (file, trusted) = (open_private(&directory, name)?, trusted_uids(&directory)?);
         let guard = format!("{name}{GUARD}");
         Self::take(&directory, &guard, &file, &trusted, Duration::ZERO)
     }
 
+    /// Takes the guard, then the public lock. The public lock is skipped if two searches in a row find no trusted
+    /// process that holds it.
     fn take(
         directory: &File,
         guard: &str,
@@ -110,7 +112,8 @@ struct Guard {
 }
 
 impl Guard {
-    /// `None` if the file cannot be created, as on a filesystem that is full or read-only.
+    /// Creates and locks the guard file, waiting for its holder. `None` if the file cannot be created, as on a
+    /// filesystem that is full or read-only.
     fn take(
         directory: &File,
         name: &str,
@@ -127,7 +130,8 @@ impl Guard {
                     .map_err(|_| LockError::Held { holder: holder() })?;
                 continue;
             };
-            // Otherwise its last holder has removed it since it was opened.
+            // The lock counts only if the name still leads to this file. Its last holder may have removed it since it
+            // was opened; then try again.
             let named = fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
             if named.map(|it| it.st_ino) == Ok(file.metadata()?.ino()) {
                 return Ok(Some(Self {
@@ -142,7 +146,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        // The next holder takes over a file that stays.
+        // A failure is harmless, since the next holder reuses the file.
         let name = self.name.as_str();
         unlinkat(&self.directory, name, UnlinkatFlags::NoRemoveDir).ok();
     }
@@ -166,8 +170,8 @@ fn open_private(directory: &File, name: &str) -> io::Result<File> {
     Ok(file)
 }
 
-/// The users whose locks count.
-fn trusted_in(directory: &File) -> io::Result<[u32; 3]> {
+/// The users whose locks are waited for: root, this process's user, and the owner of `directory`.
+fn trusted_uids(directory: &File) -> io::Result<[u32; 3]> {
     Ok([0, geteuid().as_raw(), directory.metadata()?.uid()])
 }
 
@@ -200,14 +204,16 @@ fn real_uid(pid: u32) -> Option<u32> {
     uids.split_whitespace().next()?.parse().ok()
 }
 
-/// Any user can hand a lock to `sudo`, which is root while it asks for a password.
+/// Whether the process runs a setuid program. Such a holder is not trusted: any user can pass a lock to `sudo`, which
+/// is root while it asks for a password.
 fn is_setuid(pid: u32) -> bool {
     let program = fs::metadata(process_dir(pid).join("exe"));
     program.is_ok_and(|it| it.mode() & Mode::S_ISUID.bits() != 0)
 }
 
-/// Looks at the open files of the process. `/proc/locks` only names the process that took a lock, and after a shell's
-/// `flock 9` that has ended; so it is the last resort, for a process whose files are hidden from this user.
+/// Whether process `pid` holds a lock on `inode`, judged by its open files. `/proc/locks` names only the process that
+/// took a lock, which has exited after a shell's `flock 9`. So that is only the fallback for a process whose files are
+/// hidden from this user.
 fn holds(pid: u32, inode: u64) -> bool {
     let dir = process_dir(pid);
     let files = match fs::read_dir(dir.join("fd")) {
@@ -217,7 +223,7 @@ fn holds(pid: u32, inode: u64) -> bool {
             return locks.lines().any(|it| locker(it, inode) == Some(pid));
         }
     };
-    // To describe a ring or an event queue takes locks of its owner.
+    // Skip descriptors without a path: reading the `fdinfo` of an io_uring or epoll takes kernel locks of its owner.
     let mut named = files.filter(|it| fs::read_link(it.path()).is_ok_and(|it| it.is_absolute()));
     named.any(|file| {
         let info = fs::read_to_string(dir.join("fdinfo").join(file.file_name()));

@@ -76,11 +76,11 @@ pub fn topmost_at<'a>(table: &'a [MountEntry], mount_point: &Path) -> Option<&'a
     table.iter().rfind(|mount| mount.mount_point == mount_point)
 }
 
-/// The mount that has `path`. Unlike the rest of this module, it opens that path.
+/// The mount that contains `path`. Unlike the rest of this module it opens the path, so it can block.
 pub fn holding(path: &Path) -> Option<MountEntry> {
     let opened = fs::File::open(path).ok()?;
-    let said = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
-    let id = said.lines().find_map(|it| it.strip_prefix("mnt_id:"))?;
+    let fdinfo = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
+    let id = fdinfo.lines().find_map(|it| it.strip_prefix("mnt_id:"))?;
     let id: u64 = id.trim().parse().ok()?;
     read().ok()?.into_iter().find(|mount| mount.id == id)
 }

@@ -18,8 +18,8 @@ pub use self::invitation::Invitation;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::definition::{Connection, ConnectionKind, connections};
 
-/// Reads after which QEMU has begun to connect: one may take up a connection that has been closed since, or find the
-/// old one closed, and the next one starts a new one.
+/// Reads after which QEMU has begun to reconnect. The first one finds the connection closed, and the second starts a
+/// new one.
 pub const READS_TO_CONNECT: usize = 2;
 
 /// Time for QEMU to connect. After attempts that have failed, it waits up to 16 s before the next one.
@@ -51,7 +51,9 @@ pub struct Export {
 }
 
 impl Export {
-    /// The number of its volume in `resource`, whose first volume is `first`. `None` if it is not of that resource.
+    /// The number of the volume of `resource` that this export names: `RESOURCE` or `RESOURCE/N`, optionally with
+    /// `/ro`. A bare name means the volume `first`. An empty name is matched by the socket's file name. `None` for
+    /// another resource's export.
     pub fn volume_in(&self, resource: &str, first: u16) -> Option<u16> {
         if self.name.is_empty() {
             let (_, file) = self.socket.rsplit_once('/')?;
@@ -111,6 +113,7 @@ pub fn smaller_nodes(
     Ok(disks.filter_map(smaller).collect())
 }
 
+/// Parses one entry of `query-named-block-nodes`; `None` unless it is an NBD node on a Unix socket.
 fn nbd_node(node: &Value) -> Option<NbdNode> {
     let uri = node["file"].as_str().filter(|_| node["drv"] == "nbd")?;
     let (path, socket) = uri.strip_prefix("nbd+unix://")?.split_once("?socket=")?;
@@ -134,6 +137,7 @@ pub fn read_node(monitor: &impl QemuMonitor, node: &str) -> Result<(), Fault> {
 
 /// The exports that a libvirt domain with this live `definition` uses without a reconnect delay.
 pub fn exports_without_delay(definition: &str) -> Vec<Export> {
+    // `delay_secs <= Some(0)` is true both for an absent delay and for 0.
     let export = |connection: Connection| match connection.kind {
         ConnectionKind::Nbd { delay_secs, .. } if delay_secs <= Some(0) => Some(Export {
             name: connection.export,
@@ -147,6 +151,7 @@ pub fn exports_without_delay(definition: &str) -> Vec<Export> {
 
 /// Whether one of the arguments in QEMU's `command_line`, as `/proc` has it, names `socket` without a reconnect delay.
 pub fn names_without_delay(command_line: &str, socket: &str) -> bool {
+    // Leading zeroes are trimmed with the punctuation, so a remaining digit means a delay above 0.
     let has_delay = |argument: &str| {
         let value = argument.split_once("reconnect-delay").map(|(_, rest)| rest);
         let value = value.map(|rest| rest.trim_start_matches(['=', '"', ':', ' ', '0']));

@@ -42,7 +42,7 @@ impl NodeAddress {
             }
             .to_owned());
         };
-        let is_odd = |c: char| c.is_whitespace() || c.is_control() || "/:%".contains(c);
+        let is_forbidden = |c: char| c.is_whitespace() || c.is_control() || "/:%".contains(c);
         let fault = match &interface {
             _ if socket.port() == 0 => "write a fixed port: the other nodes connect to it",
             _ if socket.ip().is_unspecified() || socket.ip().is_multicast() => {
@@ -57,7 +57,7 @@ impl NodeAddress {
             Some(_) if !is_link_local(socket) => {
                 "only a link-local address (fe80::/10) takes an interface: leave it out"
             }
-            Some(name) if name.len() > INTERFACE_LEN_MAX || name.contains(is_odd) => {
+            Some(name) if name.len() > INTERFACE_LEN_MAX || name.contains(is_forbidden) => {
                 "no interface can have that name: see `ip link`"
             }
             _ => return Ok(Self { socket, interface }),
@@ -84,9 +84,9 @@ pub(super) fn lacks_scope(address: SocketAddr) -> bool {
     is_link_local(address) && matches!(address, SocketAddr::V6(it) if it.scope_id() == 0)
 }
 
-/// The interface among `own` by which the `nth` of another node's interfaces `theirs` is reached. With as many on both
-/// nodes, the nth of each are one link; otherwise those with the same name are.
-fn towards<'a>(own: &[&'a str], theirs: &[&'a str], nth: usize) -> &'a str {
+/// The interface among `own` that reaches `theirs[nth]`, an interface of another node. If both nodes list equally many,
+/// they are paired by position. Otherwise they are paired by name, with this node's first interface as the fallback.
+fn local_interface_for<'a>(own: &[&'a str], theirs: &[&'a str], nth: usize) -> &'a str {
     match own.first() {
         _ if own.len() == theirs.len() => own[nth],
         Some(first) if !own.contains(&theirs[nth]) => first,
@@ -113,7 +113,8 @@ impl Config {
         let mut missing = Vec::new();
         for (id, node) in NodeId::ALL.into_iter().zip(&mut self.nodes) {
             let (own, theirs) = (interfaces(&own), interfaces(&node.written_addresses));
-            let mut scopes = (0..theirs.len()).map(|nth| index_of(towards(&own, &theirs, nth)));
+            let mut scopes =
+                (0..theirs.len()).map(|nth| index_of(local_interface_for(&own, &theirs, nth)));
             node.addresses.clear();
             for written in &node.written_addresses {
                 let mut socket = written.socket;

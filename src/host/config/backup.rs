@@ -68,6 +68,7 @@ pub(super) fn check<'a>(
 ) {
     for table in cluster.into_iter().chain(resources) {
         let whole = BackupConfig::inheriting(Some(&table.value), cluster.map(|table| &table.value));
+        // `given` withholds these errors if one of the keys already has an error of its own.
         found.given(&["directory", "mount-point", "schedule"], |found| {
             whole.check(table.span, found)
         });
@@ -79,7 +80,8 @@ impl BackupConfig {
     pub fn inheriting(own: Option<&Self>, inherited: Option<&Self>) -> Self {
         let [mut own, mut inherited] =
             [own, inherited].map(|table| table.cloned().unwrap_or_default());
-        // `/` allows the root filesystem only for the directory that it was written for.
+        // A resource with its own directory inherits the mount point only if that contains the directory. It never
+        // inherits `/`, which permits the root filesystem only for the cluster's directory.
         if let Some(directory) = &own.directory {
             let holds_it =
                 |point: &PathBuf| directory.starts_with(point) && point.parent().is_some();
@@ -89,6 +91,7 @@ impl BackupConfig {
         own
     }
 
+    /// Reports a schedule without a directory or the reverse, and a directory outside its mount point.
     fn check(&self, span: Span, found: &mut Findings) {
         match (&self.directory, &self.mount_point, self.schedule) {
             (None, _, Some(Some(_))) => {
@@ -130,18 +133,19 @@ impl BackupConfig {
 
     /// When and how `resource` is backed up; `None`: never.
     pub fn plan(&self, resource: &str) -> Option<(Schedule, BackupPlan)> {
+        // The outer `None` is an absent key, the inner one `schedule = ""`.
         let schedule = self.schedule??;
-        let kept = |count: Option<u32>| NonZeroUsize::new(usize::try_from(count?).ok()?);
+        let retention = |count: Option<u32>| NonZeroUsize::new(usize::try_from(count?).ok()?);
         let zone = zone_of(schedule);
         let plan = BackupPlan {
             resource: resource.to_owned(),
             to: self.directory.as_ref()?.join(resource),
             mount_point: self.required_mount()?,
-            keep_last: kept(self.keep_last),
-            keep_hourly: kept(self.keep_hourly),
-            keep_daily: kept(self.keep_daily),
-            keep_weekly: kept(self.keep_weekly),
-            keep_monthly: kept(self.keep_monthly),
+            keep_last: retention(self.keep_last),
+            keep_hourly: retention(self.keep_hourly),
+            keep_daily: retention(self.keep_daily),
+            keep_weekly: retention(self.keep_weekly),
+            keep_monthly: retention(self.keep_monthly),
             time_zone: (zone != Zone::UTC).then(|| zone.name().to_owned()),
             verify_every: Some(keys::VERIFY_EVERY.or_default(self.verify_every))
                 .filter(|time| !time.is_zero()),

@@ -1,8 +1,13 @@
-//! Writes a configuration in its canonical form, which is the same for all ways of writing the same.
+//! Writes a configuration in its canonical form: equivalent files give the same output, whatever their order or units.
+//! `twinadm dump` prints it, and the nodes compare its digest.
 //!
 //! ```text
 //! Config → Vec<Table> → TOML here, JSON in twinadm
 //! ```
+//!
+//! The `print` and `computed` functions are generated from the table of keys in `keys`. `print` makes a [`Table`], and
+//! takes the name of the node or resource that owns it (`None` for the cluster). `computed` gives the entries that have
+//! no struct field of their own.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -104,7 +109,7 @@ impl Config {
         toml_of(self.tables(), show_defaults)
     }
 
-    /// The default of `tls-dir` depends on `listen`.
+    /// The `[nbd]` table. It needs special handling, since the default of `tls-dir` depends on `listen`.
     fn nbd_table(&self) -> Table {
         let mut table = keys::nbd::print(None, self);
         for entry in &mut table.entries {
@@ -115,6 +120,7 @@ impl Config {
         table
     }
 
+    /// The value of `[nbd] listen`: one address if both data nodes have the same, else one for each node.
     pub(super) fn nbd_listen_value(&self) -> Value {
         let [a, b] = self.nbd.listen;
         if a == b {
@@ -127,6 +133,7 @@ impl Config {
         Value::PerNode(each.collect())
     }
 
+    /// The value of `[metrics] listen`: one address for each node that has its own, else the common one.
     pub(super) fn metrics_listen_value(&self) -> Value {
         let each = self.nodes.iter().filter_map(|node| {
             let address = node.metrics?.listen.map(|it| it.to_string());
@@ -146,6 +153,7 @@ impl Config {
         tables.push(keys::congestion::print(name, &resource.ahead));
         for (place, volume) in resource.volumes.iter().enumerate() {
             let mut table = keys::volume::print(name, self, volume);
+            // Keys about the whole replica, such as `meta`, count only in the first volume.
             let has_effect = |entry: &Entry| place == 0 || !OF_REPLICA.contains(&entry.key);
             table.entries.retain(has_effect);
             tables.push(table);
@@ -163,6 +171,8 @@ impl Config {
         }
     }
 
+    /// The value of `disk` or `meta`, as selected by `of`: one path if both data nodes have the same, else one for
+    /// each.
     pub(super) fn path_value(
         &self,
         volume: &VolumeConfig,
@@ -178,6 +188,7 @@ impl Config {
     }
 }
 
+/// Renders the tables as TOML. Keys with their default value appear only with `show_defaults`.
 fn toml_of(tables: Vec<Table>, show_defaults: bool) -> String {
     let mut out = String::new();
     for table in tables {

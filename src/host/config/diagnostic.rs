@@ -117,7 +117,7 @@ pub(super) struct Findings {
     found: Vec<LocatedMessage>,
     /// How many there are, kept or not, by file and by whether they are warnings.
     counts: BTreeMap<(Option<usize>, bool), usize>,
-    /// The last one that was not kept.
+    /// The last finding over the limit. It exists only so that a reference to it can be returned.
     dropped: Option<Diagnostic>,
     /// The keys that are written, but have an error, so that the rules do not see their values.
     invalid: BTreeSet<Key>,
@@ -130,7 +130,7 @@ fn limit(is_warning: bool) -> usize {
     if is_warning { WARNINGS_MAX } else { ERRORS_MAX }
 }
 
-/// At most `chars_max` characters of `text`, without those that a terminal would obey.
+/// At most `chars_max` characters of `text`, with control characters replaced.
 pub(super) fn printable(text: &str, chars_max: usize) -> String {
     let mut chars = text.chars();
     let kept = chars.by_ref().take(chars_max);
@@ -149,15 +149,17 @@ struct LocatedMessage {
 }
 
 impl Findings {
-    /// Call it before the error about the value of `key` is added.
+    /// Records that `key` has an invalid value, so that errors which only follow from that are withheld. Call it before
+    /// the error itself is added.
     pub(super) fn note_invalid(&mut self, key: &str, at: Span) {
-        // An error that is only counted explains nothing.
+        // Over the limit the error itself is not shown, so it must not hide others.
         if !self.is_full(at.file) {
             self.invalid.insert((key.to_owned(), None));
         }
     }
 
-    /// Call it before the error about an unknown key of `table` is added that probably means `key`.
+    /// Records that an unknown key of `table` probably means `key`, so that `key` is not also reported as missing. Call
+    /// it before the error about the unknown key is added.
     pub(super) fn note_misspelt(&mut self, key: &str, table: Span) {
         if !self.is_full(table.file) {
             self.invalid
@@ -207,6 +209,7 @@ impl Findings {
         self.note(None, Diagnostic::nowhere(id, message))
     }
 
+    /// Stores a finding, or only counts it if its file has reached the limit. The caller may amend the returned one.
     fn note(&mut self, span: Option<Span>, mut diagnostic: Diagnostic) -> &mut Diagnostic {
         let is_warning = diagnostic.id.is_warning();
         let count = self
@@ -273,6 +276,7 @@ impl Findings {
             }
             diagnostics.push(diagnostic);
         }
+        // The last diagnostic shown for each file says how many more were left out.
         for ((file, is_warning), count) in self.counts {
             let path = file.and_then(|it| files.get(it)).map(|it| &it.path);
             let is_like = |it: &&mut Diagnostic| {

@@ -65,7 +65,7 @@ impl Config {
 
 /// The keys that differ, by name.
 fn changed_keys(old: &[Table], new: &[Table]) -> Vec<Difference> {
-    let (old, new) = (flat(old), flat(new));
+    let (old, new) = (values_by_key(old), values_by_key(new));
     let keys = BTreeSet::from_iter(old.keys().chain(new.keys())).into_iter();
     let changed = keys.filter(|at| old.get(at) != new.get(at));
     let difference = |at: &KeyPath| Difference::Key {
@@ -78,11 +78,11 @@ fn changed_keys(old: &[Table], new: &[Table]) -> Vec<Difference> {
 }
 
 /// Each key with its value, defaults included.
-fn flat(tables: &[Table]) -> BTreeMap<KeyPath, String> {
-    let mut flat = BTreeMap::new();
+fn values_by_key(tables: &[Table]) -> BTreeMap<KeyPath, String> {
+    let mut values = BTreeMap::new();
     let runs = tables.chunk_by(|one, next| one.path == next.path);
     for (nr, table) in runs.flat_map(|run| run.iter().enumerate()) {
-        let (resource, prefix) = place_of(table, nr);
+        let (resource, prefix) = owner_and_prefix(table, nr);
         for entry in &table.entries {
             let key = match prefix.is_empty() {
                 true => entry.key.to_owned(),
@@ -92,10 +92,10 @@ fn flat(tables: &[Table]) -> BTreeMap<KeyPath, String> {
                 resource: resource.clone(),
                 key,
             };
-            flat.insert(at, toml_text(&entry.value));
+            values.insert(at, toml_text(&entry.value));
         }
     }
-    flat
+    values
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,7 +105,7 @@ struct KeyPath {
 }
 
 /// The resource of a table, and the prefix of its keys' full names. `nr` counts the tables with its name.
-fn place_of(table: &Table, nr: usize) -> (Option<String>, String) {
+fn owner_and_prefix(table: &Table, nr: usize) -> (Option<String>, String) {
     let path: Vec<&str> = table.path.iter().map(String::as_str).collect();
     match path[..] {
         ["resource", name, ..] if table.repeated => (
@@ -144,6 +144,7 @@ impl ResourceConfig {
             row.growing().map(|place| row.starts()[place].0)
         };
         let id = growing(self).filter(|id| growing(new) == Some(*id) && self.layout == new.layout);
+        // Take that volume's new size if the layout is unchanged, unless internal metadata lie behind it.
         if let Some(own) = mixed.volumes.iter_mut().find(|it| Some(it.id) == id)
             && let Some(known) = new.volumes.iter().find(|it| it.id == own.id)
             && !(self.has_internal_meta() && own.id.0 == 0)
@@ -172,15 +173,17 @@ impl ResourceConfig {
         mixed
     }
 
-    /// This configuration with the live values of `new` and its further volumes. `None` unless `new` has the same
-    /// volumes and others behind them. Only the `size` of the present last one may differ: the view knows where it
-    /// ends. Not so if internal metadata lie behind it.
+    /// This configuration with the live values of `new` and the volumes that it appends. `None` unless `new` has the
+    /// same volumes, followed by at least one more.
+    ///
+    /// Only the `size` of the present last volume may differ, since the view records where it really ends. Even that is
+    /// fixed if internal metadata lie behind the volume.
     pub fn with_further_volumes_of(&self, new: &Self) -> Option<Self> {
         let (known, further) = new.volumes.split_at_checked(self.volumes.len())?;
         let last = self.volumes.len().checked_sub(1)?;
         let is_same = |(nr, old): (usize, &VolumeConfig)| {
-            let is_free = nr == last && (nr > 0 || !self.has_internal_meta());
-            let size = if is_free { known[nr].size } else { old.size };
+            let may_resize = nr == last && (nr > 0 || !self.has_internal_meta());
+            let size = if may_resize { known[nr].size } else { old.size };
             let old = VolumeConfig {
                 size,
                 ..old.clone()
@@ -247,9 +250,10 @@ impl ResourceConfig {
             return self.row() != new.row();
         }
         let id = |of: &Self| of.volumes.get(nr).map(|volume| volume.id);
+        // A volume's size is fixed if another volume, or internal metadata, begin where it ends.
         let last = self.volumes.len().max(new.volumes.len()).saturating_sub(1);
-        let is_followed = nr < last || (nr == 0 && self.has_internal_meta());
-        id(self) != id(new) || key == "size" && is_followed
+        let has_data_behind = nr < last || (nr == 0 && self.has_internal_meta());
+        id(self) != id(new) || key == "size" && has_data_behind
     }
 
     /// Whether a key is the `size` of a volume, which counts when the metadata are created: a change resizes nothing.

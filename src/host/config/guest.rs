@@ -1,4 +1,8 @@
 //! `[resource.NAME.guest]`: which guest has the resource as its disk, and how it is started, stopped and migrated.
+//!
+//! This file parses and checks that table. A `Section` is the TOML table being read, and `Findings` collects the
+//! errors, each with its position (*span*) in the file. A key's `written` method returns its value if present, and
+//! `read` falls back to the default.
 
 use std::net::IpAddr;
 
@@ -79,7 +83,7 @@ pub fn is_no_domain_name(name: &str) -> bool {
     name.is_empty() || digits || uuid || name.starts_with('-')
 }
 
-/// Reads how a guest is started and reached without libvirt: either both or nothing.
+/// Reads `qemu` and `qmp`, which describe a guest without libvirt. Either both or neither must be present.
 fn read_qemu(section: &mut Section<'_>, found: &mut Findings) -> Option<QemuConfig> {
     let [program, monitor] = [keys::QEMU.name, keys::QMP.name].map(|key| {
         let text = section.string(key, found)?;
@@ -96,6 +100,7 @@ fn read_qemu(section: &mut Section<'_>, found: &mut Findings) -> Option<QemuConf
     })
 }
 
+/// Reads the guest's table, and reports keys that contradict each other. `None` without a valid `domain`.
 pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Option<GuestConfig> {
     let domain = keys::DOMAIN.written(&mut section, found);
     if let Some(at) = section.key_span("domain")
@@ -138,6 +143,7 @@ pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Opti
     })
 }
 
+/// Reads `migrate-to` and `migrate-options`. `None` if live migration is not configured.
 fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<MigrationConfig> {
     let to = keys::MIGRATE_TO.written(section, found);
     let options = keys::MIGRATE_OPTIONS.read(section, found);
@@ -150,7 +156,7 @@ fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<Mig
         let label = "remove this key, or `qemu` and `qmp`";
         found.at(Code::BadValue, at, message, label);
     }
-    // Version 0.2.0 wrote this option, for another `migrate-to`.
+    // A `--migrateuri tcp://…` would bypass the tunnel. Files written by version 0.2.0 may contain one.
     let is_clear_text = |options: &[String]| {
         options.iter().any(|it| it.contains("tcp://")) && !options.iter().any(|it| it == "--tls")
     };
@@ -165,6 +171,7 @@ fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<Mig
     Some(MigrationConfig { to: to?, options })
 }
 
+/// Parses `migrate-to`: `peer`, or a libvirt URI with a placeholder for the target.
 pub(super) fn parse_target(text: &str) -> Result<String, String> {
     if text == MigrationConfig::PEER {
         return Ok(text.to_owned());
@@ -182,6 +189,7 @@ pub(super) fn parse_target(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+/// Splits `migrate-options` into words, and refuses the [`HARMFUL_OPTIONS`].
 pub(super) fn parse_options(text: &str) -> Result<Vec<String>, String> {
     check_placeholders(text)?;
     let words = text.split_whitespace();

@@ -31,6 +31,7 @@ pub fn layout_text(row: &VolumeRow) -> String {
     words.collect::<Vec<_>>().join(" ")
 }
 
+/// Parses the value of `layout`: one `[-]VOLUME@START` for each segment, where `-` marks a tombstone.
 pub(super) fn parse_layout(text: &str) -> Result<VolumeRow, String> {
     let segment = |word: &str| {
         let (volume, start) = word.split_once('@')?;
@@ -52,15 +53,15 @@ pub(super) fn parse_layout(text: &str) -> Result<VolumeRow, String> {
 /// Why volumes do not fit a layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LayoutMismatch {
-    /// The volume is not removed, but has no table.
+    /// The layout has the volume as a live one, but the configuration has no table for it.
     Missing(VolumeId),
-    /// It has no size, or another one than these blocks.
+    /// The volume's `size` is absent, or differs from this number of blocks that the layout gives it.
     Size(VolumeId, BlockCount),
-    /// It cannot follow those of the layout.
+    /// The volume is not in the layout, and cannot be appended to it.
     Further(VolumeId),
 }
 
-/// The row of `layout` with these volumes.
+/// Builds the row from `layout` and the configured volumes. Volumes that the layout does not name are appended.
 pub(super) fn row_of(
     layout: &VolumeRow,
     volumes: &[VolumeConfig],
@@ -75,12 +76,15 @@ pub(super) fn row_of(
     };
     let mut row = layout.clone();
     for (place, id) in layout.ids().enumerate() {
-        let closed = layout.mapped_blocks(place, BlockCount(layout.last_start().0));
+        // Every segment but the row's last has a fixed length. The volume that owns the last one may be larger than
+        // the sum of its fixed segments; any other must match it exactly.
+        let fixed_blocks = layout.mapped_blocks(place, BlockCount(layout.last_start().0));
         let grows = layout.growing() == Some(place);
         match size_of(id) {
+            // Only a removed volume may lack a table.
             None => row = row.without_disk(place).ok_or(LayoutMismatch::Missing(id))?,
-            Some(size) if size == closed || grows && size > closed => {}
-            Some(_) => return Err(LayoutMismatch::Size(id, closed)),
+            Some(size) if size == fixed_blocks || grows && size > fixed_blocks => {}
+            Some(_) => return Err(LayoutMismatch::Size(id, fixed_blocks)),
         }
     }
     for volume in volumes
@@ -88,6 +92,7 @@ pub(super) fn row_of(
         .map(|it| it.id)
         .filter(|it| layout.place(*it).is_none())
     {
+        // A new segment starts where the present last volume ends, by its configured size.
         let before = row
             .growing()
             .and_then(|place| size_of(row.starts()[place].0));

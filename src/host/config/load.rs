@@ -86,7 +86,8 @@ pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> 
     }
     let is_unknown = |it: &Diagnostic| it.id == Code::UnknownGuest;
     match load_files(&paths) {
-        // All files were read, so no other one can define the guest.
+        // A reference to an unknown guest is only a warning while another file might define it. All files were read
+        // here, so it becomes an error.
         Ok(Checked { mut warnings, .. }) if warnings.iter().any(is_unknown) => {
             for unknown in warnings.iter_mut().filter(|it| is_unknown(it)) {
                 unknown.id = Code::BadValue;
@@ -117,7 +118,8 @@ pub fn timeout_scale_in(directory: &Path) -> u32 {
     load(directory, Scope::Cluster).map_or(1, |checked| checked.config.timeout_scale)
 }
 
-/// Like [`load`], but leaves out the files of `resources.d` that are wrong.
+/// Like [`load`], but leaves out the files of `resources.d` that are wrong. `earlier`: the files in use so far, which
+/// win conflicts and can stand in for a broken new version.
 ///
 /// # Errors
 /// The mistakes of `twinblk.toml`, or that `resources.d` cannot be listed.
@@ -125,7 +127,7 @@ pub fn load_usable(directory: &Path, earlier: Earlier<'_>) -> Result<Usable, Vec
     let cluster = read_source(FileKind::Cluster, &directory.join("twinblk.toml"));
     let cluster = cluster.map_err(|error| vec![*error])?;
     let Listing { mut files, ignored } = Listing::of(directory)?;
-    // If nothing else decides a conflict, the file that was changed last has caused it.
+    // Oldest first: if nothing else decides a conflict between two files, the one changed last is refused.
     files.sort_by_cached_key(|path| fs::metadata(path).and_then(|it| it.modified()).ok());
     let (mut readable, mut unreadable) = (Vec::new(), Vec::new());
     for path in files {
@@ -240,7 +242,7 @@ impl Listing {
         for path in paths {
             if is_resource_file(&path) {
                 listing.files.push(path);
-            } else if !is_scratch(&path) {
+            } else if !is_editor_file(&path) {
                 listing.ignored.push(path.display().to_string());
             }
         }
@@ -254,7 +256,7 @@ fn is_resource_file(path: &Path) -> bool {
 }
 
 /// Whether an editor or a tool keeps such a file for itself.
-fn is_scratch(path: &Path) -> bool {
+fn is_editor_file(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_hidden = name.starts_with(".#") || (name.starts_with('.') && !name.ends_with(".toml"));
     is_hidden || name.ends_with(['~', '#'])
@@ -286,6 +288,7 @@ pub fn read_source(kind: FileKind, path: &Path) -> Result<SourceFile, Box<Diagno
     Ok(SourceFile { kind, path, text })
 }
 
+/// The diagnostic for a file that cannot be read, with the remedy that fits the cause.
 fn unreadable(kind: FileKind, error: &ReadError) -> Diagnostic {
     let (id, next) = match &error.cause {
         Cause::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => {

@@ -35,6 +35,7 @@ fn loopback(listen: &[Option<SocketAddr>; 2]) -> Option<bool> {
     Some(addresses.all(|address| address.ip().is_loopback()))
 }
 
+/// Checks the `[nbd]` table as it was read (`draft`), and builds its configuration. Errors are added to `found`.
 pub(super) fn resolve(
     draft: DraftNbd<'_>,
     nodes: &[NodeConfig],
@@ -49,7 +50,7 @@ pub(super) fn resolve(
             refuse_taken(located, nodes, found);
         }
     }
-    warn_of_shared(&listen, nodes, found);
+    warn_of_shared_address(&listen, nodes, found);
     let by_node = listen.each_ref().map(|it| it.as_ref().map(|at| at.value));
     let tls_dir = match draft.tls_dir {
         None => tls_dir_default(&by_node),
@@ -70,6 +71,7 @@ pub(super) fn resolve(
     }
 }
 
+/// Parses `listen`, written once or for each node, into the addresses of the two data nodes.
 fn addresses(
     written: Located<PerNode<'_>>,
     nodes: &[NodeConfig],
@@ -146,7 +148,7 @@ pub(super) fn refuse_taken(
 
 /// Warns of an address that only one of the nodes can have. Each can listen on a wildcard or a loopback address,
 /// unless both are on one machine.
-fn warn_of_shared(
+fn warn_of_shared_address(
     listen: &[Option<Located<SocketAddr>>; 2],
     nodes: &[NodeConfig],
     found: &mut Findings,
@@ -155,8 +157,8 @@ fn warn_of_shared(
         return;
     };
     let (address, ip) = (second.value, second.value.ip());
-    let is_everywhere = ip.is_unspecified() || ip.is_loopback();
-    if first.value != address || (is_everywhere && !are_on_one_machine(nodes)) {
+    let is_on_every_host = ip.is_unspecified() || ip.is_loopback();
+    if first.value != address || (is_on_every_host && !are_on_one_machine(nodes)) {
         return;
     }
     let message =
@@ -169,10 +171,13 @@ fn warn_of_shared(
     found.at(Code::ListenShared, second.span, message, label);
 }
 
+/// Reports an empty `tls-dir` if any address is reachable from other machines.
 fn refuse_clear_text(listen: &[Option<Located<SocketAddr>>; 2], span: Span, found: &mut Findings) {
-    let abroad = listen.iter().flatten();
-    let abroad = abroad.map(|it| it.value).find(|it| !it.ip().is_loopback());
-    if let Some(address) = abroad {
+    let non_loopback = listen.iter().flatten();
+    let non_loopback = non_loopback
+        .map(|it| it.value)
+        .find(|it| !it.ip().is_loopback());
+    if let Some(address) = non_loopback {
         let message = format!("`tls-dir` is empty, and {address} is not a loopback address");
         let label = "write the directory of the certificates: NBD between machines needs TLS";
         found.at(Code::NbdCertificates, span, message, label);

@@ -59,6 +59,7 @@ impl Number {
         let may_be_thousands = (1..=3).contains(&first.len())
             && !first.starts_with('0')
             && others.iter().all(|group| group.len() == 3);
+        // One separator is a decimal point. Several equal ones between groups of three digits mark thousands.
         let decimals = match others {
             [] => 0,
             [fraction] if !fraction.is_empty() => fraction.len(),
@@ -75,7 +76,7 @@ impl Number {
     }
 
     /// The product with `unit`. One that is not whole is rounded up to a multiple of `step`.
-    fn times(self, unit: u64, step: u64) -> Option<u64> {
+    fn multiply(self, unit: u64, step: u64) -> Option<u64> {
         let (product, step) = (self.digits.checked_mul(unit.into())?, u128::from(step));
         u64::try_from(match product.is_multiple_of(self.scale) {
             true => product / self.scale,
@@ -84,16 +85,16 @@ impl Number {
         .ok()
     }
 
-    /// [`Self::times`], unless the number is ambiguous. `text` writes a value for the hint.
+    /// Like [`Self::multiply`], but an ambiguous number is an error. `text` formats both readings for the hint.
     fn value(self, unit: u64, step: u64, text: impl Fn(u64) -> String) -> Result<u64, String> {
-        let times = |number: Self| number.times(unit, step).ok_or("it is too large");
-        let decimal = times(self)?;
+        let multiply = |number: Self| number.multiply(unit, step).ok_or("it is too large");
+        let decimal = multiply(self)?;
         if !self.is_ambiguous {
             return Ok(decimal);
         }
         Err(format!(
             "the separator is ambiguous: write \"{}\" if it marks thousands, or \"{}\" if it is a decimal point",
-            text(times(Self { scale: 1, ..self })?),
+            text(multiply(Self { scale: 1, ..self })?),
             text(decimal)
         ))
     }
@@ -159,6 +160,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let mut rest = text.trim();
     let mut nanos = 0_u64;
+    // Units must get smaller from part to part; `u64::MAX` means that there was none yet.
     let mut last_unit = u64::MAX;
     loop {
         let (number, behind) =
@@ -244,6 +246,7 @@ pub fn parse_rate(text: &str) -> Result<Rate, String> {
             ));
         }
         _ if rest.is_empty() || means_bytes(rest) => bytes,
+        // An unknown unit is refused below, like a rate of zero.
         _ => 0,
     };
     match rate {

@@ -1,4 +1,7 @@
 //! Reads one table of a file key by key. A key that nobody reads is reported as a mistake.
+//!
+//! A [`Section`] wraps one TOML table. Each getter returns `None` if its key is absent or invalid, and adds the error
+//! to `Findings`, so that reading continues. A *span* is a position in a file, and a `Located` value carries its span.
 
 use std::sync::LazyLock;
 
@@ -12,12 +15,14 @@ use super::units::{NAME_LEN_MAX, did_you_mean};
 
 /// A table being read.
 pub(super) struct Section<'a> {
+    /// Index of its file among all configuration files.
     file: usize,
     /// Its name in messages, such as "resource `vm-web`" or "`[net]`".
     what: String,
     table: &'a DeTable<'a>,
     span: Span,
     is_root: bool,
+    /// The keys that were asked for so far; [`Self::finish`] reports all others.
     known: Vec<&'static str>,
 }
 
@@ -156,7 +161,7 @@ impl<'a> Section<'a> {
         let mut sections = Vec::new();
         for (name, value) in parent.table {
             let span = Span::new(self.file, name.span());
-            for (text, value) in undotted(name.get_ref(), value, inner) {
+            for (text, value) in join_dotted_name(name.get_ref(), value, inner) {
                 if text != *name.get_ref() {
                     report_dotted(found, &text, span, &format!("[{key}.\"{text}\"]"));
                 }
@@ -199,6 +204,7 @@ impl<'a> Section<'a> {
         items.collect()
     }
 
+    /// Treats `value` as a table, or reports that it is none. `at`: where errors about it point; by default the value.
     fn as_section(
         &self,
         value: &'a Spanned<DeValue<'a>>,
@@ -389,7 +395,7 @@ impl<'a> Section<'a> {
                 value: name.get_ref().as_ref(),
                 span: Span::new(self.file, name.span()),
             };
-            if let [(whole, _), ..] = &undotted(node.value, value, &[])[..]
+            if let [(whole, _), ..] = &join_dotted_name(node.value, value, &[])[..]
                 && whole != node.value
             {
                 report_dotted(found, whole, node.span, &format!("\"{whole}\""));
@@ -435,7 +441,7 @@ fn parse_text<T>(
 /// `example` within `a`. Returns `name` and `value` themselves unless that is a table of nothing but further parts.
 ///
 /// `inner` are keys that end a name. If there are none, the name is that of a plain value.
-fn undotted<'a>(
+fn join_dotted_name<'a>(
     name: &str,
     value: &'a Spanned<DeValue<'a>>,
     inner: &[&str],
@@ -452,7 +458,7 @@ fn undotted<'a>(
         return vec![(name.to_owned(), value)];
     }
     let longer = |(key, next): (&Spanned<DeString<'_>>, _)| {
-        undotted(&format!("{name}.{}", key.get_ref()), next, inner)
+        join_dotted_name(&format!("{name}.{}", key.get_ref()), next, inner)
     };
     table.iter().flat_map(longer).collect()
 }

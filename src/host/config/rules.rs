@@ -92,7 +92,7 @@ fn check_nodes(mut drafts: Vec<DraftNode>, found: &mut Findings) -> Option<Vec<N
     drafts
         .sort_by(|a, b| (is_arbitrator(a), &a.name.value).cmp(&(is_arbitrator(b), &b.name.value)));
     check_addresses(&drafts, found);
-    let fits = found.given(&["role", "node"], |found| check_roles(&drafts, found));
+    let is_valid = found.given(&["role", "node"], |found| check_roles(&drafts, found));
     // `into_iter` would keep the larger allocation of the drafts, once for each cluster of an arbitrator.
     let nodes = drafts.drain(..).map(|draft| NodeConfig {
         name: draft.name.value,
@@ -107,7 +107,7 @@ fn check_nodes(mut drafts: Vec<DraftNode>, found: &mut Findings) -> Option<Vec<N
             .map(|address| address.value.clone())
             .collect(),
     });
-    fits.then(|| nodes.collect())
+    is_valid.then(|| nodes.collect())
 }
 
 /// Whether the sorted nodes are two data nodes and at most one arbitrator.
@@ -143,6 +143,7 @@ fn is_arbitrator(node: &DraftNode) -> bool {
     node.role == NodeRole::Arbitrator
 }
 
+/// Reports an IP address and port that occur twice in the cluster.
 fn check_addresses(nodes: &[DraftNode], found: &mut Findings) {
     let mut seen: BTreeMap<SocketAddr, (&str, Option<&str>)> = BTreeMap::new();
     for node in nodes {
@@ -193,12 +194,13 @@ fn check_protocol(
     });
 }
 
+/// Clear text beyond loopback addresses is an error without `insecure = true`, and a warning with it.
 fn check_tls(net: &NetConfig, span: Option<Span>, nodes: &[NodeConfig], found: &mut Findings) {
-    let abroad = nodes
+    let non_loopback = nodes
         .iter()
         .flat_map(|node| &node.addresses)
         .find(|a| !a.ip().is_loopback());
-    match (net.tls, abroad, span) {
+    match (net.tls, non_loopback, span) {
         (Tls::Off, Some(address), Some(span)) if !net.insecure => {
             let message = format!("tls = \"off\", and {address} is not a loopback address");
             let label = "if only the cluster uses that network, add insecure = true";
@@ -306,6 +308,8 @@ fn unique_resources<'a>(
     unique
 }
 
+/// Builds a resource's configuration from its draft, and records its paths in `devices`. `None` if a volume is
+/// unusable.
 fn resolve(
     draft: DraftResource<'_>,
     nodes: &[NodeConfig],
@@ -315,6 +319,7 @@ fn resolve(
     let prefer = draft
         .prefer
         .and_then(|name| data_node(&name, nodes, "prefer", found));
+    // The socket of volume N is named `RESOURCE.N`, which a resource of that name would collide with.
     if draft.config.vhost_user
         && let Some((other, number)) = super::vhost::split_number(&draft.name.value)
     {
@@ -446,6 +451,7 @@ pub(super) struct Devices {
     used: Vec<Use>,
 }
 
+/// One use of a path on a node; `what` describes it for messages, as in "disk of vm-web".
 struct Use {
     node: NodeId,
     what: String,
@@ -461,6 +467,7 @@ impl Devices {
         });
     }
 
+    /// Reports a path that one node uses twice, or that both nodes share while they are on one machine.
     fn check(&self, nodes: &[NodeConfig], found: &mut Findings) {
         let one_machine = are_on_one_machine(nodes);
         let mut seen: BTreeMap<(NodeId, &Path), &str> = BTreeMap::new();

@@ -21,18 +21,18 @@ const ALL_DAYS: u32 = !1;
 const HOUR_SECONDS: u64 = 3600;
 const DAY_SECONDS: i64 = 24 * 3600;
 
-/// Even a 31st falls on each day of the week within three years.
+/// How far the search for a due time goes. Even the 31st of a month falls on each weekday within three years.
 const SEARCHED_DAYS_MAX: i64 = 3 * 366;
 
 /// For each hour of the day, the minute at which a schedule is due in it.
 type Minutes = [Option<u8>; 24];
 
-/// A recurring time at which something begins. It has no end: what was begun runs to its own.
+/// The recurring times at which a job starts. A schedule does not limit how long the job runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Schedule {
     /// The days of the week: bit 0 is Monday.
     week: u8,
-    /// Only these days of the month.
+    /// The days of the month: bit n is the n-th. A day must match both `week` and `days`.
     days: u32,
     minutes: Minutes,
     zone: Zone,
@@ -41,6 +41,7 @@ pub struct Schedule {
 impl Schedule {
     /// Due on these days of the week (bit 0: Monday), `begin` minutes after midnight UTC.
     pub fn new(week: u8, begin: u16) -> Option<Self> {
+        // The window is built only to validate `week` and `begin`.
         Window::new(week, begin, Window::USUAL_MINUTES)?;
         let mut minutes = Minutes::default();
         minutes[usize::from(begin / 60)] = u8::try_from(begin % 60).ok();
@@ -58,10 +59,10 @@ impl Schedule {
             .filter(|due| unix_seconds - due < HOUR_SECONDS)
     }
 
-    /// Searches this many days back.
+    /// The latest due time up to `unix_seconds`, searching at most `days` days back.
     fn last_due(&self, unix_seconds: u64, days: i64) -> Option<u64> {
         let today = self.day_of(unix_seconds);
-        // A clock that is set back over midnight has been in tomorrow.
+        // Tomorrow is included: if summer time ends across midnight, a time with tomorrow's date has already passed.
         (today - days..=today + 1)
             .rev()
             .find_map(|day| self.due_on(day).filter(|due| *due <= unix_seconds).max())
@@ -79,6 +80,7 @@ impl Schedule {
             .filter_map(|(hour, minute)| Some(hour * 3600 + i64::from(minute?) * 60))
     }
 
+    /// The due times on `day` (local days since 1970-01-01), in Unix seconds. Empty if the schedule skips that day.
     fn due_on(&self, day: i64) -> impl Iterator<Item = u64> {
         let is_its_day = Timestamp::from_second(day * DAY_SECONDS).is_ok_and(|midnight| {
             let date = Offset::UTC.to_datetime(midnight);

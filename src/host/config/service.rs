@@ -178,6 +178,7 @@ pub(super) fn parse_mount_options(text: &str) -> Result<String, String> {
     }
 }
 
+/// Parses `IP/PREFIX` for a unicast address.
 pub(super) fn parse_ip(text: &str) -> Result<(IpAddr, u8), String> {
     let parts = text.split_once('/');
     let parts = parts.and_then(|(ip, len)| Some((ip.parse().ok()?, len.parse().ok()?)));
@@ -203,6 +204,7 @@ pub(super) fn parse_interface(text: &str) -> Result<String, String> {
     }
 }
 
+/// Parses a MAC address. Multicast addresses (lowest bit of the first byte) and all zeroes are refused.
 pub(super) fn parse_mac(text: &str) -> Result<Mac, String> {
     let byte = |it: &str| {
         let is_hex = it.len() == 2 && is_word(it, "");
@@ -222,6 +224,7 @@ pub(super) fn check(
     pinged: &[Located<IpAddr>],
     found: &mut Findings,
 ) {
+    // Maps each exclusive item to its user. The addresses of the nodes and of `ping` are taken from the start.
     let mut owners = BTreeMap::new();
     for node in nodes {
         let ips = node
@@ -241,7 +244,7 @@ pub(super) fn check(
             let message = format!("the service of {name}: {what}");
             found.at(Code::BadValue, *span, message, next);
         };
-        for claim in service.claims(name) {
+        for claim in service.exclusive_items(name) {
             if let Some(owner) = owners.insert(claim.clone(), format!("the service of {name}")) {
                 let what = format!("{} is already used by {owner}", shown(&claim));
                 refuse(what, "name it only once");
@@ -276,23 +279,24 @@ impl ServiceDefinition {
         &config.0
     }
 
-    /// What it needs for itself alone, in the words of messages.
-    fn claims(&self, resource: &str) -> Vec<String> {
-        let mut claims: Vec<_> = self.units.iter().map(|it| format!("unit {it}")).collect();
+    /// The units, mount points, volumes and addresses that no other service may use, each as messages name it.
+    fn exclusive_items(&self, resource: &str) -> Vec<String> {
+        let mut exclusive_items: Vec<_> =
+            self.units.iter().map(|it| format!("unit {it}")).collect();
         for mount in &self.mounts {
-            claims.push(format!("mount point {}", mount.path.display()));
-            claims.push(format!("volume {resource}/{}", mount.volume));
+            exclusive_items.push(format!("mount point {}", mount.path.display()));
+            exclusive_items.push(format!("volume {resource}/{}", mount.volume));
         }
         for (nr, address) in self.addresses.iter().enumerate() {
-            claims.push(format!("address {}", address.ip));
-            // Its addresses on one interface may share a device.
+            exclusive_items.push(format!("address {}", address.ip));
+            // Several addresses on one interface may share a macvlan device, so its MAC address is listed once.
             let shares = |it: &Address| it.mac == address.mac && it.interface == address.interface;
             let mac = address
                 .mac
                 .filter(|_| !self.addresses[..nr].iter().any(shares));
-            claims.extend(mac.map(|mac| format!("MAC address {mac}")));
+            exclusive_items.extend(mac.map(|mac| format!("MAC address {mac}")));
         }
-        claims
+        exclusive_items
     }
 }
 

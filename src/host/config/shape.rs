@@ -66,7 +66,7 @@ pub(super) struct DraftNbd<'a> {
 }
 
 pub(super) struct DraftResource<'a> {
-    /// Without what the other fields become.
+    /// The keys that are final after this pass. The second pass fills in the rest from the other fields.
     pub(super) config: ResourceConfig,
     pub(super) name: Located<String>,
     pub(super) prefer: Option<Located<&'a str>>,
@@ -114,6 +114,7 @@ pub(super) fn read_file<'a>(
     }
 }
 
+/// Reports cluster-wide tables in a file of `resources.d`.
 fn refuse_cluster_keys(mut root: Section<'_>, found: &mut Findings) {
     let tables = keys::TABLES.iter().map(|table| table.path);
     let of_cluster = tables.filter(|path| !path.is_empty() && !path.starts_with("resource"));
@@ -130,12 +131,13 @@ fn refuse_cluster_keys(mut root: Section<'_>, found: &mut Findings) {
     root.finish(found);
 }
 
+/// Reads all cluster-wide tables of `twinblk.toml` into the draft.
 fn read_cluster<'a>(root: &mut Section<'a>, draft: &mut Draft<'a>, found: &mut Findings) {
     read_version(root, found);
     root.require("cluster", "a table: [cluster] with name = \"lab\"", found);
     let cluster = root
         .section("cluster", found)
-        .and_then(|section| read_identity(section, found));
+        .and_then(|section| read_cluster_table(section, found));
     for (name, section) in root.named_sections("node", &["address"], found) {
         draft.nodes.push(read_node(name, section, found));
     }
@@ -184,7 +186,7 @@ fn read_table<'a, T>(
 }
 
 /// Reads `[cluster]`.
-fn read_identity(mut section: Section<'_>, found: &mut Findings) -> Option<Config> {
+fn read_cluster_table(mut section: Section<'_>, found: &mut Findings) -> Option<Config> {
     let name = keys::cluster::NAME.located(&mut section, found);
     if let Some(name) = &name {
         check_name(found, "cluster", &name.value, name.span);
@@ -242,7 +244,8 @@ fn read_node(name: Located<String>, mut section: Section<'_>, found: &mut Findin
     node
 }
 
-/// Refuses 0. For times it means "no limit", and here it would keep every guest off after a failover.
+/// Parses `guest-memory`. It refuses 0, which users may take for "no limit", but which would keep every guest from
+/// starting after a failover.
 pub(super) fn parse_guest_memory(text: &str) -> Result<u64, String> {
     match parse_size(text)? {
         0 => Err("no guest would start here; for no limit leave the key out".to_owned()),
@@ -301,7 +304,7 @@ fn check_watchdog(watchdog: &Located<WatchdogMode>, timing: TimingProfile, found
 /// Most addresses of `ping`: each is a packet a second.
 pub(super) const PINGED_MAX: usize = 16;
 
-/// Reads the addresses of `ping`. Host names are refused: the network may have failed that resolves them.
+/// Reads the addresses of `ping`. Host names are refused, since DNS may fail together with the network under test.
 fn read_pinged(section: &mut Section<'_>, found: &mut Findings) -> Vec<Located<IpAddr>> {
     let mut pinged: Vec<Located<IpAddr>> = Vec::new();
     for text in keys::quorum::PING.items(section, found) {
@@ -310,7 +313,7 @@ fn read_pinged(section: &mut Section<'_>, found: &mut Findings) -> Vec<Located<I
             Ok(address) if address.is_unspecified() || address.is_multicast() => {
                 "write the address of one host, such as the gateway's"
             }
-            Ok(address) if is_bound_to_a_link(address) => {
+            Ok(address) if is_link_local_or_mapped(address) => {
                 "write an address that means the same on both nodes"
             }
             Ok(address) if pinged.iter().any(|it| it.value == address) => "it is named twice",
@@ -327,7 +330,7 @@ fn read_pinged(section: &mut Section<'_>, found: &mut Findings) -> Vec<Located<I
 }
 
 /// `fe80::…` needs an interface beside it; `::ffff:…` is an IPv4 address in disguise.
-fn is_bound_to_a_link(address: IpAddr) -> bool {
+fn is_link_local_or_mapped(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(_) => false,
         IpAddr::V6(address) => {
@@ -392,6 +395,7 @@ fn read_volumes<'a>(
     Vec::from_iter(volumes.filter_map(|volume| read_volume(volume, found)))
 }
 
+/// Reads the resource's `guest` or `service` table; it may have only one of them.
 fn read_workload(
     resource: &str,
     section: &mut Section<'_>,
@@ -496,6 +500,7 @@ fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<Dra
     })
 }
 
+/// Reads the keys that shape the metadata: activity log size, bitmap granularity and integrity.
 fn read_meta_options(section: &mut Section<'_>, found: &mut Findings) -> MetaOptions {
     let slots = keys::volume::AL_EXTENTS.located(section, found);
     if let Some(few) = slots

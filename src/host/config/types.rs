@@ -116,7 +116,7 @@ impl Tls {
 /// A rate limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Rate {
-    /// As fast as guests do not feel it, which is measured.
+    /// As fast as possible without raising the guests' latency, which is measured.
     #[default]
     Auto,
     /// No limit.
@@ -317,7 +317,7 @@ impl Config {
             .binary_search_by(|it| it.name.as_str().cmp(name))
         {
             Ok(at) => self.resources.get(at),
-            // A caller may have changed the order.
+            // The resources are sorted when loaded, but a caller may have reordered them since.
             Err(_) => self.resources.iter().find(|it| it.name == name),
         }
     }
@@ -358,12 +358,14 @@ impl ResourceConfig {
         VolumeRow::new(&sizes).unwrap_or_else(|| VolumeRow::only(VolumeId(0)))
     }
 
-    /// The id by which its replicas know it: its own, unless it has several volumes.
+    /// The resource id that is stored in the replicas' metadata. With several volumes it also depends on their layout,
+    /// so that metadata of another layout are refused.
     pub fn replica_id(&self) -> ResourceId {
         self.row().identity(self.id())
     }
 
-    /// All ids by which its replicas may know it, since its last volumes may still wait to join.
+    /// Every [`Self::replica_id`] that the metadata may hold: one for each prefix of the volumes, since the last ones
+    /// may be configured but not added yet.
     pub fn replica_ids(&self) -> Vec<ResourceId> {
         let row = self.row();
         row.beginnings().map(|it| it.identity(self.id())).collect()

@@ -80,7 +80,8 @@ pub struct Earlier<'a> {
 }
 
 impl Earlier<'_> {
-    /// Compares names only: the directory may be spelled differently.
+    /// The earlier version of the file at `path`. Compares file names only, since the directory may be spelled
+    /// differently.
     fn of(&self, path: &str) -> Option<&SourceFile> {
         let name = Path::new(path).file_name();
         let mut files = self.files.iter();
@@ -98,6 +99,7 @@ impl Refusals<'_> {
     /// Refuses a file. Returns the earlier text that is to be tried in its place.
     fn refuse(&mut self, path: &str, text: &str, found: Vec<Diagnostic>) -> Option<SourceFile> {
         if let Some(known) = self.refused.iter_mut().find(|it| it.path == path) {
+            // A second refusal of this path is about its earlier text, so nothing replaces the file.
             known.is_replaced = false;
             return None;
         }
@@ -138,6 +140,7 @@ pub(super) fn select(
             ignored: Vec::new(),
         });
     }
+    // Some file is wrong. If it is `twinblk.toml` itself, nothing can be used.
     parse(std::slice::from_ref(&cluster))?;
     let refused = Vec::new();
     let mut refusals = Refusals { earlier, refused };
@@ -154,7 +157,8 @@ pub(super) fn select(
                 Err(found) => untried.extend(refusals.refuse(&file.path, &file.text, found)),
             }
         }
-        // A conflict is reported in the later of two files.
+        // Then all together. The parser blames the later of two conflicting files, so the preferred ones go first.
+        // The first blamed file is refused, and the loop repeats without it.
         files[1..].sort_by_cached_key(|file| rank(file, earlier));
         let found = match parse(&files) {
             Ok(checked) => break checked,
@@ -203,6 +207,7 @@ fn names_in(text: &str) -> impl Iterator<Item = &str> {
         .take(NAMES_MAX)
 }
 
+/// The file name without its directory and extension.
 fn stem(path: &str) -> Option<&str> {
     Path::new(path).file_stem()?.to_str()
 }

@@ -1,4 +1,7 @@
 //! Checks the volumes of a resource, which make one replica together.
+//!
+//! This is part of the second pass over the configuration. A *draft* is a volume's table as it was read, and `Findings`
+//! collects the errors. `found.given(keys, ..)` withholds an error if one of `keys` is itself invalid.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -76,6 +79,7 @@ pub(super) fn resolve(
     Some(volumes.collect())
 }
 
+/// Resolves one volume's paths for both nodes, and records them in `devices`, which finds paths that are used twice.
 fn read(
     resource: &str,
     draft: DraftVolume<'_>,
@@ -102,6 +106,7 @@ fn read(
     }
     let disk = disk?;
     let meta = match meta {
+        // `meta` is written but invalid, which is already reported.
         Some(None) => return None,
         Some(meta) => meta,
         None => None,
@@ -124,7 +129,8 @@ fn read(
     })
 }
 
-/// Checks that each number is used once, and that there is a volume 0: clients get it that ask only for the resource.
+/// Checks that each number is used once, that there are not too many, and that there is a volume 0, which clients get
+/// if they name only the resource.
 fn check_numbers(resource: &str, volumes: &[CheckedVolume], found: &mut Findings) {
     for pair in volumes.windows(2).filter(|pair| pair[0].id == pair[1].id) {
         let message = format!("volume {} of {resource} is defined twice", pair[1].id.0);

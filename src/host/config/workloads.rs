@@ -45,7 +45,7 @@ impl<'a> Workloads<'a> {
         Self(all.collect())
     }
 
-    /// Those that `name` is to be apart from. It is enough that one of two names the other.
+    /// The workloads that must not share a host with `name`. The rule is symmetric: either of the two may state it.
     pub fn partners(&self, name: &str) -> Vec<&'a str> {
         let own = self.0.get(name).map_or(&[][..], |it| it.apart_from);
         let names = |list: &[String], name: &str| list.iter().any(|it| it == name);
@@ -58,11 +58,11 @@ impl<'a> Workloads<'a> {
     /// Two-colours the workloads that `apart-from` connects with `name`: `true` for those that belong on the other
     /// host. `None` if two hosts are not enough.
     pub fn sides(&self, name: &'a str) -> Option<BTreeMap<&'a str, bool>> {
-        let (mut sides, mut open) = (BTreeMap::from([(name, false)]), vec![(name, false)]);
-        while let Some((one, side)) = open.pop() {
+        let (mut sides, mut to_visit) = (BTreeMap::from([(name, false)]), vec![(name, false)]);
+        while let Some((one, side)) = to_visit.pop() {
             for other in self.partners(one) {
                 match sides.insert(other, !side) {
-                    None => open.push((other, !side)),
+                    None => to_visit.push((other, !side)),
                     Some(known) if known == side => return None,
                     Some(_) => {}
                 }
@@ -73,12 +73,12 @@ impl<'a> Workloads<'a> {
 
     /// All that start before `name`, directly or not.
     pub fn predecessors(&self, name: &'a str) -> Vec<&'a str> {
-        let (mut found, mut open) = (Vec::new(), vec![name]);
-        while let Some(one) = open.pop() {
+        let (mut found, mut to_visit) = (Vec::new(), vec![name]);
+        while let Some(one) = to_visit.pop() {
             for other in self.0.get(one).map_or(&[][..], |it| it.after) {
                 if !found.contains(&other.as_str()) {
                     found.push(other.as_str());
-                    open.push(other);
+                    to_visit.push(other);
                 }
             }
         }
@@ -95,7 +95,8 @@ impl<'a> Workloads<'a> {
         (known.map(|it| it.priority).fold(0, u32::max), earlier.len())
     }
 
-    /// A workload whose `prefer` cannot hold together with that of `name`.
+    /// A workload whose `prefer` contradicts that of `name`: it prefers the same host although `sides` (from
+    /// [`Self::sides`]) puts it on the other one, or the reverse.
     fn conflicting_preference(
         &self,
         name: &str,
@@ -110,6 +111,7 @@ impl<'a> Workloads<'a> {
     }
 }
 
+/// Reports unknown names, cycles in `after`, and `apart-from` rules that cannot be satisfied.
 pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings) {
     let all = Workloads::of(resources.iter().map(|it| &it.value));
     for Located { value, span } in resources {
@@ -119,7 +121,8 @@ pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings)
         let name = guest.domain.as_str();
         for (key, others) in [("after", &guest.after), ("apart-from", &guest.apart_from)] {
             for other in others.iter().filter(|it| !all.0.contains_key(it.as_str())) {
-                // Only `check` refuses it: a broken file must not take the resources of others with it.
+                // This is a warning, which only a strict load of all files turns into an error. Otherwise one broken
+                // file would also disable the resources that refer to its guest.
                 let message = format!("`{key}` of {name}: no guest is named {}", shown(other));
                 found.at(
                     Code::UnknownGuest,
@@ -138,24 +141,26 @@ pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings)
                 "remove one name of the cycle",
             );
         }
-        let impossible = match all.sides(name) {
+        let reason = match all.sides(name) {
             _ if guest.apart_from.is_empty() => continue,
             None => "two hosts are not enough".to_owned(),
-            Some(sides) => match sides
-                .keys()
-                .find_map(|it| Some((it, all.conflicting_preference(it, &sides_of(&sides, it))?)))
-            {
+            Some(sides) => match sides.keys().find_map(|it| {
+                Some((
+                    it,
+                    all.conflicting_preference(it, &sides_relative_to(&sides, it))?,
+                ))
+            }) {
                 Some((one, other)) => format!("it contradicts `prefer` of {one} and {other}"),
                 None => continue,
             },
         };
-        let message = format!("`apart-from` of {name} cannot hold: {impossible}");
+        let message = format!("`apart-from` of {name} cannot hold: {reason}");
         found.at(Code::BadValue, *span, message, "remove one of these rules");
     }
 }
 
-/// The same sides, as seen from `name`.
-fn sides_of<'a>(sides: &BTreeMap<&'a str, bool>, name: &str) -> BTreeMap<&'a str, bool> {
+/// The same two-colouring, flipped if necessary so that `name` is on the `false` side.
+fn sides_relative_to<'a>(sides: &BTreeMap<&'a str, bool>, name: &str) -> BTreeMap<&'a str, bool> {
     let own = sides.get(name) == Some(&true);
     sides.iter().map(|(it, side)| (*it, *side != own)).collect()
 }

@@ -11,14 +11,14 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::unistd::{Whence, lseek};
 use replicator::types::ByteLen;
 
-/// This much is read at both ends, where all known formats have their marks, and less at some places between.
+/// Bytes read at each end of a disk, where all known formats have their signatures.
 const END_LEN: usize = 2 << 20;
 /// A device counts as blank only if this much at its start is zero, since data may begin at an offset.
 const HEAD_LEN: u64 = 32 << 20;
 /// The disk is divided into this many parts, and a sample is read at the start of each.
 const SAMPLE_COUNT: u64 = 64;
 const SAMPLE_LEN: usize = 4096;
-/// Most reads of a file's data, [`END_LEN`] each: an attach waits for no more.
+/// Most reads of a file's data, [`END_LEN`] each. This bounds how long the check delays the attach of a replica.
 const READS_MAX: usize = 128;
 
 /// What is on a disk.
@@ -33,8 +33,8 @@ pub enum Content {
     Known(&'static str),
 }
 
-/// The marks of known formats: offset, bytes, and the format in words.
-const MARKS: &[(usize, &[u8], &str)] = &[
+/// The signatures of known formats: offset, magic bytes, and the format in words.
+const SIGNATURES: &[(usize, &[u8], &str)] = &[
     (0, b"QFI\xfb", "a qcow2 image"),
     (0, b"LUKS\xba\xbe", "an encrypted disk (LUKS)"),
     (0, b"XFSB", "a filesystem (XFS)"),
@@ -61,10 +61,11 @@ const MARKS: &[(usize, &[u8], &str)] = &[
     (510, b"\x55\xaa", "a partition table"),
 ];
 
-/// ZFS writes its marks in turn to the places of this ring.
+/// The byte range of the uberblock ring in a ZFS label. ZFS writes its slots in turn, so any of them may have the
+/// magic.
 const ZFS_RING: core::ops::Range<usize> = 0x2_0000..0x4_0000;
-const ZFS_PLACE_LEN: usize = 1024;
-const ZFS_MARK: &[u8] = b"\x0c\xb1\xba\x00";
+const ZFS_SLOT_LEN: usize = 1024;
+const ZFS_UBERBLOCK_MAGIC: &[u8] = b"\x0c\xb1\xba\x00";
 
 /// Finds out what is on a file or device. May block, like any read.
 ///
@@ -106,10 +107,11 @@ fn at_most(len: usize, limit: u64) -> usize {
     usize::try_from(limit).map_or(len, |limit| limit.min(len))
 }
 
+/// Classifies the bytes before `end`, from both ends of that range and from samples between them.
 fn content_before(disk: &Path, end: ByteLen) -> io::Result<Content> {
     let (file, len, mut buffer) = open(disk, end)?;
     let begin = read(&file, &mut buffer, 0)?;
-    if let Some(what) = recognised(begin) {
+    if let Some(what) = known_format(begin) {
         return Ok(Content::Known(what));
     }
     if !is_zero(begin) {
@@ -180,13 +182,14 @@ pub fn is_still_zero(disk: &Path, end: ByteLen) -> Option<bool> {
     None
 }
 
-fn recognised(begin: &[u8]) -> Option<&'static str> {
+/// The format whose signature is in `begin`, the first bytes of a disk.
+fn known_format(begin: &[u8]) -> Option<&'static str> {
     let has = |at: usize, mark: &[u8]| begin.get(at..).is_some_and(|it| it.starts_with(mark));
-    let known = MARKS.iter().find(|(at, mark, _)| has(*at, mark));
+    let known = SIGNATURES.iter().find(|(at, mark, _)| has(*at, mark));
     let known = known.map(|(.., what)| *what);
     known.or_else(|| {
-        let mut places = ZFS_RING.step_by(ZFS_PLACE_LEN);
-        let is_zfs = places.any(|at| has(at, ZFS_MARK));
+        let mut places = ZFS_RING.step_by(ZFS_SLOT_LEN);
+        let is_zfs = places.any(|at| has(at, ZFS_UBERBLOCK_MAGIC));
         is_zfs.then_some("a part of a ZFS pool")
     })
 }
@@ -264,10 +267,10 @@ mod tests {
 
     #[test]
     fn what_people_make_on_a_disk_is_recognised() {
-        for (at, mark, what) in MARKS {
+        for (at, mark, what) in SIGNATURES {
             assert_eq!(with(mark, *at as u64), Content::Known(what), "{at}");
         }
-        let zfs = with(ZFS_MARK, 0x2_0000 + 37 * 1024);
+        let zfs = with(ZFS_UBERBLOCK_MAGIC, 0x2_0000 + 37 * 1024);
         assert_eq!(zfs, Content::Known("a part of a ZFS pool"));
         // A filesystem counts more than the boot sector in front of it.
         let mut begin = vec![0; 1024];

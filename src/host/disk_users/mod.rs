@@ -17,33 +17,33 @@ pub use self::lvm_filter::lvm_filter_step;
 use crate::mounts::{self, MountEntry};
 
 /// The bits of a descriptor's flags that are set if it can write.
-const WRITES: u32 = 0o3;
+const WRITE_ACCESS_BITS: u32 = 0o3;
 
 /// A disk that another process or a loop device has open for writing, and its user. This process and `daemon` do not
 /// count.
 pub fn writer(disks: &[PathBuf], daemon: Option<i32>) -> Option<(PathBuf, String)> {
-    user(disks, daemon, true, |_| true).or_else(|| loop_device(disks, true))
+    find_process(disks, daemon, true, |_| true).or_else(|| loop_device(disks, true))
 }
 
 /// A disk that a virtual machine or a loop device has open for writing, and its user. Other processes do not count: an
 /// administrator who examines a disk is no reason to do without a replica. Through a loop device, this host mounts the
 /// filesystem in it.
 pub fn guest_or_loop(disks: &[PathBuf]) -> Option<(PathBuf, String)> {
-    user(disks, None, true, is_machine).or_else(|| loop_device(disks, true))
+    find_process(disks, None, true, is_vm_process).or_else(|| loop_device(disks, true))
 }
 
 /// Like [`guest_or_loop`], but a disk that is only read counts, too, as a backing file is.
 pub(crate) fn machine_or_loop(disks: &[PathBuf]) -> Option<(PathBuf, String)> {
-    user(disks, None, false, is_machine).or_else(|| loop_device(disks, false))
+    find_process(disks, None, false, is_vm_process).or_else(|| loop_device(disks, false))
 }
 
-fn is_machine(process: &str) -> bool {
+fn is_vm_process(process: &str) -> bool {
     ["qemu", "kvm"].iter().any(|name| process.starts_with(name))
 }
 
 /// A disk that another process has open in any way, and the process. This process and `daemon` do not count.
 pub fn reader(disks: &[PathBuf], daemon: Option<i32>) -> Option<(PathBuf, String)> {
-    user(disks, daemon, false, |_| true)
+    find_process(disks, daemon, false, |_| true)
 }
 
 /// Whether `path` can only mean a device. /dev/shm holds files, like any tmpfs.
@@ -57,7 +57,7 @@ pub fn is_same(a: &Path, b: &Path) -> bool {
     matches!((identity(a), identity(b)), (Ok(a), Ok(b)) if a == b)
 }
 
-/// What makes a user that was found here let go of its disk.
+/// The advice for releasing a disk from a user that the functions here have found.
 pub fn how_to_end(user: &str) -> String {
     match user.starts_with("/dev/loop") {
         true => format!("umount {user}, if it is mounted; then: losetup -d {user}"),
@@ -114,9 +114,9 @@ fn find_mount(table: &[MountEntry], device: u64) -> Option<String> {
     Some(mount.mount_point.display().to_string())
 }
 
-/// One of the disks that a loop device has, and the device. The kernel has its file open, so it is not among the files
-/// of any process. `writes`: a read-only device does not count.
-fn loop_device(disks: &[PathBuf], writes: bool) -> Option<(PathBuf, String)> {
+/// One of the disks that backs a loop device, and that device. The kernel has the file open, so no process lists it.
+/// `writers_only` skips read-only devices.
+fn loop_device(disks: &[PathBuf], writers_only: bool) -> Option<(PathBuf, String)> {
     let wanted: Vec<_> = disks.iter().filter_map(Wanted::of).collect();
     let mut devices = fs::read_dir("/sys/block").ok()?.flatten();
     devices.find_map(|device| {
@@ -125,7 +125,7 @@ fn loop_device(disks: &[PathBuf], writes: bool) -> Option<(PathBuf, String)> {
         let file = Path::new(file.trim_end());
         let found = wanted.iter().find(|it| it.is_at(file, file))?;
         let name = format!("/dev/{}", device.file_name().display());
-        (!writes || says("ro").trim() != "1").then(|| (found.path.to_owned(), name))
+        (!writers_only || says("ro").trim() != "1").then(|| (found.path.to_owned(), name))
     })
 }
 
@@ -152,8 +152,8 @@ impl<'a> Wanted<'a> {
         fs::read_link(open).is_ok_and(|name| self.is_at(open, &name))
     }
 
-    /// Whether `path` leads to this disk. The metadata there are read only if the file's `name` fits: for a file on a
-    /// server that is gone, or that waits for this daemon, that would never end.
+    /// Whether `path` leads to this disk. It calls `stat` only if the file's `name` fits, since that call would hang
+    /// for a file on a dead server, or on a volume that waits for this daemon.
     fn is_at(&self, path: &Path, name: &Path) -> bool {
         let may_be = match self.identity.0 {
             true => name.starts_with("/dev"),
@@ -163,12 +163,13 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Finds a process that has one of the disks open. It is named as in `qemu-system-x86 (4711)`.
-fn user(
+/// Finds a process that has one of the disks open. Returns the disk, and the process as in `qemu-system-x86 (4711)`.
+/// `writers_only` skips read-only descriptors, and `matches_name` filters by process name.
+fn find_process(
     disks: &[PathBuf],
     daemon: Option<i32>,
-    writes: bool,
-    is_meant: impl Fn(&str) -> bool,
+    writers_only: bool,
+    matches_name: impl Fn(&str) -> bool,
 ) -> Option<(PathBuf, String)> {
     let wanted: Vec<_> = disks.iter().filter_map(Wanted::of).collect();
     let own = std::process::id().to_string();
@@ -181,20 +182,21 @@ fn user(
     });
     others.find_map(|process| {
         let name = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
-        if !is_meant(&name) {
+        if !matches_name(&name) {
             return None;
         }
         let files = fs::read_dir(process.path().join("fd"));
         let disk = files.into_iter().flatten().flatten().find_map(|file| {
             let found = wanted.iter().find(|it| it.is(&file.path()))?;
-            (!writes || can_write(&process, &file)).then_some(found.path)
+            (!writers_only || can_write(&process, &file)).then_some(found.path)
         })?;
         let user = format!("{} ({})", name.trim(), process.file_name().display());
         Some((disk.to_owned(), user))
     })
 }
 
-/// Identifies a file or device under all of its names.
+/// Identifies a file or device under all of its names. The first value tells whether it is a block device. The others
+/// are its device number and 0, or else the file's filesystem and inode.
 fn identity(file: &Metadata) -> (bool, u64, u64) {
     match file.file_type().is_block_device() {
         true => (true, file.rdev(), 0),
@@ -202,12 +204,13 @@ fn identity(file: &Metadata) -> (bool, u64, u64) {
     }
 }
 
+/// Whether the descriptor `file` of `process` is open for writing, according to `/proc/PID/fdinfo`.
 fn can_write(process: &DirEntry, file: &DirEntry) -> bool {
     let info = process.path().join("fdinfo").join(file.file_name());
     let text = fs::read_to_string(info).unwrap_or_default();
     let flags = text.lines().find_map(|line| line.strip_prefix("flags:"));
     let flags = flags.and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok());
-    flags.is_some_and(|flags| flags & WRITES != 0)
+    flags.is_some_and(|flags| flags & WRITE_ACCESS_BITS != 0)
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ pub struct Authority {
     certificate: CertificateDer<'static>,
     cluster_id: u128,
     cluster: String,
+    /// The authority's private key, PKCS #8.
     key: Vec<u8>,
 }
 
@@ -89,7 +90,7 @@ impl Authority {
         public_key: &[u8; PUBLIC_KEY_LEN],
     ) -> Result<CertificateDer<'static>, IssueError> {
         let mut params = CertificateParams::new(vec![name_of(self.cluster_id, node)])?;
-        params.distinguished_name = distinguished(node, &self.cluster);
+        params.distinguished_name = distinguished_name_of(node, &self.cluster);
         params.not_before = date_time_ymd(1970, 1, 1);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
@@ -154,16 +155,18 @@ pub(super) fn is_key_of(key: &[u8], certificate: &CertificateDer<'_>) -> bool {
     })
 }
 
+/// The parameters of the authority's own certificate: a CA that may sign only node certificates.
 fn params(cluster: &str, cluster_id: u128) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params.not_before = date_time_ymd(1970, 1, 1);
-    params.distinguished_name = distinguished(&format!("authority {cluster_id:032x}"), cluster);
+    params.distinguished_name =
+        distinguished_name_of(&format!("authority {cluster_id:032x}"), cluster);
     params
 }
 
-fn distinguished(name: &str, cluster: &str) -> DistinguishedName {
+fn distinguished_name_of(name: &str, cluster: &str) -> DistinguishedName {
     let mut distinguished = DistinguishedName::new();
     distinguished.push(DnType::OrganizationName, cluster);
     distinguished.push(DnType::CommonName, name);

@@ -40,7 +40,7 @@ const REPLACED: &str = "replaced";
 /// Name of the directory of the keys that will replace those in use.
 const KEYS_NEXT: &str = "keys.next";
 /// Name of a directory of keys while it is being removed.
-const KEYS_LEFT: &str = "keys.left";
+const KEYS_DISCARDED: &str = "keys.left";
 /// File in the state directory that a daemon keeps locked while it runs.
 pub(crate) const DAEMONS_LOCK: &str = "lock";
 const FORMAT: &str = "twinblk keys 1";
@@ -102,7 +102,7 @@ pub enum KeysError {
     },
 }
 
-fn system(path: &Path) -> impl FnOnce(io::Error) -> KeysError {
+fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> KeysError {
     let path = path.to_owned();
     move |error| KeysError::System { path, error }
 }
@@ -176,7 +176,7 @@ impl NodeKeys {
             .recursive(true)
             .mode(0o700)
             .create(state_dir);
-        made.map_err(system(state_dir))?;
+        made.map_err(io_error_at(state_dir))?;
         let _lock = lock(state_dir)?;
         put_next_in_place(state_dir)?;
         let dir = state_dir.join(KEYS_DIR);
@@ -208,7 +208,8 @@ impl NodeKeys {
         self.create(state_dir, KEYS_NEXT, authority)
     }
 
-    /// Writes the keys as the directory `name`. The caller has locked the state directory.
+    /// Writes the keys to `keys.new`, syncs them, and renames that directory to `name`. The caller has locked the state
+    /// directory.
     fn create(
         &self,
         state_dir: &Path,
@@ -216,14 +217,14 @@ impl NodeKeys {
         authority: Option<&Authority>,
     ) -> Result<(), KeysError> {
         let dir = state_dir.join(name);
-        remove_left(state_dir)?;
+        remove_discarded(state_dir)?;
         // Left behind by an attempt that was killed.
         let new = state_dir.join("keys.new");
         if exists(&new)? {
-            fs::remove_dir_all(&new).map_err(system(&new))?;
+            fs::remove_dir_all(&new).map_err(io_error_at(&new))?;
         }
         let made = DirBuilder::new().mode(0o700).create(&new);
-        made.map_err(system(&new))?;
+        made.map_err(io_error_at(&new))?;
         let made = open_dir(&new)?;
         let owner = owner_of(state_dir)?;
         let cluster = format!(
@@ -243,7 +244,7 @@ impl NodeKeys {
             files.push((AUTHORITY_KEY, authority.key()));
         }
         let replaced = match name == KEYS_NEXT {
-            true => replaced_by_next(state_dir)?,
+            true => replaced_list_for_next(state_dir)?,
             false => String::new(),
         };
         if !replaced.is_empty() {
@@ -252,15 +253,15 @@ impl NodeKeys {
         for (name, bytes) in files {
             write_file(&made, &new, name, bytes, owner)?;
         }
-        give_to_owner(&made, owner).map_err(system(&new))?;
-        made.sync_all().map_err(system(&new))?;
+        give_to_owner(&made, owner).map_err(io_error_at(&new))?;
+        made.sync_all().map_err(io_error_at(&new))?;
         if name == KEYS_NEXT && exists(&dir)? {
-            fs::rename(&dir, state_dir.join(KEYS_LEFT)).map_err(system(&dir))?;
+            fs::rename(&dir, state_dir.join(KEYS_DISCARDED)).map_err(io_error_at(&dir))?;
         }
         // Fails if another process has made it meanwhile: a directory that is not empty is not replaced.
-        fs::rename(&new, &dir).map_err(system(&dir))?;
+        fs::rename(&new, &dir).map_err(io_error_at(&dir))?;
         sync_dir(state_dir)?;
-        remove_left(state_dir)
+        remove_discarded(state_dir)
     }
 
     /// The private key as TLS needs it.
@@ -268,7 +269,8 @@ impl NodeKeys {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.clone()))
     }
 
-    /// The authority of the newest keys, which these must be, if it was made on this node; `None` on others.
+    /// Loads the certificate authority if its private key is on this node; `None` otherwise. `self` must be the newest
+    /// keys ([`Self::open_newest`]).
     ///
     /// # Errors
     /// If its key cannot be read.
@@ -278,7 +280,7 @@ impl NodeKeys {
             return Ok(None);
         }
         let key = read(&path)?;
-        // It may be a copy that somebody has put back.
+        // The key file may have been restored from a backup of an earlier authority.
         if !is_key_of(&key, &self.authority) {
             return Err(damaged(&path, "it is not the key of ca-cert.der"));
         }
@@ -310,7 +312,7 @@ pub fn was_replaced(state_dir: &Path, authority: &[u8; 32]) -> Result<bool, Keys
     Ok(replaced.lines().any(|line| line == hex::encode(authority)))
 }
 
-/// The authorities before the one in use.
+/// The content of `replaced`: the fingerprints of the authorities before the one in use.
 fn read_replaced(state_dir: &Path) -> Result<String, KeysError> {
     let path = state_dir.join(KEYS_DIR).join(REPLACED);
     match exists(&path)? {
@@ -319,8 +321,8 @@ fn read_replaced(state_dir: &Path) -> Result<String, KeysError> {
     }
 }
 
-/// The authorities before the next one.
-fn replaced_by_next(state_dir: &Path) -> Result<String, KeysError> {
+/// The content of `replaced` for the next keys: the present list, and the authority that is in use now.
+fn replaced_list_for_next(state_dir: &Path) -> Result<String, KeysError> {
     let present = read(&state_dir.join(KEYS_DIR).join(AUTHORITY))?;
     let present = hex::encode(fingerprint(&CertificateDer::from(present)));
     Ok(format!("{}{present}\n", read_replaced(state_dir)?))
@@ -372,12 +374,12 @@ pub fn replace(state_dir: &Path) -> Result<(), KeysError> {
     if !exists(&next)? {
         return Err(KeysError::Missing(next));
     }
-    remove_left(state_dir)?;
+    remove_discarded(state_dir)?;
     // From here on only the next keys count: if this is killed, whoever opens the keys does the rest.
-    fs::rename(&dir, state_dir.join(KEYS_LEFT)).map_err(system(&dir))?;
+    fs::rename(&dir, state_dir.join(KEYS_DISCARDED)).map_err(io_error_at(&dir))?;
     sync_dir(state_dir)?;
     put_next_in_place(state_dir)?;
-    remove_left(state_dir)?;
+    remove_discarded(state_dir)?;
     sync_dir(state_dir)
 }
 
@@ -388,13 +390,13 @@ pub fn replace(state_dir: &Path) -> Result<(), KeysError> {
 pub fn complete_replacement(state_dir: &Path) -> Result<(), KeysError> {
     let is_there = |name| exists(&state_dir.join(name));
     let is_half_done = !is_there(KEYS_DIR)? && is_there(KEYS_NEXT)?;
-    if !is_half_done && !is_there(KEYS_LEFT)? {
+    if !is_half_done && !is_there(KEYS_DISCARDED)? {
         return Ok(());
     }
     let _lock = lock(state_dir)?;
     put_next_in_place(state_dir)?;
-    // No reason to refuse the keys in use: the next change of keys removes these, or says why it cannot.
-    remove_left(state_dir).ok();
+    // A failed clean-up must not block the keys in use. The next change of keys tries again, and reports the error.
+    remove_discarded(state_dir).ok();
     Ok(())
 }
 
@@ -404,7 +406,7 @@ fn put_next_in_place(state_dir: &Path) -> Result<(), KeysError> {
     if exists(&dir)? || !exists(&next)? {
         return Ok(());
     }
-    fs::rename(&next, &dir).map_err(system(&dir))?;
+    fs::rename(&next, &dir).map_err(io_error_at(&dir))?;
     sync_dir(state_dir)
 }
 
@@ -417,22 +419,22 @@ pub fn remove(state_dir: &Path) -> Result<(), KeysError> {
     if !exists(&dir)? {
         // A removal that was killed may have left some behind.
         if exists(state_dir)? {
-            remove_left(state_dir)?;
+            remove_discarded(state_dir)?;
         }
         return Err(KeysError::Missing(dir));
     }
     let _lock = lock(state_dir)?;
-    // The next ones first: alone they would be put in place.
+    // `keys.next` goes first: if a crash left only that, it would be put in place as the current keys.
     for name in [KEYS_NEXT, KEYS_DIR] {
-        remove_left(state_dir)?;
+        remove_discarded(state_dir)?;
         let dir = state_dir.join(name);
         if exists(&dir)? {
             // Renamed first, so that a part of the files is never taken for all keys.
-            fs::rename(&dir, state_dir.join(KEYS_LEFT)).map_err(system(&dir))?;
+            fs::rename(&dir, state_dir.join(KEYS_DISCARDED)).map_err(io_error_at(&dir))?;
             sync_dir(state_dir)?;
         }
     }
-    remove_left(state_dir)?;
+    remove_discarded(state_dir)?;
     sync_dir(state_dir)
 }
 
@@ -445,19 +447,19 @@ pub fn is_in_use(state_dir: &Path) -> Result<bool, KeysError> {
     if !exists(&path)? {
         return Ok(false);
     }
-    let file = crate::input_file::open(&path).map_err(|error| system(&path)(error.into()))?;
+    let file = crate::input_file::open(&path).map_err(|error| io_error_at(&path)(error.into()))?;
     match Flock::lock(file, FlockArg::LockSharedNonblock) {
         Ok(_) => Ok(false),
         Err((_, nix::errno::Errno::EWOULDBLOCK)) => Ok(true),
-        Err((_, errno)) => Err(system(&path)(errno.into())),
+        Err((_, errno)) => Err(io_error_at(&path)(errno.into())),
     }
 }
 
-/// Removes what an earlier removal has left behind.
-fn remove_left(state_dir: &Path) -> Result<(), KeysError> {
-    let old = state_dir.join(KEYS_LEFT);
+/// Deletes `keys.left`, to which a directory of keys is renamed before its deletion.
+fn remove_discarded(state_dir: &Path) -> Result<(), KeysError> {
+    let old = state_dir.join(KEYS_DISCARDED);
     match exists(&old)? {
-        true => fs::remove_dir_all(&old).map_err(system(&old)),
+        true => fs::remove_dir_all(&old).map_err(io_error_at(&old)),
         false => Ok(()),
     }
 }
@@ -465,8 +467,8 @@ fn remove_left(state_dir: &Path) -> Result<(), KeysError> {
 /// Locks a directory for changes, until the result is dropped.
 pub(super) fn lock(dir: &Path) -> Result<PrivilegedLock, KeysError> {
     PrivilegedLock::on_directory(dir, Duration::MAX).map_err(|error| match error {
-        LockError::Io(error) => system(dir)(error),
-        LockError::Held { .. } => system(dir)(io::ErrorKind::WouldBlock.into()),
+        LockError::Io(error) => io_error_at(dir)(error),
+        LockError::Held { .. } => io_error_at(dir)(io::ErrorKind::WouldBlock.into()),
     })
 }
 
@@ -476,20 +478,21 @@ pub(super) fn replace_file(path: &Path, name: &str, bytes: &[u8]) -> Result<(), 
     let new = format!("{name}.new");
     match unlinkat(&dir, new.as_str(), UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(nix::errno::Errno::ENOENT) => {}
-        Err(errno) => return Err(system(&path.join(&new))(errno.into())),
+        Err(errno) => return Err(io_error_at(&path.join(&new))(errno.into())),
     }
-    let metadata = dir.metadata().map_err(system(path))?;
+    let metadata = dir.metadata().map_err(io_error_at(path))?;
     let owner = (metadata.uid(), metadata.gid());
     write_file(&dir, path, &new, bytes, owner)?;
     let renamed = renameat(&dir, new.as_str(), &dir, name);
-    renamed.map_err(|errno| system(&path.join(name))(errno.into()))?;
-    dir.sync_all().map_err(system(path))
+    renamed.map_err(|errno| io_error_at(&path.join(name))(errno.into()))?;
+    dir.sync_all().map_err(io_error_at(path))
 }
 
 /// Reads a whole file of keys. One that other users can read is refused: it is no secret any more.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, KeysError> {
-    let mut file = crate::input_file::open(path).map_err(|error| system(path)(error.into()))?;
-    let metadata = file.metadata().map_err(system(path))?;
+    let mut file =
+        crate::input_file::open(path).map_err(|error| io_error_at(path)(error.into()))?;
+    let metadata = file.metadata().map_err(io_error_at(path))?;
     let mode = metadata.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
         let why = format!("other users may read it (mode {mode:o}); its mode must be 600");
@@ -500,12 +503,12 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, KeysError> {
     }
     let mut bytes = Vec::new();
     let read = Read::take(&mut file, FILE_LEN_MAX).read_to_end(&mut bytes);
-    read.map_err(system(path))?;
+    read.map_err(io_error_at(path))?;
     Ok(bytes)
 }
 
 pub(super) fn exists(path: &Path) -> Result<bool, KeysError> {
-    path.try_exists().map_err(system(path))
+    path.try_exists().map_err(io_error_at(path))
 }
 
 /// Opens a directory, but no link to one: root may work here in a directory of a user with fewer rights, who could
@@ -514,7 +517,7 @@ fn open_dir(path: &Path) -> Result<File, KeysError> {
     let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
     let mut options = OpenOptions::new();
     let opened = options.read(true).custom_flags(flags.bits()).open(path);
-    opened.map_err(system(path))
+    opened.map_err(io_error_at(path))
 }
 
 /// Creates the file `name` in `dir`, whose path is `path`, and gives it to `owner`. That is done by its descriptor,
@@ -534,7 +537,7 @@ fn write_file(
         give_to_owner(&file, owner)?;
         file.sync_all()
     });
-    written.map_err(system(&path.join(name)))
+    written.map_err(io_error_at(&path.join(name)))
 }
 
 /// Gives a file that root has created to the owner of the state directory, so that the daemon can read it.
@@ -546,7 +549,7 @@ fn give_to_owner(made: &File, (user, group): (u32, u32)) -> io::Result<()> {
 }
 
 fn owner_of(state_dir: &Path) -> Result<(u32, u32), KeysError> {
-    let metadata = fs::metadata(state_dir).map_err(system(state_dir))?;
+    let metadata = fs::metadata(state_dir).map_err(io_error_at(state_dir))?;
     Ok((metadata.uid(), metadata.gid()))
 }
 
@@ -556,7 +559,7 @@ fn owner_of(state_dir: &Path) -> Result<(u32, u32), KeysError> {
 /// If the disk fails.
 pub fn sync_dir(dir: &Path) -> Result<(), KeysError> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(system(dir))
+    synced.map_err(io_error_at(dir))
 }
 
 fn parse_cluster(text: &str) -> Option<(u128, [u8; SECRET_LEN], String, String)> {

@@ -99,7 +99,7 @@ pub fn join(token: &Token, joiner: Joiner<'_>) -> Result<NodeKeys, JoinError> {
     let admission = answer.ok_or_else(|| {
         JoinError::Untrusted("its answer is not understood: it has another version".to_owned())
     })??;
-    keys_of(token, joiner, &key, admission)
+    verified_keys(token, joiner, &key, admission)
 }
 
 /// Fetches the text of the issuer's `twinblk.toml`, for `node`. The token stays valid.
@@ -111,6 +111,7 @@ pub fn fetch_configuration(token: &Token, node: &str) -> Result<String, JoinErro
         return Err(JoinRefusal::Node.into());
     }
     let socket = connect(&token.addresses)?;
+    // Without a configuration, neither the cluster nor the node ids are known, so these are placeholders.
     send_preamble(&socket, ANY_CLUSTER, [NodeId::B, NodeId::A])?;
     let connection = Connection::Client(join_client(token)?);
     let mut stream = SecureStream::new(connection, socket, || Timeout::Thread.get())
@@ -119,29 +120,37 @@ pub fn fetch_configuration(token: &Token, node: &str) -> Result<String, JoinErro
         token: token.id,
         secret: token.secret,
         node: node.to_owned(),
+        // Unused, since no certificate is requested.
         public_key: [0; PUBLIC_KEY_LEN],
     };
-    let cut = |error: io::Error| JoinError::Unreachable(error.to_string());
-    let nonsense = || JoinError::Untrusted("its answer is not understood".to_owned());
+    let connection_lost = |error: io::Error| JoinError::Unreachable(error.to_string());
+    let invalid_answer = || JoinError::Untrusted("its answer is not understood".to_owned());
     let request = [ASKS_CONFIGURATION, &request.encode()].concat();
-    stream.write_message(&request).map_err(cut)?;
-    let refusal = stream.read_message(|| Timeout::Thread.get()).map_err(cut)?;
+    stream.write_message(&request).map_err(connection_lost)?;
+    let refusal = stream
+        .read_message(|| Timeout::Thread.get())
+        .map_err(connection_lost)?;
+    // An empty first message means success. The text follows in parts, up to another empty message.
     if !refusal.is_empty() {
         let refusal = parse_answer(&refusal).and_then(Result::err);
-        return Err(refusal.map_or_else(nonsense, JoinError::from));
+        return Err(refusal.map_or_else(invalid_answer, JoinError::from));
     }
     let mut text = Vec::new();
     while text.len() <= CONFIGURATION_LEN_MAX {
-        let part = stream.read_message(|| Timeout::Thread.get()).map_err(cut)?;
+        let part = stream
+            .read_message(|| Timeout::Thread.get())
+            .map_err(connection_lost)?;
         if part.is_empty() {
-            return String::from_utf8(text).map_err(|_| nonsense());
+            return String::from_utf8(text).map_err(|_| invalid_answer());
         }
         text.extend(part);
     }
-    Err(nonsense())
+    Err(invalid_answer())
 }
 
-fn keys_of(
+/// Checks that the issuer's answer is signed by the pinned authority and is for this node and cluster, and assembles
+/// the node's keys from it.
+fn verified_keys(
     token: &Token,
     joiner: Joiner<'_>,
     key: &NodeKey,
@@ -168,6 +177,7 @@ fn keys_of(
     })
 }
 
+/// Connects to the first of `addresses` that answers.
 fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, JoinError> {
     let mut reasons = Vec::new();
     for address in addresses {

@@ -21,7 +21,8 @@ pub(crate) const PUBLIC_KEY_LEN: usize = 65;
 
 const REQUEST_VERSION: u8 = 1;
 
-/// Stands before a [`JoinRequest`] that asks for the configuration in place of a certificate.
+/// Prefix of a [`JoinRequest`] that asks for the configuration instead of a certificate. It takes the position of the
+/// version byte, and differs from it.
 pub const ASKS_CONFIGURATION: &[u8] = &[2];
 
 /// The cluster in the preamble of a node that has no configuration, and so knows neither that nor any node's id.
@@ -130,7 +131,7 @@ impl JoinRequest {
 pub fn encode_answer(answer: &JoinAnswer) -> Vec<u8> {
     let admission = match answer {
         Ok(admission) => admission,
-        Err(refusal) => return vec![number_of(*refusal)],
+        Err(refusal) => return vec![refusal_code(*refusal)],
     };
     let mut bytes = vec![ADMITTED];
     bytes.extend_from_slice(&admission.secret);
@@ -150,7 +151,7 @@ pub fn parse_answer(bytes: &[u8]) -> Option<JoinAnswer> {
     let [kind] = fields.array()?;
     if kind != ADMITTED {
         fields.end()?;
-        return refusal_of(kind).map(Err);
+        return refusal_from_code(kind).map(Err);
     }
     let secret = fields.array()?;
     let [len] = fields.array()?;
@@ -169,9 +170,10 @@ pub fn parse_answer(bytes: &[u8]) -> Option<JoinAnswer> {
     }))
 }
 
+/// First byte of a successful answer. A refusal is a single byte with another value.
 const ADMITTED: u8 = 1;
 
-fn number_of(refusal: JoinRefusal) -> u8 {
+fn refusal_code(refusal: JoinRefusal) -> u8 {
     match refusal {
         JoinRefusal::Token => 2,
         JoinRefusal::Node => 3,
@@ -179,7 +181,7 @@ fn number_of(refusal: JoinRefusal) -> u8 {
     }
 }
 
-fn refusal_of(number: u8) -> Option<JoinRefusal> {
+fn refusal_from_code(number: u8) -> Option<JoinRefusal> {
     Some(match number {
         2 => JoinRefusal::Token,
         3 => JoinRefusal::Node,
@@ -188,6 +190,7 @@ fn refusal_of(number: u8) -> Option<JoinRefusal> {
     })
 }
 
+/// Appends a name, preceded by its length in one byte.
 fn put_name(bytes: &mut Vec<u8>, name: &str) {
     assert!(name.len() <= NAME_LEN_MAX, "makers keep to the bound");
     bytes.push(u8::try_from(name.len()).expect("the bound fits a byte"));

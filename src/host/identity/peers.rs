@@ -1,5 +1,9 @@
 //! Sets up TLS between the nodes: version 1.3, both sides with a certificate of the cluster's authority, and each
 //! certificate for exactly the node that the other side expects.
+//!
+//! A node's *index* is 0 or 1 for the data nodes, and 2 for the arbitrator. A node that joins has no certificate yet.
+//! It connects to the *issuer*, the node that holds the certificate authority, and trusts it by the fingerprint in its
+//! one-time *token*.
 
 use core::fmt;
 use std::sync::{Arc, LazyLock};
@@ -38,7 +42,8 @@ pub enum PeerTlsError {
 /// The algorithms, which are the same for all clusters.
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let provider = ring::default_provider();
-    // The same suites, so the other node may use either library.
+    // AWS-LC's cipher suites are used where they are faster. Both libraries offer the same suites, so the nodes
+    // need not choose alike.
     #[cfg(feature = "aws-lc")]
     if is_aws_lc_faster() {
         return Arc::new(CryptoProvider {
@@ -65,7 +70,9 @@ fn is_aws_lc_faster() -> bool {
 pub struct PeerTls {
     /// The authorities that are trusted: at least one.
     roots: Arc<RootCertStore>,
+    /// This node's certificate and private key.
     own: Arc<SingleCertAndKey>,
+    /// The DNS name that each node's certificate must have, by index.
     names: [ServerName<'static>; 3],
 }
 
@@ -137,7 +144,7 @@ impl PeerTls {
     /// Whether `certificate` is that of the node with this index. That it is of the authority has been checked by
     /// TLS.
     pub fn is_of(&self, certificate: Option<&CertificateDer<'_>>, node: usize) -> bool {
-        certificate.is_some_and(|it| is_for(it, &self.names[node]))
+        certificate.is_some_and(|it| is_valid_for_name(it, &self.names[node]))
     }
 }
 
@@ -186,7 +193,7 @@ fn server_name(cluster_id: u128, node: &str) -> Result<ServerName<'static>, Inva
     ServerName::try_from(name_of(cluster_id, node))
 }
 
-fn is_for(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
+fn is_valid_for_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     let certificate = EndEntityCert::try_from(certificate);
     certificate.is_ok_and(|it| it.verify_is_valid_for_subject_name(name).is_ok())
 }

@@ -69,7 +69,7 @@ impl DatagramKeys {
 
 /// How long a node counts as having the next keys after it has used them. An idle arbitrator sends a datagram every
 /// two seconds.
-const NEXT_HEARD_FOR: Duration = Duration::from_secs(10);
+const NEXT_KEYS_SEEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The keys of one node for datagrams. While all keys of the cluster are replaced, these are two sets, and both are
 /// accepted.
@@ -80,7 +80,7 @@ pub struct Seals {
     present: DatagramKeys,
     next: Option<Box<DatagramKeys>>,
     /// When each node last used the next keys, in nanoseconds of the clock; 0: never.
-    next_heard: [AtomicU64; 3],
+    next_keys_seen_at: [AtomicU64; 3],
 }
 
 impl Seals {
@@ -89,12 +89,12 @@ impl Seals {
         Self {
             present,
             next: next.map(Box::new),
-            next_heard: Default::default(),
+            next_keys_seen_at: Default::default(),
         }
     }
 
-    /// Seals a datagram for the node `to`: twice while it is not known which keys that node has. It recognises the
-    /// second one as a duplicate.
+    /// Seals a datagram for the node `to`. During a key replacement it returns two copies, one for each set of keys,
+    /// until that node is known to have the next keys. A node that can open both drops the second as a duplicate.
     pub fn seal(&self, to: NodeId, mut datagram: Vec<u8>, now: Instant) -> [Option<Vec<u8>>; 2] {
         let Some(next) = &self.next else {
             self.present.seal(to, &mut datagram);
@@ -109,14 +109,14 @@ impl Seals {
         [Some(datagram), old]
     }
 
-    /// The datagram without its seal, or `None`, as from [`DatagramKeys::open`]; and the keys that fit, or else those
-    /// in use.
+    /// Verifies a datagram with the next keys, then with those in use. Returns the keys that fit (by default those in
+    /// use), and the datagram without its seal, or `None` if neither set fits.
     pub fn open<'b>(&self, bytes: &'b [u8], now: Instant) -> (&DatagramKeys, Option<&'b [u8]>) {
         if let Some(next) = &self.next
             && let Some(datagram) = next.open(bytes)
         {
             if let Some(from) = named_sender(datagram) {
-                self.next_heard[from.index()].store(now.0.max(1), Ordering::Relaxed);
+                self.next_keys_seen_at[from.index()].store(now.0.max(1), Ordering::Relaxed);
             }
             return (next, Some(datagram));
         }
@@ -125,8 +125,8 @@ impl Seals {
 
     /// Whether a node has used the next keys lately.
     pub fn has_next(&self, node: NodeId, now: Instant) -> bool {
-        let heard = self.next_heard[node.index()].load(Ordering::Relaxed);
-        heard != 0 && now.since(Instant(heard)) < NEXT_HEARD_FOR
+        let heard = self.next_keys_seen_at[node.index()].load(Ordering::Relaxed);
+        heard != 0 && now.since(Instant(heard)) < NEXT_KEYS_SEEN_TIMEOUT
     }
 }
 
@@ -147,6 +147,7 @@ pub fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     Some(bytes.split_at(at))
 }
 
+/// Derives the HMAC key for datagrams in one direction between two nodes.
 fn key(prk: &hkdf::Prk, from: NodeId, to: NodeId) -> hmac::Key {
     let direction = [from.raw(), to.raw()];
     let info: [&[u8]; 2] = [b"twinblk datagram 1", &direction];

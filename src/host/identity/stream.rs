@@ -80,7 +80,7 @@ impl SecureStream {
         self.write_all(&[&len.to_le_bytes(), bytes].concat())
     }
 
-    /// Receives one message.
+    /// Receives one message: a length of two bytes, then the content. `left` returns how long that may still take.
     ///
     /// # Errors
     /// If the connection fails or the message is longer than [`MESSAGE_LEN_MAX`].
@@ -122,6 +122,7 @@ impl SecureStream {
         Ok(())
     }
 
+    /// Writes all pending TLS records to the socket.
     fn send(&mut self) -> io::Result<()> {
         while self.connection.wants_write() {
             self.connection.write_tls(&mut self.socket)?;
@@ -129,7 +130,7 @@ impl SecureStream {
         Ok(())
     }
 
-    /// Takes what comes next. Returns whether the other end has closed.
+    /// Reads once from the socket, and processes the TLS records. Returns whether the other end has closed.
     fn receive(&mut self) -> io::Result<bool> {
         let count = self.connection.read_tls(&mut self.socket)?;
         let processed = self.connection.process_new_packets();

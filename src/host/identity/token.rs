@@ -26,7 +26,7 @@ pub const TOKEN_LEN_MAX: usize = 640;
 pub const ADDRESSES_MAX: usize = 8;
 /// Longest name of a node that can issue or join.
 pub const NAME_LEN_MAX: usize = 128;
-/// Bytes of the secret in a token: nobody guesses 128 bits in 15 minutes.
+/// Bytes of the secret in a token. Its 128 bits cannot be guessed in the 15 minutes for which a token is valid.
 pub(crate) const TOKEN_SECRET_LEN: usize = 16;
 
 /// The content of a token.
@@ -119,11 +119,12 @@ impl Token {
         if crc32c::crc32c(content).to_le_bytes() != *crc {
             return Err(TokenError::Checksum);
         }
-        content_of(content).ok_or(TokenError::Content)
+        parse_content(content).ok_or(TokenError::Content)
     }
 }
 
-fn content_of(bytes: &[u8]) -> Option<Token> {
+/// Parses the bytes of a token after their checksum was verified and removed.
+fn parse_content(bytes: &[u8]) -> Option<Token> {
     let mut fields = Fields::new(bytes);
     let cluster = u128::from_le_bytes(fields.array()?);
     let id = u64::from_le_bytes(fields.array()?);

@@ -23,22 +23,23 @@ pub const TOKEN_LIFE: Duration = Duration::from_secs(15 * 60);
 /// Most tokens at the same time; a further one replaces the oldest.
 pub(crate) const TOKENS_MAX: usize = 16;
 /// A token is void after this many attempts with a wrong secret.
-const WRONG_MAX: u32 = 3;
+const FAILED_ATTEMPTS_MAX: u32 = 3;
 
 const TOKENS: &str = "tokens";
 
+/// One line of the file.
 struct Entry {
     id: u64,
     hash: [u8; 32],
     expires: u64,
-    wrong: u32,
+    failed_attempts: u32,
     node: String,
 }
 
 /// What came of an attempt to use a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Redeemed {
-    /// The token was valid, and is used up now.
+    /// The token is valid. It is used up now if the caller asked for that.
     Yes,
     /// The token does not exist, was used or has expired, or the secret is wrong.
     No,
@@ -83,14 +84,15 @@ pub fn add(
         id: token.id,
         hash: sha256(&secret),
         expires: now_unix.saturating_add(TOKEN_LIFE.as_secs()),
-        wrong: 0,
+        failed_attempts: 0,
         node: node.to_owned(),
     });
     save(&dir, &entries)?;
     Ok(token)
 }
 
-/// Checks a token of `node`, and with `uses_up` durably invalidates it. A wrong secret counts in any case.
+/// Checks a token that `node` presents, and with `uses_up` durably invalidates it. A wrong secret always counts as a
+/// failed attempt.
 ///
 /// # Errors
 /// If that cannot be recorded: then no certificate may be issued for it.
@@ -109,16 +111,20 @@ pub fn present(
         return Ok(Redeemed::No);
     };
     // Hashes are compared, so the time that this takes says nothing about the secret.
-    let good = entries[at].hash == sha256(secret);
-    if good && entries[at].node != node {
+    let is_secret_right = entries[at].hash == sha256(secret);
+    if is_secret_right && entries[at].node != node {
         return Ok(Redeemed::ForAnother);
     }
-    entries[at].wrong += u32::from(!good);
-    if good && uses_up || entries[at].wrong >= WRONG_MAX {
+    entries[at].failed_attempts += u32::from(!is_secret_right);
+    if is_secret_right && uses_up || entries[at].failed_attempts >= FAILED_ATTEMPTS_MAX {
         entries.remove(at);
     }
     save(&dir, &entries)?;
-    Ok(if good { Redeemed::Yes } else { Redeemed::No })
+    Ok(if is_secret_right {
+        Redeemed::Yes
+    } else {
+        Redeemed::No
+    })
 }
 
 /// Reads the tokens that have not expired. A token that would be valid for longer than [`TOKEN_LIFE`] is dropped,
@@ -150,7 +156,7 @@ fn save(dir: &Path, entries: &[Entry]) -> Result<(), KeysError> {
                 it.id,
                 hex::encode(it.hash),
                 it.expires,
-                it.wrong,
+                it.failed_attempts,
                 it.node
             )
         })
@@ -160,14 +166,14 @@ fn save(dir: &Path, entries: &[Entry]) -> Result<(), KeysError> {
 
 fn parse(line: &str) -> Option<Entry> {
     let words: Vec<_> = line.split(' ').collect();
-    let [id, hash, expires, wrong, node] = words[..] else {
+    let [id, hash, expires, failed_attempts, node] = words[..] else {
         return None;
     };
     Some(Entry {
         id: u64::from_str_radix(id, 16).ok()?,
         hash: hex::FromHex::from_hex(hash).ok()?,
         expires: expires.parse().ok()?,
-        wrong: wrong.parse().ok()?,
+        failed_attempts: failed_attempts.parse().ok()?,
         node: node.to_owned(),
     })
 }

@@ -28,7 +28,7 @@ pub struct Defined {
     pub xml: String,
 }
 
-/// The first domain, running or not, that has `disk`; `own` is ignored.
+/// The first domain, running or not, that uses `disk`. The domain named `own` is skipped.
 pub fn defined_with(
     node: Option<&NodeConfig>,
     disk: &Path,
@@ -100,7 +100,8 @@ pub fn reported(libvirt: &Libvirt, kinds: &[Xml]) -> Result<Vec<Defined>> {
     Ok(found)
 }
 
-/// Leaves out the live definitions, since a running guest has its disks open.
+/// Reads the persistent definitions from libvirt's files below `root`. Live definitions are left out: a running guest
+/// has its disks open, and is found that way. Fails if a managed save is asked for and exists.
 fn stored(root: &Path, kinds: &[Xml]) -> io::Result<Vec<Defined>> {
     let (mut found, kind) = (Vec::new(), Xml::Next);
     if !root.join(DOMAINS).try_exists()? {
@@ -142,6 +143,7 @@ impl Libvirt {
             Err(LibvirtError::Failed { .. }) => self.query(&words("pool-dumpxml", &[pool])),
             Err(error) => Err(error),
         };
+        // If libvirt gives no answer, the system instance's own file may still describe the pool.
         let stored = || {
             let file = (self.uri == SYSTEM_URI).then(|| format!("/{POOLS}/{pool}.xml"));
             fs::read_to_string(file?).ok()

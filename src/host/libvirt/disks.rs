@@ -19,10 +19,11 @@ use crate::wait::{Timeout, Unknown, Wait};
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::{for_older_libvirt, without_address};
 
-/// Runs the commands `$2` with the libvirt at `$1`, then `$3` whatever became of them. libvirt replaces a definition by a
-/// rename, which it does not make durable.
+/// The shell script behind [`Domain::pivot`]. It runs the `virsh` commands `$2` (suspend and pivot) against the URI
+/// `$1`, and syncs libvirt's directory, since libvirt replaces a definition by a rename that it does not make durable.
 ///
-/// Further arguments are a command that has to succeed before `$3`.
+/// It then runs the commands `$3` (resume) even if `$2` failed, provided that the command in the further arguments
+/// succeeds.
 const PIVOT_SCRIPT: &str = r#"virsh --quiet --connect "$1" "$2"; status=$?
 sync /etc/libvirt/qemu 2> /dev/null
 (shift 3; "$@") || exit
@@ -43,6 +44,7 @@ impl Libvirt {
     pub fn define(&self, definition: &str) -> Result<()> {
         let define =
             |text: &str| self.execute(&["define", "/dev/stdin"], Some(text), Timeout::Change);
+        // If libvirt refuses the definition, retry with a version that is adapted to older releases.
         match (define(definition), for_older_libvirt(definition)) {
             (Err(LibvirtError::Failed { .. }), Some(older)) => define(&older),
             (result, _) => result,
@@ -188,7 +190,7 @@ impl Domain {
             job = newest_sample(job, self.block_job(target));
             Some(Vec::from_iter(job))
         });
-        // First, so that it requests no pivot any more.
+        // End `virsh` before the job is cancelled, so that it cannot request a pivot any more.
         let result = virsh.finish(Duration::ZERO);
         if let Err(stall) = watched {
             self.cancel_block_job(target).ok();
@@ -201,11 +203,13 @@ impl Domain {
     pub fn watch_copies(mut jobs: impl FnMut() -> Option<Vec<(u64, u64)>>) -> Result<(), Unknown> {
         let mut wait = Wait::new(Timeout::Storage).slow();
         while let Some(mut jobs) = jobs() {
-            // QEMU reports no progress while it zeroes the target of a mirror, which may take hours.
+            // QEMU reports no progress while it zeroes the target of a mirror, which may take hours. Each new
+            // position restarts the stall timeout, so the dummy `u64::MAX` keeps it from expiring.
             if jobs.iter().any(|(done, _)| *done == 0) {
                 wait.progress(u64::MAX);
             }
-            // The guest's writes advance a mirror that is ready, and raise the total of one that hangs.
+            // Only the bytes done of unfinished jobs count. The guest's writes advance a mirror that is ready, and
+            // raise the total of one that hangs, and either would hide a stall.
             jobs.retain(|(done, total)| done < total);
             wait.progress(jobs.iter().map(|(done, _)| done).sum());
             wait.pause()?;
@@ -224,14 +228,15 @@ fn newest_sample(
     query.unwrap_or(None).or(last.filter(|(done, _)| *done > 0))
 }
 
-/// libvirt syncs the file of a definition, but not its name. Only the system instance has this directory.
+/// Syncs libvirt's directory of definitions. libvirt syncs a definition's file, but not its directory entry. Only the
+/// system instance has this directory.
 fn sync_definitions() {
     File::open("/etc/libvirt/qemu")
         .and_then(|it| it.sync_all())
         .ok();
 }
 
-/// A guest that somebody has resumed has activated its disks, and one that has ended needs none.
+/// Whether QEMU may not have activated the disks yet. A resumed guest has done so, and one that has ended needs none.
 fn may_have_inactive_disks(condition: Condition) -> bool {
     !matches!(
         condition,

@@ -1,4 +1,7 @@
 //! The state, the definition and the lifecycle of one guest.
+//!
+//! Each method runs `virsh`. A *verb* is a `virsh` command with its options, and a [`Timeout`] class says how long it
+//! may take.
 
 use std::io;
 use std::process::Child;
@@ -98,6 +101,7 @@ impl Domain {
     pub fn status(&self) -> Result<DomainStatus> {
         let reply = self.query(STATUS, &[])?;
         let (state, reason) = codes_in(&reply)?;
+        // A pause without a reason is taken for an I/O error, unless no disk reports one.
         if DomainStatus::is_guess(state, reason) && matches!(self.disk_error(), Ok(None)) {
             return Ok(DomainState::Paused(PauseReason::Other).into());
         }
@@ -127,6 +131,7 @@ impl Domain {
 
     /// One of its definitions.
     pub fn xml(&self, which: Xml) -> Result<String> {
+        // `dumpxml` can block while the QEMU process is stopped by a signal. `Halted` then answers from libvirt's files.
         super::Halted::around(&self.libvirt, |halted| {
             let known = halted.reply_to(&self.words(which.verb(), &[]));
             known.map_or_else(|| self.query(which.verb(), &[]), Ok)
@@ -260,6 +265,7 @@ impl Domain {
         self.change(verb, &[], Timeout::Change)
     }
 
+    /// The arguments of `virsh` for running `verb` on this domain.
     pub(super) fn words<'a>(&'a self, verb: &'a str, operands: &[&'a str]) -> Vec<&'a str> {
         words(verb, &[&[self.name()], operands].concat())
     }
@@ -268,6 +274,7 @@ impl Domain {
         self.libvirt.query(&self.words(verb, operands))
     }
 
+    /// Runs a verb that changes this domain, with the timeout of `class`.
     pub(super) fn change(&self, verb: &str, operands: &[&str], class: Timeout) -> Result<()> {
         let words = self.words(verb, operands);
         self.libvirt.execute(&words, None, class).map(drop)
@@ -309,6 +316,7 @@ impl QemuMonitor for Domain {
     }
 }
 
+/// The numeric state and reason in a reply to [`STATUS`].
 fn codes_in(reply: &str) -> Result<(u32, u32)> {
     let codes = field(reply, "state.state=").zip(field(reply, "state.reason="));
     codes.ok_or(LibvirtError::Incomplete)

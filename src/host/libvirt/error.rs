@@ -39,6 +39,7 @@ pub enum LibvirtError {
 }
 
 impl LibvirtError {
+    /// An error for an operation that was definitely refused.
     pub(super) fn refused(verb: &str, message: impl Into<String>) -> Self {
         let (verb, message) = (verb.to_owned(), message.into());
         Self::Failed { verb, message }
@@ -68,6 +69,7 @@ pub(super) fn batch_reply(
     reply(verb, result.and_then(check))
 }
 
+/// The first line of `stderr` that reports a missing or lost connection.
 fn connection_error(stderr: &str) -> Option<&str> {
     let mut lines = stderr.lines();
     lines.find(|line| {
@@ -85,7 +87,9 @@ pub(super) fn reply(
     result.and_then(Output::success).map_err(|error| {
         let verb = verb.to_owned();
         match error {
-            ProgramError::Failed(output) => refusal(verb, &String::from_utf8_lossy(&output.stderr)),
+            ProgramError::Failed(output) => {
+                classify_stderr(verb, &String::from_utf8_lossy(&output.stderr))
+            }
             ProgramError::TimedOut { timeout, .. } => LibvirtError::TimedOut { verb, timeout },
             ProgramError::TooMuchOutput(_) => LibvirtError::Failed {
                 verb,
@@ -96,8 +100,9 @@ pub(super) fn reply(
     })
 }
 
-/// The last line names the cause, unless it only follows from a connection that was lost.
-fn refusal(verb: String, stderr: &str) -> LibvirtError {
+/// Builds the error for a `virsh` that has failed. The message is the last line of `stderr`, unless the connection was
+/// lost: that is then the cause. After a failure to connect, the last line has the reason.
+fn classify_stderr(verb: String, stderr: &str) -> LibvirtError {
     let connection = connection_error(stderr);
     let lost = connection.filter(|line| *line != CONNECTION_ERRORS[0]);
     let last = stderr.lines().map(str::trim).rfind(|line| !line.is_empty());
@@ -161,7 +166,7 @@ mod tests {
 
     #[test]
     fn an_unknown_domain_is_told_from_other_failures() {
-        let error = |stderr| refusal("start".to_owned(), stderr);
+        let error = |stderr| classify_stderr("start".to_owned(), stderr);
         let unknown = "error: failed to get domain 'web'\nerror: Domain not found\n\n";
         assert_eq!(Fault::from(error(unknown)), Fault::NoDomain);
         let report = ErrorReport::from(error(unknown));
@@ -185,7 +190,7 @@ mod tests {
             is_truncated: false,
         };
         for error in [
-            refusal(String::new(), lost),
+            classify_stderr(String::new(), lost),
             batch_reply("uri", Ok(batch)).unwrap_err(),
         ] {
             assert!(matches!(error, LibvirtError::Unreachable { .. }));
@@ -198,7 +203,7 @@ mod tests {
         let said =
             "error: Angeforderter Vorgang ist ungültig: /dev/vg0/web wird bereits verwendet\n";
         let advice = |verb: &str| {
-            ErrorReport::from(refusal(verb.to_owned(), said))
+            ErrorReport::from(classify_stderr(verb.to_owned(), said))
                 .next
                 .concat()
         };

@@ -123,7 +123,8 @@ impl Libvirt {
         verbs: [&str; N],
     ) -> Result<BTreeMap<String, [String; N]>> {
         let mut names = Vec::from_iter(domains.iter().map(AsRef::as_ref));
-        // What is asked of a halted domain comes first, and so does not follow any `dumpxml`.
+        // Domains whose QEMU process is stopped by a signal (*halted*) are queried first, so that their queries do
+        // not follow any `dumpxml`, which can block.
         let halted = super::Halted::of(self);
         names.sort_by_key(|name| !halted.contains(name));
         let names = names.into_iter();
@@ -136,7 +137,8 @@ impl Libvirt {
         Ok(all.filter(|(_, replies)| !replies[0].is_empty()).collect())
     }
 
-    /// libvirt's part of the facts by which another host judges the live migration of those `domains` that exist.
+    /// Collects what the target host needs to check a live migration of `domains` from here: this host's identity and
+    /// versions, and each guest's definition. Domains that do not exist are left out.
     pub fn migration_source(&self, domains: &[&str]) -> Result<MigrationSource> {
         let mut source = MigrationSource::default();
         let host = &mut source.host;
@@ -161,18 +163,19 @@ impl Libvirt {
         Ok(source)
     }
 
-    /// Asks only the guests about which there is a doubt, since libvirt marks a guest as tainted for it.
+    /// Asks QEMU what would block each guest's migration. Only guests with a device that QEMU alone can judge are
+    /// asked, since a monitor command makes libvirt mark the guest as tainted.
     fn add_qemu_blockers(&self, guests: &mut BTreeMap<String, PresentGuest>) {
         const QUERY: &str = r#"{"execute":"query-migrate"}"#;
-        let doubted = Vec::from_iter(guests.iter_mut().filter(|(_, guest)| {
+        let needs_qemu_check = Vec::from_iter(guests.iter_mut().filter(|(_, guest)| {
             MigrationProfile::of(&guest.definition).is_ok_and(|profile| profile.doubt.is_some())
         }));
-        let queries = doubted
+        let queries = needs_qemu_check
             .iter()
             .map(|(name, _)| [words("qemu-monitor-command", &[name, QUERY])]);
         // A QEMU that waits for its disk does not answer. Its blockers then stay unknown.
         let replies = self.best_effort().batch(queries).unwrap_or_default();
-        for ((_, guest), [reply]) in doubted.into_iter().zip(replies) {
+        for ((_, guest), [reply]) in needs_qemu_check.into_iter().zip(replies) {
             guest.qemu_blockers = blocked_reasons(&reply);
         }
     }
@@ -200,6 +203,7 @@ pub fn release(version: &str) -> Option<(u32, u32)> {
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
+/// The `blocked-reasons` in QEMU's reply to `query-migrate`; `None` if the reply is invalid.
 fn blocked_reasons(reply: &str) -> Option<Vec<String>> {
     let reply: serde_json::Value = serde_json::from_str(reply).ok()?;
     let reasons = reply.get("return")?["blocked-reasons"].as_array();

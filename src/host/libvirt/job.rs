@@ -30,7 +30,7 @@ pub struct MigrationProgress {
     pub remaining: u64,
     /// The guest's memory.
     pub memory: u64,
-    /// In a second.
+    /// Bytes sent per second.
     pub rate: Option<u64>,
 }
 
@@ -64,6 +64,7 @@ impl Domain {
         Ok(self.job()?.is_some())
     }
 
+    /// The `virDomainJobOperation` of its current job, if it has one.
     fn job(&self) -> Result<Option<u32>> {
         job_in(&self.query(JOB_INFO, &[])?)
     }
@@ -86,9 +87,12 @@ impl Domain {
         }
     }
 
-    /// A guest that was protected while it ran lacks its disks' error policy. The target's new QEMU can have it from the
-    /// beginning, and so never passes a crash of its daemon on. Without an answer the guest migrates as it is, and the
-    /// target's daemon gives it a reconnect delay.
+    /// The definition for the migration's target, if it should differ from the live one. A guest that was moved onto
+    /// twinblk while running lacks `error_policy='stop'`, which only a new QEMU can get. With it, a crash of the daemon
+    /// pauses the guest instead of failing its I/O.
+    ///
+    /// `None` also if libvirt does not answer. The guest then migrates unchanged, and the target's daemon gives it a
+    /// reconnect delay.
     fn definition_for_target(&self) -> Option<String> {
         let live = self.query("dumpxml --migratable --security-info", &[]);
         with_pending_stop(&live.ok()?, || self.xml(Xml::Next).ok())
@@ -143,7 +147,8 @@ impl Domain {
         }
     }
 
-    /// Ends that job, if there is one. A migration, or the backup of another program, goes on.
+    /// Aborts the backup job whose name begins with `prefix`, if there is one. A migration, or another program's
+    /// backup, continues.
     pub fn end_backup(&self, prefix: &str) -> Result<()> {
         if self.is_backup_running(prefix)? {
             self.change("domjobabort", &[], Timeout::Disk)?;

@@ -37,8 +37,9 @@ use crate::config::NodeConfig;
 use crate::program::Program;
 use crate::wait::{Deadline, Timeout};
 
-/// Waits for a request that has timed out, but may still be queued in libvirt. Call it when a later request for the same
-/// domain has been answered: libvirt serves those that wait for a domain in any order, so that one may have overtaken it.
+/// Sleeps briefly, so that a request that has timed out but is still queued in libvirt can finish. Call it after a
+/// later request for the same domain was answered: libvirt serves the requests for a domain in any order, so the later
+/// one may have overtaken it.
 pub fn await_overtaken() {
     crate::wait::sleep(Timeout::Brief.get());
 }
@@ -100,7 +101,8 @@ impl Libvirt {
         }
     }
 
-    /// The same libvirt for long work, which a late answer would undo, and which itself keeps the host busy.
+    /// The same libvirt with a longer query timeout. For long operations that keep the host busy, and that one
+    /// timed-out query would abort.
     pub fn patient(&self) -> Self {
         self.with_timeout(Timeout::Change)
     }
@@ -125,6 +127,7 @@ impl Libvirt {
         self.execute(words, input, self.limit(Timeout::Change))
     }
 
+    /// The timeout for a query of this class, unless [`Self::with_timeout`] has overridden it.
     fn limit(&self, class: impl Into<Duration>) -> Duration {
         self.query_timeout.unwrap_or_else(|| class.into())
     }
@@ -142,10 +145,10 @@ impl Libvirt {
             if let Some(input) = input {
                 program = program.input(input);
             }
-            reply(verb_of(words), program.run(capped(timeout)))
+            reply(verb_of(words), program.run(within_deadline(timeout)))
         };
         match run() {
-            // virsh also reports this if libvirt ended during the lookup, and may exit before it has noticed that.
+            // Ask a second time: virsh also reports a missing domain if libvirt exited during the lookup.
             Err(LibvirtError::NoDomain { .. }) => run(),
             result => result,
         }
@@ -159,7 +162,7 @@ impl Libvirt {
         let commands = Vec::from_iter(groups.into_iter().flatten());
         let mut replies = Vec::new();
         for chunk in commands.chunks(BATCH_LEN_MAX) {
-            // This last command fails only without a connection.
+            // `virsh` exits with the status of its last command. The appended `uri` fails only without a connection.
             let all = self.run_script(&[chunk, &[vec!["uri"]]].concat())?;
             replies.extend(
                 all[..chunk.len()]
@@ -170,12 +173,19 @@ impl Libvirt {
         Ok(replies.as_chunks().0.to_vec())
     }
 
-    /// One reply for each command. Only a refusal of the last one is an error.
+    /// Runs several commands in one `virsh`, and returns one reply for each. Only a refusal of the last one is an
+    /// error.
     fn run_script(&self, commands: &[Vec<&str>]) -> Result<Vec<String>> {
-        Halted::around(self, |halted| self.run_script_beside(halted, commands))
+        Halted::around(self, |halted| self.run_script_with_halted(halted, commands))
     }
 
-    fn run_script_beside(&self, halted: &Halted, commands: &[Vec<&str>]) -> Result<Vec<String>> {
+    /// Does the work of [`Self::run_script`]. `dumpxml` can block for a domain whose QEMU process is stopped by a
+    /// signal, so `halted` answers such commands from libvirt's files, and an `echo` takes their place in the script.
+    fn run_script_with_halted(
+        &self,
+        halted: &Halted,
+        commands: &[Vec<&str>],
+    ) -> Result<Vec<String>> {
         let verb = commands.last().map_or("", |words| verb_of(words));
         let known = Vec::from_iter(commands.iter().map(|words| halted.reply_to(words)));
         let asked = commands
@@ -186,7 +196,7 @@ impl Libvirt {
                 None => words.clone(),
             });
         let script = script(&Vec::from_iter(asked), &format!("; echo '{SEPARATOR}'; "));
-        let timeout = capped(self.limit(Timeout::Query + Timeout::Query));
+        let timeout = within_deadline(self.limit(Timeout::Query + Timeout::Query));
         let output = batch_reply(verb, self.program(&[&script]).run(timeout))?;
         let replies = Vec::from_iter(
             output
@@ -217,7 +227,8 @@ impl Libvirt {
     }
 }
 
-fn capped(timeout: Duration) -> Duration {
+/// Shortens `timeout` to what is left of the deadline that this thread has inherited from its caller.
+fn within_deadline(timeout: Duration) -> Duration {
     timeout.min(Deadline::inherited().left())
 }
 

@@ -17,11 +17,11 @@ impl Libvirt {
     pub fn objects(&self, needs: &[Need]) -> Result<Vec<Fact>> {
         let asked = needs
             .iter()
-            .filter_map(|need| Some((need, questions(need)?)));
+            .filter_map(|need| Some((need, queries_for(need)?)));
         let (needs, queries): (Vec<_>, Vec<_>) = asked.unzip();
         let answers = needs.into_iter().zip(self.batch(queries)?);
         Ok(answers
-            .map(|(need, [state, definition])| object(need, &state, &definition))
+            .map(|(need, [state, definition])| fact_from_replies(need, &state, &definition))
             .collect())
     }
 
@@ -55,7 +55,7 @@ impl Libvirt {
         match checked {
             Ok(()) => Ok(Some(Supply::Present)),
             Err(LibvirtError::Failed { message, .. }) => {
-                // A libvirt that is just stopping rejects nothing.
+                // A libvirt that is shutting down also fails commands. The rejection counts only if it still answers.
                 self.ping()?;
                 Ok(Some(Supply::Lacking(Lack::Rejected(message))))
             }
@@ -68,6 +68,7 @@ impl Libvirt {
         self.probe_platform(platform, "domcapabilities", None)
     }
 
+    /// Fails if another domain has the guest's name or UUID but not both, or if the guest is already running here.
     fn check_identity(&self, name: &str, uuid: &str) -> Result<()> {
         let rows = self.list(Listed::All, &["--uuid", "--name"])?;
         for (their_uuid, their_name) in rows.iter().filter_map(|row| row.split_once(' ')) {
@@ -91,6 +92,8 @@ impl Libvirt {
             Err(rejection @ LibvirtError::Failed { .. }) => rejection,
             other => return other,
         };
+        // The comparison also rejects features that QEMU enables only on request. Compare again without the features
+        // that this host can provide.
         let rest = match self.cpu_features(platform) {
             Ok([reported, on_request]) => cpu::without_available(element, &reported, &on_request),
             Err(LibvirtError::Failed { .. }) => None,
@@ -112,6 +115,8 @@ impl Libvirt {
         Ok([reported, of_host].map(|xml| cpu::required_features(&xml)))
     }
 
+    /// Runs a capability query for the guest's virtualisation type, architecture, machine type and emulator. `input` is
+    /// passed as its file.
     fn probe_platform(
         &self,
         platform: &Platform,
@@ -155,7 +160,7 @@ pub fn remedy_words(remedy: &Remedy) -> Option<(&'static str, &str)> {
     })
 }
 
-/// Fails as libvirt would at the guest's start.
+/// Fails with the message `otherwise` unless `holds`, as if libvirt had refused the guest's start.
 fn expect(holds: bool, otherwise: &str) -> Result<()> {
     match holds {
         true => Ok(()),
@@ -170,7 +175,7 @@ fn is_packaged_qemu(path: &str) -> bool {
 }
 
 /// The commands that print the state and the definition of an object.
-fn questions(need: &Need) -> Option<[Vec<&str>; 2]> {
+fn queries_for(need: &Need) -> Option<[Vec<&str>; 2]> {
     Some(match need {
         Need::Network(name) => [
             vec!["net-info", "--", name],
@@ -198,8 +203,9 @@ fn has_server(pool: &str) -> bool {
     })
 }
 
-/// Reads the answers to [`questions`].
-fn object(need: &Need, state: &str, definition: &str) -> Fact {
+/// Turns the replies to [`queries_for`] into a fact. An empty `state` means that libvirt refused the query, so the
+/// object is missing.
+fn fact_from_replies(need: &Need, state: &str, definition: &str) -> Fact {
     let says = |key, value| field::<String>(state, key).as_deref() == Some(value);
     let lack = match need {
         _ if state.is_empty() => Some(Lack::Missing),
@@ -221,7 +227,10 @@ fn object(need: &Need, state: &str, definition: &str) -> Fact {
         Need::Network(_) => network_needs(definition),
         Need::PoolVolume { volume, .. } => {
             let directory = pool_path(definition).filter(|it| !it.starts_with("/dev"));
-            Vec::from_iter(directory.map(|it| Need::input(&format!("{it}/{volume}"), false)))
+            Vec::from_iter(
+                directory
+                    .map(|it| Need::input(&format!("{it}/{volume}"), /* is_qcow2 */ false)),
+            )
         }
         _ => Vec::new(),
     };
@@ -252,7 +261,7 @@ mod tests {
             let pool = format!(
                 "<pool><source>{source}</source><target><path>/dev/disk</path></target></pool>"
             );
-            object(&need, "/dev/disk/data", &pool).supply
+            fact_from_replies(&need, "/dev/disk/data", &pool).supply
         };
         assert_eq!(supply("<host name='san'/>"), Supply::Remote);
         assert_eq!(supply("<name>vg0</name>"), Supply::Present);

@@ -62,6 +62,7 @@ impl Usage {
 }
 
 impl Row {
+    /// The letter at `index` of `lv_attr`: 0 is the type, 1 the permissions, 4 the state, 6 the target, 7 zeroing.
     fn attribute(&self, index: usize) -> Option<char> {
         self.lv_attr.chars().nth(index)
     }
@@ -78,7 +79,8 @@ impl Row {
         self.attribute(1) == Some('r')
     }
 
-    /// A volume is suspended for a moment while LVM takes a snapshot.
+    /// Whether the volume is active. Suspended counts as active, since LVM suspends a volume briefly to take a
+    /// snapshot.
     pub(crate) fn is_active(&self) -> bool {
         matches!(self.attribute(4), Some('a' | 's'))
     }
@@ -126,6 +128,7 @@ impl Listing {
     }
 }
 
+/// Runs `lvs`, `vgs` or `pvs` for these `columns`, with sizes in bytes, and returns its rows.
 pub(super) fn query(
     program: &'static str,
     columns: &str,
@@ -148,6 +151,7 @@ pub(super) fn query(
     parse(&report, program.trim_end_matches('s'), columns).ok_or(LvmError::BadReport { program })
 }
 
+/// The rows of `section` (`lv`, `vg` or `pv`). `None` if the report is malformed or a row lacks a requested column.
 fn parse(report: &str, section: &str, columns: &str) -> Option<Vec<Row>> {
     let report: Value = serde_json::from_str(report).ok()?;
     let row = |row: &Value| {
@@ -179,6 +183,7 @@ fn flag<'de, D: Deserializer<'de>>(value: D) -> Result<bool, D::Error> {
     Ok(!["", "0", "-1", "unknown"].contains(&String::deserialize(value)?.as_str()))
 }
 
+/// Parses a percentage such as `12.34` into hundredths. An empty field, as of an inactive volume, gives `None`.
 fn usage<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Usage>, D::Error> {
     let text = String::deserialize(value)?;
     let digits = text

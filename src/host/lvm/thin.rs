@@ -17,8 +17,11 @@ use crate::disk_cache::place_of;
 use crate::program::{NO_TIMEOUT, Output, Program, ProgramError};
 use crate::wait::Timeout;
 
-/// Runs a command while the snapshot is reserved. This shell releases it whatever happens to its caller; if both die, a
-/// tag on the pool tells the next one whose it is. A pool outside LVM has no name, and gets no tag.
+/// A shell script that reserves the pool's metadata snapshot, runs a command, and releases the snapshot even if its
+/// caller dies.
+///
+/// Meanwhile the pool has an LVM tag. If the script itself is killed, that tag tells the next run that the leftover
+/// snapshot is twinblk's and may be released. A pool outside LVM has no name, and gets no tag.
 const WITH_SNAPSHOT: &str = r#"
 trap '' HUP INT PIPE TERM
 pool=$1 major=$2 minor=$3 memory=$4 tag=twinblk.metadata-snapshot status=1
@@ -40,7 +43,7 @@ on_pool lvchange --deltag "$tag" > /dev/null
 exit $status
 "#;
 
-/// `thin_delta` keeps all mappings in memory.
+/// Memory limit for `thin_delta`, which keeps all mappings in memory.
 const DELTA_MEMORY_KIB_MAX: u32 = 256 << 10;
 
 /// An active thin pool, by the numbers of its devices.
@@ -86,7 +89,9 @@ impl ThinPool {
             .map_err(failure_of("thin_dump"))
     }
 
-    /// Waits for the lock. The program must not be killed, since it releases the snapshot.
+    /// Locks the pool's device, waiting if necessary, and returns the program that runs `tool` on the metadata
+    /// snapshot. The program inherits the lock as its standard input. It must not be killed, since it releases the
+    /// snapshot.
     fn with_snapshot(
         self,
         shell: Command,
@@ -116,7 +121,8 @@ impl ThinPool {
 }
 
 impl ThinVolume {
-    /// `None` for anything else, and for a volume with an external origin, whose unmapped chunks are not zero.
+    /// Looks up the thin volume at `path` in the device-mapper's tables. `None` for any other device, and for a volume
+    /// with an external origin, whose unmapped chunks are not zero.
     pub fn of(path: &Path) -> Option<Self> {
         let row = Volume::of(path)?.row("lv_attr,lv_dm_path").ok()?;
         let dmsetup = |words: &[&str]| run("dmsetup", words, Timeout::Storage.get()).ok();
@@ -190,7 +196,7 @@ fn failure_of<E: ToString>(program: &'static str) -> impl Fn(E) -> LvmError {
     }
 }
 
-/// LVM appends the name of a layer to both the UUID and the name of the pool's device.
+/// The logical volume of a pool, from its device-mapper UUID and name. LVM may append the layer `-tpool` to both.
 fn pool_volume(uuid: &str, name: &str) -> Option<Volume> {
     let name = match uuid.strip_prefix("LVM-")?.ends_with("-tpool") {
         true => name.strip_suffix("-tpool")?,
@@ -209,7 +215,8 @@ fn device_node(device: u64) -> io::Result<PathBuf> {
     Ok(Path::new("/dev").join(target.file_name().unwrap_or_default()))
 }
 
-/// The others join adjacent chunks without looking at where their data are, and so report changed ones as the same.
+/// Whether this version of `thin_delta` can be trusted. Versions 1.0.0 to 1.0.5 merge adjacent chunks without checking
+/// where their data are, and so report changed chunks as equal. An unknown version is not trusted either.
 fn is_reliable(version: &str) -> bool {
     let version = version.trim_start_matches(|it: char| !it.is_ascii_digit());
     let mut numbers = version

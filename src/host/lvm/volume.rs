@@ -124,7 +124,8 @@ impl Volume {
         )
     }
 
-    /// Signatures that an earlier volume left are wiped, since they must not look like data.
+    /// The arguments of `lvcreate`. Signatures that an earlier volume left are wiped, so that they do not look like
+    /// data.
     fn create_arguments<'a>(&'a self, size: &'a str, thin_pool: Option<&'a str>) -> Vec<&'a str> {
         let mut words = vec!["--yes", "--wipesignatures", "y", "--addtag", NEW_TAG];
         words.extend(["-n", &self.name]);
@@ -193,7 +194,7 @@ impl Volume {
         }
         let (size, chunk);
         match space {
-            // Otherwise it could not be read, now and after a reboot.
+            // LVM skips the activation of thin snapshots by default, so this one could not be read.
             SnapshotSpace::ThinPool => words.extend(["--setactivationskip", "n"]),
             SnapshotSpace::Thick { bytes, chunk_kib } => {
                 (size, chunk) = (format!("{bytes}b"), chunk_kib.map(|it| format!("{it}k")));
@@ -209,6 +210,7 @@ impl Volume {
         self.change("lvconvert", &["--yes", "--merge"])
     }
 
+    /// Queries these `lvs` columns for the volume.
     pub(super) fn row(&self, columns: &str) -> Result<Row, LvmError> {
         let row = query("lvs", columns, &["--", &self.to_string()])?.pop();
         row.ok_or_else(|| LvmError::NoVolume(self.clone()))
@@ -227,6 +229,8 @@ fn classify(row: &Row, size: u64) -> Found {
     }
 }
 
+/// Free bytes of a thin pool. A pool that does not zero new chunks is refused, since unwritten blocks must read as
+/// zeroes on both replicas.
 fn free_in_pool(row: &Row) -> Result<u64, PoolDefect> {
     if !row.is_thin_pool() {
         Err(PoolDefect::NotThin)
@@ -249,7 +253,7 @@ pub fn is_name(text: &str) -> bool {
 
 /// Volume group and name of the logical volume at `path`, which is `/dev/VG/LV` or `/dev/mapper/VG-LV`.
 pub fn split_path(path: &str) -> Option<(String, String)> {
-    const NO_GROUPS: [&str; 8] = [
+    const NON_LVM_DIRECTORIES: [&str; 8] = [
         "disk", "md", "zvol", "block", "loop", "mapper", "drbd", "shm",
     ];
     let below = path.strip_prefix("/dev/")?;
@@ -261,7 +265,7 @@ pub fn split_path(path: &str) -> Option<(String, String)> {
         let own = |text: &str| text.replace('\0', "-");
         return Some((own(group), own(volume)));
     }
-    let is_volume = !NO_GROUPS.contains(&group) && !volume.contains('/');
+    let is_volume = !NON_LVM_DIRECTORIES.contains(&group) && !volume.contains('/');
     is_volume.then(|| (group.to_owned(), volume.to_owned()))
 }
 

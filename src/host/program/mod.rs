@@ -41,8 +41,10 @@ const MESSAGE_LEN_MAX: usize = 300;
 pub struct Program {
     command: Command,
     input: Option<Vec<u8>>,
+    /// The limit for captured standard output.
     bound: Bound,
     merges_stderr: bool,
+    /// The program gets its own process group, which a timeout kills as a whole.
     leads_group: bool,
 }
 
@@ -250,8 +252,8 @@ pub fn is_installed(name: &str) -> bool {
     std::env::split_paths(&path).any(|dir| dir.join(name).is_file())
 }
 
-/// Returns a process with a negative nice value to 0. The daemon's keeps guests' I/O ahead of the programs that it
-/// starts, so they must not share it. Doing this before their `exec` would cost a `fork` of the whole daemon.
+/// Resets a negative nice value of a process to 0. The daemon has such a value so that guests' I/O goes first, and its
+/// child programs must not share it. Resetting it before their `exec` would cost a `fork` of the whole daemon.
 pub fn drop_precedence(pid: u32) {
     let Some(pid) = Pid::from_raw(pid.cast_signed()) else {
         return;
@@ -261,6 +263,7 @@ pub fn drop_precedence(pid: u32) {
     }
 }
 
+/// An anonymous file with `content`, as standard input. Unlike a pipe, it needs no writer while the program runs.
 fn in_memory(content: &[u8]) -> io::Result<File> {
     let file = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
     file.write_all_at(content, 0)?;

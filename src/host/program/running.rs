@@ -32,6 +32,7 @@ const REAPER_STACK_LEN: usize = 64 << 10;
 #[derive(Debug)]
 pub struct Running {
     child: Child,
+    /// Becomes readable when the process ends; `None` if the kernel has no `pidfd_open`.
     pidfd: Option<OwnedFd>,
     status: Option<ExitStatus>,
     stdout: Capture,
@@ -73,6 +74,7 @@ impl Running {
         Err(ProgramError::TimedOut { timeout, output })
     }
 
+    /// Kills the program, with its process group if it has its own, and waits briefly for its end.
     fn kill(&mut self) {
         // Until it is reaped, its id cannot belong to another process.
         if self.leads_group && self.status.is_none() {
@@ -91,6 +93,8 @@ impl Running {
         }
     }
 
+    /// Collects output until the process ends, or returns `None` after `timeout`. `detached` ignores the deadline that
+    /// the thread has inherited, so that only `timeout` applies.
     fn wait(&mut self, timeout: Duration) -> io::Result<Option<ExitStatus>> {
         let ended = detached(|| Wait::new(timeout)).on(|time| match self.status {
             Some(status) => Some(Ok(status)),
@@ -140,6 +144,7 @@ impl Read for Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
+        // The program still runs, so a thread waits for its exit status.
         if matches!(self.child.try_wait(), Ok(None)) {
             let pid = Pid::from_child(&self.child);
             let reaper = std::thread::Builder::new().name("reaper".to_owned());

@@ -77,11 +77,13 @@ pub fn extend(
             "discard": "unmap",
         }),
     };
+    // Swap libvirt's node for a temporary one, and that for a new one with libvirt's name. An interrupted earlier call
+    // may have done the first swap already.
     if find(&own).is_some() {
         let replaced = replacement.replace(&own, &spare, find(&spare).is_some());
         replaced.map_err(DelayError::Monitor)?;
     }
-    let replaced = replacement.replace(&spare, &own, false);
+    let replaced = replacement.replace(&spare, &own, /* has_new */ false);
     replaced.map_err(DelayError::Monitor)?;
     remove_dead_markers(socket);
     for marker in pids.iter().filter_map(|pid| marker_of(*pid, connection)) {
@@ -104,6 +106,7 @@ struct Replacement<'a, M> {
 }
 
 impl<M: QemuMonitor> Replacement<'_, M> {
+    /// Adds the node `new` unless it exists already (`has_new`), makes it the parent's child, and deletes `old`.
     fn replace(&self, old: &str, new: &str, has_new: bool) -> Result<(), Fault> {
         if !has_new {
             let mut options = self.options.clone();
@@ -118,8 +121,9 @@ impl<M: QemuMonitor> Replacement<'_, M> {
         self.delete(old)
     }
 
-    /// `blockdev-reopen` would reset each option of the parent that it is not given, such as `discard` or a slice, and
-    /// QEMU does not show them all. This command keeps them.
+    /// Makes `node` the parent's `file` child, through `qemu-io`'s `reopen`, which keeps all other options.
+    /// `blockdev-reopen` would reset each option that it is not given, such as `discard` or a slice, and QEMU does not
+    /// show them all.
     fn attach(&self, node: &str) -> Result<(), Fault> {
         let line = format!("qemu-io {} \"reopen -o file={node}\"", self.parent);
         let arguments = json!({ "command-line": line });
@@ -136,7 +140,8 @@ impl<M: QemuMonitor> Replacement<'_, M> {
     }
 }
 
-/// libvirt gives no index twice while a process lives.
+/// Path of the marker file for this connection of process `pid`. The disk's index identifies it, since libvirt never
+/// reuses an index while the process lives.
 fn marker_of(pid: i32, connection: &Connection) -> Option<String> {
     let (socket, index) = (connection.socket.as_ref()?, connection.index?);
     Some(format!(
@@ -159,6 +164,7 @@ pub(super) fn is_alive(key: &str) -> bool {
     pid.and_then(process_key).as_deref() == Some(key)
 }
 
+/// Deletes the markers beside `socket` whose processes have exited.
 fn remove_dead_markers(socket: &str) {
     let is_dead = |path: &Path| {
         let rest = path.to_str()?.strip_prefix(socket)?;

@@ -3,6 +3,9 @@
 //! A row `name(parameters) -> Type = verb, pattern => value;` becomes a function `name` that returns an [`Rpc`]. The
 //! caller sends that over the control socket or to the peer. A reply that matches `pattern` yields `value`, and any
 //! other one is an error.
+//!
+//! Each [`Verb`] documents what the daemon does for it. A *part* is one node's share of a command that involves both
+//! hosts, such as creating a resource.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -76,9 +79,11 @@ requests! {
     fetch_files() -> Vec<ConfigChange> = Verb::FetchFiles,
         Reply::Adjusted { changes, .. } => changes;
 
+    /// How large the resource's last volume could be on that node.
     room(resource: &str, size: Option<u64>, allows_overwrite: bool) -> RoomReport =
         Verb::Room { resource: resource.into(), size, allows_overwrite },
         Reply::Room(report) => report;
+    /// What that node knows about a volume that is to be removed; with `may_leave`, also which guests use it.
     volume_use(resource: &str, volume: u16, may_leave: bool) -> VolumeUse =
         Verb::VolumeUse { resource: resource.into(), volume, may_leave },
         Reply::VolumeUse(report) => report;
@@ -105,6 +110,7 @@ requests! {
     guest_state(resource: &str, domain: &str) -> GuestStateReport =
         guest_state_command(resource, GuestStateStep::Fetch { domain: domain.into() }),
         Reply::GuestState(report) => *report;
+    /// Lists the stored copies of the guest's definition, UEFI variables and TPM state.
     kept_states(resource: &str) -> Vec<KeptState> =
         Verb::GuestGeneration { resource: resource.into(), step: GenerationStep::List },
         Reply::KeptStates { states } => states;
@@ -116,31 +122,35 @@ requests! {
     guest_check(requirements: Vec<HostRequirement>) -> GuestCheckReport =
         Verb::GuestCheck { requirements },
         Reply::GuestCheck(report) => *report;
+    /// Whether that node could run the resource's guest or service now.
     assess(resource: &str) -> ReadinessReport =
         Verb::Readiness(ReadinessStep::Assess { resource: resource.into() }),
         Reply::Readiness(report) => report;
+    /// Whether that node could run `domain` as the node `home` defines it, after applying the `agreed` remedies.
     prepare_host(domain: &str, home: &str, agreed: Vec<String>) -> ReadinessReport =
         Verb::Readiness(ReadinessStep::Prepare { domain: domain.into(), home: home.into(), agreed }),
         Reply::Readiness(report) => report;
     describe_guest(domain: &str) -> GuestDescription =
         Verb::Readiness(ReadinessStep::Describe { domain: domain.into() }),
         Reply::GuestDescription(description) => description;
+    /// The length and a checksum of each file.
     fingerprints(paths: Vec<String>) -> Vec<Option<(u64, u32)>> =
         Verb::Readiness(ReadinessStep::Fingerprints { paths }),
         Reply::Fingerprints { files } => files;
     check_unused(paths: Vec<String>, own: Option<&str>) -> () =
         Verb::Readiness(ReadinessStep::CheckUnused { paths, own: own.map(Into::into) }),
         Reply::Done { .. } => ();
+    /// Whether dm-crypt lies below this disk, which need not exist yet.
     place_encryption(path: &str) -> Option<bool> = Verb::Readiness(ReadinessStep::Encryption { path: path.into() }),
         Reply::PlaceEncryption { is_encrypted } => is_encrypted;
     migration_source(domains: Vec<String>) -> MigrationSource =
         Verb::Readiness(ReadinessStep::MigrationSource { domains }),
         Reply::MigrationSource(source) => *source;
 
-    /// For the requests that list or change records.
+    /// For the requests that list or change the records of long-running commands (tasks).
     operations(request: TaskRequest) -> TaskList = Verb::Operation { request },
         Reply::Operations(list) => *list;
-    /// For the requests that return what a worker has printed.
+    /// For the requests that return the output of a long-running command.
     command_output(request: TaskRequest) -> CommandOutput = Verb::Operation { request },
         Reply::CommandOutput(output) => output;
     /// For [`PowerRequest::Report`] and [`PowerRequest::Refresh`].

@@ -20,13 +20,17 @@ use crate::config::source::Located;
 /// A key of the configuration, whose values have the type `T`.
 pub struct Key<T: 'static> {
     pub(in crate::config) name: &'static str,
+    /// The description in the JSON Schema.
     about: &'static str,
     kind: &'static dyn Kind<T>,
     default: Option<fn() -> T>,
     /// What to add if a required key is missing.
     example: Option<&'static str>,
+    /// The schema does not state the default.
     is_default_implied: bool,
+    /// The canonical form includes the key even if it has its default value.
     is_default_printed: bool,
+    /// A change takes effect without a restart.
     is_live: bool,
 }
 
@@ -66,6 +70,7 @@ impl<T> Key<T> {
         self.default(value)
     }
 
+    /// Makes the key mandatory. `example` is the value that the error suggests.
     pub(super) const fn required(mut self, example: &'static str) -> Self {
         self.example = Some(example);
         self
@@ -124,6 +129,7 @@ impl<T> Key<T> {
         Some(self.kind.print(&self.default?()))
     }
 
+    /// Reports an error if the key is required and missing.
     fn check_present(&self, section: &Section<'_>, found: &mut Findings) {
         if let Some(example) = self.example {
             section.require(self.name, &format!("{} = {example}", self.name), found);
@@ -222,6 +228,7 @@ impl TableKeys {
         entries.retain(|entry| !(self.omits_defaults && entry.is_default));
         entries.sort_by_key(|entry| self.keys.iter().position(|key| key.name() == entry.key));
         let mut path = Vec::from_iter(self.path.split_terminator('.'));
+        // `resource.guest` becomes `resource.OWNER.guest`, and an inherited `backup` becomes `resource.OWNER.backup`.
         if let Some(owner) = owner {
             if self.is_inherited {
                 path.insert(0, "resource");

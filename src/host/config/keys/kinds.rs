@@ -23,9 +23,10 @@ pub(super) trait Kind<T> {
     fn schema(&self) -> Json;
 }
 
-/// Its error is the hint that is shown beside the value.
+/// Parses the text of a value. The error is the hint that is shown beside the value.
 type Parser<T> = fn(&str) -> Result<T, String>;
 
+/// `true` or `false`.
 pub(super) struct Flag;
 
 impl Kind<bool> for Flag {
@@ -47,7 +48,7 @@ impl Kind<bool> for Flag {
     }
 }
 
-/// With its minimum and maximum.
+/// A whole number, with its minimum and maximum.
 pub(super) struct Integer(pub(super) u32, pub(super) u32);
 
 impl Kind<u32> for Integer {
@@ -69,7 +70,7 @@ impl Kind<u32> for Integer {
     }
 }
 
-/// One of some words.
+/// An enumeration: the allowed words, each with its value.
 pub(super) struct Words<T: 'static>(pub(super) &'static [(&'static str, T)]);
 
 impl<T: Clone + PartialEq> Kind<T> for Words<T> {
@@ -126,7 +127,8 @@ impl<T> Kind<T> for Parsed<T> {
 /// A list of strings.
 pub(super) enum List {
     Any,
-    /// A few different ones, which messages do not quote.
+    /// Receivers of notifications, each checked by the parser. They are few and distinct, and messages do not quote
+    /// them.
     Receivers(Parser<String>),
 }
 
@@ -182,7 +184,7 @@ impl Kind<Value> for ByNode {
     }
 }
 
-/// A kind with a more exact schema.
+/// Wraps a kind, and replaces its JSON Schema with the more exact one that the function returns.
 pub(super) struct Described<K>(pub(super) K, pub(super) fn() -> Json);
 
 impl<T, K: Kind<T>> Kind<T> for Described<K> {
