@@ -45,8 +45,8 @@ impl MetaOptions {
         }
     }
 
-    /// The options that metadata with the options `found` are to have. A log of [`SLOTS_DEFAULT`] is not made elastic, so
-    /// that metadata stay as they are unless an administrator changes an option.
+    /// The options that metadata with the options `found` are to have. A log of [`SLOTS_DEFAULT`] is not made elastic,
+    /// so that metadata stay as they are unless an administrator changes an option.
     #[must_use]
     pub fn for_area_with(self, found: Self) -> Self {
         match (self.al_slots, found.al_slots) {
@@ -157,6 +157,7 @@ impl Conversion {
     /// its superblock is written again.
     pub fn finish(self, found: &mut Recovered) {
         let superblock = found.superblock.current();
+        // Zero the longer of the old and the new ring, so that no old transaction survives.
         let longer_ring = [superblock.layout(), Some(self.layout)]
             .into_iter()
             .flatten()

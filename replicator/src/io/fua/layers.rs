@@ -31,6 +31,7 @@ const XFS_MAGIC: i64 = 0x5846_5342;
 /// A device whose layers all honour FUA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stack {
+    /// A plain disk or a partition of one, with no layer that could be replaced.
     Fixed,
     /// Device-mapper or md, whose layers can be exchanged while it is open.
     Exchangeable,
@@ -55,8 +56,9 @@ pub(super) fn top_device(file: BorrowedFd<'_>) -> Result<u64, FlushReason> {
     }
 }
 
-/// Whether this kernel is known to commit the extent that a direct `RWF_DSYNC` write allocates or converts. Linux did not
-/// from commit d279c80e0bac (6.15) until 6b65028e2b51 (6.17-rc3). The number of an enterprise kernel hides its backports.
+/// Whether this kernel is known to commit the extent that a direct `RWF_DSYNC` write allocates or converts. Linux did
+/// not from commit d279c80e0bac (6.15) until 6b65028e2b51 (6.17-rc3). The number of an enterprise kernel hides its
+/// backports.
 fn syncs_new_extents(release: &str) -> bool {
     let mut numbers = release
         .split(['.', '-', '+'])
@@ -84,6 +86,8 @@ pub(super) fn inspect(number: u64) -> Result<Stack, FlushReason> {
     walk(Path::new(&sysfs), &targets, 0)
 }
 
+/// Checks that the sysfs directory `device` and, recursively, all devices beneath it are on the allowlists.
+///
 /// `targets` gives the types in the table of a mapped device, which sysfs does not show.
 fn walk(
     device: &Path,

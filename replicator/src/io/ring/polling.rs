@@ -1,7 +1,7 @@
 //! Decides whether the event loop busy-polls io_uring before it sleeps, from the outcome of its recent waits.
 //!
-//! A guest that waits for each write wakes each daemon two or three times for it, which together takes as long as a fast
-//! disk. Polling saves that, but is a loss where the wait is long, or where another thread wants the core.
+//! A guest that waits for each write wakes each daemon two or three times for it, which together takes as long as a
+//! fast disk. Polling saves that, but is a loss where the wait is long, or where another thread wants the core.
 
 use std::time::Duration;
 
@@ -64,7 +64,8 @@ impl Load {
     }
 }
 
-/// What the loop waits for. Each is judged separately: a disk may be fast although the link is slow or the guest pauses.
+/// What the loop waits for. Each is judged separately: a disk may be fast although the link is slow or the guest
+/// pauses.
 #[derive(Clone, Copy)]
 pub(super) enum Awaited {
     Disk,
@@ -91,6 +92,7 @@ pub(super) struct Polling {
 }
 
 impl Polling {
+    /// Whether the loop should busy-poll before it sleeps for `awaited`.
     pub(super) fn pays(&self, awaited: Awaited) -> bool {
         matches!(self.records[awaited as usize].state, State::Polling { .. })
     }
@@ -101,6 +103,7 @@ impl Polling {
         }
     }
 
+    /// Records the result of a poll. A poll that was preempted (*displaced*) stops polling for both kinds of wait.
     pub(super) fn note_poll(
         &mut self,
         awaited: Awaited,
@@ -127,6 +130,7 @@ struct Record {
     pause: u32,
 }
 
+/// Short sleeps are counted up to an attempt at polling. Polling then earns credit by hits, and loses it by misses.
 enum State {
     Sleeping { short_sleeps: u32 },
     Polling { credit: u32 },
@@ -183,6 +187,7 @@ impl Record {
 /// Keeps the loop from polling on a core that others need, for longer each time that a displacement comes too soon.
 #[derive(Default)]
 struct Crowding {
+    /// Sleeps do not count towards the next attempt at polling before this time.
     until: Instant,
     backoff: Duration,
     /// Successful polls that are still needed to make up for the last displacement.
