@@ -7,6 +7,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
 
 use replicator::protocol::{
     PREAMBLE_REPLY_LEN, PreambleReply, PreambleStatus, Purpose, SecurePreamble, VersionRange,
@@ -25,7 +26,7 @@ use super::message::{
 use super::peers::{PeerTlsError, check_admission, join_client};
 use super::stream::SecureStream;
 use super::token::{NAME_LEN_MAX, Token};
-use crate::wait::Timeout;
+use crate::wait::{Deadline, Timeout};
 
 /// Longest configuration that is accepted, as for any file of it.
 const CONFIGURATION_LEN_MAX: usize = 4 << 20;
@@ -72,6 +73,12 @@ impl From<PeerTlsError> for JoinError {
     }
 }
 
+/// The rest of the time for one step that begins now, however slowly the issuer sends.
+fn time_left() -> impl Fn() -> Duration {
+    let deadline = Deadline::after(Timeout::Thread);
+    move || deadline.left()
+}
+
 /// Creates a key on this node, and has the issuer certify it.
 ///
 /// # Errors
@@ -83,7 +90,7 @@ pub fn join(token: &Token, joiner: Joiner<'_>) -> Result<NodeKeys, JoinError> {
     let cluster = ResourceId::of_name(joiner.cluster).0;
     send_preamble(&socket, cluster, [joiner.id, joiner.issuer])?;
     let connection = Connection::Client(join_client(token)?);
-    let mut stream = SecureStream::new(connection, socket, || Timeout::Thread.get())
+    let mut stream = SecureStream::new(connection, socket, time_left())
         .map_err(|error| JoinError::Untrusted(error.to_string()))?;
     let request = JoinRequest {
         token: token.id,
@@ -92,9 +99,7 @@ pub fn join(token: &Token, joiner: Joiner<'_>) -> Result<NodeKeys, JoinError> {
         public_key: key.public(),
     };
     stream.write_message(&request.encode()).map_err(lost)?;
-    let answer = stream
-        .read_message(|| Timeout::Thread.get())
-        .map_err(lost)?;
+    let answer = stream.read_message(time_left()).map_err(lost)?;
     let answer = parse_answer(&answer);
     let admission = answer.ok_or_else(|| {
         JoinError::Untrusted("its answer is not understood: it has another version".to_owned())
@@ -114,7 +119,7 @@ pub fn fetch_configuration(token: &Token, node: &str) -> Result<String, JoinErro
     // Without a configuration, neither the cluster nor the node ids are known, so these are placeholders.
     send_preamble(&socket, ANY_CLUSTER, [NodeId::B, NodeId::A])?;
     let connection = Connection::Client(join_client(token)?);
-    let mut stream = SecureStream::new(connection, socket, || Timeout::Thread.get())
+    let mut stream = SecureStream::new(connection, socket, time_left())
         .map_err(|error| JoinError::Untrusted(error.to_string()))?;
     let request = JoinRequest {
         token: token.id,
@@ -127,9 +132,7 @@ pub fn fetch_configuration(token: &Token, node: &str) -> Result<String, JoinErro
     let invalid_answer = || JoinError::Untrusted("its answer is not understood".to_owned());
     let request = [ASKS_CONFIGURATION, &request.encode()].concat();
     stream.write_message(&request).map_err(connection_lost)?;
-    let refusal = stream
-        .read_message(|| Timeout::Thread.get())
-        .map_err(connection_lost)?;
+    let refusal = stream.read_message(time_left()).map_err(connection_lost)?;
     // An empty first message means success. The text follows in parts, up to another empty message.
     if !refusal.is_empty() {
         let refusal = parse_answer(&refusal).and_then(Result::err);
@@ -137,9 +140,7 @@ pub fn fetch_configuration(token: &Token, node: &str) -> Result<String, JoinErro
     }
     let mut text = Vec::new();
     while text.len() <= CONFIGURATION_LEN_MAX {
-        let part = stream
-            .read_message(|| Timeout::Thread.get())
-            .map_err(connection_lost)?;
+        let part = stream.read_message(time_left()).map_err(connection_lost)?;
         if part.is_empty() {
             return String::from_utf8(text).map_err(|_| invalid_answer());
         }

@@ -35,9 +35,9 @@ pub(crate) fn build_product() -> Command {
 pub(crate) fn build_optimised_daemon() -> Command {
     let mut command = cargo("build", &["twinblk"], "--bins");
     for layer in ["bridge", "host", "os", "net", "datapath", "daemon"] {
-let setting = format!("profile.dev.package.twinblk-{layer}.opt-level=1");
-command.args(["--config", &setting]);
-}
+        let setting = format!("profile.dev.package.twinblk-{layer}.opt-level=1");
+        command.args(["--config", &setting]);
+    }
     command
 }
 
