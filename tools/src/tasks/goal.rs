@@ -60,31 +60,34 @@ pub(super) fn check(context: &Context, task: &TaskRecord) -> Result<u8, Failure>
 struct Goal<'a> {
     hosts: Hosts<'a>,
     task: &'a TaskRecord,
-    /// Of the resource.
+    /// The name of the task's resource.
     name: &'a str,
 }
 
 impl Goal<'_> {
+    /// Whether the effect of `command` is in place. A command without a check here never counts as finished.
     fn holds(&self, command: &Command) -> Holds {
         let context = self.hosts.context;
         match command {
             Command::Create(cli::CreateArgs { new, .. }) => {
-                self.has_disks(|now| Ok(now.size_of(VolumeId(0)) >= new.size))
+                self.check_and_commit_disks(|now| Ok(now.size_of(VolumeId(0)) >= new.size))
             }
-            Command::Adopt(old) => self.has_disks(|now| {
+            Command::Adopt(old) => self.check_and_commit_disks(|now| {
                 let mut replicas = now.resource.volumes.iter().flat_map(|own| &own.replicas);
                 Ok(replicas.any(|replica| replica.disk == Path::new(&old.source.path)))
             }),
             Command::Volume(VolumeSubcommand::Add(new)) => {
-                self.has_disks(|now| self.is_added(now, new))
+                self.check_and_commit_disks(|now| self.is_added(now, new))
             }
-            Command::ReplaceDisk(new) => self.has_disks(|now| self.is_replaced(&now.resource, new)),
+            Command::ReplaceDisk(new) => {
+                self.check_and_commit_disks(|now| self.is_replaced(&now.resource, new))
+            }
             Command::Volume(VolumeSubcommand::Del(old)) => {
                 self.is_deleted(old.volume.volume.unwrap_or(0))
             }
             Command::Resize(new) => match new.size {
                 Some(size) => self.has_grown(new, size),
-                None => self.has_no_steps(|dry| resize::resize(dry, new)),
+                None => self.dry_run_finds_no_work(|dry| resize::resize(dry, new)),
             },
             Command::Remove(_) => self.is_removed(),
             Command::UndoResync(_) => {
@@ -97,8 +100,8 @@ impl Goal<'_> {
                 let all = snapshot::list(context, self.name)?;
                 Ok(all.away.is_empty() && all.copies.iter().all(|(_, copy)| copy.name != old.name))
             }
-            Command::Set(keys) => self.has_no_steps(|dry| set::set(dry, keys)),
-            Command::Apply(files) => self.has_no_steps(|dry| apply::apply(dry, files)),
+            Command::Set(keys) => self.dry_run_finds_no_work(|dry| set::set(dry, keys)),
+            Command::Apply(files) => self.dry_run_finds_no_work(|dry| apply::apply(dry, files)),
             Command::Node(NodeSubcommand::Replace(_)) => self.is_node_replaced(),
             Command::Reexec(_) => Ok(self.hosts.config.nodes.iter().all(|node| {
                 let began = std::time::Duration::from_millis(self.task.started_unix_millis);
@@ -110,10 +113,12 @@ impl Goal<'_> {
         }
     }
 
+    /// Like [`Self::holds`], for the `guest` commands. None is finished while a disk that the guest has left is still
+    /// to be renamed.
     fn holds_for_guest(&self, verb: &GuestSubcommand) -> Holds {
         match verb {
             _ if old_disks::are_pending(self.task, self.is_local_task())? => Ok(false),
-            GuestSubcommand::Protect(_) => self.has_disks(|_| self.is_protected()),
+            GuestSubcommand::Protect(_) => self.check_and_commit_disks(|_| self.is_protected()),
             GuestSubcommand::Release(old) if self.is_local_task() => {
                 for target in protect::copied_disks(self.task)? {
                     if !self.has_disk(&old.domain, |disk| disk.target == target)? {
@@ -130,15 +135,15 @@ impl Goal<'_> {
                         && now.resource.row().disk_ids().all(is_unused))
                 })
             }
-            // This host's definition goes after the peer's, and together with its disks.
+            // The command deletes the peer's definition first, so it is enough to check this host's, and the resource.
             GuestSubcommand::Delete(old) => {
                 let defined = if_defined(self.hosts.libvirt.domain(&old.domain).xml(Xml::Next));
                 Ok(matches!(defined, Ok(None)) && self.is_removed()?)
             }
             GuestSubcommand::Transport(new) => match self.protected_domain() {
                 Some(domain) => Ok(transport::transport(&self.dry(), new)? == exit::OK
-                    && self.is_on_peer(domain)?),
-                None => self.has_no_steps(|dry| transport::transport(dry, new)),
+                    && self.sends_definition_to_peer(domain)?),
+                None => self.dry_run_finds_no_work(|dry| transport::transport(dry, new)),
             },
             GuestSubcommand::MigrateIn(copy) if self.runs_here(&copy.into.disk.domain) => {
                 let (old, number) = (
@@ -147,7 +152,7 @@ impl Goal<'_> {
                 );
                 self.has_disk(&old.domain, |disk| {
                     disk.target == old.target
-                        && is_set_up(disk)
+                        && has_twinblk_settings(disk)
                         && self.is_volume(disk, number.unwrap_or(0))
                 })
             }
@@ -164,35 +169,41 @@ impl Goal<'_> {
         }
     }
 
+    /// Whether neither the local files nor the two daemons know the resource any more.
     fn is_removed(&self) -> Holds {
-        // Without data, the task has not got as far as the voters.
+        // A record without data means that the task had not yet begun to remove the resource from the quorum's voters.
         Ok(self.is_local_task()
             && !self.task.data.is_empty()
             && self.hosts.config.resource(self.name).is_none()
             && self.on_both(|node| Ok(known(self.hosts.context, self.name, node)?.is_none()))?)
     }
 
+    /// Whether the new volume exists with its size and, with `--attach`, is a disk of the guest on both hosts.
     fn is_added(&self, now: &Mirrored, new: &cli::VolumeAddArgs) -> Holds {
         let number = new.volume.volume.or(task::data_of(self.task, VOLUME_KEY)?);
         let number =
             number.filter(|number| now.size_of(VolumeId(*number)) >= new.size.unwrap_or(1));
         Ok(match (number, self.protected_domain()) {
-            // An older daemon would not tell a repeated command which volume it has added.
+            // Only the task's own host closes it: an older daemon there would not tell a repeated command which volume
+            // was added.
             (Some(_), _) if !new.attach => self.is_local_task(),
             (Some(number), Some(domain)) if now.primary == self.hosts.here => {
                 self.has_disk(domain, |disk| self.is_volume(disk, number))?
-                    && self.is_on_peer(domain)?
+                    && self.sends_definition_to_peer(domain)?
             }
             _ => false,
         })
     }
 
+    /// Whether the volume is gone from the resource's list of volumes (its `row`), and neither host still refers to it.
     fn is_deleted(&self, number: u16) -> Holds {
         let (now, volume) = (self.mirrored()?, VolumeId(number));
         Ok(now.resource.row().index_of(volume).is_none()
             && self.on_both(|node| Ok(!now.use_of(node, volume, false)?.is_named))?)
     }
 
+    /// Whether the volume has the new size and, with `--extend`, a running guest sees that size. Only the Primary can
+    /// tell.
     fn has_grown(&self, new: &cli::Resize, size: u64) -> Holds {
         let (now, number) = (self.mirrored()?, new.resource.volume.unwrap_or(0));
         if now.size_of(VolumeId(number)) < size || now.primary != self.hosts.here {
@@ -204,7 +215,7 @@ impl Goal<'_> {
             _ if !new.extend => true,
             None => !has_process,
             Some(table) => {
-                // A daemon that has just started knows no process yet.
+                // Ask libvirt, since a daemon that has just started does not know the guest's process yet.
                 let domain = self.hosts.libvirt.domain(&table.domain);
                 matches!(domain.condition(), Ok(Condition::Off))
                     || smaller_nodes(&domain, &self.exports(number), size)
@@ -213,6 +224,8 @@ impl Goal<'_> {
         })
     }
 
+    /// Whether the configuration (`listed`) names the new disk, and the local daemon has attached exactly the
+    /// configured disks.
     fn is_replaced(&self, listed: &ResourceConfig, new: &cli::ReplaceDiskArgs) -> Holds {
         let Hosts {
             config, node, here, ..
@@ -223,7 +236,7 @@ impl Goal<'_> {
                 .iter()
                 .map(|volume| &volume.replica(*node).disk)
         };
-        // `--pool` records only which names it has chosen.
+        // With `--pool`, the record holds only the number of the attempt, from which the new disks' names are derived.
         let attempt = self.task.data.values().find_map(|text| text.parse().ok());
         let is_listed = match (&new.disk, new.pool.as_ref().zip(attempt)) {
             (Some(disk), _) => disks().any(|path| *path == disk.path),
@@ -238,6 +251,7 @@ impl Goal<'_> {
         Ok(self.is_local_task() && is_listed && attached.eq(disks().map(|path| path.to_str())))
     }
 
+    /// Whether both hosts have a usable copy of the same snapshot.
     fn has_snapshot(&self, name: &str) -> Holds {
         let all = snapshot::list(self.hosts.context, self.name)?;
         let usable = all
@@ -246,7 +260,7 @@ impl Goal<'_> {
             .filter(|(_, copy)| copy.name == name && copy.state.is_usable());
         let is_whole =
             matches!(Vec::from_iter(usable)[..], [(_, one), (_, other)] if one.id == other.id);
-        // With checksums, the command goes on to check the copies.
+        // If a volume has checksums, the command also verifies the copies, and nothing here shows that it did.
         let volumes = self.hosts.status_on(&self.hosts.here, self.name)?.volumes;
         Ok(is_whole && volumes.iter().all(|volume| !volume.integrity))
     }
@@ -275,6 +289,8 @@ impl Goal<'_> {
         })
     }
 
+    /// Whether all writable disks of the guest, now and at its next start, are volumes of the resource, libvirt's
+    /// autostart is off, both daemons manage the guest, and the peer has its definition.
     fn is_protected(&self) -> Holds {
         let Some(domain) = self.protected_domain() else {
             return Ok(false);
@@ -294,7 +310,7 @@ impl Goal<'_> {
         };
         let is_defined = |disk: &WritableDisk| {
             is_replicated(disk)
-                && is_set_up(disk)
+                && has_twinblk_settings(disk)
                 && (disk.is_vhost_user || !allows_snapshots(&guest.editable_xml, &disk.target))
         };
         Ok(!guest.autostarts
@@ -303,19 +319,19 @@ impl Goal<'_> {
             && Inventory::of(&guest.editable_xml)
                 .is_ok_and(|next| next.disks.iter().all(is_defined))
             && self.on_both(|node| Ok(self.hosts.status_on(node, self.name)?.guest.is_some()))?
-            && self.is_on_peer(domain)?)
+            && self.sends_definition_to_peer(domain)?)
     }
 
     /// Checks the goal of a task that creates disks. If it is reached, this also removes the disks' "new" marks, which
     /// would let a repeated command overwrite them.
-    fn has_disks(&self, holds: impl FnOnce(&Mirrored) -> Holds) -> Holds {
+    fn check_and_commit_disks(&self, holds: impl FnOnce(&Mirrored) -> Holds) -> Holds {
         let now = self.mirrored()?;
         Ok(holds(&now)? && now.commit_disks().is_ok())
     }
 
     /// Checks the goal of a command whose `--dry-run` lists all remaining work: it is reached if the dry run finds
     /// none. Only the host that ran the task can tell.
-    fn has_no_steps(&self, verb: impl FnOnce(&Context) -> Result<u8, Failure>) -> Holds {
+    fn dry_run_finds_no_work(&self, verb: impl FnOnce(&Context) -> Result<u8, Failure>) -> Holds {
         Ok(self.is_local_task() && verb(&self.dry())? == exit::OK)
     }
 
@@ -333,8 +349,9 @@ impl Goal<'_> {
         Ok(has(Xml::Live)? && has(Xml::Next)?)
     }
 
-    /// Whether this is the Primary, and the peer confirms that it has the guest's definition.
-    fn is_on_peer(&self, domain: &str) -> Holds {
+    /// Has the daemon send the guest's definition to the peer. Succeeds only on the Primary, once the peer has
+    /// confirmed it.
+    fn sends_definition_to_peer(&self, domain: &str) -> Holds {
         Ok(self.hosts.send_state(self.name, domain).map(|()| true)?)
     }
 
@@ -342,6 +359,7 @@ impl Goal<'_> {
         matches!(&disk.source, Some(Source::Export { name, .. }) if self.exports(number).contains(name))
     }
 
+    /// The NBD export names of a volume. Volume 0 is also exported under the bare name of the resource.
     fn exports(&self, number: u16) -> Vec<String> {
         let short = (number == 0).then(|| self.name.to_owned());
         short
@@ -350,6 +368,7 @@ impl Goal<'_> {
             .collect()
     }
 
+    /// The resource's libvirt domain, if twinblk replicates its definition.
     fn protected_domain(&self) -> Option<&str> {
         let table = libvirt_table(self.hosts.config.resource(self.name)?)?;
         table.replicate_state.then_some(&table.domain)
@@ -359,7 +378,8 @@ impl Goal<'_> {
         Ok(holds(&self.hosts.here)? && holds(&self.hosts.peer)?)
     }
 
-    /// An edited definition alone does not show that a copy is complete.
+    /// Whether the task is this host's, and the guest runs here. Only a running guest proves that a disk copy is
+    /// complete; an edited definition does not.
     fn runs_here(&self, domain: &str) -> bool {
         self.is_local_task()
             && self
@@ -388,6 +408,6 @@ impl Goal<'_> {
 
 /// Whether twinblk has written the disk's driver settings. After a pivot (QEMU's switch to a copy), libvirt updates
 /// only the source in the definition.
-fn is_set_up(disk: &WritableDisk) -> bool {
+fn has_twinblk_settings(disk: &WritableDisk) -> bool {
     disk.has_error_policy || disk.is_vhost_user
 }

@@ -27,7 +27,7 @@ use crate::client;
 /// The key of [`OldDisks`] in the record.
 const KEY: &str = "old-disks";
 
-/// It comes last, so that a pattern such as `*.qcow2` no longer matches either.
+/// Appended after the extension, so that a pattern such as `*.qcow2` no longer matches either.
 const SUFFIX: &str = ".before-twinblk";
 
 /// The types of filesystems on which the peer may see the same file.
@@ -45,7 +45,8 @@ const SHARED_FILESYSTEMS: [&str; 11] = [
     "fuse.sshfs",
 ];
 
-/// The disks that still have their names, by their targets in the guest. `None`: it is on a server.
+/// The path of each disk that is still to be renamed, by its target in the guest, such as `vda`. `None` for a network
+/// disk.
 type OldDisks = BTreeMap<String, Option<PathBuf>>;
 
 /// Why an old disk keeps its name.
@@ -73,12 +74,13 @@ pub(super) fn note(
     }
 }
 
-/// For a copy that has failed with the guest still on its disk.
+/// Drops the recorded disks, after a copy has failed with the guest still on its old disk.
 pub(super) fn forget(task: &Task) -> Result<(), ErrorReport> {
     task.clear_data(KEY)
 }
 
-/// Whether an interrupted command may have left a disk under its old name. Only its own host sees the disks.
+/// Whether an interrupted command may have left a disk under its old name. `is_own` means that it ran on this host;
+/// another host cannot see the disks, and assumes that they are pending.
 pub(super) fn are_pending(operation: &TaskRecord, is_own: bool) -> Result<bool, ErrorReport> {
     let disks: OldDisks = task::data_of(operation, KEY)?.unwrap_or_default();
     Ok(disks
@@ -87,7 +89,7 @@ pub(super) fn are_pending(operation: &TaskRecord, is_own: bool) -> Result<bool, 
         .any(|path| !is_own || path.exists()))
 }
 
-/// The step in a plan.
+/// The line for the rename in a dry run; `None` for a device that cannot be renamed.
 pub(super) fn describe(path: &Path) -> Option<String> {
     let can_rename = !is_device(path) || lvm::Volume::behind(path).is_some();
     can_rename.then(|| format!("append {SUFFIX} to the name of {}", path.display()))
@@ -149,7 +151,8 @@ fn store(task: &Task, disks: &OldDisks) -> Result<(), ErrorReport> {
     }
 }
 
-/// Returns the new path.
+/// Renames a file or logical volume, and returns its new path. The inner error is permanent, and gives only a warning;
+/// the outer one is worth a retry.
 fn rename(
     hosts: &Hosts<'_>,
     domain: &str,
@@ -173,7 +176,8 @@ fn rename(
     })
 }
 
-/// A guest or a resource that would not find the disk under another name. An open file needs no name.
+/// A guest or resource that is configured with the disk, and would not find it under another name. A process that
+/// merely has it open does not count.
 fn other_user(hosts: &Hosts<'_>, domain: &str, path: &Path) -> Result<Option<String>, ErrorReport> {
     let mut resources = hosts.config.resources.iter();
     let resource = resources.find(|resource| uses_path(resource, hosts.node, path));
@@ -194,7 +198,8 @@ fn is_on_file_server(path: &Path) -> bool {
     mounts::holding(path).is_some_and(|mount| SHARED_FILESYSTEMS.contains(&mount.fs_type.as_str()))
 }
 
-/// The peer's copy of the definition of `domain` may still name the disk.
+/// Asks the peer whether one of its guests uses the file. `domain` is exempt, since the peer's copy of its definition
+/// may still name the old disk.
 fn user_on_peer(
     hosts: &Hosts<'_>,
     domain: &str,
@@ -248,7 +253,8 @@ fn rename_file(path: &Path) -> Result<Result<PathBuf, Unrenamable>, ErrorReport>
     }
 }
 
-/// A guest that is released and protected again may leave the same name twice.
+/// The first unused one of `SUFFIX`, `SUFFIX.2` and so on. The plain suffix is taken if the guest was protected and
+/// released before.
 fn free_suffix(is_free: impl Fn(&str) -> Result<bool, ErrorReport>) -> Result<String, ErrorReport> {
     let (mut suffix, mut number) = (SUFFIX.to_owned(), 1_u64);
     while !is_free(&suffix)? {

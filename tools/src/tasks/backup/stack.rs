@@ -15,11 +15,13 @@ use super::qcow2::{CLUSTER, CLUSTER_LEN, Image, Mapping, Tables, index};
 /// Most images of a chain. Each is an open file, also for QEMU.
 pub(super) const DEPTH_MAX: usize = 200;
 
+/// One image of the chain, with the position of the walk through its L2 tables.
 pub(super) struct Layer {
     /// The backup that the image belongs to.
     pub(super) number: u32,
     pub(super) image: Image,
-    /// The smallest size of this image and those above it. What lies behind that is hidden.
+    /// The smallest size, in bytes, of this image and those above it. Data beyond this offset is hidden from the top
+    /// image.
     pub(super) visible: u64,
     tables: Tables,
 }
@@ -33,18 +35,21 @@ pub(super) struct Entry {
     pub(super) mapping: Mapping,
 }
 
+/// The open images of one volume's chain, and an iterator over the clusters that they map.
 pub(super) struct Stack {
     /// Newest first; never empty.
     pub(super) layers: Vec<Layer>,
     /// The backup whose image is the backing file of the last layer.
     pub(super) floor: Option<u32>,
-    /// The rest of one L2 table.
+    /// The clusters of the current L2 table that [`Self::next_entry`] has not returned yet.
     pending: BTreeMap<u64, Entry>,
+    /// The buffer for one cluster.
     data: Vec<u8>,
 }
 
 impl Stack {
-    /// The images of a backup's volume, down to the first backup that `is_floor`, without that.
+    /// Opens the image of the volume `record` in backup `number`, and its backing files. Stops above the first backup
+    /// for which `is_floor` holds.
     pub(super) fn open(
         dir: &Directory,
         number: u32,
@@ -62,7 +67,8 @@ impl Stack {
             && let Some(number) = backing_of(&above.image, above.number, record.volume)?
         {
             let image = Image::open(&dir.file(number, part))?;
-            // An interrupted merge may have enlarged the image of a backup that it has dropped.
+            // Volumes only grow, so a backing file is never larger than the images above it. The exception is a backup
+            // that is marked as dropped: an interrupted merge with its successor may already have enlarged its image.
             let fits = image.size <= above.visible
                 || (image.size <= record.size_bytes
                     && !is_floor(number)
@@ -139,7 +145,8 @@ impl Stack {
         Ok(self.pending.pop_first().map(|(_, entry)| entry))
     }
 
-    /// A whole cluster, if it has this digest. What lies beyond the volume is zero.
+    /// Reads a whole cluster, and reports damage unless it has the `expected` digest. Bytes beyond the end of the
+    /// volume read as zeroes.
     pub(super) fn read(&mut self, entry: Entry, expected: Option<Digest>) -> Result<&[u8]> {
         let (layer, start) = (&self.layers[entry.depth], entry.cluster * CLUSTER);
         let (offset, len) = match entry.mapping {
@@ -157,7 +164,7 @@ impl Stack {
     }
 }
 
-/// The backup whose image is the backing file of this one, which belongs to backup `number`.
+/// The number of the backup that holds the backing file of `image`. `image` itself belongs to backup `number`.
 pub(super) fn backing_of(image: &Image, number: u32, volume: u16) -> Result<Option<u32>> {
     let parse = |name: &str| match Part::parse(name) {
         Some((older, part)) if older < number && part == Part::Image(volume) => Ok(older),

@@ -24,14 +24,14 @@ pub(super) type ImageId = (u32, u16);
 
 pub(super) struct Verifier<'a> {
     dir: &'a Directory,
-    /// The damage of each backup that was checked.
+    /// The result for each backup that was checked: its damage, or `None` if it is good.
     verdicts: BTreeMap<u32, Option<ErrorReport>>,
     /// The volumes that are good, with the lengths of their chains.
-    good: BTreeMap<ImageId, (VolumeRecord, usize)>,
-    /// The images whose structure is good, with the backups of their backing files.
-    sound: BTreeMap<ImageId, Option<u32>>,
-    /// Volume and cluster of each mismatch. Later backups usually share it, and then need not be read.
-    suspects: BTreeSet<(u16, u64)>,
+    verified_volumes: BTreeMap<ImageId, (VolumeRecord, usize)>,
+    /// The images whose structure is good, each with the number of the backup that holds its backing file.
+    checked_images: BTreeMap<ImageId, Option<u32>>,
+    /// Volume and cluster of each digest mismatch. Later backups usually share that cluster, so it is read first.
+    bad_clusters: BTreeSet<(u16, u64)>,
 }
 
 impl<'a> Verifier<'a> {
@@ -39,9 +39,9 @@ impl<'a> Verifier<'a> {
         Self {
             dir,
             verdicts: BTreeMap::new(),
-            good: BTreeMap::new(),
-            sound: BTreeMap::new(),
-            suspects: BTreeSet::new(),
+            verified_volumes: BTreeMap::new(),
+            checked_images: BTreeMap::new(),
+            bad_clusters: BTreeSet::new(),
         }
     }
 
@@ -66,23 +66,24 @@ impl<'a> Verifier<'a> {
             .collect()
     }
 
-    /// At most this much is still to be read.
+    /// An upper bound for the bytes still to be read: the sizes of the images that were not checked yet.
     pub(super) fn unread_bytes(&self) -> Result<u64> {
         let unread = self
             .dir
             .images()?
             .into_iter()
-            .filter(|it| !self.sound.contains_key(it));
+            .filter(|it| !self.checked_images.contains_key(it));
         let files = unread
             .flat_map(|(number, volume)| self.dir.file(number, Part::Image(volume)).metadata());
         Ok(files.map(|it| it.len()).fold(0, u64::saturating_add))
     }
 
     pub(super) fn backing_files(&self) -> &BTreeMap<ImageId, Option<u32>> {
-        &self.sound
+        &self.checked_images
     }
 
-    /// Leaves the verdicts in the directory for the next backup, unless that is read-only.
+    /// Sets or clears each checked backup's "damaged" marker file, so that the next backup does not build on damage.
+    /// Errors are ignored, since the directory may be read-only.
     pub(super) fn record(&self) {
         for (number, damage) in &self.verdicts {
             self.dir
@@ -107,6 +108,8 @@ impl<'a> Verifier<'a> {
             .try_for_each(|it| self.check_volume(number, it, advance))
     }
 
+    /// Checks one volume of backup `number`: the length of its chain, the structure of each image, and the data.
+    /// Clusters that come from an already verified backup (the chain's `floor`) are not read again.
     fn check_volume(
         &mut self,
         number: u32,
@@ -114,7 +117,7 @@ impl<'a> Verifier<'a> {
         advance: Advance<'_>,
     ) -> Result<()> {
         let volume = record.volume;
-        let verified = |number| self.good.get(&(number, volume));
+        let verified = |number| self.verified_volumes.get(&(number, volume));
         let open =
             || Chain::open_above(self.dir, number, record, |it| verified(it).map(|it| &it.0));
         let mut chain = open()?;
@@ -125,15 +128,17 @@ impl<'a> Verifier<'a> {
         }
         let mut backing = stack.floor;
         for layer in stack.layers.iter().rev() {
-            if self.sound.get(&(layer.number, volume)) != Some(&backing) {
+            if self.checked_images.get(&(layer.number, volume)) != Some(&backing) {
                 layer.image.check_structure()?;
-                self.sound.insert((layer.number, volume), backing);
+                self.checked_images.insert((layer.number, volume), backing);
             }
             backing = Some(layer.number);
         }
-        if stack.layers.len() > 1 && !self.suspects.is_empty() {
+        // A quick first pass reads only the clusters that were bad in earlier backups, to fail early on inherited
+        // damage.
+        if stack.layers.len() > 1 && !self.bad_clusters.is_empty() {
             while let Some(stored) = chain.next_stored()? {
-                if self.suspects.contains(&(volume, stored.cluster)) {
+                if self.bad_clusters.contains(&(volume, stored.cluster)) {
                     chain.read(stored)?;
                 }
             }
@@ -143,11 +148,12 @@ impl<'a> Verifier<'a> {
         while let Some(stored) = chain.next_stored()? {
             let read = chain.read(stored);
             if read.is_err() {
-                self.suspects.insert((volume, stored.cluster));
+                self.bad_clusters.insert((volume, stored.cluster));
             }
             advance(read?.len() as u64)?;
         }
-        self.good.insert((number, volume), (record.clone(), depth));
+        self.verified_volumes
+            .insert((number, volume), (record.clone(), depth));
         Ok(())
     }
 }

@@ -24,6 +24,7 @@ use crate::context::{Context, interrupt};
 use crate::tasks::snapshot::{Coverage, generations, identity};
 use crate::tasks::task::Task;
 
+/// The inputs of one backup. `status` is this node's, and lists only the resource to back up.
 pub(super) struct BackupWriter<'a> {
     pub(super) context: &'a Context,
     pub(super) arguments: &'a cli::BackupCreateArgs,
@@ -52,7 +53,7 @@ impl BackupWriter<'_> {
         written
     }
 
-    /// The volumes of the previous backup that the new images can lie on.
+    /// The volumes of the previous backup whose images can be backing files of the new ones. Empty for a full backup.
     fn extensible(&self) -> Result<Vec<VolumeRecord>> {
         let Some(newest) = self
             .dir
@@ -75,6 +76,8 @@ impl BackupWriter<'_> {
         Ok(Vec::new())
     }
 
+    /// Takes the point-in-time image, copies it, and commits the manifest. Until the commit the new backup is only a
+    /// draft.
     fn write_from(
         &self,
         snapshots: &Snapshots<'_>,
@@ -83,10 +86,13 @@ impl BackupWriter<'_> {
         let generations = generations(self.context, &self.arguments.resource)?;
         let identity = identity(self.context, &self.arguments.resource)?;
         let draft = self.dir.begin()?;
-        // A backup of the other replica may hold a corrupt block, which no later write would replace.
+        // `base` is the thin snapshot of the previous backup; only chunks that differ from it are read. It is not used
+        // if the peer made that backup, which may hold a corrupt block of the other replica that no later write
+        // replaces.
         let base = self.previous.filter(|it| it.node == self.status.node);
         let base = base.and_then(|it| it.snapshot.as_deref());
-        // Before the snapshot, whose check against the checksums may take hours.
+        // The omissions are the guest's data that this backup lacks. They are queried before the snapshot is taken,
+        // since checking the snapshot against the replica's checksums may take hours.
         let (omissions, omissions_unknown) = match Coverage::ask(self.context, self.status) {
             Coverage::Complete => (Vec::new(), None),
             Coverage::Partial(omissions) => (omissions, None),
@@ -142,7 +148,8 @@ impl BackupWriter<'_> {
             omissions,
             omissions_unknown,
         };
-        // After a disaster, the timer may find the new resource before the restore does.
+        // After a disaster, a scheduled backup may run on the recreated, empty resource before it is restored. Its
+        // zeroes must not become the newest backup.
         if manifest.is_blank() && self.previous.is_some_and(|it| !it.is_blank()) {
             let why = "it has only zeroes, unlike its last backup";
             return Err(refused(&manifest.resource, why)
@@ -152,6 +159,7 @@ impl BackupWriter<'_> {
         Ok(manifest)
     }
 
+    /// Copies each volume into backup `number`, with progress and rate limit. Refuses a partly restored volume.
     fn copy(&self, volumes: &[copy::Source<'_>], number: u32) -> Result<Vec<VolumeRecord>> {
         for source in volumes {
             if source.is_half_written()? {
@@ -176,6 +184,7 @@ impl BackupWriter<'_> {
         Ok(records)
     }
 
+    /// Opens a volume for reading. `has_backing` means that its new image is incremental.
     fn open(&self, volume: u16, access: Access, has_backing: bool) -> Result<Box<dyn Content>> {
         Ok(match access {
             Access::Export(export) => Box::new(export),

@@ -26,11 +26,12 @@ use crate::context::{Context, Failure, Output};
 pub(crate) fn apply(context: &Context, arguments: &ApplyArgs) -> Result<u8, Failure> {
     let resource = arguments.resource.as_ref();
     let resource = resource.and_then(|it| it.resource.as_deref());
-    // The daemon refuses them, too, but names only the first mistake.
+    // Check the local files here first. The daemon also refuses invalid files, but names only the first mistake.
     if resource.is_none() && context.node.is_none() && context.config_dir.is_dir() {
         load(&context.config_dir, Scope::All).map_err(|found| context.refuse(&found))?;
     }
     if arguments.restart {
+        // A dry run first, so that no file is applied if the restart would be refused.
         let preview = ask(context, resource, true, arguments.force)?;
         if preview.nodes.iter().any(waits_for_restart) {
             rolling::check_may_begin(context)?;
@@ -45,6 +46,7 @@ pub(crate) fn apply(context: &Context, arguments: &ApplyArgs) -> Result<u8, Fail
 pub(super) struct Outcome {
     #[serde(flatten)]
     report: ApplyReport,
+    /// The local files that `set` has edited.
     edited: Vec<FileChange>,
     restarted: Vec<Restarted>,
     /// The restarts of a dry run.
@@ -62,7 +64,7 @@ impl Outcome {
         }
     }
 
-    /// Prints edits that no daemon has seen.
+    /// Prints edits of the local files that were not applied: those of a dry run or of `--no-apply`.
     pub(super) fn show_unapplied(
         context: &Context,
         edited: Vec<FileChange>,
@@ -74,11 +76,12 @@ impl Outcome {
         outcome.conclude(context, is_pending)
     }
 
-    /// Prints it, and with `restart` restarts the nodes on which a change waits for that.
+    /// Prints the outcome. With `restart`, then restarts each daemon that needs a restart to take a change.
     pub(super) fn finish(mut self, context: &Context, restart: bool) -> Result<u8, Failure> {
         self.put_text(context)?;
         let (nodes, dry_run) = (&self.report.nodes, self.report.dry_run);
         let changes = |it: &NodeApplied| !it.files.is_empty() || !it.changes.is_empty();
+        // `kept` lists files that were edited on that node, and that `apply` has therefore not replaced.
         let is_done = |it: &NodeApplied| it.delivery == Delivery::Reached && it.kept.is_empty();
         let needs_restart = waits_for_restart;
         // A dry run does not know the changes of a node that lacks the files.
@@ -120,6 +123,8 @@ impl Outcome {
         }
     }
 
+    /// Prints the JSON output or the planned restarts, and returns the exit code. `is_pending` means that a dry run has
+    /// found work.
     fn conclude(&self, context: &Context, is_pending: bool) -> Result<u8, Failure> {
         match context.output {
             Output::Plain => _ = put_plan(context, &self.would)?,
@@ -139,6 +144,8 @@ pub(crate) fn check_resource(context: &Context, resource: &str) -> Result<(), Er
     send_file(context, resource, true)
 }
 
+/// Applies the file of `resource`, and fails if the peer is unreachable or has unapplied edits of its own in that file.
+/// The arbitrator's copy does not matter here.
 fn send_file(context: &Context, resource: &str, dry_run: bool) -> Result<(), ErrorReport> {
     let report = ask(&context.here(), Some(resource), dry_run, false)?;
     for peer in report.nodes.iter().filter(|it| !it.arbitrator) {

@@ -22,6 +22,7 @@ impl Segment {
         }
     }
 
+    /// The child of `item` that this segment names.
     fn of<'a>(&self, item: &'a Item) -> Option<&'a Item> {
         match self {
             Self::Key(key) => item.get(key),
@@ -54,13 +55,14 @@ pub(super) fn set(document: &mut DocumentMut, path: &[Segment], value: Value) ->
     if let [Segment::Key(name)] = tables
         && !document.contains_key(name)
     {
-        // As text, so that the comments at the end of the file stay with the table above them.
+        // A new top-level table is appended as text, so that the comments at the end of the file stay above it.
         *document = format!("{}\n\n[{name}]\n", document.to_string().trim_end())
             .parse()
             .ok()?;
     }
     let before = document.to_string();
     let mut item = document.as_item_mut();
+    // Create the missing tables on the path. An implicit table prints no header of its own.
     for segment in tables {
         if segment.of(item).is_none() {
             let mut table = Table::new();

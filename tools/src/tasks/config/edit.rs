@@ -49,12 +49,13 @@ pub(crate) struct ConfigFile {
     config_dir: PathBuf,
     /// The resource as it was read.
     original: ResourceConfig,
-    /// Each table with a key and its new value, or with `None` if it is removed.
+    /// The edits for [`Self::save`] to replay: a table with a key and its new value, or with `None` if the table is
+    /// removed. The resource name in each table is blank, so that it borrows nothing.
     edits: Vec<(Table<'static>, Option<(String, Value)>)>,
     /// All valid files, as they were read.
     sources: Vec<SourceFile>,
-    /// Index of this one among them.
-    own: usize,
+    /// The index of this file in `sources`.
+    source_index: usize,
     path: PathBuf,
     document: DocumentMut,
     /// What `document` printed before the first edit.
@@ -66,13 +67,17 @@ impl ConfigFile {
     pub(crate) fn of_resource(config_dir: &Path, resource: &str) -> Result<Self, ErrorReport> {
         let usable = load_usable(config_dir, Earlier::default());
         let usable = usable.map_err(|found| first_error(&found))?;
-        let found = usable.files.iter().enumerate().find_map(|(own, file)| {
-            let document: DocumentMut = file.text.replace("\r\n", "\n").parse().ok()?;
-            document.get("resource")?.get(resource)?;
-            Some((own, document))
-        });
+        let found = usable
+            .files
+            .iter()
+            .enumerate()
+            .find_map(|(source_index, file)| {
+                let document: DocumentMut = file.text.replace("\r\n", "\n").parse().ok()?;
+                document.get("resource")?.get(resource)?;
+                Some((source_index, document))
+            });
         let original = usable.checked.config.resource(resource).cloned();
-        let Some(((own, document), original)) = found.zip(original) else {
+        let Some(((source_index, document), original)) = found.zip(original) else {
             return Err(match usable.refusal_of(resource) {
                 Some(file) => first_error(&file.errors),
                 None => no_such_resource(resource),
@@ -82,9 +87,9 @@ impl ConfigFile {
             config_dir: config_dir.to_owned(),
             original,
             edits: Vec::new(),
-            path: PathBuf::from(&usable.files[own].path),
+            path: PathBuf::from(&usable.files[source_index].path),
             sources: usable.files,
-            own,
+            source_index,
             unedited: document.to_string(),
             document,
         })
@@ -110,6 +115,8 @@ impl ConfigFile {
         self.edit(table, None).is_some()
     }
 
+    /// Records an edit and applies it to the document: sets the key in `entry`, or removes the table if that is `None`.
+    /// Returns `None` if the document lacks the place for the edit.
     fn edit(&mut self, table: Table<'_>, entry: Option<(String, Value)>) -> Option<()> {
         self.edits.push((table.of(""), entry.clone()));
         let (Table::Resource(name)
@@ -147,7 +154,7 @@ impl ConfigFile {
     /// The configuration as it would be with the edits.
     pub(crate) fn check(&self) -> Result<Config, ErrorReport> {
         let mut sources = self.sources.clone();
-        sources[self.own].text = self.document.to_string();
+        sources[self.source_index].text = self.document.to_string();
         let checked = parse(&sources).map_err(|found| first_error(&found))?;
         Ok(checked.config)
     }
@@ -170,7 +177,7 @@ impl ConfigFile {
         if text == now.unedited {
             return Ok(false);
         }
-        // The edits were computed from the definition as it was.
+        // The edits were computed from the original definition, and may be wrong for a changed one.
         if now.original != self.original {
             let what = format!("{} cannot be written", now.path.display());
             let why = format!("somebody else has changed {name} meanwhile");
@@ -181,14 +188,14 @@ impl ConfigFile {
         Ok(true)
     }
 
-    /// The text without the resource, if that is the only difference that the daemon would see.
+    /// The file's text without the resource. Fails unless that removal is the only change of the parsed configuration.
     fn text_without_resource(mut self) -> Result<String, ErrorReport> {
         let (name, old) = (self.original.name.clone(), self.check()?);
         // Cutting lines takes the comments along, but cannot remove an inline table or dotted keys.
-        let cut = without(&self.sources[self.own].text, &name);
+        let cut = without_resource_tables(&self.sources[self.source_index].text, &name);
         self.remove_table(Table::Resource(&name));
         let is_exact = |text: &String| {
-            self.sources[self.own].text.clone_from(text);
+            self.sources[self.source_index].text.clone_from(text);
             let new = parse(&self.sources);
             new.is_ok_and(|new| old.differences(&new.config) == [Difference::Removed(name.clone())])
         };
@@ -248,7 +255,7 @@ fn has_only_comments(text: &str) -> bool {
 }
 
 /// The text without the tables of the resource and the comments directly above them. Pure.
-fn without(text: &str, name: &str) -> String {
+fn without_resource_tables(text: &str, name: &str) -> String {
     let mut kept = String::new();
     // Comments that may belong to the next table.
     let mut above = String::new();
@@ -300,6 +307,7 @@ pub(crate) fn per_node(values: [(&str, &str); 2]) -> Value {
     }
 }
 
+/// The first diagnostic that is not a warning, as an error report.
 pub(crate) fn first_error(found: &[Diagnostic]) -> ErrorReport {
     let error = found.iter().find(|it| !it.id.is_warning());
     let unnamed = || {
@@ -448,12 +456,12 @@ mod tests {
     #[test]
     fn a_resource_goes_with_its_comments_and_nothing_else_does() {
         assert_eq!(
-            without(TEXT, "vm-web"),
+            without_resource_tables(TEXT, "vm-web"),
             "# Of the web team.\n\n# Its disk is slow.\n[resource.vm-web2]\n\
              [[resource.\"vm-web2\".volume]]\nid = 0\n# The end.\n"
         );
-        assert_eq!(without(TEXT, "vm"), TEXT);
-        let rest = without(&without(TEXT, "vm-web"), "vm-web2");
+        assert_eq!(without_resource_tables(TEXT, "vm"), TEXT);
+        let rest = without_resource_tables(&without_resource_tables(TEXT, "vm-web"), "vm-web2");
         assert!(has_only_comments(&rest), "{rest}");
     }
 }

@@ -36,6 +36,7 @@ pub(crate) fn reexec(context: &Context) -> Result<u8, Failure> {
 pub(crate) struct Restarted {
     node: String,
     seconds: f64,
+    /// The resources that the node served before the restart, and serves again.
     serves: Vec<String>,
     taken_over: Vec<String>,
     version: String,
@@ -55,7 +56,7 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
     let peer_before = status_of_peer(context, &status_before);
     client::query(context, rpc::verb(Verb::Reexec))?;
     // The downtime starts after the reply. Before it, the daemon may prepare for a minute, while it still serves.
-    let begun = now();
+    let downtime_start = now();
     // At this deadline the peer has taken over: it waits for 45 s of silence, and for 30 s more while disks are opened.
     let deadline = Deadline::after(
         context
@@ -69,15 +70,15 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
         ..
     } = wait_for_new_daemon(context, &before, deadline)?;
     let status = wait_until_served(context, &status_before, deadline)?;
-    let places = ServingNodes::of(&status, &served_by(&status_before));
-    let (seconds, words) = (begun.elapsed().as_secs_f64(), places.words());
+    let serving = ServingNodes::of(&status, &served_by(&status_before));
+    let (seconds, words) = (downtime_start.elapsed().as_secs_f64(), serving.words());
     let mut disruption = Disruption::of(&status_before, &status);
     if let Some(peer) = &peer_before
         && let Ok(after) = snapshot(&context.at(&peer.node), None)
     {
         disruption.add_guests(peer, &after);
     }
-    if let Some(report) = disruption.report(&node, &places.peer, seconds) {
+    if let Some(report) = disruption.report(&node, &serving.peer, seconds) {
         return Err(report);
     }
     if let Some(problem) = still_paused(&status_before, &status) {
@@ -95,14 +96,15 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
     Ok(Restarted {
         node,
         seconds,
-        serves: places.here,
-        taken_over: places.taken_over,
+        serves: serving.here,
+        taken_over: serving.taken_over,
         version,
         version_before: before.version,
     })
 }
 
-/// The status of the peer if it has guests, whose leases need this node or the arbitrator, and if it answers.
+/// The peer's status, if it serves a resource with a guest and answers. This restart can harm those guests too, since
+/// their leases come from this node or the arbitrator.
 fn status_of_peer(context: &Context, own: &Status) -> Option<Status> {
     let with_guests = own.resources.iter().filter(|it| it.guest.is_some());
     let mut peers = with_guests.flat_map(|it| &it.peers);
@@ -114,6 +116,7 @@ pub(super) fn version(context: &Context) -> Result<VersionInfo, ErrorReport> {
     Ok(client::query(context, rpc::version())?)
 }
 
+/// The line that a dry run prints for the restart.
 pub(super) fn plan(context: &Context) -> Result<String, ErrorReport> {
     let VersionInfo { program, node, .. } = version(context)?;
     Ok(match &served_by(&snapshot(context, None)?)[..] {
@@ -144,6 +147,7 @@ impl ServingNodes {
         }
     }
 
+    /// The end of the success message, which says who serves each resource now.
     fn words(&self) -> String {
         let mut words = String::new();
         if !self.here.is_empty() {
@@ -162,8 +166,8 @@ pub(super) fn served_by(status: &Status) -> Vec<String> {
     served_on(status).map(|own| own.name.clone()).collect()
 }
 
-/// Whether the daemon has been restarted. By the wall clock the new start may be earlier: the clock is set back on a
-/// host that booted with the time of another zone.
+/// Whether the daemon has been restarted. The start times are compared only for equality, since the wall clock may have
+/// been set back meanwhile.
 fn has_restarted(before: &VersionInfo, after: &VersionInfo) -> bool {
     after.started != before.started
 }
@@ -174,7 +178,7 @@ fn wait_for_new_daemon(
     before: &VersionInfo,
     deadline: Deadline,
 ) -> Result<VersionInfo, ErrorReport> {
-    // Without an error, the old daemon has answered.
+    // `Err(None)` means that the old daemon still answers.
     let ask = || match client::query_within(context, POLL, rpc::version()) {
         Ok(after) if has_restarted(before, &after) => Ok(after),
         other => Err(other.err().map(ErrorReport::from)),
@@ -204,7 +208,8 @@ fn wait_until_served(
         {
             return Ok(status);
         }
-        // Back off for as long as the query took: the status of hundreds of resources takes CPU from the starting daemon.
+        // Back off for as long as the query took: the status of hundreds of resources takes CPU from the starting
+        // daemon.
         sleep(asked.elapsed().min(deadline.left()));
         if wait.pause().is_err() {
             return Err(not_served(&missing));
@@ -212,6 +217,7 @@ fn wait_until_served(
     }
 }
 
+/// The timeout error. If no resource is `missing`, the daemon was silent or had not yet found its guests.
 fn not_served(missing: &[String]) -> ErrorReport {
     let Some(first) = missing.first() else {
         let why =

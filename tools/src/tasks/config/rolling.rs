@@ -41,7 +41,7 @@ const SETUP_WARNINGS: [Code; 8] = [
     Code::MigrationBlocked,
     Code::ServiceDisabled,
     Code::StorageUnsafe,
-    // It repeats a warning of another node, which counts there.
+    // This only repeats a warning of another node, which is checked on that node.
     Code::OtherNodeCannotNotify,
 ];
 
@@ -54,6 +54,7 @@ const PATH_WARNINGS: [Code; 2] = [Code::PathAway, Code::PathUnreliable];
 /// Why the next daemon must not be restarted.
 #[derive(Debug, PartialEq, Eq)]
 enum RestartBlocker {
+    /// The node `by` gets no heartbeats from `node`.
     Unheard {
         node: String,
         by: String,
@@ -61,8 +62,9 @@ enum RestartBlocker {
     NotInSync(String),
     /// The guest of this resource does not run.
     GuestDown(String),
-    /// It runs as another process.
+    /// The guest of this resource has another process than at the beginning.
     GuestRestarted(String),
+    /// `node` raises an alarm that it did not have at the beginning.
     NewProblem {
         node: String,
         problem: Box<Problem>,
@@ -160,17 +162,22 @@ pub(crate) fn restart(
             let daemon = reexec::restart(&context.at(node)).map_err(stopped)?;
             is_upgrade |= daemon.has_other_version();
             restarted.push(daemon);
+            // First wait for quorum, sync and guests. Then, once the new daemon's self-check has had time to run, also
+            // require that no node has a new alarm.
             let checked = Deadline::after(watch_time(&before, &order[nr..]));
-            settle(context, &before, Timeout::Storage.get(), trouble).map_err(stopped)?;
+            wait_until_unblocked(context, &before, Timeout::Storage.get(), find_blocker)
+                .map_err(stopped)?;
             sleep(checked.left());
             let of_setup = SETUP_WARNINGS.into_iter().filter(|_| is_upgrade);
             let of_paths = PATH_WARNINGS.into_iter().filter(|_| nr + 1 < order.len());
             let excused = Vec::from_iter(of_setup.chain(of_paths));
             let any = |before: &[Status], now: &[Status]| {
-                trouble(before, now).or_else(|| new_problem(before, now, &excused))
+                find_blocker(before, now).or_else(|| new_problem(before, now, &excused))
             };
-            settle(context, &before, Timeout::Query + Timeout::Query, any).map_err(stopped)?;
+            wait_until_unblocked(context, &before, Timeout::Query + Timeout::Query, any)
+                .map_err(stopped)?;
         }
+        // Setup warnings were excused during an upgrade, so report the first one now.
         if is_upgrade
             && let Ok(now) = statuses(context, &before)
             && let Some(RestartBlocker::NewProblem { node, problem }) =
@@ -185,7 +192,8 @@ pub(crate) fn restart(
     })
 }
 
-/// How long to wait for problems of the first of the nodes that are `left`.
+/// How long to watch the node that was just restarted, `left[0]`, for new problems. The rest of `left` is yet to be
+/// restarted.
 fn watch_time(all: &[Status], left: &[&str]) -> Duration {
     let arbitrator = all.iter().find_map(|it| it.cluster.arbitrator.as_ref());
     let is_host = |node: &&&str| arbitrator.is_none_or(|it| it.node != **node);
@@ -226,6 +234,7 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
         .iter()
         .find_map(|it| Some(it.cluster.arbitrator.as_ref()?.node.clone()));
     nodes.sort_by_key(|it| (Some(&it.node) == arbitrator.as_ref(), served_by(it).len()));
+    // A dry run on each node shows whether it can read its files, and which changes the restart will put in force.
     for node in &nodes {
         let changes = match apply_files(&context.at(&node.node), None, true) {
             Ok(changes) => changes,
@@ -238,7 +247,7 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
         };
         check_rollable(&changes)?;
     }
-    settle(context, &nodes, Timeout::Disk.get(), trouble).map_err(refused)?;
+    wait_until_unblocked(context, &nodes, Timeout::Disk.get(), find_blocker).map_err(refused)?;
     Ok(nodes)
 }
 
@@ -259,7 +268,8 @@ pub(super) fn check_rollable(changes: &[ConfigChange]) -> Result<(), ErrorReport
         .next("apply it without --restart, stop the guests and the daemons of all nodes, and then start them"))
 }
 
-/// Whether a node that starts with the change loses the nodes that run without it.
+/// Whether a node that starts with the change cannot talk to nodes that run without it: TLS or the cluster's name
+/// changes, or a node keeps none of its old addresses.
 fn splits_cluster(change: &ConfigChange) -> bool {
     let (key, new) = (
         change.key.as_str(),
@@ -281,8 +291,9 @@ fn statuses(context: &Context, nodes: &[Status]) -> Result<Vec<Status>, ErrorRep
     nodes.iter().map(ask).collect()
 }
 
-/// Waits until `find` finds no trouble.
-fn settle(
+/// Polls the status of all nodes until `find` returns no blocker. A restarted guest fails at once, since that does not
+/// pass.
+fn wait_until_unblocked(
     context: &Context,
     before: &[Status],
     timeout: Duration,
@@ -295,7 +306,7 @@ fn settle(
         let report = match now.map(|now| find(before, &now)) {
             Ok(None) => return Ok(()),
             Ok(Some(lasting @ RestartBlocker::GuestRestarted(_))) => return Err(lasting.report()),
-            Ok(Some(trouble)) => trouble.report(),
+            Ok(Some(blocker)) => blocker.report(),
             Err(report) => report,
         };
         if wait.pause().is_err() {
@@ -310,7 +321,7 @@ fn settle(
 
 /// The first reason against a further restart: a node that is not heard, a resource that is not in sync, or a guest
 /// that no longer runs as it did `before` the first restart. Nodes that only the new files add are ignored.
-fn trouble(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
+fn find_blocker(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
     for status in now {
         let mut others = status.cluster.other_nodes.iter();
         if let Some(other) =
@@ -390,7 +401,7 @@ mod tests {
         let after = |change: fn(&mut ResourceStatus)| {
             let mut now = healthy();
             change(&mut now.resources[1]);
-            trouble(&[healthy()], &[now])
+            find_blocker(&[healthy()], &[now])
         };
         let web = || "vm-web".to_owned();
         assert_eq!(after(|_| ()), None);

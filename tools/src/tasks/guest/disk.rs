@@ -34,6 +34,7 @@ pub(crate) struct LibvirtDisk<'a> {
     pub(crate) disk: &'a GuestDisk,
     /// The disk as the domain will be started next.
     pub(crate) defined: Disk,
+    /// The device or file behind the disk; `None` for a network disk.
     path: Option<PathBuf>,
     /// XML of the domain as it will be started next.
     pub(super) definition: String,
@@ -109,7 +110,7 @@ impl<'a> LibvirtDisk<'a> {
         Err(unfit(&what, why).next("shut the guest down and start it first, or undo that change"))
     }
 
-    /// What the disk is stored on now.
+    /// The disk's current storage: in the running domain if there is one, otherwise in the definition.
     fn behind(&self) -> Option<Behind> {
         let domain = self.running.as_ref().unwrap_or(&self.definition);
         behind(domain, &self.disk.target)
@@ -203,8 +204,8 @@ impl<'a> LibvirtDisk<'a> {
         else {
             return Ok(());
         };
-        // Ctrl-C in the last moment, for example, ends `virsh` but not the change that it has requested.
-        // While a mirror is left, a pivot that was requested may still happen.
+        // The pivot may have happened despite the error: a late Ctrl-C, for example, ends `virsh` but not the job. So
+        // look at the disk's storage. While the XML still shows a mirror, the outcome is open.
         let is_settled = |xml: &String| !disk_with(xml, target).unwrap_or("").contains("<mirror");
         let settled = domain.xml(Xml::Live).ok().filter(is_settled);
         match settled.map(|xml| behind(&xml, target)) {
@@ -273,6 +274,7 @@ pub(crate) struct DomainWords {
 }
 
 impl DomainWords {
+    /// `place` is the destination as it is typed: a volume or a path.
     pub(crate) fn of(found: &LibvirtDisk<'_>, place: &str) -> Self {
         let GuestDisk { domain, target } = found.disk;
         let (domain, target, place) = (quoted(domain), quoted(target), quoted(place));
@@ -292,11 +294,12 @@ pub(crate) fn with_copy(xml: &str, target: &str, backing: &Backing) -> Result<St
     existing(with_storage(xml, target, backing).and_then(|new| without_encryption(&new, target)))
 }
 
-/// The result of a lookup or edit of a disk that the survey has seen.
+/// Unwraps the result of an XML lookup or edit of a disk that is known to exist, since it was found earlier.
 pub(crate) fn existing<T>(xml: Option<T>) -> Result<T, ErrorReport> {
     xml.ok_or_else(|| missing("the disk's definition"))
 }
 
+/// Refuses a name that virsh would take for a domain's id or UUID.
 pub(crate) fn check_name(domain: &str) -> Result<(), ErrorReport> {
     if is_no_domain_name(domain) {
         let what = format!("{domain} is not accepted as the name of a domain");

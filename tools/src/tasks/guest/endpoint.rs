@@ -1,4 +1,6 @@
 //! Writes the disk through which a guest reaches a volume, on either transport: as XML, or for `virt-install`.
+//!
+//! The transport is NBD or vhost-user, each over a Unix socket of the local daemon.
 
 use std::path::{Path, PathBuf};
 
@@ -22,14 +24,14 @@ pub(crate) enum Endpoint {
     Nbd {
         socket: PathBuf,
         export: String,
-        /// `None` if libvirt cannot set one.
+        /// QEMU's reconnect delay; `None` if this libvirt is too old to set one.
         delay_secs: Option<u32>,
     },
     VhostUser(PathBuf),
 }
 
 impl Endpoint {
-    /// The volume need not exist yet.
+    /// The endpoint of a volume, which need not exist yet.
     pub(crate) fn of(
         context: &Context,
         config: &Config,
@@ -39,6 +41,7 @@ impl Endpoint {
     ) -> Result<Self, ErrorReport> {
         let name = &resource.name;
         if transport == Transport::Nbd {
+            // The resource's first volume is exported under its bare name.
             let export = match volume == resource.row().first() {
                 true => name.clone(),
                 false => format!("{name}/{}", volume.0),
@@ -61,7 +64,8 @@ impl Endpoint {
         }
     }
 
-    /// For the copy of a running guest's disk. The guest keeps its old error policy, so its requests must never fail.
+    /// The destination of a live disk copy, to which QEMU then switches the guest (the pivot). It has a very long
+    /// reconnect delay: until its next start the guest keeps its old error policy, and would see each failed request.
     pub(crate) fn nbd_for_pivot(socket: &Path, export: &str) -> Self {
         Self::Nbd {
             socket: absolute(socket),
@@ -70,7 +74,8 @@ impl Endpoint {
         }
     }
 
-    /// The storage of a disk. `tuning` has attributes for QEMU's block layer, which vhost-user bypasses.
+    /// The XML parts that describe the disk's storage. `tuning` has driver attributes for QEMU's block layer, which
+    /// vhost-user bypasses.
     pub(crate) fn backing(&self, format: &str, tuning: &str) -> Backing {
         let (Self::Nbd { socket, .. } | Self::VhostUser(socket)) = self;
         let socket = escaped(&socket.to_string_lossy());
@@ -144,7 +149,8 @@ impl Endpoint {
                 ),
                 1,
             ),
-            // It knows no such disk, and refuses one without a source. So it gets one that is then replaced.
+            // virt-install knows no vhost-user disk, and refuses a disk without a source. So it gets a dummy NBD
+            // source, which the numbered `xpath` options replace. `next_xpath` is the first number that is still free.
             Self::VhostUser(_) => (
                 "--memorybacking source.type=memfd,access.mode=shared ",
                 format!(

@@ -21,7 +21,7 @@ use crate::context::Context;
 /// Up to this rate, in Mbit/s, the link is slower than any SSD.
 const SLOW_LINK_MAX: u32 = 2500;
 
-/// What decides about queues on this host.
+/// The inputs for the choice of queue sizes: `--queue`, and the speed of the replication link.
 pub(crate) struct QueuePolicy {
     choice: QueueChoice,
     /// The link's rate in Mbit/s, if it is known to be slow.
@@ -39,6 +39,7 @@ pub(crate) struct Fitted {
 }
 
 impl QueuePolicy {
+    /// Reads the link's speed from the local interface that has a data node's first address.
     pub(crate) fn new(config: &Config, choice: QueueChoice) -> Self {
         let nodes = [NodeId::A, NodeId::B];
         let interface = |id| interface_with(config.node(id)?.addresses.first()?.ip());
@@ -50,20 +51,24 @@ impl QueuePolicy {
         }
     }
 
-    /// Sets the queues of the disks `targets` in `xml`. A disk that had a short queue `before` its storage was changed
-    /// gets that of its new transport.
+    /// Sets the queue sizes of the disks `targets` in the domain `xml`.
+    ///
+    /// `before` is the domain's XML from before the disks' storage was changed, or empty. A disk that had a shortened
+    /// queue there gets one again, even if the link is not known to be slow.
     pub(crate) fn fit(&self, before: &str, xml: &str, targets: &[String]) -> Fitted {
         let mut fitted = Fitted {
             xml: xml.to_owned(),
             ..Fitted::default()
         };
         for target in targets {
-            let is_due = self.slow_link.is_some()
+            let wants_short = self.slow_link.is_some()
                 || queue_of(before, target).is_some_and(Queue::is_shortened);
+            // `Queue::Custom` is an explicit size that `Auto` leaves alone later. `Auto` only fills in a size that is
+            // not set, and takes the shortest one that is known to be safe for this guest.
             let (queue, obstacle) = match (self.choice, queue_of(xml, target)) {
                 (QueueChoice::Long, Some(_)) => (Queue::Custom, None),
                 (QueueChoice::Short, now) if now != Some(Queue::Short) => (Queue::Short, None),
-                (QueueChoice::Auto, None | Some(Queue::Unset)) if is_due => (
+                (QueueChoice::Auto, None | Some(Queue::Unset)) if wants_short => (
                     safe_queue(xml, target),
                     queue_obstacle(xml, target, targets),
                 ),
@@ -86,8 +91,9 @@ impl QueuePolicy {
 
     /// Refuses `--queue short` if none of the `targets` can have it.
     pub(crate) fn check(&self, fitted: &Fitted, targets: &[String]) -> Result<(), ErrorReport> {
-        let is_vain = self.choice == QueueChoice::Short && fitted.skipped.len() == targets.len();
-        let Some((target, obstacle)) = fitted.skipped.first().filter(|_| is_vain) else {
+        let all_skipped =
+            self.choice == QueueChoice::Short && fitted.skipped.len() == targets.len();
+        let Some((target, obstacle)) = fitted.skipped.first().filter(|_| all_skipped) else {
             return Ok(());
         };
         let what = format!("{target} cannot have a short queue");
@@ -119,6 +125,7 @@ impl QueuePolicy {
             if fitted.shortened.iter().any(is_medium) {
                 lines.push(format!("{subject}if it runs Linux, a still shorter queue cuts the wait further: {undo} --queue short"));
             }
+            // In these cases nothing has checked that the guest can work with a short queue, so name those that cannot.
             let is_unchecked = domain.is_empty() || self.choice == QueueChoice::Short;
             let unfit =
                 is_unchecked.then_some(", for OpenBSD, or for a machine type before QEMU 5.0");
@@ -139,7 +146,8 @@ impl QueuePolicy {
     }
 }
 
-/// Names the values that a disk of `definition` loses when it leaves its volume. They may be the administrator's.
+/// A message that names the queue attributes which a disk loses when it moves from a volume to other storage. The
+/// administrator may have set them by hand. `None` if its queue is not shortened.
 pub(crate) fn removal_note(definition: &str, target: &str) -> Option<String> {
     queue_of(definition, target).filter(|queue| queue.is_shortened())?;
     let after = with_queue(definition, target, Queue::Unset)?;

@@ -43,11 +43,11 @@ pub(crate) fn settle(
             .next("it continues by itself; to see what it waits for: twinadm status"));
     }
     // libvirt answers nothing about a domain while it waits for its QEMU to exit, which it does for up to 40 s.
-    let patient = libvirt.patient().domain(domain);
+    let slow_domain = libvirt.patient().domain(domain);
     let mut wait = Wait::new(context.timeout.unwrap_or(scaled(END_TIMEOUT))).slow();
-    let (mut start_wait, mut was_told) = (None, false);
+    let (mut start_wait, mut has_announced_wait) = (None, false);
     loop {
-        let (condition, resources) = (patient.condition()?, resources(context));
+        let (condition, resources) = (slow_domain.condition()?, resources(context));
         // From the end of a guest's process until the daemon knows how it ended, it shows the guest as starting.
         if guest_in(&resources, domain).is_some_and(|guest| guest.phase() == GuestPhase::Starting) {
             let start_wait = start_wait.get_or_insert_with(|| Wait::new(Timeout::Query).slow());
@@ -55,12 +55,13 @@ pub(crate) fn settle(
                 continue;
             }
         }
+        // Go on if the guest is off, wait if it is shutting down, and otherwise repair its NBD connections.
         match treatment(with_status(condition, domain, &resources), action) {
             Treatment::Offline => return Ok(()),
             Treatment::AwaitOff => {}
             _ => return reconnect(context, libvirt, domain),
         }
-        if !std::mem::replace(&mut was_told, true) {
+        if !std::mem::replace(&mut has_announced_wait, true) {
             context.tell(&format!("waiting until {domain} has shut down"));
         }
         if wait.pause().is_err() {
@@ -90,7 +91,7 @@ pub(crate) fn halted_domains(context: &Context) -> Vec<String> {
     halted.map(|guest| guest.domain).collect()
 }
 
-/// What the daemon reports; nothing if none runs.
+/// The status of the local daemon's resources; empty if no daemon runs.
 fn resources(context: &Context) -> Vec<ResourceStatus> {
     let status = client::query_within(context, Duration::ZERO, rpc::status(None));
     status.map_or_else(|_| Vec::new(), |status| status.resources)

@@ -53,13 +53,15 @@ impl Unfit {
     }
 }
 
-/// Refuses a disk of `definition` that could not use vhost-user. `format` is that of its data, if it gets other ones.
+/// Refuses a disk of `definition` that could not use vhost-user. If the disk is about to get new storage, `format` is
+/// the image format of that storage.
 pub(crate) fn check_disk(
     definition: &str,
     target: &str,
     format: Option<&str>,
 ) -> Result<(), Unfit> {
     let disk = disk_of(definition, target).ok_or(Unfit::Unreadable)?;
+    // An element in the old `<source>`, such as encryption, is an obstacle only if that source stays.
     let in_source = disk.source_needs.filter(|_| format.is_none());
     let (name, format) = (target.to_owned(), format.unwrap_or(&disk.top.format));
     match in_source.or_else(|| vhost_user_obstacle(definition, target)) {
@@ -82,7 +84,8 @@ pub(crate) fn is_defined(
     Ok(defined.is_some_and(|xml| VhostUse::of(&xml).on(&resource.name).is_used()))
 }
 
-/// Refuses to bind a disk that the guest could not use over vhost-user. `format`: that of its data.
+/// Refuses to bind a disk that the guest could not use over vhost-user. `format` is the image format of the volume's
+/// data.
 pub(crate) fn check_bind(found: &LibvirtDisk<'_>, format: &str) -> Result<(), ErrorReport> {
     check_disk(&found.definition, &found.disk.target, Some(format))
         .map_err(|why| why.report(&found.disk.domain))?;
@@ -129,6 +132,7 @@ pub(crate) fn check_unused(
             );
         }
     }
+    // A running guest may use the sockets although its definition no longer does, so ask the Primary.
     let primary = find(&here, name).and_then(|own| own.view_primary.as_ref());
     let there = status_of(&context.at(primary.unwrap_or(&here.node)), name)?;
     let runs = there.guest.is_some_and(|guest| guest.pid.is_some());

@@ -98,7 +98,8 @@ pub(crate) fn must_be_free(
     Ok(())
 }
 
-/// Refuses a `place` that an `other` guest of this host is defined with, running or not: both would write to it.
+/// Refuses the destination `place` if the guest `other` of this host is defined with it, running or not: both would
+/// write to it. `--yes` overrides this.
 pub(crate) fn check_no_other_guest(
     context: &Context,
     found: &LibvirtDisk<'_>,
@@ -198,8 +199,10 @@ pub(crate) fn check_resource(
             "if it is a copy that was abandoned: virsh blockjob {domain} {target} --abort"
         )));
     }
-    let word = format!("{name}@{}", resource.view.unwrap_or(0));
-    if yes_lose == Some(&word) {
+    // `--yes-lose` must name the current view (the quorum's numbered decision on who is Primary), so that an old
+    // command line cannot overwrite newer data.
+    let confirmation = format!("{name}@{}", resource.view.unwrap_or(0));
+    if yes_lose == Some(&confirmation) {
         return Ok(());
     }
     context.tell(&format!("{export}: checking whether it is empty"));
@@ -211,7 +214,7 @@ pub(crate) fn check_resource(
             let report = Code::NeedsYes.error(what, why);
             Err(report.next(format!(
                 "if nothing in {export} is needed: twinadm guest migrate-in {domain} {target} --into {export} \
-                 --yes-lose={word}"
+                 --yes-lose={confirmation}"
             )))
         }
     }
@@ -265,7 +268,9 @@ fn size_mismatch_error(
         ))
 }
 
-/// Refuses a resource that starts another guest, or whose disk is older than what the guest writes to.
+/// Checks that a guest's disk may be bound to `resource` without a copy. Refuses a resource that is configured for
+/// another guest. Also refuses if the guest writes to an overlay on top of the resource's disk, whose data the resource
+/// lacks.
 pub(crate) fn check_heir(
     context: &Context,
     (resource, node): (&ResourceConfig, NodeId),
@@ -339,7 +344,7 @@ pub(super) fn look_at_place(
     let GuestDisk { domain, target } = &order.to.disk;
     let typable = shell_path(path);
     let again = DomainWords::of(found, &path.to_string_lossy()).migrate_out;
-    let heir = NewOwner {
+    let owner = NewOwner {
         config,
         node: found.node,
         resource: None,
@@ -350,7 +355,7 @@ pub(super) fn look_at_place(
         again: &again,
         yes_overwrite: typed.map_or(&[], std::slice::from_ref),
     };
-    check(heir, path, copy)?;
+    check(owner, path, copy)?;
     // The whole disk was read, so data that no tool recognises are found, too.
     if data.is_some() && typed != Some(path) {
         let why = format!("{shown} holds data, which would be lost");

@@ -1,6 +1,10 @@
 //! `guest migrate-in` and `guest migrate-out`: QEMU copies one disk while the guest writes, and goes on with the copy.
 //!
 //! The previous disk is never written to: it is the way back. After `migrate-in` it has another name.
+//!
+//! QEMU's switch to the copy is the *pivot*. `migrate-in` copies into a replicated volume, and `migrate-out` to a
+//! device or file. Each runs as a task, a command with a durable record, so that repeating it finishes an interrupted
+//! run.
 
 pub(crate) mod fitness;
 mod plan;
@@ -46,7 +50,7 @@ pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Fail
     task::run(context, intent, |task| copy_in(context, task, order))
 }
 
-/// Names the disk in the record.
+/// The name of the disk in the task's record.
 fn subject(disk: &GuestDisk) -> String {
     format!("{} of {}", disk.target, disk.domain)
 }
@@ -72,6 +76,7 @@ pub(crate) fn check_no_partial_copy(
         .next("or, if the new disk has all its data: run the same command with --yes"))
 }
 
+/// The latest copy task of this disk, if it has begun and not succeeded.
 fn partial_copy<'a>(
     tasks: &'a [TaskRecord],
     kind: &TaskKind,
@@ -88,6 +93,7 @@ fn partial_copy<'a>(
     (!is_done(last)).then_some(last)
 }
 
+/// Checks the disk and the volume, copies and pivots, rewrites the guest's definition, and renames the old disk.
 fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failure> {
     let (arguments, yes_lose) = (&order.into, &order.yes_lose);
     let config = context.load_config()?.config;
@@ -101,10 +107,11 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     let backing = |format: &str| Endpoint::nbd(&path, export).backing(format, EXPORT_TUNING);
     let hosts = &Hosts::of(context, config.clone(), found.node);
     let retire = || old_disks::retire(hosts, task, &arguments.disk.domain, |_| true);
-    // A guest may have been shut down since an interrupted command has switched it.
+    // If the disk is on the volume already, only the steps after the pivot are left. For a guest that is off, only the
+    // record of an interrupted run shows that a copy was made.
     let is_resumed = task.previous().is_some();
     if (found.running.is_some() || is_resumed) && found.is_export(export, &path) {
-        let code = finish(context, task, &found, backing, export)?;
+        let code = finish_after_pivot(context, task, &found, backing, export)?;
         if !context.dry_run {
             retire()?;
         }
@@ -114,6 +121,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     found.must_run(&format!(
         "or, without a copy, only if {export} has its newest data: {bind}"
     ))?;
+    // Refuse a resource for which twinblk starts a guest at a failover.
     if starter(context, &config, |starter, _| starter == name)?.is_some() {
         let what = format!("{} is not copied into {name}", found.name());
         let why = format!(
@@ -158,7 +166,8 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
             found.define_copy(context, &backing)?;
             return Ok(retire()?);
         }
-        let is_volume = found.defined.top.source.as_ref().and_then(local_export).is_some();
+        // Record the old disk for its later rename, unless it is a twinblk volume itself.
+let is_volume = found.defined.top.source.as_ref().and_then(local_export).is_some();
         old_disks::note(task, (!is_volume).then(|| (arguments.disk.target.clone(), found.path())))?;
         context.tell(&format!("{}: copying it into {export}; the guest keeps running", found.name()));
         let next = format!(
@@ -197,7 +206,8 @@ pub(crate) fn migrate_out(context: &Context, order: &CopyTo) -> Result<u8, Failu
         .source;
     let mut names = config.resources.iter().map(|it| it.name.clone());
     let name = names.find(|name| source.as_ref().is_some_and(|it| is_export_of(it, name)));
-    // After the pivot only the record knows the resource. A disk that is on none stands for itself.
+    // A task is filed under a resource. After the pivot, only the record of the interrupted task names it. For a disk
+    // that is on no resource, the disk's own name is used.
     let recorded = || {
         task::unfinished(context)
             .ok()?
@@ -213,6 +223,7 @@ pub(crate) fn migrate_out(context: &Context, order: &CopyTo) -> Result<u8, Failu
     })
 }
 
+/// Checks the destination, creates it if it is a new file, copies and pivots, and rewrites the guest's definition.
 fn copy_out(
     context: &Context,
     task: &Task,
@@ -225,7 +236,7 @@ fn copy_out(
     vhost_user::check_copy(&found)?;
     let backing = |format: &str| backing_of_path(&arguments.path, driver(format, TUNING));
     if task.previous().is_some() && found.path().is_some_and(|it| is_same(&it, &arguments.path)) {
-        return finish(context, task, &found, backing, &path);
+        return finish_after_pivot(context, task, &found, backing, &path);
     }
     let words = DomainWords::of(&found, &path);
     found.must_run(&format!(
@@ -265,7 +276,7 @@ fn copy_out(
     Ok(exit::OK)
 }
 
-/// The plan with its text. `place` has a preposition.
+/// The steps of a copy, each with its line for a dry run. `place` reads `into VOLUME` or `to PATH`.
 fn steps(destination: Destination, found: &LibvirtDisk<'_>, place: &str) -> Vec<(Step, String)> {
     let text = |step| match step {
         Step::CopyAndPivot => format!("{}: copied {place} while it runs", found.name()),
@@ -277,8 +288,8 @@ fn steps(destination: Destination, found: &LibvirtDisk<'_>, place: &str) -> Vec<
         .collect()
 }
 
-/// Does what a command leaves that is killed after the pivot.
-fn finish(
+/// Rewrites the definition for a disk that is already on `place`, as after a command that was killed after the pivot.
+fn finish_after_pivot(
     context: &Context,
     task: &Task,
     found: &LibvirtDisk<'_>,

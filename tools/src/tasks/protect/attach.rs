@@ -35,6 +35,7 @@ use crate::tasks::task::{self, Intent, Task};
 /// How many names are tried for the disk: `vda` to `vdaz`.
 const TARGETS_MAX: usize = 52;
 
+/// The four steps of the module's diagram, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     AddVolume,
@@ -53,10 +54,13 @@ fn plan(must_add: bool, is_defined: bool) -> Vec<Step> {
     steps.into_iter().flatten().collect()
 }
 
+/// Adds the volume if it is missing, and attaches it to the resource's guest.
+///
 /// # Errors
 /// A refusal, before anything is changed; or what has failed, with the command that continues.
 pub(crate) fn attach_volume(context: &Context, arguments: &VolumeAddArgs) -> Result<u8, Failure> {
     let name = arguments.volume.resource.as_deref().unwrap_or_default();
+    // With neither a size nor a number, there is no volume to attach: this is a plain `volume add`.
     if arguments.size.is_none() && arguments.volume.volume.is_none() {
         return add_volume(context, arguments);
     }
@@ -65,6 +69,8 @@ pub(crate) fn attach_volume(context: &Context, arguments: &VolumeAddArgs) -> Res
     })
 }
 
+/// Surveys the guest, chooses the volume's number and the disk's name, and performs the steps. Runs only on the
+/// Primary.
 fn run(
     context: &Context,
     task: &Task,
@@ -139,6 +145,8 @@ fn run(
                     queue_of(&facts.domain.definition, &other.target)
                         .is_some_and(Queue::is_shortened)
                 };
+                // The new disk gets a shortened virtio queue if another disk has one, and the guest supports it. The
+                // checks search XML text, so the new element is simply appended to the domain.
                 let whole = facts.domain.definition.clone() + &disk;
                 let shortens = facts.domain.defined.disks.iter().any(is_short)
                     && queue_obstacle(&whole, &target, &[]).is_none();
@@ -182,6 +190,7 @@ fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, Er
     let is_it = |disk: &WritableDisk| matches!(&disk.source, Some(Source::Export { name, .. }) if *name == volume || number == 0 && name == resource);
     let disks = || domain.disks().iter().chain(&domain.defined.disks);
     if let Some(WritableDisk { target, .. }) = disks().find(|it| is_it(it)) {
+        // The running guest and its definition must agree that this target, and no other, is the volume.
         return match disks().all(|it| (it.target == *target) == is_it(it)) {
             true => Ok(target.clone()),
             false => Err(ProtectRefusal::Edited(target.clone()).report(domain.name())),
@@ -206,6 +215,8 @@ fn no_further_disk(domain: &str, why: String) -> ErrorReport {
     Code::GuestUnfit.error(what, why)
 }
 
+/// Hot-plugs the disk `target` from the definition into the running guest, unless the guest has it already. `by_nbd` is
+/// the fallback for a guest that cannot use vhost-user before its next start.
 fn plug(
     hosts: &Hosts<'_>,
     domain: &Domain,
@@ -222,7 +233,7 @@ fn plug(
         return Ok(());
     };
     let mut disk = existing(disk_with(&now.definition, target))?.to_owned();
-    // The guest was switched since its start.
+    // The definition was switched to vhost-user after the guest's start, so its memory is not shared yet.
     if VhostUse::of(&disk).is_used() && !shares_memory(&now.live_definition) {
         disk = existing(with_storage(
             &disk,

@@ -14,7 +14,8 @@ use twinblk_policy::guests::{DomainState, Ended};
 use super::image::Image;
 use super::refusal::ProtectRefusal;
 
-/// In both inventories, a pool volume that has a path has that as its source.
+/// A libvirt domain at one moment. In both inventories, a disk from a libvirt storage pool has its path as its source,
+/// if it has a path.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Domain {
     pub(super) condition: Condition,
@@ -22,11 +23,13 @@ pub(super) struct Domain {
     pub(super) has_shut_down: bool,
     pub(super) is_persistent: bool,
     pub(super) autostarts: bool,
+    /// Whether libvirt has saved the guest's memory (a managed save).
     pub(super) has_saved_state: bool,
     /// XML for its next start, with its passwords, since it is written back.
     pub(super) definition: String,
+    /// The parsed `definition`.
     pub(super) defined: Inventory,
-    /// `None` while it is off.
+    /// The parsed `live_definition`; `None` while the guest is off.
     pub(super) live: Option<Inventory>,
     /// XML of the running guest; that for its next start while it is off.
     pub(super) live_definition: String,
@@ -64,7 +67,8 @@ impl Domain {
         &self.defined.uuid
     }
 
-    /// The disks that have its newest data.
+    /// The writable disks with the guest's newest data: those of the running guest, or those of the definition while it
+    /// is off.
     pub(super) fn disks(&self) -> &[WritableDisk] {
         &self.live.as_ref().unwrap_or(&self.defined).disks
     }
@@ -87,7 +91,7 @@ impl Domain {
         self.all_disks().find(|it| it.target == target)
     }
 
-    /// The ids of the processes that libvirt may have started for it.
+    /// The ids of the QEMU processes that have the domain's UUID on their command line; none while the domain is off.
     pub(super) fn processes(&self) -> Vec<i32> {
         // Another libvirt, such as a user's session, may run a copy with the same UUID.
         if self.live.is_none() {
@@ -130,6 +134,7 @@ impl Domain {
     }
 }
 
+/// Parses a domain's XML, and resolves its pool volumes to paths.
 fn inventory(libvirt: &Libvirt, xml: &str) -> Result<Inventory, ErrorReport> {
     let unreadable = |why: &str| {
         let what = "the guest's definition cannot be read";

@@ -66,6 +66,8 @@ pub(crate) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
     operation::run(context, TaskKind::Protect, name, named, work)
 }
 
+/// Surveys the guest and both hosts, plans, offers to prepare the hosts, executes the plan, and reports the result.
+/// Nothing is changed before the plan is accepted.
 fn run_protect(
     hosts: &Hosts<'_>,
     task: &Task,
@@ -75,13 +77,13 @@ fn run_protect(
     let (context, name) = (hosts.context, &arguments.domain);
     survey::for_intake(hosts, &mut facts)?;
     let mut preparation = Preparation::survey(hosts, name)?;
-    let (more, no_migration) = survey::for_protect(
+    let (protect_facts, no_migration) = survey::for_protect(
         hosts,
         &mut facts,
         arguments,
         preparation.migration_blockers(),
     )?;
-    let plan = plan::protect(&facts, &more).map_err(|it| it.report(name))?;
+    let plan = plan::protect(&facts, &protect_facts).map_err(|it| it.report(name))?;
     let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
     if !arguments.decrypt.yes_decrypt {
@@ -96,6 +98,7 @@ fn run_protect(
     let policy = QueuePolicy::new(&hosts.config, QueueChoice::Auto);
     let disks = facts.domain.all_disks().filter(|_| !plan.steps.is_empty());
     let targets = Vec::from_iter(disks.map(|disk| disk.target.clone()));
+    // Only at the first run, before twinblk manages the guest.
     if !facts.is_managed_by(resource) {
         tell_of_other_tools(hosts, name, resource);
     }
@@ -113,16 +116,16 @@ fn run_protect(
         ));
     } else {
         let typed = quoted(name);
-        let mut ways_on = "run the command again to continue".to_owned();
+        let mut continue_hint = "run the command again to continue".to_owned();
         if !facts.is_managed_by(resource) {
-            ways_on += &format!(", or take it back: twinadm guest release {typed}");
+            continue_hint += &format!(", or take it back: twinadm guest release {typed}");
         }
         context.tell(&format!(
-            "{name}: protecting it as {resource}; after Ctrl-C, {ways_on}"
+            "{name}: protecting it as {resource}; after Ctrl-C, {continue_hint}"
         ));
         executor
             .run(&preview)
-            .map_err(|failure| amend(failure, |report| report.next(ways_on)))?;
+            .map_err(|failure| amend(failure, |report| report.next(continue_hint)))?;
         tell_protected(hosts, &facts, &plan, preparation.local_storage());
         if let Err(report) = fit_disks(hosts, &policy, &facts.domain, resource, &targets) {
             let transport = match VhostUse::of(&facts.domain.definition)
@@ -135,6 +138,7 @@ fn run_protect(
             context.tell_warning(&report.next(format!("{name} is protected; to fit its disks to the link: twinadm guest transport {typed}{transport} --queue auto")));
         }
     }
+    // Explain why live migration is off, unless the guest's configuration table sets `migration` itself.
     let table = facts.guest_of(resource);
     if let Some(why) = no_migration.filter(|_| table.is_none_or(|it| it.migration.is_none())) {
         context.tell_result(&without_migration(hosts, name, &why));
@@ -182,6 +186,7 @@ pub(crate) fn release(context: &Context, arguments: &Release) -> Result<u8, Fail
     operation::run(context, TaskKind::Release, name, None, work)
 }
 
+/// Plans and executes the copy back to local files, and says what is left to the administrator. The resource is kept.
 fn run_release(
     hosts: &Hosts<'_>,
     task: &Task,
@@ -189,8 +194,8 @@ fn run_release(
     arguments: &Release,
 ) -> Result<u8, Failure> {
     let (context, name) = (hosts.context, &arguments.domain);
-    let more = survey::for_release(hosts, &mut facts, arguments)?;
-    let plan = plan::release(&facts, &more).map_err(|it| it.report(name))?;
+    let release_facts = survey::for_release(hosts, &mut facts, arguments)?;
+    let plan = plan::release(&facts, &release_facts).map_err(|it| it.report(name))?;
     let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
     if !arguments.decrypt.yes_decrypt {
@@ -227,7 +232,7 @@ fn run_release(
     Ok(exit::OK)
 }
 
-/// What in the configuration leaves a failover to the administrator, for people.
+/// The reason, as a phrase for the user, why this configuration does not fail the guest over automatically.
 fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
     let resource = config.resource(resource);
     let guest = resource.and_then(|it| it.guest.as_ref());
@@ -259,6 +264,8 @@ fn tell_of_other_tools(hosts: &Hosts<'_>, name: &str, resource: &str) {
     ));
 }
 
+/// Prints the success message. `local_storage` lists data of the guest that is not replicated, and ties it to this
+/// host.
 fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan, local_storage: &[String]) {
     let (context, here, peer) = (hosts.context, &hosts.here, &hosts.peer);
     let (name, resource) = (before.domain.name(), &plan.checkpoint.resource);
@@ -276,6 +283,7 @@ fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan, local_storage:
     });
 }
 
+/// The message that says why live migration is off, and how to turn it on.
 fn without_migration(hosts: &Hosts<'_>, name: &str, why: &NoMigration) -> String {
     let Hosts { here, peer, .. } = hosts;
     let remedy = match why {

@@ -78,8 +78,8 @@ impl<'a> Mover<'a> {
         }
     }
 
-    /// Ends the hold of an interrupted command. The definition is written first: once the guest runs, its administrator
-    /// may edit it, and libvirt cannot define on a condition.
+    /// Ends the hold of an interrupted command. `pivoted` are the disks that already use their copies. The definition
+    /// is written first: once the guest runs, its administrator may edit it, and libvirt has no conditional define.
     pub(super) fn recover(&mut self, pivoted: &[Transfer]) -> Result<(), ErrorReport> {
         let domain = Domain::read(self.libvirt, self.uuid)?;
         // A failure must not keep the guest paused.
@@ -87,42 +87,47 @@ impl<'a> Mover<'a> {
         self.run_from(pivoted, is_defined)
     }
 
+    /// Moves the disks, and writes the new definition.
     pub(super) fn run(&mut self, transfers: &[Transfer]) -> Result<(), ErrorReport> {
         self.run_from(transfers, false)
     }
 
-    /// Each action is tried once. One that fails is no error if the guest's state calls for another one afterwards: the
-    /// `virsh` of a command that was killed may have done it.
+    /// The main loop. `was_defined` means that the definition with the new disks is written already.
+    ///
+    /// Each action is tried once. A failure is reported only if the guest's state calls for the same action again,
+    /// since the `virsh` of a killed earlier command may have done the work. An action that succeeded and is called for
+    /// again means that the copy was aborted.
     fn run_from(&mut self, transfers: &[Transfer], was_defined: bool) -> Result<(), ErrorReport> {
         let define_all = Action::Define(transfers.to_vec());
-        let mut taken: Vec<(Action, Result<(), ErrorReport>)> = Vec::new();
+        let mut attempts: Vec<(Action, Result<(), ErrorReport>)> = Vec::new();
         loop {
             let domain = Domain::read(self.libvirt, self.uuid)?;
             let is_defined =
-                was_defined || taken.iter().any(|it| it.0 == define_all && it.1.is_ok());
+                was_defined || attempts.iter().any(|it| it.0 == define_all && it.1.is_ok());
             let action = next_action(&domain, transfers, self.checkpoint.hold, is_defined);
             let Some(action) = action.map_err(|it| it.report(domain.name()))? else {
                 return Ok(());
             };
-            // The guest has powered itself off, which could not be foreseen. Its copies restart, as for a guest that was off.
+            // The guest has powered itself off, which could not be foreseen. Its copies restart, as for a guest that
+            // was off.
             if action == Action::StartPaused
                 && domain.has_shut_down
                 && self.checkpoint.hold.is_none()
             {
-                taken.retain(|it| it.0 == Action::StartPaused);
+                attempts.retain(|it| it.0 == Action::StartPaused);
                 self.progress = None;
             }
             let has_copied = || {
-                let mut actions = taken.iter().filter(|it| it.1.is_ok()).map(|it| &it.0);
+                let mut actions = attempts.iter().filter(|it| it.1.is_ok()).map(|it| &it.0);
                 actions.any(|it| matches!(it, Action::StartMirror(_) | Action::Wait(_)))
             };
-            let earlier = taken.iter().rfind(|it| it.0 == action);
+            let earlier = attempts.iter().rfind(|it| it.0 == action);
             match (&action, earlier.map(|it| &it.1)) {
                 (_, Some(Err(report))) => return Err(report.clone()),
                 (Action::StartPaused, _) if has_copied() => {
                     return Err(copy_ended(&domain, "the guest was stopped, or has crashed"));
                 }
-                // A hold that has ended in this run is a new one.
+                // Waiting may repeat, and so may the end of a hold: a second one belongs to a new hold.
                 (Action::Wait(_) | Action::EndHold(_), _) | (_, None) => {}
                 (_, Some(Ok(()))) => {
                     let why = "the guest was restarted, or QEMU could not read the disk or write the copy";
@@ -130,7 +135,7 @@ impl<'a> Mover<'a> {
                 }
             }
             let result = self.carry_out(&domain, &action);
-            taken.push((action, result));
+            attempts.push((action, result));
         }
     }
 
@@ -179,12 +184,14 @@ impl<'a> Mover<'a> {
                             self.handoff.map_or(Ok(()), Handoff::allow_resume)?;
                             self.guest().resume()?;
                         }
-                        // This makes libvirt's own change durable. The hold stays until the next action has checked it.
+                        // A late pivot has completed. Defining the domain unchanged makes libvirt's edit durable. The
+                        // guest stays paused until the next round has seen the new state.
                         Mirrors::Changed => {
                             return self.define(&Domain::read(self.libvirt, self.uuid)?, []);
                         }
                         Mirrors::Pivoting => return Err(pivot_pending(domain)),
                     },
+                    // A QEMU that was started only to copy is stopped, unless somebody has let the guest run.
                     Hold::Started if self.has_run()? => {}
                     Hold::Started => self.guest().destroy()?,
                 }
@@ -193,8 +200,8 @@ impl<'a> Mover<'a> {
         }
     }
 
-    /// A pivot that has timed out may complete later. The guest would then write to a disk that the peer's definition
-    /// does not name.
+    /// Whether a mirror has pivoted since `domain` was read, or is pivoting. A pivot that has timed out may complete
+    /// later, and a resumed guest would then write to a disk that the peer's definition does not name.
     fn mirrors_since(&self, domain: &Domain) -> Result<Mirrors, ErrorReport> {
         let Some(disk) = domain.disks().iter().find(|disk| disk.mirror.is_some()) else {
             return Ok(Mirrors::Unchanged);
@@ -209,13 +216,15 @@ impl<'a> Mover<'a> {
         self.handoff.map_or(Ok(()), Handoff::send)
     }
 
+    /// Switches the disks `targets` to their copies. A running guest is paused meanwhile, and the peer gets the new
+    /// definition before the guest resumes.
     fn pivot(&mut self, domain: &Domain, targets: &[String]) -> Result<(), ErrorReport> {
         // The mirrors may have become ready without a wait.
         let jobs = block_jobs::copied(&self.guest(), targets)?;
         let total = jobs.iter().flatten().map(|(_, total)| total).sum();
         self.show(total, total);
         self.progress = None;
-        // The guest is not paused for a peer that takes no definition.
+        // Check before the pause that the peer accepts a definition.
         self.inform_peer()?;
         if self.checkpoint.hold != Some(Hold::Started) {
             super::delays::extend_for_pivot(&self.guest(), domain, &self.checkpoint.resource);
@@ -230,6 +239,7 @@ impl<'a> Mover<'a> {
         Ok(self.guest().pivot(targets, pauses, lock, &before_resume)?)
     }
 
+    /// Rewrites the guest's definition so that each disk of `transfers` has its destination as its storage.
     fn define<'t>(
         &self,
         domain: &Domain,
@@ -242,6 +252,8 @@ impl<'a> Mover<'a> {
         Ok(self.libvirt.define(&definition)?)
     }
 
+    /// Copies the image of a disk that the guest gets only at its next start, so that QEMU cannot mirror it. Fails if
+    /// the guest was restarted or the disk changed since `before`.
     fn copy_image(
         &mut self,
         before: &Domain,
@@ -293,6 +305,7 @@ impl<'a> Mover<'a> {
         self.libvirt.domain(self.uuid)
     }
 
+    /// Starts QEMU's mirror of one disk, and first creates the destination if that is a file.
     fn start_mirror(&self, domain: &Domain, transfer: &Transfer) -> Result<(), ErrorReport> {
         let Transfer { target, to } = transfer;
         let len = domain.capacity(self.libvirt, target)?;
@@ -322,6 +335,7 @@ impl<'a> Mover<'a> {
                 );
                 source = source.replace("</source>", &end);
             }
+            // A marker file for the QEMU process tells the daemon that the zeroes of this copy may stay unallocated.
             if !is_preallocated(domain, target, len) {
                 markers.extend(
                     domain
@@ -375,7 +389,8 @@ fn is_preallocated(domain: &Domain, target: &str, len: u64) -> bool {
     fs::metadata(path).is_ok_and(|it| it.blocks().saturating_mul(512) >= len)
 }
 
-/// An I/O error of a volume pauses the guest instead of reaching it, and the guest goes on once it is served again.
+/// The disk XML for the destination `place`. With a volume, an I/O error pauses the guest, which resumes once the
+/// volume is served again.
 fn backing(place: &Source) -> Result<Backing, ErrorReport> {
     if let Source::Path(path) = place {
         return Ok(backing_of_path(Path::new(path), driver("raw", "")));

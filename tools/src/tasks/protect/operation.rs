@@ -45,18 +45,20 @@ pub(super) fn run(
     };
     // libvirt does not answer about a guest whose QEMU is slow to exit.
     settle(context, &hosts.libvirt, domain, action)?;
-    let mut early = survey::facts(&hosts, domain)?;
-    let legacy = LegacyFile::of(Path::new(&host.state_dir), early.domain.uuid());
-    let subject = format!("{}{SUBJECT_SEPARATOR}{}", early.domain.uuid(), hosts.here);
-    early.checkpoint = legacy.read()?;
-    for it in begun(context, &subject)? {
-        early.checkpoint = task::data_of(&it, KEY)?.or(early.checkpoint);
+    // A first survey, before the task begins, only finds the resource. The checkpoint of an interrupted run is in its
+    // task's record, or in a file if an older version wrote it.
+    let mut initial = survey::facts(&hosts, domain)?;
+    let legacy = LegacyFile::of(Path::new(&host.state_dir), initial.domain.uuid());
+    let subject = format!("{}{SUBJECT_SEPARATOR}{}", initial.domain.uuid(), hosts.here);
+    initial.checkpoint = legacy.read()?;
+    for it in active_tasks(context, &subject)? {
+        initial.checkpoint = task::data_of(&it, KEY)?.or(initial.checkpoint);
     }
     let resource_of = |facts: &Facts| match (action, facts.own_name()) {
         (Action::Release, None) => Err(ProtectRefusal::NotProtected.report(domain)),
         _ => Ok(facts.resource_name(named)),
     };
-    let resource = resource_of(&early)?;
+    let resource = resource_of(&initial)?;
     let intent = Intent::new(kind, &resource).subject(&subject);
     task::run(context, intent, |task| {
         if let Some(checkpoint) = legacy.read()? {
@@ -65,8 +67,9 @@ pub(super) fn run(
                 legacy.remove()?;
             }
         }
-        rename::follow(&hosts, task, &early, &resource, action)?;
-        // This may have waited for an operation that has changed the files or the guest.
+        // If the domain was renamed in libvirt, update its name in the resource's configuration.
+        rename::follow(&hosts, task, &initial, &resource, action)?;
+        // Survey again: this task may have waited for another one that has changed the files or the guest.
         let hosts = Hosts::find(context, "guest")?;
         settle(context, &hosts.libvirt, domain, action)?;
         let facts = Facts {
@@ -74,7 +77,7 @@ pub(super) fn run(
             ..survey::facts(&hosts, domain)?
         };
         // The exclusion covers one resource, and another command may have chosen a different one for this guest.
-        let has_rival = begun(context, &subject)?
+        let has_rival = active_tasks(context, &subject)?
             .iter()
             .any(|it| it.resource != resource);
         if has_rival || resource_of(&facts)? != resource {
@@ -89,8 +92,8 @@ pub(super) fn run(
     })
 }
 
-/// The operations on this subject that run, or have something to resume.
-fn begun(context: &Context, subject: &str) -> Result<Vec<TaskRecord>, ErrorReport> {
+/// The tasks on this subject that still run, or were interrupted and have a checkpoint.
+fn active_tasks(context: &Context, subject: &str) -> Result<Vec<TaskRecord>, ErrorReport> {
     let mut all = task::unfinished(context)?;
     all.retain(|it| it.subject == subject && (!it.is_interrupted() || it.data.contains_key(KEY)));
     Ok(all)
@@ -117,7 +120,7 @@ pub(crate) fn recover(context: &Context, operation: &TaskRecord) -> Result<u8, F
                 let mut pivoted = transfers_of(&facts, &checkpoint);
                 pivoted.retain(|it| it.is_done(&facts.domain));
                 Mover::new(&hosts, task, &facts, &mut checkpoint).recover(&pivoted)?;
-                // The guest runs again, and the command that resumes this one reports a failure.
+                // The guest runs again, so a failed rename is ignored here. The repeated command reports it.
                 retire_old_disks(&hosts, task, uuid, &checkpoint.resource).ok();
             }
             Err(report) if report.id == Code::NoSuchGuest => checkpoint.hold = None,

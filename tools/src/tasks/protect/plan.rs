@@ -49,7 +49,7 @@ pub(super) struct Resource {
     pub(super) other_user: Option<String>,
 }
 
-/// What both commands decide by.
+/// The surveyed state on which both commands decide.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts {
     pub(super) domain: Domain,
@@ -65,12 +65,12 @@ pub(super) struct Facts {
     pub(super) has_checkpoints: bool,
 }
 
-/// What only `protect` decides by.
+/// The further facts that only `protect` needs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ProtectFacts {
     /// `--resource`.
     pub(super) name: Option<String>,
-    /// As in the checkpoint; `--pool` replaces those.
+    /// The `--pool` arguments, each an optional node and a place. If given, they replace the pools in the checkpoint.
     pub(super) pools: Vec<(Option<String>, String)>,
     /// Where the guest's first disk is, in the form of `--pool`.
     pub(super) default_pool: Option<String>,
@@ -79,12 +79,13 @@ pub(super) struct ProtectFacts {
     /// A disk by its name in the guest, and another domain that uses it.
     pub(super) shared: Option<(String, String)>,
     pub(super) peer: String,
+    /// The requirements of the guest that the peer does not meet.
     pub(super) unmet: Vec<UnmetRequirement>,
     /// How it can be migrated live.
     pub(super) migration: Option<MigrationConfig>,
 }
 
-/// What only `release` decides by.
+/// The further facts that only `release` needs: the destination directory, the files in it, and its free space.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReleaseFacts {
     pub(super) directory: PathBuf,
@@ -148,6 +149,7 @@ impl Facts {
         self.resource(resource)?.guest.as_ref()
     }
 
+    /// The resource's `[guest]` table, if it names this libvirt domain.
     fn table_in<'a>(&self, resource: &'a Resource) -> Option<&'a GuestConfig> {
         let table = resource.guest.as_ref();
         table.filter(|it| it.domain == self.domain.name() && it.qemu.is_none())
@@ -166,6 +168,7 @@ impl Facts {
             .to_string()
     }
 
+    /// The move of the disk `target` to a volume of `resource`.
     pub(super) fn transfer(&self, resource: &str, volume: u16, target: &str) -> Transfer {
         Transfer {
             target: target.to_owned(),
@@ -226,14 +229,18 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
     let resource = facts.resource(&name);
     let table = resource.and_then(|it| facts.table_in(it));
     let is_primary = resource.is_some_and(|it| it.is_primary);
-    let is_complete = facts.checkpoint.is_none() && table.is_some_and(|it| it.replicate_state);
+    let is_already_protected =
+        facts.checkpoint.is_none() && table.is_some_and(|it| it.replicate_state);
     let migration = more.migration.clone();
     let migration = migration.filter(|_| table.is_none_or(|it| it.migration.is_none()));
-    if is_complete && !is_primary && further_disks(facts, &name, &[]).next().is_none() {
+    // On the Secondary there is nothing to do for a protected guest, unless it has gained a disk.
+    if is_already_protected && !is_primary && further_disks(facts, &name, &[]).next().is_none() {
         let steps = Vec::new();
         return Ok(Plan { checkpoint, steps });
     }
     refuse_if(more.is_insecure, || ProtectRefusal::Insecure)?;
+    // The checkpoint gets the resource's data generation once the resource is created. Until then, disks that the
+    // guest has gained join its first disks. Afterwards they become additional volumes.
     let must_create = generation.is_none() && !checkpoint.disks.is_empty();
     if must_create {
         let further = further_disks(facts, &name, &checkpoint.disks).map(|it| it.target.clone());
@@ -242,6 +249,7 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
     } else if let Some(resource) = resource {
         checkpoint.added = added_disks(facts, &checkpoint, resource);
     }
+    // An external snapshot has put an overlay file in front of a volume, so the guest's writes bypass replication.
     if let Err(Fault::PastMirror { target, .. }) =
         check_disk(&domain.live_definition, &facts.socket(&name))
     {
@@ -250,12 +258,15 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
     check_guest(domain, &checkpoint)?;
     if !must_create {
         let is_same = |made: &String| resource.is_some_and(|it| it.generation == *made);
-        let is_away = resource.is_some() && !is_primary;
-        refuse_if(is_away, || ProtectRefusal::NotPrimary(name.clone()))?;
+        let is_not_served_here = resource.is_some() && !is_primary;
+        refuse_if(is_not_served_here, || {
+            ProtectRefusal::NotPrimary(name.clone())
+        })?;
         refuse_if(!generation.as_ref().is_none_or(is_same), || {
             ProtectRefusal::Replaced(name.clone())
         })?;
     }
+    // Refuse a resource whose `[guest]` table names another guest, or that another domain is defined with.
     let named = facts.guest_of(&name).filter(|_| table.is_none());
     let other = named
         .map(|it| &it.domain)
@@ -276,21 +287,22 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
         peer: more.peer.clone(),
         unmet: more.unmet.clone(),
     })?;
-    let unmarked = domain
+    let allowing_snapshots = domain
         .defined
         .disks
         .iter()
         .filter(|it| is_on(it, &name) && allows_snapshots(&domain.definition, &it.target));
-    let unmarked: Vec<_> = unmarked.map(|it| it.target.clone()).collect();
+    let allowing_snapshots: Vec<_> = allowing_snapshots.map(|it| it.target.clone()).collect();
     let must_switch = !transfers.is_empty() || checkpoint.hold.is_some();
-    let is_needed = !is_complete
+    let is_needed = !is_already_protected
         || must_switch
-        || !unmarked.is_empty()
+        || !allowing_snapshots.is_empty()
         || migration.is_some()
         || domain.autostarts;
-    let must_manage = !is_complete || migration.is_some();
+    let must_manage = !is_already_protected || migration.is_some();
     let manage = must_manage.then_some(Step::Manage(migration));
-    // The peer takes no state against a table that it has without `replicate-state`.
+    // An existing table is updated first, since the peer refuses the guest's state while that table lacks
+    // `replicate-state`. A new table is written last.
     let (first, last) = match table {
         Some(_) => (manage, None),
         None => (None, manage),
@@ -303,7 +315,7 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
         provision,
         first,
         must_switch.then_some(Step::Switch(transfers)),
-        (!unmarked.is_empty()).then_some(Step::ForbidSnapshots(unmarked)),
+        (!allowing_snapshots.is_empty()).then_some(Step::ForbidSnapshots(allowing_snapshots)),
         Some(Step::WaitForSync),
         domain.autostarts.then_some(Step::DisableAutostart),
         Some(Step::SendState),
@@ -344,7 +356,8 @@ fn protect_checkpoint(facts: &Facts, more: &ProtectFacts) -> Result<Checkpoint, 
     })
 }
 
-/// Refuses a guest of which a part would stay behind in a failover.
+/// Refuses a guest of which a part would stay behind in a failover: a host device, unsupported state, or a disk that is
+/// neither copied nor a volume already.
 pub(super) fn check_guest(domain: &Domain, checkpoint: &Checkpoint) -> Result<(), ProtectRefusal> {
     refuse_if(!domain.is_persistent, || ProtectRefusal::Transient)?;
     refuse_if(domain.has_saved_state, || ProtectRefusal::SavedState)?;
@@ -381,11 +394,12 @@ pub(super) fn numbered_disks(checkpoint: &Checkpoint) -> impl Iterator<Item = (u
     (0..).zip(&checkpoint.disks).chain(added)
 }
 
-/// The volumes that are still to be made. `made`: the resource, if it has those of its first disks.
+/// The volumes that are still to be created. `existing` is the resource, if it has the volumes of its first disks
+/// already. Refuses a disk whose size no longer matches its volume.
 fn new_volumes(
     facts: &Facts,
     checkpoint: &Checkpoint,
-    made: Option<&Resource>,
+    existing: Option<&Resource>,
 ) -> Result<Vec<NewVolume>, ProtectRefusal> {
     let mut volumes = Vec::new();
     for (number, target) in numbered_disks(checkpoint) {
@@ -396,11 +410,12 @@ fn new_volumes(
             continue;
         }
         let size_bytes = facts.volume_size(target);
+        // An added volume is marked `is_scratch` only once it is fully created.
         let is_unfinished = checkpoint
             .added
             .iter()
             .any(|it| it.volume == number && !it.is_scratch);
-        match made.filter(|_| !is_unfinished) {
+        match existing.filter(|_| !is_unfinished) {
             Some(resource) => refuse_if(resource.sizes.get(&number) != Some(&size_bytes), || {
                 ProtectRefusal::Resized {
                     target: target.clone(),
@@ -428,14 +443,15 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Protec
         .ok_or(ProtectRefusal::NotProtected)?
         .to_owned();
     let resource = facts.resource(&name);
-    let begun = facts.checkpoint.as_ref();
-    let begun = begun.and_then(|begun| Some((begun.directory()?, &begun.disks)));
+    let interrupted = facts.checkpoint.as_ref();
+    let interrupted =
+        interrupted.and_then(|interrupted| Some((interrupted.directory()?, &interrupted.disks)));
     let directory = &more.directory;
-    let mut disks = begun.map(|it| it.1.clone()).unwrap_or_default();
+    let mut disks = interrupted.map(|it| it.1.clone()).unwrap_or_default();
     disks.retain(|it| domain.disk(it).is_some());
     // The files of an earlier attempt in another directory, such as one that ran out of space.
     let mut abandoned = Vec::new();
-    if let Some((earlier, _)) = begun.filter(|it| it.0 != directory) {
+    if let Some((earlier, _)) = interrupted.filter(|it| it.0 != directory) {
         let has_left = |it: &String| domain.disk(it).is_some_and(|disk| !is_on(disk, &name));
         refuse_if(disks.iter().any(has_left), || {
             ProtectRefusal::OtherDirectory(earlier.clone())
@@ -459,11 +475,12 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Protec
             disks.push(target.clone());
         }
     }
+    // Refuse if the definition has a volume of the resource that none of the copies replaces.
     let copied = disks.iter().filter_map(|it| domain.defined.disk(it));
     let copied: Vec<_> = copied.filter_map(|it| it.source.as_ref()).collect();
     let defined = sources(&domain.definition).unwrap_or_default();
-    let stays = |it: &Source| is_local_export(Some(it), &name) && !copied.contains(&it);
-    refuse_if(defined.iter().any(stays), || {
+    let is_left_on_volume = |it: &Source| is_local_export(Some(it), &name) && !copied.contains(&it);
+    refuse_if(defined.iter().any(is_left_on_volume), || {
         ProtectRefusal::VolumeStays(name.clone())
     })?;
     let is_managed = facts.is_managed_by(&name);
@@ -478,6 +495,8 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Protec
         free: more.free_bytes,
     })?;
     let transfers = transfers_to(directory, &name, &disks);
+    // Cancel the mirrors of an interrupted `protect`, and those into an abandoned directory. The new copies are checked
+    // against the state after that.
     let is_cancelled = |disk: &WritableDisk| {
         let destination = disk.mirror.as_ref().and_then(|it| it.destination.as_ref());
         is_local_export(destination, &name) || destination.is_some_and(|it| abandoned.contains(it))
@@ -491,7 +510,7 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Protec
         }
     }
     after.check_copy(&transfers)?;
-    // A table may be out of the file here, and still in force.
+    // An interrupted run may have removed the `[guest]` table from the local file, while the daemons still have it.
     let may_have_table =
         is_managed || !volumes.is_empty() && resource.is_some_and(|it| it.guest.is_none());
     let mut steps = Vec::from_iter(may_have_table.then_some(Step::Unmanage));

@@ -7,7 +7,8 @@ use twinblk_api::text::{quoted, size};
 use twinblk_api::{Code, ErrorReport, HostRequirement, UnmetRequirement};
 use twinblk_policy::guests::definition::{LocalDevice, UnsupportedState};
 
-/// A `String` alone is the name of a disk in the guest, unless the variant says otherwise.
+/// Why a guest is refused. A lone `String` is the target of a disk in the guest, such as `vda`, unless the variant says
+/// otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ProtectRefusal {
     #[error("it has no persistent definition")]
@@ -20,7 +21,7 @@ pub(super) enum ProtectRefusal {
     Checkpoints,
     #[error("it has no disk that it writes to")]
     NoDisk,
-    #[error("{}", stays_here(.0))]
+    #[error("{}", local_device_reason(.0))]
     LocalDevice(LocalDevice),
     #[error("{0}")]
     State(UnsupportedState),
@@ -64,7 +65,7 @@ pub(super) enum ProtectRefusal {
     /// The resource of this name is not served here.
     #[error("{0} is not served on this host")]
     NotPrimary(String),
-    #[error("it lacks {}", listed(.unmet))]
+    #[error("it lacks {}", unmet_requirements_text(.unmet))]
     PeerLacks {
         peer: String,
         unmet: Vec<UnmetRequirement>,
@@ -110,7 +111,7 @@ impl ProtectRefusal {
         }
     }
 
-    /// `domain` is quoted.
+    /// The advice that follows the message. `domain` is already quoted for a shell.
     fn remedy(&self, domain: &str) -> String {
         let begin_anew = format!("to go back to plain disks: twinadm guest release {domain}");
         match self {
@@ -191,7 +192,8 @@ impl ProtectRefusal {
     }
 }
 
-fn stays_here(device: &LocalDevice) -> String {
+/// Why this device ties the guest to its host.
+fn local_device_reason(device: &LocalDevice) -> String {
     match device {
         LocalDevice::PassedThrough(device) => {
             format!("a device of this host is passed through to it ({device})")
@@ -206,7 +208,7 @@ fn stays_here(device: &LocalDevice) -> String {
     }
 }
 
-fn listed(unmet: &[UnmetRequirement]) -> String {
+fn unmet_requirements_text(unmet: &[UnmetRequirement]) -> String {
     let line = |unmet: &UnmetRequirement| {
         let HostRequirement::Identity { name, .. } = &unmet.requirement;
         format!("a place for the domain {name} ({})", unmet.found)

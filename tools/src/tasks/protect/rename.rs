@@ -24,7 +24,8 @@ use crate::tasks::provision::part_report;
 use crate::tasks::resource::is_primary;
 use crate::tasks::task::Task;
 
-/// Follows a rename of the guest of `resource`, if there was one. Refuses a new guest that has its old name.
+/// Updates the configuration if the guest of `resource` was renamed, and does nothing otherwise. Refuses a new guest
+/// that has the renamed guest's old name.
 pub(super) fn follow(
     hosts: &Hosts<'_>,
     task: &Task,
@@ -54,6 +55,8 @@ pub(super) fn follow(
         .report(new)
         .into()
     };
+    // The second value is another domain of this host that has the resource's volumes. This guest was renamed only if
+    // it is the sole domain with them. Only `protect`, on the Primary, follows the rename.
     match (
         has_volume,
         defined_with_export(hosts.config.node(hosts.node), resource, new)?,
@@ -81,7 +84,7 @@ pub(super) fn follow(
     hosts
         .guest_part(&hosts.peer, resource, part)
         .map_err(|report| report.next(&undo))?;
-    // The peer learns the UUID from the guest's state, so that must be able to travel.
+    // The peer learns the UUID from the replicated definition, so refuse whatever prevents its replication.
     let obstacle = match state_files(&facts.domain.definition) {
         Err(error) => Some(ProtectRefusal::State(error)),
         Ok(_) if hosts.config.is_insecure() => Some(ProtectRefusal::Insecure),
@@ -91,6 +94,7 @@ pub(super) fn follow(
     if let Some(obstacle) = obstacle {
         return Err(obstacle.report(new).next(undo).into());
     }
+    // Other resources whose settings refer to this guest by name are edited too.
     let others = guest_rules::naming(&hosts.config, &[old, new]);
     let files = || {
         others
@@ -122,7 +126,8 @@ pub(super) fn follow(
     Ok(())
 }
 
-/// On the peer: refuses a name that its guest cannot get. With that name in the table, a failover would find no guest.
+/// Runs on the peer: refuses unless its domain with this `uuid` can be renamed to `name`. Otherwise a failover would
+/// find no guest under the name in the table.
 pub(crate) fn check_new_name(
     context: &Context,
     resource: &str,

@@ -40,7 +40,7 @@ use crate::tasks::replica::create_md::failed;
 use crate::tasks::resource::{await_goal, status_of};
 use crate::tasks::task::{Task, described};
 
-/// A flag, and the refusals that it can avoid.
+/// A hint about a command-line flag, and the error codes that this flag can avoid.
 type Advice = (&'static str, &'static [Code]);
 
 const OTHER_PLACE: Advice = (
@@ -60,10 +60,11 @@ const OTHER_NAME: Advice = (
     &[Code::ResourceExists, Code::DiskExists],
 );
 
+/// Previews and runs the steps of one plan, and keeps its checkpoint up to date.
 pub(super) struct Executor<'a> {
     hosts: &'a Hosts<'a>,
     task: &'a Task,
-    /// As they were before the first step.
+    /// The surveyed state from before the first step.
     facts: &'a Facts,
     checkpoint: Checkpoint,
     steps: &'a [Step],
@@ -171,6 +172,7 @@ impl<'a> Executor<'a> {
         })
     }
 
+    /// One line of description for each disk that is still to be copied.
     fn copies(&self, transfers: &[Transfer]) -> Vec<String> {
         let domain = &self.facts.domain;
         let pending = transfers.iter().filter(|it| !it.is_done(domain));
@@ -279,6 +281,7 @@ impl<'a> Executor<'a> {
         (new, data_bytes)
     }
 
+    /// Creates an additional volume, and records that it may be overwritten until the guest is switched to it.
     fn add_volume(&mut self, volume: NewVolume) -> Result<(), Failure> {
         provision::ensure_volume(
             self.hosts.context,
@@ -292,10 +295,13 @@ impl<'a> Executor<'a> {
         Ok(self.checkpoint.save(self.task)?)
     }
 
+    /// Creates or completes the resource, and records its data generation, by which a later run recognizes it.
     fn create_resource(&mut self, volumes: &[NewVolume]) -> Result<(), Failure> {
         let context = self.hosts.context;
         let (new, data_bytes) = self.new_resource(volumes);
         let found = self.facts.resource(&new.name).map(|it| it.is_primary);
+        // `found` is `Some` if the resource exists already, which must then be blank. Only a Primary can read it, so
+        // the check comes first if this host serves it, and otherwise after it is served.
         if found == Some(true) {
             self.check_blank()?;
         }
@@ -310,8 +316,8 @@ impl<'a> Executor<'a> {
         Ok(self.checkpoint.save(self.task)?)
     }
 
-    /// A resource that an interrupted run was creating may have been made by hand since, or by an older version, which
-    /// abandons no run. Then that run is forgotten.
+    /// Refuses the resource if it holds data, and then drops the checkpoint. Since the interrupted run, somebody else
+    /// may have created a resource with this name, by hand or with an older version.
     fn check_blank(&self) -> Result<(), ErrorReport> {
         let name = &self.checkpoint.resource;
         let socket = PathBuf::from(self.facts.socket(name));
@@ -352,6 +358,7 @@ impl<'a> Executor<'a> {
         apply_resource(self.hosts.context, resource)?;
         self.wait_for_guest(&self.hosts.peer, |guest| Ok(guest.is_some()))?;
         let Hosts { here, libvirt, .. } = self.hosts;
+        // Unless the guest is off, the local daemon must have found its process, and have a guardian watch it.
         self.wait_for_guest(here, |guest| match guest.filter(|it| !it.is_unknown()) {
             None => Ok(false),
             Some(guest) if guest.pid.is_some() => Ok(guest.phase() != GuestPhase::Unguarded),
@@ -359,6 +366,7 @@ impl<'a> Executor<'a> {
         })
     }
 
+    /// Removes the `[guest]` table on both hosts, and waits until neither daemon manages the guest.
     fn unmanage(&self) -> Result<(), ErrorReport> {
         let resource = &self.checkpoint.resource;
         let mut file = ConfigFile::of_resource(&self.hosts.context.config_dir, resource)?;
@@ -368,7 +376,7 @@ impl<'a> Executor<'a> {
         for node in [&self.hosts.peer, &self.hosts.here] {
             self.wait_for_guest(node, |guest| Ok(guest.is_none()))?;
         }
-        // A guest that was started with the resource has none.
+        // The file exists only for a guest that was switched to the resource while it ran.
         fs::remove_file(self.pivoted_file()).ok();
         Ok(())
     }
@@ -422,7 +430,7 @@ pub(super) fn retire_old_disks(
     })
 }
 
-/// A place of a disk, for people.
+/// The path, export or pool volume of a disk, for messages.
 pub(super) fn place(source: &Source) -> &str {
     match source {
         Source::Path(name) | Source::Export { name, .. } | Source::Volume { volume: name, .. } => {

@@ -37,15 +37,15 @@ const IMAGES: &str = "/var/lib/libvirt/images";
 /// Why a guest is not migrated live.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NoMigration {
-    /// A daemon offers no tunnel.
+    /// A daemon cannot tunnel a migration to its peer.
     NoTunnel,
     /// The daemons have found these reasons.
     Blocked(Vec<Problem>),
-    /// The daemons do not tell; but it sees the host's processor, and the two hosts name different ones.
+    /// The daemons could not assess a migration, but the guest gets the host's CPU model, and the hosts' models differ.
     OtherCpu,
 }
 
-/// The facts, but for the checkpoint and what depends on the disks that are copied.
+/// Reads the domain `name` and all resources. The checkpoint and the sizes of the disks are added later.
 pub(super) fn facts(hosts: &Hosts<'_>, name: &str) -> Result<Facts, ErrorReport> {
     let status = snapshot(hosts.context, None)?;
     let resources = hosts.config.resources.iter().map(|configured| {
@@ -62,6 +62,7 @@ pub(super) fn facts(hosts: &Hosts<'_>, name: &str) -> Result<Facts, ErrorReport>
             ..Resource::default()
         }
     });
+    // Only the directory of the sockets is needed, so any name will do.
     let mut socket_dir = socket_of(hosts.context, &hosts.config, "any")?;
     socket_dir.pop();
     let domain = Domain::read(&hosts.libvirt, name)?;
@@ -83,11 +84,12 @@ fn measure(
     are_volumes: bool,
 ) -> Result<Vec<WritableDisk>, ErrorReport> {
     let own = facts.own_name();
-    // The plan refuses to copy on this host, which need not even have the disks.
-    let is_away = own
+    // Measure nothing for a managed guest that is not served here: the plan refuses that, and this host may lack
+    // the disks.
+    let is_not_served_here = own
         .and_then(|it| facts.resource(it))
         .is_some_and(|it| it.guest.is_some() && !it.is_primary);
-    let disks = facts.domain.all_disks().filter(|_| !is_away);
+    let disks = facts.domain.all_disks().filter(|_| !is_not_served_here);
     let disks = disks.filter(|disk| own.is_some_and(|it| is_on(disk, it)) == are_volumes);
     let disks: Vec<_> = disks.cloned().collect();
     for disk in disks.iter().filter(|it| are_volumes || !it.is_vhost_user) {
@@ -132,8 +134,10 @@ pub(super) fn for_intake(hosts: &Hosts<'_>, facts: &mut Facts) -> Result<(), Fai
     let socket = PathBuf::from(facts.socket(name));
     let is_blank = |volume: &u16| is_blank(&socket, &format!("{name}/{volume}")).unwrap_or(false);
     let added = checkpoint.iter().flat_map(|it| &it.added);
-    let doubtful = added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
-    let blank = doubtful.map(|it| it.volume).filter(is_blank).collect();
+    // An interrupted run may have created a volume without recording that. It may be reused only if it is all zeroes.
+    let unconfirmed =
+        added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
+    let blank = unconfirmed.map(|it| it.volume).filter(is_blank).collect();
     let status = status_of(hosts.context, name)?;
     let resource = &mut facts.resources[nr];
     // The volume of an interrupted command may have joined only now.
@@ -151,6 +155,7 @@ pub(super) fn for_protect(
     blockers: Option<&[Problem]>,
 ) -> Result<(ProtectFacts, Option<NoMigration>), ErrorReport> {
     let node = hosts.config.node(hosts.node);
+    // `false`: the disks that are not volumes yet.
     let copied = measure(hosts, facts, false)?;
     let domain = arguments.domain.as_str();
     if let Some(own) = own_index(facts).map(|nr| &mut facts.resources[nr]) {
@@ -190,6 +195,8 @@ pub(super) fn for_protect(
     Ok((more, migration.err()))
 }
 
+/// Asks the daemon of `node` whether its host meets the `requirements`. The answer also has its CPU model and migration
+/// URIs.
 fn check(
     hosts: &Hosts<'_>,
     node: &str,
@@ -215,6 +222,7 @@ pub(super) fn for_release(
     };
     let mut more = ReleaseFacts::default();
     let unusable = |error| failed(&directory, &error);
+    // `true`: the disks that are volumes.
     if !measure(hosts, facts, true)?.is_empty() {
         if directory.try_exists().map_err(unusable)? {
             for entry in fs::read_dir(&directory).map_err(unusable)? {
@@ -256,7 +264,8 @@ fn pool_of(disk: &Path) -> Option<String> {
     })
 }
 
-/// The place for a guest on a partition or a server.
+/// The default pool for a guest whose disk is a partition or on a server: the only volume group, or else libvirt's
+/// image directory.
 fn usual_pool() -> String {
     match lvm::groups().as_deref() {
         Ok([only]) => only.clone(),
@@ -264,7 +273,8 @@ fn usual_pool() -> String {
     }
 }
 
-/// Both hosts get the same `migrate-to`, so it has to work in both directions.
+/// The guest's live migration setting, or why it gets none. Both hosts get the same `migrate-to`, so it has to work in
+/// both directions. `blockers` is `None` if the daemons did not report any list.
 fn migration(
     domain: &Domain,
     blockers: Option<&[Problem]>,

@@ -18,7 +18,7 @@ use super::image::Image;
 use super::refusal::ProtectRefusal;
 use crate::tasks::guest::defined::local_export;
 
-/// One disk, and where it goes.
+/// The move of the guest's disk `target`, such as `vda`, to the storage `to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Transfer {
     pub(super) target: String,
@@ -26,11 +26,14 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
+    /// Whether the guest uses the destination already.
     pub(super) fn is_done(&self, domain: &Domain) -> bool {
-        domain.any_disk(&self.target).is_some_and(|it| self.has(it))
+        domain
+            .any_disk(&self.target)
+            .is_some_and(|it| self.is_destination_of(it))
     }
 
-    fn has(&self, disk: &WritableDisk) -> bool {
+    fn is_destination_of(&self, disk: &WritableDisk) -> bool {
         disk.source.as_ref() == Some(&self.to)
     }
 }
@@ -64,8 +67,11 @@ pub(super) enum Action {
     EndHold(Hold),
 }
 
-/// `None` when the guest is on the new places, and as it was otherwise. `is_defined`: [`Action::Define`] was done for
-/// all transfers.
+/// The next action; `None` when all disks are on their destinations and no hold is left. `is_defined` means that
+/// [`Action::Define`] was done for all transfers.
+///
+/// A definition that lags behind a pivot is updated first. Next, a paused guest is resumed, and only then is more
+/// copied.
 pub(super) fn next_action(
     domain: &Domain,
     transfers: &[Transfer],
@@ -75,7 +81,7 @@ pub(super) fn next_action(
     let (done, pending): (Vec<_>, Vec<_>) = transfers.iter().partition(|it| it.is_done(domain));
     let is_stale = |it: &&Transfer| {
         let defined = domain.defined.disk(&it.target);
-        defined.is_some_and(|disk| !it.has(disk))
+        defined.is_some_and(|disk| !it.is_destination_of(disk))
     };
     let define = || Action::Define(done.iter().copied().cloned().collect());
     Ok(if done.iter().any(is_stale) {
@@ -95,7 +101,10 @@ fn export_of(disk: &WritableDisk) -> Option<&str> {
     Some(local_export(disk.source.as_ref()?)?.0)
 }
 
+/// The next action for the `pending` transfers, in this order: fix the definition or copy an unattached image, get a
+/// QEMU running, start the mirrors, wait for them, and pivot.
 fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, ProtectRefusal> {
+    // Each entry of `disks` has a transfer, the disk that the guest uses now, and that disk in the definition, if any.
     let (mut disks, mut preparation) = (Vec::new(), None);
     for transfer in pending {
         let target = &transfer.target;
@@ -105,21 +114,22 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Protec
                 // `qemu-img` would follow the backing chain in the image, which the definition may override.
                 let has_chain =
                     disk_of(&domain.definition, target).is_some_and(|it| !it.beneath.is_empty());
-                let is_taken = disk_of(&domain.live_definition, target).is_some();
-                let image = Image::of(domain, target).filter(|_| !has_chain && !is_taken);
+                let is_target_in_use = disk_of(&domain.live_definition, target).is_some();
+                let image = Image::of(domain, target).filter(|_| !has_chain && !is_target_in_use);
                 let image = image.ok_or_else(|| ProtectRefusal::Edited(target.clone()))?;
                 preparation.get_or_insert(Action::CopyImage((*transfer).clone(), image));
                 continue;
             }
             (None, None) => return Err(ProtectRefusal::DiskGone(target.clone())),
         };
-        let leaving = export_of(disk).filter(|_| matches!(transfer.to, Source::Path(_)));
-        if leaving.is_some() && disk.is_vhost_user && domain.live.is_some() {
+        // For `release`: the volume that this disk leaves. QEMU can copy it only over NBD, not over vhost-user.
+        let released_export = export_of(disk).filter(|_| matches!(transfer.to, Source::Path(_)));
+        if released_export.is_some() && disk.is_vhost_user && domain.live.is_some() {
             return Err(ProtectRefusal::RunsWithVhostUser(target.clone()));
         }
         let needs_nbd =
-            defined.is_some_and(|next| next.is_vhost_user && export_of(next) == leaving);
-        if let Some(export) = leaving.filter(|_| needs_nbd && disk.mirror.is_none()) {
+            defined.is_some_and(|next| next.is_vhost_user && export_of(next) == released_export);
+        if let Some(export) = released_export.filter(|_| needs_nbd && disk.mirror.is_none()) {
             let (target, export) = (target.clone(), export.to_owned());
             preparation.get_or_insert(Action::UseNbd { target, export });
             continue;

@@ -70,11 +70,15 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
 
 /// A volume that is to be added with new disks, or was added before.
 pub(crate) struct Addition {
+    /// The served resource, with both replicas in sync.
     mirrored: Mirrored,
     pub(crate) volume: VolumeId,
     size: u64,
+    /// The volume's disk on each data node.
     disks: [NodePath; 2],
+    /// The request that makes each node create its disk.
     orders: [DiskOrder; 2],
+    /// Whether the view includes the volume already, after an earlier run.
     has_joined: bool,
 }
 
@@ -161,6 +165,7 @@ impl Addition {
         let (mirrored, name, volume) = (&self.mirrored, self.mirrored.name(), self.volume.0);
         described(volume_plan::add(self.has_joined), |step| match step {
             AddStep::CreateDisks => {
+                // No other change of the volumes may be pending in the files. `false`: this change is not a removal.
                 mirrored.check_none_waits(Some((self.volume, false)))?;
                 mirrored.order_disks(self.orders.clone(), PartStep::Look)
             }
@@ -176,6 +181,7 @@ impl Addition {
         })
     }
 
+    /// The resource's configuration file with the new volume, not yet saved.
     fn file(&self) -> Result<ConfigFile, ErrorReport> {
         let mut file = self.mirrored.file()?;
         let table = Table::Volume(self.mirrored.name(), self.volume.0);
@@ -204,7 +210,8 @@ impl Addition {
                 let add = Verb::VolumeAdd {
                     resource: mirrored.name().to_owned(),
                     volume: self.volume.0,
-                    // Both nodes have just found their disks new. A thick volume still holds what earlier ones left.
+                    // Skip the check for data: both nodes have just confirmed that their disks are new, but a thick
+                    // logical volume still holds bytes of deleted ones.
                     force: true,
                 };
                 mirrored.order(add).map(drop)

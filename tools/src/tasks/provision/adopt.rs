@@ -1,7 +1,11 @@
-//! `adopt`: makes a resource of a disk that holds data, in place; the other node gets a copy.
+//! `twinadm adopt`: makes a resource of a disk that holds data, in place. The other node gets a copy by a full resync.
 //!
-//! Invariant: the node with the data serves them before the other one has a disk, and that disk was empty. So
-//! whichever way is copied, nothing is lost.
+//! Each node gets a request (a `PartOrder`) for its own part: configuration file, disk, metadata and `up`. A repeated
+//! command derives its position from the status of both daemons. A *view* is the state of the resource that the voters
+//! have agreed on; a resource has one once it has been served.
+//!
+//! Invariant: the node with the data serves it before the other node has a disk, and that disk starts empty. So the
+//! resync cannot overwrite the only copy.
 
 use std::path::{Path, PathBuf};
 
@@ -43,7 +47,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
     let peer = config.node_name(local::data_node(&config, &source)?.peer());
     let name = &arguments.resource;
     let disks = disks(&config, arguments, [&source, peer])?;
-    // A node that serves it has the newest data, whatever this command says.
+    // Ask both daemons first: a node that has served the resource has the newest data, whatever this command names.
     let found = [known(context, name, &source)?, known(context, name, peer)?];
     let path = &arguments.source.path;
     let progress = progress(found.each_ref().map(Option::as_ref), &source, path)?;
@@ -64,6 +68,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
         remembered: None,
         thin_pool: None,
     };
+    // A request without a size makes the source node measure its disk.
     data.size = Some(match progress {
         Progress::New => {
             let order = Box::new(data.clone());
@@ -128,7 +133,8 @@ fn check_peer_is_not_up(context: &Context, name: &str, peer: &str) -> Result<(),
     )))
 }
 
-/// How far an earlier order has come, by what both daemons say: the source's daemon counts first.
+/// How far an earlier run has come, from the status of both daemons; the source's is preferred. Refuses if the resource
+/// has been served from anything but `disk` on the source node.
 fn progress(
     [source, peer]: [Option<&ResourceStatus>; 2],
     source_name: &str,
@@ -150,11 +156,11 @@ fn progress(
     };
     let name = &seen.name;
     let volume = source.filter(|it| it.up).and_then(|it| it.volumes.first());
-    let is_it = volume.is_some_and(|it| it.disk_path.as_deref().map(Path::new) == Some(disk));
+    let uses_disk = volume.is_some_and(|it| it.disk_path.as_deref().map(Path::new) == Some(disk));
     let has_data = seen.in_sync.iter().any(|node| node == source_name);
     match (volume.and_then(|it| it.size_bytes), peer) {
-        (Some(size), Some(peer)) if is_it && has_data && peer.up => Ok(Progress::Both(size)),
-        (Some(size), _) if is_it && has_data => Ok(Progress::Served(size)),
+        (Some(size), Some(peer)) if uses_disk && has_data && peer.up => Ok(Progress::Both(size)),
+        (Some(size), _) if uses_disk && has_data => Ok(Progress::Served(size)),
         _ if peer.is_some_and(|it| it.up) => {
             let what = format!(
                 "{name} is up on the other node, and {} is not used",
@@ -182,7 +188,7 @@ fn disks(
     let source = &arguments.source.path;
     let peer = match &arguments.peer_disk {
         Some(disk) => disk.clone(),
-        None => beside(source, &arguments.resource)?,
+        None => default_peer_disk(source, &arguments.resource)?,
     };
     let disk = |node: &str, path: &Path| NodePath {
         node: node.to_owned(),
@@ -198,8 +204,9 @@ fn disks(
 }
 
 /// Where the other node's disk is made if `--peer-disk` is not given.
-fn beside(source: &Path, resource: &str) -> Result<PathBuf, ErrorReport> {
-    // Not named after the source: a guest's old definition on that node would find a disk.
+fn default_peer_disk(source: &Path, resource: &str) -> Result<PathBuf, ErrorReport> {
+    // The copy is named after the resource. Under the source's name, an old definition of the guest on that node could
+    // open it directly.
     if let Some((group, _)) = lvm::split_path(&source.display().to_string()) {
         return Ok(Path::new("/dev").join(group).join(resource));
     }
@@ -262,10 +269,14 @@ mod tests {
 
     #[test]
     fn a_copy_goes_where_something_new_can_be_made() {
-        let beside =
-            |source: &str| beside(Path::new(source), "vm").map(|it| it.display().to_string());
-        assert_eq!(beside("/dev/vg0/web").unwrap(), "/dev/vg0/vm");
-        assert_eq!(beside("/srv/old.raw").unwrap(), "/srv/vm.img");
-        assert_eq!(beside("/dev/sda3").unwrap_err().id, Code::MissingKey);
+        let default_peer_disk = |source: &str| {
+            default_peer_disk(Path::new(source), "vm").map(|it| it.display().to_string())
+        };
+        assert_eq!(default_peer_disk("/dev/vg0/web").unwrap(), "/dev/vg0/vm");
+        assert_eq!(default_peer_disk("/srv/old.raw").unwrap(), "/srv/vm.img");
+        assert_eq!(
+            default_peer_disk("/dev/sda3").unwrap_err().id,
+            Code::MissingKey
+        );
     }
 }

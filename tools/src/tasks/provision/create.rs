@@ -41,7 +41,7 @@ pub(crate) fn create(context: &Context, order: &cli::CreateArgs) -> Result<u8, F
             QemuVersions::ask(context, &creation.config).refuse_old()?;
         }
         match task.perform(&creation.plan()?, |step| creation.carry_out(*step)) {
-            // Even a dry run says that it exists.
+            // A dry run without steps ends with `Told(OK)`. It goes on too, to report that the resource exists.
             Ok(()) | Err(Failure::Told(exit::OK)) => Ok(creation),
             Err(failure) => Err(failure),
         }
@@ -67,8 +67,9 @@ pub(super) struct Creation {
     here: String,
     /// Where each data node makes its disks.
     pub(super) places: [Place; 2],
-    /// The volume group of this host, if the other host's was not named.
-    assumed: Option<Pool>,
+    /// This host's only volume group, if no `--pool` was given. The other host is assumed to have a group of that name.
+    assumed_pool: Option<Pool>,
+    /// The order for each data node, and the node that serves first.
     pub(super) parts: NodeOrders,
     /// Both nodes have it up on the disks of this order.
     pub(super) is_made: bool,
@@ -95,7 +96,7 @@ impl Creation {
         check_no_left_over(name, &found, nodes)?;
         let is_made = is_made(&found, &order);
         if !is_made {
-            check_no_other(&found, nodes)?;
+            check_never_served(&found, nodes)?;
         }
         let first = nodes.into_iter().find(|node| *node == here);
         let serving = arguments.prefer.as_deref().or(first).unwrap_or(nodes[0]);
@@ -110,7 +111,7 @@ impl Creation {
                 orders: places.each_ref().map(part),
                 serving: serving.to_owned(),
             },
-            assumed: pools
+            assumed_pool: pools
                 .into_iter()
                 .next()
                 .filter(|_| arguments.pools.is_empty()),
@@ -131,10 +132,10 @@ impl Creation {
 
     fn check_replica(&self, part: usize) -> Result<String, ErrorReport> {
         let (node, _) = &self.parts.orders[part];
-        // Debian's installer names each host's volume group after the host.
-        let assumed = self.assumed.as_ref().filter(|_| *node != self.here);
+        // The assumed group often does not exist on the other host: Debian's installer names it after the host.
+        let assumed_pool = self.assumed_pool.as_ref().filter(|_| *node != self.here);
         let checked = self.parts.check(Step::Make(part));
-        checked.map_err(|report| match assumed {
+        checked.map_err(|report| match assumed_pool {
             Some(group) => with_group_advice(report, (&self.here, &group.place), node),
             None => report,
         })
@@ -143,7 +144,8 @@ impl Creation {
     pub(super) fn carry_out(&self, step: Step) -> Result<(), Failure> {
         let (context, name) = (&self.parts.context, self.parts.name());
         if step == Step::Serve {
-            // If one node served it alone first, everything would be copied to the other one, even blank disks.
+            // Wait briefly for the nodes to connect. If one served alone first, even its blank disk would need a full
+            // resync.
             is_soon(context, &self.parts.serving, name, Goal::Connected);
         }
         self.parts.carry_out(step)
@@ -168,7 +170,7 @@ fn check_no_left_over(
 }
 
 /// Refuses a name if a resource with it was served before.
-fn check_no_other(
+fn check_never_served(
     found: &[Option<ResourceStatus>; 2],
     nodes: [&str; 2],
 ) -> Result<(), ErrorReport> {
@@ -181,7 +183,7 @@ fn check_no_other(
     Err(already_exists_error(known, away.map(|(_, node)| node)))
 }
 
-/// Only the host that serves the resource can run these commands.
+/// Prints the commands that give the new resource to a guest. They name the Primary, since only that host can run them.
 fn tell_how_to_use(context: &Context, creation: &Creation, transport: Option<Transport>) {
     let (name, host) = (creation.parts.name(), &creation.parts.serving);
     let socket = socket_on(&creation.config, host, &context.run_dir, name);

@@ -31,6 +31,7 @@ use crate::tasks::replica::beside::{metadata_len, place};
 use crate::tasks::replica::create_md::failed;
 use crate::tasks::resource::uses_path;
 
+/// Performs the step of `order` on this node, and returns the changes as shell commands for the user to read.
 pub(crate) fn run_disks_part(
     context: &Context,
     order: &DiskOrder,
@@ -48,7 +49,8 @@ pub(crate) fn run_disks_part(
             let changes = part.changes()?;
             let steps = changes.iter().filter_map(DiskChange::command).collect();
             if step == PartStep::Make {
-                // Whether sparse files may exceed the free space was decided after the look.
+                // Sparse files are not counted here: after the `Look` step, the command has decided whether they may
+                // exceed the free space.
                 let is_sparse =
                     |it: &DiskChange| it.created().is_some_and(DiskTarget::is_sparse_file);
                 check_room(
@@ -68,6 +70,7 @@ pub(crate) fn run_disks_part(
     Ok(part_report(order.total, steps))
 }
 
+/// Sends the command a warning if the storage of the new disks cannot take snapshots.
 fn warn_without_snapshots(context: &Context, changes: &[DiskChange]) {
     // All new disks of an order are in one place.
     let needs = changes
@@ -77,7 +80,7 @@ fn warn_without_snapshots(context: &Context, changes: &[DiskChange]) {
     if let Some((space, bytes)) = needs.reduce(|all, it| (all.0, all.1.saturating_add(it.1)))
         && let Some(message) = snapshot_support::warning(&context.local_node(), &space, bytes)
     {
-        // The final answer notices if nobody reads.
+        // A write error is ignored here, since writing the final answer reports it.
         context.put_json(&Reply::Progress { message }, true).ok();
     }
 }
@@ -99,8 +102,10 @@ impl LocalDiskOrder<'_> {
         for disk in &self.order.create {
             let path = Path::new(&disk.path);
             let target = DiskTarget::disk(path, disk.size).in_thin_pool(thin_pool.as_deref())?;
-            let is_begun = self.is_configured(path)? || marker(path).exists();
-            if target.look(is_begun)? == TargetState::Free {
+            // An existing disk may be reused if the configuration gives it to this resource, or if it has the "new"
+            // mark.
+            let is_own_disk = self.is_configured(path)? || marker(path).exists();
+            if target.look(is_own_disk)? == TargetState::Free {
                 changes.push(DiskChange::Create(target));
             }
         }
@@ -142,7 +147,8 @@ impl LocalDiskOrder<'_> {
         }
     }
 
-    /// What the metadata need if they are on a device. The daemon extends a file itself.
+    /// The change that makes room for the metadata of the larger resource, if they are on a block device. The daemon
+    /// extends a metadata file itself.
     fn metadata(&self) -> Result<Option<DiskChange>, ErrorReport> {
         let (name, total) = (&self.order.resource, Some(self.order.total));
         let first = self.resource.and_then(|it| it.volumes.first());
@@ -173,7 +179,7 @@ impl LocalDiskOrder<'_> {
     }
 }
 
-/// One thing to do.
+/// One change to this node's storage.
 enum DiskChange {
     Create(DiskTarget),
     Extend {
@@ -220,6 +226,7 @@ impl DiskChange {
         }
     }
 
+    /// The storage from which the change takes space, and how many bytes.
     fn need(&self) -> (Space, u64) {
         match self {
             Self::Create(target) => target.need(),

@@ -42,9 +42,9 @@ pub(crate) struct Mirrored {
     pub(crate) resource: ResourceConfig,
     /// Name of the node that serves it.
     pub(crate) primary: String,
-    /// Its size in the view.
+    /// The size of all volumes together, according to the view.
     pub(crate) total: BlockCount,
-    /// The refusal's first sentence.
+    /// The first sentence of each refusal, such as "web/1 is not added".
     what: String,
 }
 
@@ -65,7 +65,7 @@ impl Mirrored {
             total: BlockCount(0),
             what: what.to_owned(),
         };
-        let uses = mirrored.at_rest()?;
+        let uses = mirrored.await_no_growth()?;
         mirrored.total = BlockCount(uses[0].recorded_blocks.unwrap_or(0));
         mirrored.check_files(&uses)?;
         Ok(mirrored)
@@ -79,6 +79,7 @@ impl Mirrored {
         [NodeId::A, NodeId::B].map(|node| self.config.node_name(node))
     }
 
+    /// Where each data node creates new disks: in `pools`, or else beside the resource's first disk.
     pub(super) fn places(&self, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
         places_beside(&self.config, pools, Some(&self.resource))
     }
@@ -100,7 +101,7 @@ impl Mirrored {
         last.map_or(0, |it| it.0.saturating_add(1))
     }
 
-    /// Bytes of the resource with `more` bytes.
+    /// The resource's size in bytes after it grows by `more` bytes. Refuses an invalid size.
     pub(crate) fn total_with(&self, more: u64) -> Result<u64, ErrorReport> {
         const TOTAL_MAX: u64 = 64 << 40;
         let total = self.total.bytes().0.saturating_add(more);
@@ -111,7 +112,8 @@ impl Mirrored {
         Err(self.refuse(Code::BadValue, why))
     }
 
-    /// What `node` knows of a volume. With `may_leave` it also looks for its users.
+    /// Asks the daemon of `node` about a volume and the resource's size. With `may_leave`, for a volume that is to be
+    /// removed, it also looks for the volume's users.
     pub(crate) fn use_of(
         &self,
         node: &str,
@@ -122,19 +124,19 @@ impl Mirrored {
         Ok(client::send(&self.context, Some(node), request)?)
     }
 
-    /// Like [`Self::agreed`], once no growth is under way: that of an interrupted command goes on in the daemons.
-    fn at_rest(&self) -> Result<[VolumeUse; 2], ErrorReport> {
+    /// Like [`Self::await_agreed_size`], once no growth is under way: that of an interrupted command goes on in the daemons.
+    fn await_no_growth(&self) -> Result<[VolumeUse; 2], ErrorReport> {
         let mut wait = Wait::new(self.context.timeout.unwrap_or(wait::fixed::REQUEST_MAX));
-        let mut is_told = false;
+        let mut has_announced_wait = false;
         loop {
-            let uses = self.agreed()?;
+            let uses = self.await_agreed_size()?;
             if uses.iter().all(|it| !it.is_resizing) {
                 return Ok(uses);
             }
             if wait.pause().is_err() {
-                return Err(self.under_way());
+                return Err(self.concurrent_change_error());
             }
-            if !std::mem::replace(&mut is_told, true) {
+            if !std::mem::replace(&mut has_announced_wait, true) {
                 let name = self.name();
                 self.context.tell(&format!(
                     "waiting for the growth of {name} that is under way"
@@ -143,13 +145,13 @@ impl Mirrored {
         }
     }
 
-    fn under_way(&self) -> ErrorReport {
+    fn concurrent_change_error(&self) -> ErrorReport {
         self.refuse(Code::OrderUnderWay, "another command changes its volumes")
             .next("wait until that has ended, then run the command again")
     }
 
-    /// What both nodes say once they know the same size.
-    fn agreed(&self) -> Result<[VolumeUse; 2], ErrorReport> {
+    /// Waits until both daemons report the same total size, and returns their reports.
+    fn await_agreed_size(&self) -> Result<[VolumeUse; 2], ErrorReport> {
         let of = |node: &str| self.use_of(node, VolumeId(0), false);
         let (mut wait, [a, b]) = (Wait::new(Timeout::Disk), self.nodes());
         loop {
@@ -166,7 +168,8 @@ impl Mirrored {
         }
     }
 
-    /// Refuses unless the files here have the volumes of both daemons, and perhaps further ones.
+    /// Refuses unless each daemon's row is a prefix of the row in the local files, and covers the view's size. The
+    /// daemons report a checksum of their row in `volumes`.
     fn check_files(&self, uses: &[VolumeUse; 2]) -> Result<(), ErrorReport> {
         let row = self.resource.row();
         let least = row.up_to(self.total).segments().len();
@@ -185,8 +188,8 @@ impl Mirrored {
         Ok(())
     }
 
-    /// Refuses if the files have a segment that waits to join, unless that is the command's `own`: its volume, and whether
-    /// it is a tombstone.
+    /// Refuses if the files have an unfinished change: a segment that the view does not include yet. `own` exempts this
+    /// command's segment, given as its volume and whether it is a tombstone.
     pub(crate) fn check_none_waits(
         &self,
         own: Option<(VolumeId, bool)>,
@@ -221,7 +224,7 @@ impl Mirrored {
             )))
     }
 
-    /// Writes a `layout` that goes on, where the view ends, with a segment for `volume`.
+    /// Sets the file's `layout` key to the segments of the view, followed by a new one for `volume`.
     pub(crate) fn append_segment(
         &self,
         file: &mut ConfigFile,
@@ -249,7 +252,8 @@ impl Mirrored {
         file.set(Table::Resource(self.name()), "layout", layout_text(&row))
     }
 
-    /// Has both nodes make room for `more` bytes, and for a larger volume.
+    /// Has both nodes extend their metadata for `more` bytes. `volume`, a number and a new size, also extends that
+    /// volume's disks.
     pub(crate) fn extend(
         &self,
         volume: Option<(u16, u64)>,
@@ -289,7 +293,8 @@ impl Mirrored {
                     let path = path.display().to_string();
                     (order.step, order.create) = (PartStep::Finish, vec![SizedDisk { path, size }]);
                     match request_disks(&self.context, self.config.node_name(node), order, |_| ()) {
-                        // Then no command of this host has created it either.
+                        // That node refuses disk requests from other hosts, so no command of this host has created its
+                        // disk.
                         Err(report) if report.id == Code::NotFromElsewhere => {}
                         result => drop(result?),
                     }
@@ -319,10 +324,10 @@ impl Mirrored {
     pub(crate) fn apply(&self, file: ConfigFile) -> Result<(), ErrorReport> {
         let edited = file.check()?;
         if edited.resource(self.name()) != Some(&self.resource) {
-            // The file says where the resource ends, which a growth would make wrong.
-            let [a, b] = self.agreed()?;
+            // The edit is based on the resource's size when it was read, so refuse if that has changed since.
+            let [a, b] = self.await_agreed_size()?;
             if a.is_resizing || b.is_resizing || a.recorded_blocks != Some(self.total.0) {
-                return Err(self.under_way());
+                return Err(self.concurrent_change_error());
             }
         }
         file.save()?;
@@ -360,7 +365,8 @@ fn primary(
     Ok(node.to_owned())
 }
 
-/// The first volume stands for all: a further one may wait to join.
+/// Whether the first volume is up to date on both connected nodes. Only that one is checked, since a later volume may
+/// still be waiting to join.
 fn is_first_volume_mirrored(status: &ResourceStatus) -> bool {
     let own = status.volumes.first().and_then(|it| it.disk);
     let peer = status

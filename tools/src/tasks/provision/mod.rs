@@ -59,10 +59,10 @@ pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volum
 pub(crate) use part::{answer, part_report, run_part, said_of};
 pub(crate) use pool::{disks_of_volume, first_disk_in, pool_of};
 
-/// By then two healthy nodes have connected, and disks that are known to be zeroed count as equal.
+/// Long enough for two healthy nodes to connect, and to find that their zeroed disks need no resync.
 const SOON: Duration = Duration::from_secs(5);
 
-/// Where the metadata for both disks of the order are kept; every node gets the same result.
+/// The metadata path for each of the order's two disks. Every node computes the same result.
 fn metas(order: &PartOrder, size: u64) -> [PathBuf; 2] {
     let name = &order.resource;
     let metas = order.disks.each_ref();
@@ -104,7 +104,7 @@ fn disk_order(resource: &str, total: u64) -> DiskOrder {
     }
 }
 
-/// The steps of `node`, for people.
+/// The steps in a node's report, each prefixed with the node's name.
 pub(crate) fn steps_of(node: &str, report: &PartReport) -> Vec<String> {
     Vec::from_iter(report.steps.iter().map(|step| format!("{node}: {step}")))
 }
@@ -146,7 +146,7 @@ pub(crate) fn known(
     }
 }
 
-/// The text of a plan, for an operation that has it as one of its steps.
+/// The description lines of a plan's steps, for a command that embeds this plan in its own.
 pub(crate) fn lines_of<S>(plan: &[(S, String)]) -> Vec<String> {
     plan.iter()
         .flat_map(|it| it.1.lines())
@@ -169,7 +169,7 @@ pub(crate) fn answering(context: &Context) -> Result<String, ErrorReport> {
     Ok(client::send(context, None, rpc::version())?.node)
 }
 
-/// The options for a verb that runs as a step of another one, which prints the only result.
+/// The context for a command that runs as a step of another one, and so prints no result of its own.
 pub(crate) fn without_result(context: &Context) -> Context {
     Context {
         dry_run: false,

@@ -46,6 +46,7 @@ pub(crate) struct NewReplicaDisks {
 }
 
 impl NewReplicaDisks {
+    /// Lists each volume's disk and the metadata area on `node`, with the sizes that they need.
     pub(crate) fn of(
         resource: &ResourceConfig,
         node: NodeId,
@@ -54,6 +55,7 @@ impl NewReplicaDisks {
         check_sizes(resource, order)?;
         let sizes = resource.volumes.iter().map(|it| size_of(it, order));
         let sizes: Vec<u64> = sizes.collect::<Result<_, _>>()?;
+        // The metadata cover the resource's whole address space, including the holes that removed volumes have left.
         let total = sizes
             .iter()
             .copied()
@@ -79,7 +81,7 @@ impl NewReplicaDisks {
         Ok(Self { all, overcommits })
     }
 
-    /// Leaves out all other paths.
+    /// Keeps only the disks for whose paths `keeps` holds.
     pub(crate) fn only(mut self, keeps: impl Fn(&Path) -> bool) -> Self {
         self.all.retain(|it| keeps(&it.path));
         self
@@ -100,7 +102,8 @@ impl NewReplicaDisks {
         Ok(true)
     }
 
-    /// Those that must be created. An existing disk must be blank unless it `may_hold_data`; `advice` says what else to do.
+    /// The disks that must be created; refuses if there is no room for them. An existing disk must be blank unless
+    /// `may_hold_data` accepts it. `advice` gives the hint for a disk that is not blank.
     pub(crate) fn missing(
         &self,
         may_hold_data: impl Fn(&Path) -> bool,
@@ -111,6 +114,7 @@ impl NewReplicaDisks {
             if target.path.exists() && !target.is_empty_file() && may_hold_data(&target.path) {
                 continue;
             }
+            // `true`: the configuration names this path, so an existing blank disk may be used.
             let state = target.look(true).map_err(|mut report| {
                 if report.id == Code::DiskExists {
                     report.next = vec![advice(&target.path)];
@@ -126,7 +130,7 @@ impl NewReplicaDisks {
             .copied()
             .partition(|target| is_sparse(target));
         check_room(allocated.into_iter().map(DiskTarget::need))?;
-        // Without a size, a thin pool is still checked for its settings.
+        // With overcommit, ask for 0 bytes: that still checks the settings of a thin pool.
         let sparse = sparse.into_iter().map(DiskTarget::need);
         check_room(sparse.map(|(space, bytes)| (space, if self.overcommits { 0 } else { bytes })))
             .map_err(|report| match report.id == Code::NoRoom {
@@ -136,7 +140,7 @@ impl NewReplicaDisks {
         Ok(MissingDisks(missing))
     }
 
-    /// Removes the marks of new logical volumes.
+    /// Removes the LVM tag that marks each created volume as new and reusable.
     pub(crate) fn finish(&self) -> Result<(), ErrorReport> {
         self.all.iter().try_for_each(DiskTarget::finish)
     }
@@ -200,6 +204,8 @@ pub(crate) fn check_sizes(
     Ok(())
 }
 
+/// The thin pool for a new logical volume: the one in the order or, if the order prefers thin volumes, the only one in
+/// the volume group.
 fn thin_pool_for(disk: &Path, order: &ReplicaOrder) -> Option<String> {
     let group = Volume::of(disk)?.group;
     if order.thin_pool.is_some() || !order.prefers_thin {
@@ -210,6 +216,8 @@ fn thin_pool_for(disk: &Path, order: &ReplicaOrder) -> Option<String> {
     pools.pop().filter(|_| pools.is_empty()).map(|it| it.name)
 }
 
+/// Runs on the node that gets the replica: creates the missing disks and blank metadata, or only lists those steps in a
+/// dry run.
 pub(crate) fn run_replica_part(
     context: &Context,
     order: &ReplicaOrder,

@@ -54,7 +54,7 @@ pub(crate) fn ensure_thin_resource(
     data_bytes: &[u64],
 ) -> Result<(), Failure> {
     let context = &super::without_result(context);
-    // The check has printed the warnings.
+    // Plan quietly, since `check_thin_resource` has printed the warnings already.
     let quiet = Context {
         quiet: true,
         ..context.clone()
@@ -78,6 +78,8 @@ pub(crate) fn ensure_thin_resource(
     Ok(())
 }
 
+/// Checks the resource on both nodes. Returns the creation of its first volume, and the descriptions of all remaining
+/// steps.
 fn plan_resource(
     context: &Context,
     new: &NewResource,
@@ -125,12 +127,13 @@ fn plan_resource(
     Ok((creation, steps))
 }
 
-/// How many volumes the existing resource has. Refuses if they are not the first ones of `new`.
+/// How many volumes the existing resource serves already. Refuses unless they match the first volumes of `new` in
+/// number, size and path.
 fn joined(context: &Context, new: &NewResource, creation: &Creation) -> Result<usize, ErrorReport> {
     let (name, place) = (&new.name, &creation.places[0]);
     let volumes = known(context, name, &place.node)?.map(|it| it.volumes);
     let volumes = volumes.unwrap_or_default();
-    let is_meant = volumes.iter().enumerate().all(|(nr, volume)| {
+    let is_prefix_of_new = volumes.iter().enumerate().all(|(nr, volume)| {
         let has_size = new
             .sizes
             .get(nr)
@@ -139,7 +142,7 @@ fn joined(context: &Context, new: &NewResource, creation: &Creation) -> Result<u
             && usize::from(volume.volume) == nr
             && volume.disk_path == Some(place.disk(name, volume.volume))
     });
-    if !is_meant {
+    if !is_prefix_of_new {
         let what = format!("{name} exists already");
         let report = Code::ResourceExists.error(what, "it has other volumes");
         return Err(report.next("give the new resource another name"));

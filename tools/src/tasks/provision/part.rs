@@ -86,6 +86,7 @@ struct LocalResourceOrder<'a> {
     known: Option<ResourceStatus>,
 }
 
+/// Performs the step of `order` on this node. An order without a size only measures the disk that is to be adopted.
 pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartReport, ErrorReport> {
     let here = context.local_node();
     let own = order.disks.iter().position(|disk| disk.node == here);
@@ -99,6 +100,7 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
     if order.origin == DiskOrigin::Data {
         // Checked in every step, even if the resource is served already: a guest may have returned to its old
         // disk.
+        // The daemon is this worker's parent, and may have the disk open.
         let daemon = nix::unistd::getppid().as_raw();
         let is_served = known.as_ref().is_some_and(|it| it.up && it.view.is_some());
         check_no_user(path, Some(daemon).filter(|_| is_up)).map_err(|report| match is_served {
@@ -140,8 +142,8 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
     Ok(part_report(size, steps))
 }
 
-/// Advice about a guest that has the disk of a resource which is served already. What it writes there reaches no other
-/// node and is marked nowhere, so the same command, run again after it has ended, would leave two copies that differ.
+/// Advice for a guest that writes directly to the disk of a served resource. Those writes are neither replicated nor
+/// marked dirty, so merely repeating the command would leave two different copies.
 fn with_bypass_advice(mut report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
     report.next.clear();
     report
@@ -181,11 +183,12 @@ impl LocalResourceOrder<'_> {
             check_not_saved(&libvirt, &self.disk.path)?;
             check_no_snapshot(&libvirt, &self.disk.path)?;
         }
-        self.check_of_no_other(&config, here)?;
-        let was_begun = !file;
+        self.check_not_of_other_resource(&config, here)?;
+        // An existing file shows that an interrupted run was here, and may have created the disks.
+        let file_existed = !file;
         let disk = match self.order.origin {
             DiskOrigin::Data => TargetState::Ready,
-            DiskOrigin::New => self.disk.look(was_begun)?,
+            DiskOrigin::New => self.disk.look(file_existed)?,
             DiskOrigin::Named => self.disk.look(true)?,
         };
         if disk == TargetState::Ready && !self.is_up() {
@@ -193,7 +196,7 @@ impl LocalResourceOrder<'_> {
         }
         let disk = disk == TargetState::Free;
         let mut targets = Vec::from_iter(disk.then_some(&self.disk));
-        targets.extend((self.meta.look(was_begun)? == TargetState::Free).then_some(&self.meta));
+        targets.extend((self.meta.look(file_existed)? == TargetState::Free).then_some(&self.meta));
         // A sparse file may be larger than the free space.
         let allocated = targets.iter().filter(|target| !target.is_sparse_file());
         check_room(allocated.map(|target| target.need()))?;
@@ -204,8 +207,8 @@ impl LocalResourceOrder<'_> {
         })
     }
 
-    /// Refuses a resource that was served before: what its nodes remember is about other disks. A copy is
-    /// only made if the data are on one node alone.
+    /// Refuses a resource that was served before, since the voters' stored view (`remembered`) describes other disks.
+    /// The exception is the copy of `adopt`, if that view has only the source node in sync.
     fn check_new(&self) -> Result<(), ErrorReport> {
         let view = self.order.remembered.as_ref();
         match (
@@ -241,7 +244,7 @@ impl LocalResourceOrder<'_> {
     }
 
     /// Refuses a disk that belongs to another resource, under any name.
-    fn check_of_no_other(&self, config: &Config, here: &str) -> Result<(), ErrorReport> {
+    fn check_not_of_other_resource(&self, config: &Config, here: &str) -> Result<(), ErrorReport> {
         let node = config.node_id(here).unwrap_or(NodeId::A);
         let others = config.resources.iter();
         for other in others.filter(|it| it.name != self.order.resource) {
@@ -256,6 +259,7 @@ impl LocalResourceOrder<'_> {
         Ok(())
     }
 
+    /// The remaining steps, as commands for the user to read.
     fn steps(&self, missing: &Missing<'_>) -> Vec<String> {
         let mut steps = Vec::new();
         if missing.file {
@@ -270,6 +274,7 @@ impl LocalResourceOrder<'_> {
         steps
     }
 
+    /// Creates what is missing, has the daemon load the file, writes the metadata, and brings the resource up.
     fn make(&self, missing: &Missing<'_>) -> Result<(), ErrorReport> {
         let name = &self.order.resource;
         let wrote = missing.file && self.file.write()?;
@@ -280,16 +285,18 @@ impl LocalResourceOrder<'_> {
             }
             return Err(report);
         }
+        // `false`: this is no dry run.
         apply_files(self.context, Some(name.clone()), false)?;
         match self.is_up() {
             // Since it was brought up, a guest may have written to the disk, and the metadata know nothing of
             // that.
             true if self.order.origin == DiskOrigin::Data => self.down(false)?,
-            true => return self.check_alone(),
+            true => return self.check_sole_writer(),
             false => {}
         }
         // Only blank metadata are overwritten below: those that an interrupted command left. Others describe
         // an earlier use of the disk.
+        // `LeftOvers` means that the disk holds nothing of value, so the replicas need no initial resync.
         let holds = match self.order.origin {
             DiskOrigin::Data => KnownContent::Data,
             // Only if this very command made the disk: one from an interrupted command may have been served
@@ -301,24 +308,25 @@ impl LocalResourceOrder<'_> {
         };
         create_md::make(self.context, name, Forget::Blank, holds)
             .map_err(|failure| self.with_stale_metadata_advice(failure_report(failure)))?;
-        self.give(Verb::Up {
+        self.send_to_daemon(Verb::Up {
             resource: name.clone(),
         })?;
-        self.check_alone()
+        self.check_sole_writer()
     }
 
     fn down(&self, force: bool) -> Result<(), ErrorReport> {
         let resource = self.order.resource.clone();
-        self.give(Verb::Down { resource, force }).map(drop)
+        self.send_to_daemon(Verb::Down { resource, force })
+            .map(drop)
     }
 
-    fn give(&self, verb: Verb) -> Result<u8, ErrorReport> {
+    fn send_to_daemon(&self, verb: Verb) -> Result<u8, ErrorReport> {
         give_one(self.context, &self.order.resource, verb).map_err(failure_report)
     }
 
     /// Refuses if another program has the disk open. It may have opened it between the first check and the
     /// daemon's lock, and would write beneath the volume.
-    fn check_alone(&self) -> Result<(), ErrorReport> {
+    fn check_sole_writer(&self) -> Result<(), ErrorReport> {
         let daemon = nix::unistd::getppid().as_raw();
         check_no_writer(&self.disk.path, Some(daemon)).map_err(|report| {
             let name = &self.order.resource;
@@ -356,6 +364,7 @@ fn check_free(path: &Path) -> Result<(), ErrorReport> {
     check_no_writer(path, None)
 }
 
+/// The length of a disk that is to be adopted. Refuses one that is not raw, or not a multiple of 4 KiB.
 fn size_of_data(path: &Path) -> Result<u64, ErrorReport> {
     check_raw(path)?;
     let len = data_len(path)?.0;
@@ -417,6 +426,7 @@ fn check_names(config: &Config, order: &PartOrder) -> Result<(), ErrorReport> {
     Err(Code::UnknownNode.error(what, "the files here name others"))
 }
 
+/// The error for a resource that the voters remember from an earlier use, with the view number `view`.
 pub(super) fn has_history(name: &str, view: u64) -> ErrorReport {
     let what = format!("{name} was served before, and is not created again");
     let why =

@@ -19,7 +19,7 @@ use crate::tasks::replica::create_md::is_device;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) node: String,
-    store: PoolKind,
+    kind: PoolKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,8 @@ impl PoolKind {
         }
     }
 
-    /// The one that holds `disk`; `None` for a partition, for example.
+    /// The pool that holds `disk`; `None` for a partition, for example. In a volume group, new disks are thin or thick
+    /// like the resource's first disk.
     fn holding(disk: &Path) -> Option<Self> {
         match Volume::of(disk) {
             Some(volume) => Some(Self::Group(volume.group, Allocation::LikeFirst)),
@@ -52,29 +53,30 @@ impl Place {
     pub(super) fn named(node: &str, pool: &str) -> Self {
         Self {
             node: node.to_owned(),
-            store: PoolKind::named(pool),
+            kind: PoolKind::named(pool),
         }
     }
 
-    /// The order for the disks of `volumes`, each a number and a size, of a resource of `total` bytes.
+    /// The request that makes a node's daemon create the disks of `volumes`, each a number and a size. `total` is the
+    /// resource's size in bytes, for which the metadata need room.
     pub(super) fn order(&self, resource: &str, volumes: &[(u16, u64)], total: u64) -> DiskOrder {
         let mut order = disk_order(resource, total);
         for &(number, size) in volumes {
             let path = self.disk(resource, number);
             order.create.push(SizedDisk { path, size });
         }
-        if let PoolKind::Group(_, allocation) = &self.store {
+        if let PoolKind::Group(_, allocation) = &self.kind {
             order.allocation = allocation.clone();
         }
         order
     }
 
     pub(super) fn is_directory(&self) -> bool {
-        matches!(self.store, PoolKind::Directory(_))
+        matches!(self.kind, PoolKind::Directory(_))
     }
 
     pub(super) fn thin_pool(&self) -> Option<&str> {
-        match &self.store {
+        match &self.kind {
             PoolKind::Group(_, Allocation::Thin(pool)) => Some(pool),
             _ => None,
         }
@@ -86,7 +88,7 @@ impl Place {
             0 => resource.to_owned(),
             _ => format!("{resource}.{volume}"),
         };
-        let path = match &self.store {
+        let path = match &self.kind {
             PoolKind::Directory(directory) => directory.join(format!("{name}.img")),
             PoolKind::Group(group, _) => Path::new("/dev").join(group).join(name),
         };
@@ -94,7 +96,7 @@ impl Place {
     }
 }
 
-/// The places of both data nodes. A pool for one node counts before one for both.
+/// The places of both data nodes. `--pool NODE:PLACE` takes precedence over `--pool PLACE`.
 pub(super) fn places(config: &Config, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
     places_beside(config, pools, None)
 }
@@ -127,9 +129,9 @@ pub(super) fn places_beside(
         let node = config.node_name(id);
         let own = pools.iter().find(|it| it.node.as_deref() == Some(node));
         let pool = own.or_else(|| pools.iter().find(|it| it.node.is_none()));
-        let store = pool.map(|it| PoolKind::named(&it.place));
-        let beside = || PoolKind::holding(&resource?.volumes.first()?.replica(id).disk);
-        let store = store.or_else(beside).ok_or_else(|| {
+        let kind = pool.map(|it| PoolKind::named(&it.place));
+        let of_first_disk = || PoolKind::holding(&resource?.volumes.first()?.replica(id).disk);
+        let kind = kind.or_else(of_first_disk).ok_or_else(|| {
             let what = format!("it is not known where to create the disk of {node}");
             let why = match pools.is_empty() {
                 true => "the first disk there is neither a logical volume nor a file",
@@ -140,7 +142,7 @@ pub(super) fn places_beside(
                 .next(format!("add --pool {node}:VG, or --pool {node}:/DIR"))
         })?;
         let node = node.to_owned();
-        Ok(Place { node, store })
+        Ok(Place { node, kind })
     };
     Ok([place(NodeId::A)?, place(NodeId::B)?])
 }

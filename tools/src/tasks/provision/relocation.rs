@@ -43,8 +43,8 @@ impl NodePool {
         self.place.thin_pool().map(str::to_owned)
     }
 
-    /// The resource with one `volume`, or all, in this pool. External metadata follow volume 0. Each `attempt` from 1 on
-    /// gives other names. Pure.
+    /// The resource's configuration with the disk of one `volume`, or of all for `None`, moved to this pool on this
+    /// node. An external metadata file moves with volume 0. `attempt` counts from 1, and selects the names. Pure.
     pub(crate) fn relocated(
         &self,
         resource: &ResourceConfig,
@@ -56,7 +56,11 @@ impl NodePool {
             1 => resource.name.clone(),
             _ => format!("{}.r{attempt}", resource.name),
         };
-        for moved in new.volumes.iter_mut().filter(|own| is_meant(own, volume)) {
+        for moved in new
+            .volumes
+            .iter_mut()
+            .filter(|own| is_selected(own, volume))
+        {
             let disk = self.place.disk(&stem, moved.id.0);
             let paths = &mut moved.replicas[self.node.index()];
             if moved.id.0 == 0 && paths.meta.is_some() {
@@ -82,7 +86,7 @@ impl NodePool {
     /// The paths of `new` that [`Self::relocated`] has set.
     pub(crate) fn paths(&self, new: &ResourceConfig, volume: Option<u16>) -> Vec<PathBuf> {
         let mut paths = Vec::new();
-        for moved in new.volumes.iter().filter(|own| is_meant(own, volume)) {
+        for moved in new.volumes.iter().filter(|own| is_selected(own, volume)) {
             let replica = moved.replica(self.node);
             paths.push(replica.disk.clone());
             paths.extend(replica.meta.clone().filter(|_| moved.id.0 == 0));
@@ -91,8 +95,8 @@ impl NodePool {
     }
 }
 
-/// `None` stands for all volumes.
-fn is_meant(volume: &VolumeConfig, number: Option<u16>) -> bool {
+/// Whether `volume` has this `number`; `None` selects all volumes.
+fn is_selected(volume: &VolumeConfig, number: Option<u16>) -> bool {
     number.is_none_or(|number| number == volume.id.0)
 }
 

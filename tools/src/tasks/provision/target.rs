@@ -25,7 +25,7 @@ use crate::tasks::replica::create_md::{failed, first_byte, is_device, write_zero
 /// partition tables, RAID, DRBD and twinblk leave their signatures there.
 const END_LEN: u64 = 1 << 20;
 
-/// What should be at a path.
+/// A disk or metadata area of `size` bytes that should exist at `path`.
 #[derive(Debug)]
 pub(super) struct DiskTarget {
     pub(super) path: PathBuf,
@@ -107,43 +107,47 @@ impl DiskTarget {
         (space, self.size)
     }
 
-    /// Checks what is there, without changing it. `is_named`: something that exists may be used, since the
-    /// user named it or an interrupted command has made it.
+    /// Checks what is at the path, without changing it. `is_named` permits an existing disk, because the user has named
+    /// it or an interrupted command has created it. That disk must still be blank.
     pub(super) fn look(&self, is_named: bool) -> Result<TargetState, ErrorReport> {
         let found = match &self.volume {
             Some(volume) => volume.lookup(self.size)?,
             None => lvm::Found::Other,
         };
         match fs::metadata(&self.path) {
-            Ok(_) if self.is_empty_file() => return self.may_make_file(),
+            Ok(_) if self.is_empty_file() => return self.check_file_can_be_created(),
             Ok(it) if it.is_file() || it.file_type().is_block_device() => {}
-            Ok(_) => return Err(self.taken("it is neither a file nor a block device")),
+            Ok(_) => return Err(self.exists_error("it is neither a file nor a block device")),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return match found {
                     lvm::Found::Nothing => Ok(TargetState::Free),
-                    _ => self.may_make_file(),
+                    _ => self.check_file_can_be_created(),
                 };
             }
             Err(error) => return Err(failed(&self.path, &error)),
         }
         let is_new = self.volume.is_some() && found == lvm::Found::New;
         if found == lvm::Found::NewOfOtherSize {
-            return Err(self.taken("a command that was interrupted created it, with another size"));
+            return Err(
+                self.exists_error("a command that was interrupted created it, with another size")
+            );
         }
         // `remove` erases the metadata of a resource and leaves their place, which the next one may use.
         let is_erased = || -> Result<bool, ErrorReport> {
-            Ok(self.is_meta && matches!(self.holds(false)?, DiskContent::Nothing))
+            Ok(self.is_meta && matches!(self.read_content(false)?, DiskContent::Nothing))
         };
         if !is_new && !is_named && !is_erased()? {
-            return Err(self.taken("it was not created by an interrupted command"));
+            return Err(self.exists_error("it was not created by an interrupted command"));
         }
         // `create-md` checks what a metadata area holds.
         if self.is_meta {
             return Ok(TargetState::Ready);
         }
-        match self.holds(is_new)? {
+        match self.read_content(is_new)? {
             DiskContent::Nothing => Ok(TargetState::Ready),
-            DiskContent::Something(at) => Err(self.taken(&format!("byte {at} of it is not zero"))),
+            DiskContent::Something(at) => {
+                Err(self.exists_error(&format!("byte {at} of it is not zero")))
+            }
             DiskContent::TooLittle(len) => {
                 let what = format!("{} has {}", self.path.display(), size_text(len));
                 let why = format!("the volume needs {}", size_text(self.size));
@@ -152,7 +156,8 @@ impl DiskTarget {
         }
     }
 
-    /// A command that ends between creating a file and setting its length leaves such a file.
+    /// Whether the path is a file of length 0, as a command leaves it that ends before it sets the length. It counts as
+    /// free.
     pub(super) fn is_empty_file(&self) -> bool {
         let found = fs::symlink_metadata(&self.path);
         self.is_sparse_file() && found.is_ok_and(|it| it.is_file() && it.len() == 0)
@@ -168,7 +173,7 @@ impl DiskTarget {
     }
 
     /// Whether a file can be made at a path where nothing exists and LVM will make nothing.
-    fn may_make_file(&self) -> Result<TargetState, ErrorReport> {
+    fn check_file_can_be_created(&self) -> Result<TargetState, ErrorReport> {
         let path = self.path.display();
         let why = match nearest_existing(self.directory()).is_dir() {
             _ if self.volume.is_some() => "LVM has a volume of that name that is not active",
@@ -186,16 +191,16 @@ impl DiskTarget {
         Err(Code::DeviceUnusable.error(what, why))
     }
 
-    /// What the disk holds. Of a volume that was made here only the ends are read, since only these were
-    /// zeroed.
-    fn holds(&self, is_new: bool) -> Result<DiskContent, ErrorReport> {
+    /// Whether the disk is blank. With `is_new`, for a logical volume that still has the "new" mark, only the ends are
+    /// read, since only these were zeroed.
+    fn read_content(&self, is_new: bool) -> Result<DiskContent, ErrorReport> {
         let look = || {
             let mut file = File::open(&self.path)?;
             let len = file.seek(SeekFrom::End(0))?;
             if len < self.size {
                 return Ok(DiskContent::TooLittle(len));
             }
-            let (from, until) = ends(len);
+            let (from, until) = end_bounds(len);
             let found = match is_new {
                 false => first_byte(&file, 0, ByteLen(len))?,
                 true => match first_byte(&file, 0, ByteLen(from))? {
@@ -208,7 +213,7 @@ impl DiskTarget {
         look().map_err(|error| failed(&self.path, &error))
     }
 
-    fn taken(&self, why: &str) -> ErrorReport {
+    fn exists_error(&self, why: &str) -> ErrorReport {
         let path = self.path.display();
         let what = format!("{path} exists already, and is not overwritten");
         Code::DiskExists.error( what, why)
@@ -246,7 +251,8 @@ impl DiskTarget {
         .map_err(|error| failed(&self.path, &error))
     }
 
-    /// Makes it durably: once the files name a disk, the replica is not attached without it.
+    /// Creates a sparse file, and syncs it and its directory: once the configuration names a disk, the replica cannot
+    /// attach without it.
     fn make_file(&self) -> std::io::Result<()> {
         create_dir_all(self.directory(), 0o777)?;
         if self.is_empty_file() {
@@ -275,7 +281,7 @@ impl DiskTarget {
             .custom_flags(OFlag::O_EXCL.bits())
             .open(&self.path)?;
         let len = file.seek(SeekFrom::End(0))?;
-        let (from, until) = ends(len);
+        let (from, until) = end_bounds(len);
         // A metadata area is small, and is zeroed completely.
         write_zeroes(&file, 0..if self.is_meta { len } else { from })?;
         write_zeroes(&file, until.min(self.meta_origin.unwrap_or(len))..len)?;
@@ -294,8 +300,8 @@ impl DiskTarget {
     }
 }
 
-/// Where the first end of a disk stops, and where the last one begins.
-fn ends(len: u64) -> (u64, u64) {
+/// The offsets at which the leading [`END_LEN`] bytes of a disk end, and at which the trailing ones begin.
+fn end_bounds(len: u64) -> (u64, u64) {
     let from = len.min(END_LEN);
     (from, len.saturating_sub(END_LEN).max(from))
 }

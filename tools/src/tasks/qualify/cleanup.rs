@@ -30,7 +30,7 @@ use crate::tasks::provision::{NewResource, ask_part, ensure_thin_resource, known
 use crate::tasks::snapshot;
 use crate::tasks::task::{self, Intent, Task};
 
-/// In the record: the pool of each host, once both have found their paths free.
+/// The key in the task's record for the pool of each host. It is set once both hosts have claimed their paths.
 const POOLS: &str = "pools";
 
 /// The scratch resource in these pools of this host and of the other one.
@@ -47,12 +47,13 @@ pub(super) fn scratch_resource(hosts: &ClusterUnderTest, pools: &[String; 2]) ->
     }
 }
 
-/// Has the daemon clean up if this process dies. It also keeps hooks and notifications from the scratch resource.
+/// Records the undo, so that the daemon cleans up if this process dies. The undo also suppresses hooks and
+/// notifications for the scratch resource.
 pub(super) fn owe(task: &Task) -> Result<(), ErrorReport> {
     task.set_undo(&[Undo::new(UndoAction::Recover, NAME)])
 }
 
-/// To be called after [`owe`].
+/// Claims the disks on both hosts, and creates the scratch resource. The caller has called [`owe`] before.
 pub(super) fn create(
     hosts: &ClusterUnderTest,
     task: &Task,
@@ -73,7 +74,7 @@ pub(super) fn create(
     ensure_thin_resource(&hosts.on(&hosts.node), &new, &[BYTES])
 }
 
-/// Removes everything, and tries again for `timeout`: a host may be cut off, or the guest on its way.
+/// Removes everything, and retries for `timeout`, since a host may still be cut off or the guest may be migrating.
 pub(super) fn remove(
     hosts: &ClusterUnderTest,
     task: &Task,
@@ -93,6 +94,7 @@ pub(crate) fn recover(context: &Context, interrupted: &TaskRecord) -> Result<u8,
     })
 }
 
+/// One attempt at the removal in the module's diagram, on each host that has a claim.
 fn try_to_remove(hosts: &ClusterUnderTest, task: &Task) -> Result<(), Failure> {
     let pools: BTreeMap<String, String> = task.data(POOLS)?.unwrap_or_default();
     let mut claimed = Vec::new();
@@ -103,18 +105,19 @@ fn try_to_remove(hosts: &ClusterUnderTest, task: &Task) -> Result<(), Failure> {
             claimed.push(node);
         }
     }
-    end(hosts, &claimed)?;
+    end_resource(hosts, &claimed)?;
     for node in &claimed {
         let (resource, step) = (NAME.to_owned(), RemoveStep::Forget);
         ask_part(&hosts.on(node), node, Verb::RemovePart { resource, step })?;
     }
-    // One host's trouble does not keep the other one from sweeping.
+    // The sweep deletes a host's domain, disks and claim. It runs on both hosts before any error is returned.
     let sweep = |node: &&str| hosts.ask::<()>(node, Probe::Scratch(scratch::Probe::Sweep));
     let swept = Vec::from_iter(claimed.iter().map(sweep));
     swept.into_iter().collect()
 }
 
-/// `pool` is where the record says that `node` has made a claim.
+/// Whether `node` has scratch disks to remove. If the record says that the node has made a claim in `pool`, a lost
+/// claim file is restored first. Fails if the name belongs to somebody else's resource, or is busy.
 fn is_claimed(hosts: &ClusterUnderTest, node: &str, pool: Option<&str>) -> Result<bool, Failure> {
     let survey = || hosts.ask(node, Probe::Scratch(scratch::Probe::Survey));
     let mut presence: Presence = survey()?;
@@ -135,7 +138,7 @@ fn status(hosts: &ClusterUnderTest, node: &str) -> Result<Option<ResourceStatus>
     known(&hosts.on(node), NAME, node)
 }
 
-fn give(
+fn send_verb(
     hosts: &ClusterUnderTest,
     node: &str,
     verb: impl FnOnce(String) -> Verb,
@@ -143,17 +146,18 @@ fn give(
     give_one(&hosts.on(node), NAME, verb(NAME.to_owned())).map(drop)
 }
 
-/// Kills the guest, if `node` serves it.
+/// Makes `node` Secondary if it is Primary, which kills the test guest.
 fn demote(hosts: &ClusterUnderTest, node: &str) -> Result<(), Failure> {
     if status(hosts, node)?.is_some_and(|it| it.role == Some(Role::Primary)) {
         let force = true;
-        give(hosts, node, |resource| Verb::Secondary { resource, force })?;
+        send_verb(hosts, node, |resource| Verb::Secondary { resource, force })?;
     }
     Ok(())
 }
 
-/// Ends the resource for the voters, and takes it down. Unlike `twinadm remove`, this refuses nothing to save data.
-fn end(hosts: &ClusterUnderTest, claimed: &[&str]) -> Result<(), Failure> {
+/// Deletes the snapshots, has the voters commit the resource's final view, and takes it down. Unlike `twinadm remove`,
+/// this has no checks that protect data.
+fn end_resource(hosts: &ClusterUnderTest, claimed: &[&str]) -> Result<(), Failure> {
     let mut found = Vec::new();
     for node in claimed {
         found.extend(status(hosts, node)?.map(|status| (*node, status)));
@@ -168,12 +172,12 @@ fn end(hosts: &ClusterUnderTest, claimed: &[&str]) -> Result<(), Failure> {
     // Only the last Primary can prove that no node serves.
     let last = (found.iter()).find(|(node, it)| it.view_primary.as_deref() == Some(*node));
     if let Some((node, _)) = last.or(found.first()) {
-        give(hosts, node, |resource| Verb::End { resource })?;
+        send_verb(hosts, node, |resource| Verb::End { resource })?;
     }
     for (node, _) in &found {
         if status(hosts, node)?.is_some_and(|it| it.up) {
             let force = true;
-            give(hosts, node, |resource| Verb::Down { resource, force })?;
+            send_verb(hosts, node, |resource| Verb::Down { resource, force })?;
         }
     }
     Ok(())

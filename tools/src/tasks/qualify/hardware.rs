@@ -20,7 +20,7 @@ use twinblk_host::{mounts, rpc};
 use crate::client;
 use crate::context::Context;
 
-/// Deeper than anybody stacks disks.
+/// Bounds the descent through stacked block devices.
 const DEPTH_MAX: usize = 16;
 
 /// sysfs counts sectors of this size, whatever the disk's own are.
@@ -60,7 +60,7 @@ pub(crate) struct Disk {
     pub model: Option<String>,
     pub firmware: Option<String>,
     pub size_bytes: Option<u64>,
-    /// As the kernel has it: controllers and emulators claim this whatever is behind them.
+    /// The kernel's flag. RAID controllers and emulators may set it whatever is behind them.
     pub is_rotational: Option<bool>,
     /// `write back` if the kernel sends it flushes, otherwise `write through`.
     pub write_cache: Option<String>,
@@ -96,7 +96,7 @@ pub(super) fn here(context: &Context, resource: &str) -> Hardware {
     hardware
 }
 
-/// What the files below `root` say.
+/// Reads machine, processor, memory, distribution and kernel from the filesystem at `root`.
 fn machine(root: &Path) -> Hardware {
     let text = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let cpuinfo = text("proc/cpuinfo");
@@ -119,12 +119,14 @@ fn machine(root: &Path) -> Hardware {
 }
 
 impl Hardware {
+    /// Adds what the configuration points to: the versions of libvirt and QEMU, the cluster's network links, and the
+    /// disks.
     fn add_configured(&mut self, config: &Config, resource: &str) {
         let id = config.node_id(&self.node).filter(|it| it.is_data());
         let Some((id, node)) = id.and_then(|id| Some((id, config.node(id)?))) else {
             return;
         };
-        // A libvirt that has just started first examines its QEMU.
+        // Twice the usual timeout, since a libvirt that has just started first probes its QEMU.
         let libvirt = Libvirt::for_checks(node).with_timeout(Timeout::Query + Timeout::Query);
         let versions = libvirt.versions().unwrap_or_default();
         (self.libvirt, self.qemu) = (versions.libvirt, versions.qemu);
@@ -147,7 +149,8 @@ impl Hardware {
         }
     }
 
-    /// The number of the device `path`, or of the one that holds this file, whose filesystem is then a layer.
+    /// The device number of the block device `path`. For a file, that of the device which holds its filesystem; the
+    /// filesystem is then added as a layer.
     fn device_below(&mut self, path: &Path) -> Option<u64> {
         let number = |path: &Path| {
             let found = fs::metadata(path).ok()?;
@@ -161,22 +164,22 @@ impl Hardware {
         })
     }
 
-    /// Descends from the block device that sysfs describes at `place`.
-    fn add_disks(&mut self, place: &Path, depth: usize) {
-        let Ok(mut place) = fs::canonicalize(place) else {
+    /// Adds the layers and the physical disks below the block device at `sysfs_dir`, recursively.
+    fn add_disks(&mut self, sysfs_dir: &Path, depth: usize) {
+        let Ok(mut sysfs_dir) = fs::canonicalize(sysfs_dir) else {
             return;
         };
-        if place.join("partition").exists() {
-            place.pop();
+        if sysfs_dir.join("partition").exists() {
+            sysfs_dir.pop();
         }
-        if let Some(layer) = layer(&place) {
+        if let Some(layer) = layer(&sysfs_dir) {
             self.add_layer(layer);
         }
-        let below = entries(&place.join("slaves"));
+        let below = entries(&sysfs_dir.join("slaves"));
         for lower in below.iter().filter(|_| depth < DEPTH_MAX) {
             self.add_disks(lower, depth + 1);
         }
-        let disk = below.is_empty().then(|| disk(&place));
+        let disk = below.is_empty().then(|| disk(&sysfs_dir));
         if let Some(disk) = disk.filter(|it| !self.disks.contains(it)) {
             self.disks.push(disk);
         }
@@ -189,11 +192,12 @@ impl Hardware {
     }
 }
 
-fn layer(place: &Path) -> Option<String> {
-    if let Some(level) = line_of(&place.join("md/level")) {
+/// The kind of an md or device-mapper device; `None` for any other device.
+fn layer(sysfs_dir: &Path) -> Option<String> {
+    if let Some(level) = line_of(&sysfs_dir.join("md/level")) {
         return Some(format!("md {level}"));
     }
-    let name = match line_of(&place.join("dm/uuid"))?.split('-').next()? {
+    let name = match line_of(&sysfs_dir.join("dm/uuid"))?.split('-').next()? {
         "LVM" => "LVM",
         "CRYPT" => "dm-crypt",
         "mpath" => "multipath",
@@ -202,14 +206,14 @@ fn layer(place: &Path) -> Option<String> {
     Some(name.to_owned())
 }
 
-fn disk(place: &Path) -> Disk {
-    let line = |name: &str| line_of(&place.join(name));
+fn disk(sysfs_dir: &Path) -> Disk {
+    let line = |name: &str| line_of(&sysfs_dir.join(name));
     // Every SATA disk is made by "ATA", and virtio gives a number.
     let vendor = line("device/vendor").filter(|it| it != "ATA" && !it.starts_with("0x"));
     let sectors = line("size").and_then(|it| it.parse::<u64>().ok());
     let model = joined([vendor, line("device/model")]);
     Disk {
-        name: name_of(place),
+        name: name_of(sysfs_dir),
         firmware: line("device/firmware_rev").or_else(|| line("device/rev")),
         size_bytes: sectors.map(|it| it.saturating_mul(SECTOR_LEN)),
         // A virtual disk has no model, and claims to rotate whatever is behind it.
@@ -223,19 +227,22 @@ fn disk(place: &Path) -> Disk {
 }
 
 fn link(interfaces: &Path, interface: String) -> Link {
-    let place = interfaces.join(&interface);
+    let sysfs_dir = interfaces.join(&interface);
     Link {
         interface,
-        mtu: line_of(&place.join("mtu")).and_then(|it| it.parse().ok()),
-        cards: cards(&place).iter().map(|place| card(place)).collect(),
+        mtu: line_of(&sysfs_dir.join("mtu")).and_then(|it| it.parse().ok()),
+        cards: cards(&sysfs_dir)
+            .iter()
+            .map(|sysfs_dir| card(sysfs_dir))
+            .collect(),
     }
 }
 
-fn card(place: &Path) -> Card {
-    let driver = fs::read_link(place.join("device/driver"));
+fn card(sysfs_dir: &Path) -> Card {
+    let driver = fs::read_link(sysfs_dir.join("device/driver"));
     Card {
         driver: driver.ok().map(|it| name_of(&it)),
-        megabits_per_second: card_speed(place),
+        megabits_per_second: card_speed(sysfs_dir),
     }
 }
 

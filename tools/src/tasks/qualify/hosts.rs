@@ -4,6 +4,8 @@
 //! A [`Probe`] is a piece of the test that has to run on a certain host, such as measuring its disk. This host answers
 //! in the same process. The peer answers in a twinadm worker that its daemon starts. The test cuts networks and power
 //! on purpose, so a wait for the peer ends when its heartbeats stop.
+//!
+//! The *scratch resource* is the temporary resource on which the tests run.
 
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -23,8 +25,9 @@ use crate::context::{Context, Failure, Output};
 use crate::tasks::provision::answering;
 
 /// How often a wait for a probe checks that its host is still there.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The names of the cluster and its nodes, and a context for requests that prints nothing.
 #[derive(Clone, Debug)]
 pub(super) struct ClusterUnderTest {
     quiet: Context,
@@ -85,7 +88,7 @@ impl ClusterUnderTest {
         snapshot(&self.on(node), None)
     }
 
-    /// Those of [`Self::both`].
+    /// The statuses of this host and of the peer, in that order.
     pub(super) fn statuses(&self) -> Result<Vec<Status>, ErrorReport> {
         self.both()
             .into_iter()
@@ -98,7 +101,7 @@ impl ClusterUnderTest {
         scratch::status(&self.on(node))
     }
 
-    /// Gives this host's daemon a verb about the scratch resource, without the delay of a child process.
+    /// Sends the local daemon a request about the scratch resource. This is faster than a twinadm child process.
     pub(super) fn command(&self, verb: impl FnOnce(String) -> Verb) -> Result<(), Failure> {
         client::send(&self.quiet, None, rpc::verb(verb(NAME.to_owned())))?;
         Ok(())
@@ -114,7 +117,7 @@ impl ClusterUnderTest {
         self.command(|resource| Verb::Disconnect { resource, peer })
     }
 
-    /// A short probe, which Ctrl-C does not end.
+    /// Has `node` answer a short probe. Ctrl-C does not end the wait.
     pub(super) fn ask<T: DeserializeOwned>(&self, node: &str, probe: Probe) -> Result<T, Failure> {
         self.ask_while(node, probe, Timeout::Change.get(), || Ok(()))
     }
@@ -134,7 +137,8 @@ impl ClusterUnderTest {
         serde_json::from_value(answer).map_err(|error| probe::misunderstood(&error).into())
     }
 
-    /// A host that loses power closes no connection, so the request has a thread of its own, which may be left behind.
+    /// Sends a probe to the peer, and waits until it answers, its heartbeats have stopped for a while, or `check_in`
+    /// fails. A host that loses power closes no connection, so the request runs on a thread that can be abandoned.
     fn ask_peer(
         &self,
         probe: Probe,
@@ -146,18 +150,18 @@ impl ClusterUnderTest {
         std::thread::Builder::new()
             .name("probe".to_owned())
             .spawn(move || sender.send(probe::send(&there, &probe, timeout)).ok())?;
-        let (mut next_look, mut lost) = (
-            Deadline::after(LOOK_INTERVAL),
+        let (mut next_liveness_check, mut give_up_at) = (
+            Deadline::after(LIVENESS_INTERVAL),
             Deadline::after(Timeout::Cluster),
         );
         let wait = Wait::new(FOREVER).unless(|| {
-            if next_look.is_over() {
+            if next_liveness_check.is_over() {
                 if !self.is_peer_silent() {
-                    lost = Deadline::after(Timeout::Cluster);
+                    give_up_at = Deadline::after(Timeout::Cluster);
                 }
-                next_look = Deadline::after(LOOK_INTERVAL);
+                next_liveness_check = Deadline::after(LIVENESS_INTERVAL);
             }
-            lost.is_over() || check_in().is_err()
+            give_up_at.is_over() || check_in().is_err()
         });
         if let Some(answer) = wait.recv(&answer).known() {
             return Ok(answer?);

@@ -41,10 +41,12 @@ pub(crate) struct Qualification {
 }
 
 impl Qualification {
-    /// Computes the verdicts from the checks, also for a stored result: version 0.4.0 has passed incomplete runs.
+    /// Computes the verdicts of the stages and of the run from the checks. A stored result is judged again too, since
+    /// version 0.4.0 has stored incomplete runs as passed.
     pub(crate) fn judged(mut self) -> Self {
         for stage in &mut self.stages {
             let mut checks = std::mem::take(&mut stage.checks);
+            // Only results of version 0.4.0 lack this field.
             if self.incomplete.is_none() {
                 checks.iter_mut().for_each(Check::upgrade);
             }
@@ -94,7 +96,7 @@ impl StageName {
         }
     }
 
-    /// The check that the stage exists for. Its others only accompany that one.
+    /// The id of the check without which this stage counts as incomplete; `None` if any check will do.
     const fn main_check(self) -> Option<&'static str> {
         match self {
             Self::Speed => Some("volume"),
@@ -148,6 +150,7 @@ impl Stage {
             .filter(|check| check.verdict != Verdict::Skipped)
     }
 
+    /// Whether the stage's main check has not run, or a check that is not optional was skipped.
     pub(super) fn is_incomplete(&self) -> bool {
         let is_main = |check: &Check| self.name.main_check().is_none_or(|id| check.id == id);
         !self.made().any(is_main) || self.checks.iter().any(Check::is_missing)
@@ -174,6 +177,7 @@ impl Verdict {
         }
     }
 
+    /// The worst of the verdicts. An incomplete run counts as `Skipped`, which is worse than a warning.
     fn worst(all: impl Iterator<Item = Self>, is_incomplete: bool) -> Self {
         let rank = |verdict: &Self| match verdict {
             Self::Passed => 0,
@@ -339,7 +343,7 @@ fn is_unrequested_check(message: &str) -> bool {
         "only a power cut shows",
         "it would pause the I/O",
         "the guest's memory travels within TLS",
-        // The check of the first migration says why, and decides.
+        // The second migration is skipped when the first one is, whose own check tells whether that was optional.
         "the guest has not migrated",
     ];
     UNREQUESTED.iter().any(|start| message.starts_with(start))

@@ -16,17 +16,20 @@ use crate::client::local::data_node;
 use crate::context::{Context, Failure};
 use crate::tasks::provision::check_thin_resource;
 
-/// How the advice of a check begins another run.
+/// The beginning of each command line with which a check advises another run.
 pub(super) const COMMAND: &str = "twinadm qualify";
 
+/// What a run will do, as the administrator confirms it.
 pub(super) struct Plan {
-    /// Without the cleanup.
+    /// The requested stages in order, without the cleanup.
     pub(super) stages: Vec<StageName>,
     /// The stages that cannot run, each with the reasons.
     skipped: Vec<(StageName, Vec<Check>)>,
     /// [`COMMAND`] with the pools that were named.
     pub(super) command: String,
+    /// Whether `--disturb` allows checks that pause or reboot other guests.
     pub(super) may_disturb: bool,
+    /// The host that `--power-cut` names.
     pub(super) power_cut: Option<String>,
     pub(super) site: Site,
     /// What is announced, and printed for `-n`.
@@ -35,6 +38,7 @@ pub(super) struct Plan {
 
 /// Where the scratch resource goes.
 pub(super) enum Site {
+    /// No stage that will run needs a scratch resource.
     Unneeded,
     Found {
         /// Of this host and of the other one.
@@ -74,6 +78,7 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Asks both hosts, and fills in the skipped stages, the site, and the announced steps.
     fn survey(&mut self, hosts: &ClusterUnderTest, pools: &[Pool]) -> Result<(), Failure> {
         if self.needs_scratch() {
             let statuses = hosts.statuses()?;
@@ -83,7 +88,7 @@ impl Plan {
                     .extend((!found.is_empty()).then_some((stage, found)));
             }
         }
-        // No stage may be left.
+        // Check again, since all stages that need the scratch resource may have been skipped.
         if self.needs_scratch() {
             self.site = find_site(hosts, pools)?;
         }
@@ -106,6 +111,7 @@ impl Plan {
             .any(|&stage| stage != StageName::Readiness && self.runs(stage))
     }
 
+    /// One line for each thing that the run will do or skip.
     fn announcement(&self, hosts: &ClusterUnderTest) -> Result<Vec<String>, Failure> {
         let [node, peer] = hosts.both();
         let mut steps = Vec::new();
@@ -155,7 +161,7 @@ fn command_with(pools: &[Pool]) -> String {
         })
 }
 
-/// In their fixed order, whatever that of `--only` is.
+/// The requested stages in their fixed order, whatever the order in `--only` is.
 fn stages(arguments: &cli::Qualify) -> Vec<StageName> {
     if arguments.power_cut.is_some() {
         return vec![StageName::Readiness, StageName::PowerCut];
@@ -171,6 +177,8 @@ fn stages(arguments: &cli::Qualify) -> Vec<StageName> {
     wanted.map(|(_, stage)| stage).collect()
 }
 
+/// Chooses each host's pool, and checks that the scratch resource can be created there. Refuses if somebody else's
+/// resource has its name.
 fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> {
     let here = hosts.on(&hosts.node);
     let config = here.load_config()?.config;
@@ -209,7 +217,7 @@ fn pool_on(hosts: &ClusterUnderTest, node: &str, named: &[Pool]) -> Result<Strin
     })
 }
 
-/// The advice of `create` is about its own arguments.
+/// Replaces the advice of `create`, which names arguments that `qualify` does not have.
 fn with_other_pool(mut failure: Failure) -> Failure {
     if has_id(&failure, &[Code::NoRoom, Code::DiskExists])
         && let Failure::Report(report) = &mut failure

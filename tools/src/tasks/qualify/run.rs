@@ -36,6 +36,7 @@ pub(super) struct Run<'a> {
     state: Mutex<State>,
 }
 
+/// What changes during a run: the current stage, its checks so far, and the suggestions of all stages.
 struct State {
     stage: StageName,
     stage_began: Instant,
@@ -96,7 +97,7 @@ impl<'a> Run<'a> {
         };
         let line = format!("[{percent:>2}%{left}] {}: {what}", stage.word());
         self.context.tell(&line);
-        // A daemon that restarts misses a step, which is only shown.
+        // The step is recorded only for display, so an error, as during a daemon restart, is ignored.
         self.task.execute(&[line], |_| Ok(())).ok();
     }
 
@@ -109,7 +110,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Sleeps, until Ctrl-C at most.
+    /// Sleeps for `time`. Ctrl-C ends the sleep with an error.
     pub(super) fn pause(&self, time: Duration) -> Result<(), Failure> {
         Wait::new(time).until(|| self.check_in().is_err());
         self.check_in()
@@ -158,7 +159,7 @@ impl<'a> Run<'a> {
         *longest = time.max(*longest);
     }
 
-    /// Runs a verb here, with `--node`, `--yes` and `-o json`.
+    /// Runs a twinadm command as a child process, with `--node`, `--yes` and `-o json`.
     pub(super) fn twinadm(&self, words: &[&str]) -> Result<(), Failure> {
         let printed = self.twinadm_output(words)?;
         match printed.exit {
@@ -167,7 +168,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Like [`Self::twinadm`], but no exit code is an error.
+    /// Like [`Self::twinadm`], but returns the output and the exit code instead of failing on that code.
     pub(super) fn twinadm_output(&self, words: &[&str]) -> Result<child::Printed, Failure> {
         self.check_in()?;
         let deadline = Deadline::after(step_timeout(self.time_left(), self.longest_start()));
@@ -195,7 +196,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Waits until the scratch resource is in sync, and served by this host.
+    /// Waits until the scratch resource is in sync and served by this host. If the peer serves it, moves it here.
     pub(super) fn settle(&self) -> Result<(), Failure> {
         let mut wait = Wait::new(Timeout::Change);
         loop {
@@ -216,9 +217,9 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Adds a check to the stage, even if that breaks off later.
+    /// Adds a check to the current stage. It is kept even if the stage fails later.
     pub(super) fn record(&self, mut check: Check) {
-        // Without the same pools, an advised run would be refused, or would test other disks.
+        // Add this run's `--pool` arguments to any advised run, which would otherwise be refused or test other disks.
         check.next = check
             .next
             .map(|next| next.replace(COMMAND, &self.plan.command));

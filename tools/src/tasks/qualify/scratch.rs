@@ -49,6 +49,7 @@ const WORK_DIRECTORY: &str = "work";
 /// The state directory of this host's daemon.
 static STATE_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
+/// A request from the test run to one host.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Probe {
@@ -58,7 +59,7 @@ pub(super) enum Probe {
     DefaultPool,
     /// Claims the name, and the paths in this pool. Refused unless they are free.
     Claim { pool: String },
-    /// Stores a claim again that a lying disk has lost in a power cut.
+    /// Stores a claim again, after a disk that ignores flushes has lost it in a power cut.
     RestoreClaim { pool: String },
     /// Deletes what is claimed, once the resource is removed.
     Sweep,
@@ -77,6 +78,7 @@ pub(super) enum Presence {
     Foreign,
 }
 
+/// The paths of the scratch resource's disk and metadata on this host.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Claim {
     disk: PathBuf,
@@ -120,7 +122,7 @@ pub(super) fn answer(context: &Context, probe: Probe) -> Result<Value, Failure> 
 fn survey(context: &Context) -> Result<Presence, Failure> {
     let presence = presence(
         Claim::read(context)?.as_ref(),
-        configured(context)?.as_deref(),
+        configured_disks(context)?.as_deref(),
     );
     let is_busy = || {
         let locked = lock(context, FlockOperation::NonBlockingLockExclusive);
@@ -132,7 +134,7 @@ fn survey(context: &Context) -> Result<Presence, Failure> {
     })
 }
 
-/// `disks` are those of the resource with the name, if one is configured. Pure.
+/// Whose the name is, given this host's claim and the `disks` of a configured resource with that name. Pure.
 fn presence(claim: Option<&Claim>, disks: Option<&[PathBuf]>) -> Presence {
     match (claim, disks) {
         (None, None) => Presence::Nothing,
@@ -142,8 +144,9 @@ fn presence(claim: Option<&Claim>, disks: Option<&[PathBuf]>) -> Presence {
     }
 }
 
-/// This host's disks of the resource with the name. One whose file is invalid has none.
-fn configured(context: &Context) -> Result<Option<Vec<PathBuf>>, Failure> {
+/// This host's disks of the configured resource with the scratch name; `None` if there is no such resource. The list is
+/// empty if its file is invalid.
+fn configured_disks(context: &Context) -> Result<Option<Vec<PathBuf>>, Failure> {
     let usable = context.load_usable();
     let usable = usable.map_err(|found| context.refuse(&found))?;
     let config = &usable.checked.config;
@@ -175,6 +178,7 @@ fn pool_with(config: &Config, resource: &str, node: &str) -> Option<String> {
     Some(thin.map_or(pool.clone(), |thin| format!("{pool}/{thin}")))
 }
 
+/// Stores a claim, after checking that the name and both paths are unused and that `pool` has room.
 fn claim(context: &Context, pool: &str) -> Result<(), Failure> {
     match survey(context)? {
         Presence::Nothing => {}
@@ -193,7 +197,8 @@ fn claim(context: &Context, pool: &str) -> Result<(), Failure> {
     store(context, CLAIM_FILE, &claim)
 }
 
-/// The free bytes that other guests' disks may still grow into. `None` for a volume group, where each has its own.
+/// The free bytes of a directory's filesystem or of a thin pool, into which other guests' disks may still grow. `None`
+/// for a plain volume group, whose volumes are fully allocated.
 fn shared_room(pool: &str) -> Result<Option<u64>, Failure> {
     Ok(match pool.split_once('/') {
         None => None,
@@ -233,15 +238,17 @@ fn exists(path: &Path) -> Result<bool, ErrorReport> {
     })
 }
 
+/// Deletes the test guest's domain, the claimed disks, the daemon's files about the resource, and last the claim.
+/// Refuses while the resource is configured, or another process holds the claim's lock.
 fn sweep(context: &Context) -> Result<(), Failure> {
     let Some(claim) = Claim::read(context)? else {
         return Ok(());
     };
-    let turn = lock(context, FlockOperation::NonBlockingLockExclusive)?;
-    if turn.is_none() || configured(context)?.is_some() {
+    let exclusive_lock = lock(context, FlockOperation::NonBlockingLockExclusive)?;
+    if exclusive_lock.is_none() || configured_disks(context)?.is_some() {
         return Err(busy(&answering(context)?).into());
     }
-    // A libvirt that fails must not keep the disks.
+    // An error of libvirt is returned only after the disks are deleted.
     let undefined = guest::clean(context);
     for path in [&claim.disk, &claim.meta] {
         match lvm::Volume::of(path) {
@@ -251,10 +258,10 @@ fn sweep(context: &Context) -> Result<(), Failure> {
         }
     }
     undefined?;
-    for path in daemon_notes(context)? {
+    for path in daemon_state_files(context)? {
         files::remove(&path).map_err(|error| unusable(&path, &error))?;
     }
-    // The daemon creates it to list snapshots, too. It is empty by now.
+    // The daemon creates this directory even just to list snapshots. It is empty by now.
     fs::remove_dir(state_directory(context)?.join("snapshots").join(NAME)).ok();
     let home = home(context)?;
     let removed = match fs::remove_dir_all(home.join(WORK_DIRECTORY)) {
@@ -262,14 +269,14 @@ fn sweep(context: &Context) -> Result<(), Failure> {
         _ => files::remove(&home.join(CLAIM_FILE)),
     };
     removed.map_err(|error| unusable(&home, &error))?;
-    // It stays if it has the last result.
+    // This fails, as intended, if the directory holds the stored result of the last run.
     fs::remove_dir(home).ok();
     Ok(())
 }
 
 /// The files about guest, clients and backups that the daemon keeps of a removed resource, for a peer or a process
 /// that may return. The next run would inherit them.
-fn daemon_notes(context: &Context) -> Result<[PathBuf; 7], Failure> {
+fn daemon_state_files(context: &Context) -> Result<[PathBuf; 7], Failure> {
     let socket = socket_of(context, &context.load_config()?.config, NAME)?;
     let backups = state_directory(context)?.join("backups");
     Ok([
@@ -296,7 +303,8 @@ fn lock(context: &Context, operation: FlockOperation) -> Result<Option<File>, Fa
     Ok(file.filter(|file| flock(file, operation).is_ok() && path.exists()))
 }
 
-/// Keeps the cleanup waiting while the result lives. Refused unless this host has a claim.
+/// Takes a shared lock on the claim, so that the cleanup waits while the returned file is open. Refused unless this
+/// host has a claim.
 pub(super) fn use_claim(context: &Context) -> Result<File, Failure> {
     let file = lock(context, FlockOperation::LockShared)?;
     file.ok_or_else(|| {
@@ -307,7 +315,8 @@ pub(super) fn use_claim(context: &Context) -> Result<File, Failure> {
     })
 }
 
-/// For the worker that creates a host's part of `resource`, which goes on when `qualify` is killed.
+/// Locks the claim if `resource` is the scratch resource. The worker process that creates it outlives a killed
+/// `qualify`, and the cleanup must wait for it.
 pub(crate) fn delay_cleanup(context: &Context, resource: &str) -> Option<File> {
     (resource == NAME).then(|| use_claim(context).ok())?
 }
@@ -357,7 +366,8 @@ pub(super) fn note_state_directory(path: PathBuf) {
     STATE_DIRECTORY.get_or_init(|| path);
 }
 
-/// The daemon names it to each worker. Its report about the host names it too, but waits for libvirt.
+/// The daemon's state directory, cached. The daemon passes it to each worker process, so this asks a worker. The
+/// daemon's host report has it too, but waits for libvirt.
 pub(super) fn state_directory(context: &Context) -> Result<&'static Path, Failure> {
     if let Some(path) = STATE_DIRECTORY.get() {
         return Ok(path);

@@ -20,20 +20,23 @@ use super::{cleanup, failures, guest, power_cut, readiness, speed, text};
 use crate::context::clock::{now, unix_millis};
 use crate::context::{Failure, interrupt};
 
+/// The id of the check that reports a failure to provide the scratch resource.
 const SCRATCH: &str = "scratch-resource";
 
+/// Whether the scratch resource exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scratch {
     NotYet,
     Created,
-    /// A check has failed, and says why.
+    /// It cannot be used; a failed check says why.
     Impossible,
 }
 
+/// The state of one run across its stages.
 pub(super) struct Session<'a> {
     run: Run<'a>,
     scratch: Scratch,
-    /// Whether large answers of the peer can be expected to arrive.
+    /// False if the peer is unreachable, or the network drops large packets.
     is_peer_usable: bool,
     /// This run or an earlier one may have left something that has to be removed.
     owes_cleanup: bool,
@@ -53,9 +56,10 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Runs all stages and the cleanup. Errors become failed checks in the result.
     pub(super) fn run(mut self) -> Qualification {
         let (started_unix_millis, began, plan) = (unix_millis(), now(), self.run.plan);
-        let mut of_nodes = self.check_nodes();
+        let mut network_checks = self.check_nodes();
         self.remove_remains();
         for &stage in &plan.stages {
             if interrupt::is_pressed() {
@@ -63,7 +67,9 @@ impl<'a> Session<'a> {
             }
             self.run.begin_stage(stage);
             if stage == StageName::Speed {
-                of_nodes.drain(..).for_each(|check| self.run.record(check));
+                network_checks
+                    .drain(..)
+                    .for_each(|check| self.run.record(check));
             }
             match self.run_stage(stage) {
                 _ if interrupt::is_pressed() => {
@@ -91,7 +97,8 @@ impl<'a> Session<'a> {
         result.judged()
     }
 
-    /// The first checks of the stage `speed` precede everything: on a path that drops large packets, all else hangs.
+    /// Runs the network checks of the stage `speed` before everything else, since on a path that drops large packets
+    /// all other requests hang. Returns them, to be recorded with that stage.
     fn check_nodes(&mut self) -> Vec<Check> {
         if self.run.plan.runs(StageName::Speed) {
             match speed::check_nodes(&self.run) {
@@ -176,7 +183,8 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Once, and if possible while the scratch resource shows which disks are meant.
+    /// Collects the hardware of the hosts, once. It is first called when the scratch resource exists, whose disks are
+    /// the ones to describe.
     fn describe_hosts(&mut self) {
         if self.hardware.is_empty() {
             let hosts = self.run.both().into_iter();
@@ -213,7 +221,7 @@ impl<'a> Session<'a> {
     fn end_stage(&mut self) {
         let stage = self.run.end_stage();
         let context = self.run.context;
-        // As progress, since an interrupted run prints no report.
+        // Print each stage as it ends, since an interrupted run prints no final report.
         context.tell(text::stage(&stage, context.verbose > 0, context.color).trim_end());
         self.stages.push(stage);
     }

@@ -1,4 +1,7 @@
-//! The result of a run as text for a terminal, and the wording that the page shares with it. Pure.
+//! Formats the result of `twinadm qualify` as text for a terminal. The HTML report shares its headline, summary and
+//! number formats. No I/O.
+//!
+//! A run has stages, a stage has checks, and each check has a verdict and perhaps measured figures.
 
 use twinblk_api::text::{duration, size};
 
@@ -37,7 +40,7 @@ fn figures(result: &Qualification) -> String {
     text
 }
 
-/// Passed checks are only counted, unless `verbose` is set.
+/// One stage with its checks. Passed checks are only counted, unless `verbose` is set.
 pub(super) fn stage(stage: &Stage, verbose: bool, color: bool) -> String {
     let checks = stage.checks.iter();
     let shown = Vec::from_iter(checks.filter(|it| verbose || it.verdict != Verdict::Passed));
@@ -75,6 +78,7 @@ fn check(check: &Check, id_width: usize, color: bool) -> String {
     text
 }
 
+/// The suggestions, and the last line with the verdict.
 fn ending(result: &Qualification, color: bool) -> String {
     let mut text = String::new();
     if !result.suggestions.is_empty() {
@@ -100,7 +104,8 @@ pub(super) fn headline(result: &Qualification) -> String {
     }
 }
 
-/// What the verdict rests on, and what it leaves open.
+/// The parts of the last line: how many checks ran and failed, and which stages were skipped, not requested, or taken
+/// from an earlier run.
 pub(super) fn summary(result: &Qualification) -> Vec<String> {
     let count = |verdict| result.checks(verdict).count();
     let failed = count(Verdict::Failed);

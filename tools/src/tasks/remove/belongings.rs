@@ -29,11 +29,11 @@ use crate::tasks::provision::part_report;
 use crate::tasks::replica::create_md::{check_no_user, failed, is_device};
 use crate::tasks::resource::uses_path;
 
-/// Something of the guest on one host. The steps of this part's report are these, as JSON.
+/// A domain, file or disk of the guest on one host. The worker reports each item as JSON in one line of its steps.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Item {
     pub(super) what: String,
-    /// Why it is not deleted.
+    /// Why it is not deleted; `None` if it is deleted.
     pub(super) kept: Option<String>,
 }
 
@@ -77,6 +77,7 @@ enum DeletionBlocker<'a> {
     OtherUser(&'a str),
 }
 
+/// This host's side of the deletion.
 struct Host<'a> {
     config: &'a Config,
     resource: &'a ResourceConfig,
@@ -165,7 +166,8 @@ fn lies_on_export(libvirt: &Libvirt, guest: &Defined, resource: &str) -> Result<
     Ok(names.any(|name| name.contains(&format!("/{resource}.sock"))))
 }
 
-/// The only domain that has volumes of `resource`. It must be off, write to them, and have this `name`.
+/// Finds the guest among all definitions of this host; `None` if no domain has volumes of `resource`. Refuses unless
+/// the only such domain is off, writes to them, and has this `name`.
 fn guest_among<'a>(
     all: &'a [Defined],
     resource: &str,
@@ -185,6 +187,7 @@ fn guest_among<'a>(
                 return Err(DeletionBlocker::Runs(&defined.domain));
             }
             Ok(false) => {}
+            // An unreadable definition is harmless only if it does not even mention the resource.
             Err(_) if !defined.xml.contains(resource) => {}
             Ok(true) if defined.kind == Xml::Next && defined.domain == name && writes() => {
                 own = Some(defined)
@@ -207,6 +210,8 @@ impl DeletionBlocker<'_> {
 }
 
 impl Host<'_> {
+    /// Deletes the guest's domain, and its UEFI variables unless another domain shares them. Lists its other disks as
+    /// kept.
     fn undefine(&self, own: &Defined) -> Result<Vec<Item>, ErrorReport> {
         let Inventory { uuid, disks, .. } = Inventory::of(&own.xml).unwrap_or_default();
         let mut items = vec![Item::new(
@@ -264,6 +269,8 @@ impl Host<'_> {
         disks
     }
 
+    /// Why the disk at `path` must stay; `None` if it may be deleted. `is_proven` means that the metadata identify it
+    /// as the resource's.
     fn why_kept(&self, path: &Path, is_proven: bool) -> Result<Option<Kept>, ErrorReport> {
         for other in &self.others {
             if uses(&self.libvirt, &other.xml, path)? {
@@ -299,7 +306,7 @@ impl Host<'_> {
     fn delete(&self, path: &Path, is_proven: bool) -> Result<Item, ErrorReport> {
         let kept = self.why_kept(path, is_proven)?;
         if kept.is_none() && !self.dry_run {
-            // udev examines a device when the daemon has closed it.
+            // Retry for a device: udev opens it briefly after the daemon has closed it.
             Wait::new(Timeout::Thread).retry(|_| is_device(path), || check_no_user(path, None))?;
             match lvm::Volume::of(path) {
                 Some(volume) => volume.remove()?,

@@ -48,12 +48,15 @@ struct Consent {
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Served,
-    /// With its view.
+    /// No node is Primary; the number is that of the current view.
     Unserved(u64),
+    /// The voters have recorded the resource's end.
     Ended,
 }
 
 impl Consent {
+    /// Whether this earlier confirmation still holds: the resource was not served since, and nothing more would be
+    /// deleted.
     fn covers(&self, stage: Stage, losses: &BTreeSet<u64>) -> bool {
         let is_unused = match stage {
             Stage::Served => false,
@@ -83,11 +86,16 @@ enum Step<'a> {
     RemoveSnapshot(SnapshotName),
     /// Take this guest out of the rules of another resource.
     EditRules(&'a ResourceConfig, &'a str),
+    /// Have the voters record the resource's end.
     End,
+    /// Take the resource down on this node, and delete these items there.
     Delete(&'a str, Vec<Item>),
+    /// Erase the metadata on this node, or take the resource out of its files.
     Remove(&'a str, RemoveStep),
 }
 
+/// The deletion of the guest `domain` and its resource `name`. `found` has the status of each host that still knows the
+/// resource.
 struct Deletion<'a> {
     hosts: &'a Hosts<'a>,
     domain: &'a str,
@@ -186,6 +194,7 @@ fn resource_of(hosts: &Hosts<'_>, domain: &str) -> Result<String, ErrorReport> {
 }
 
 impl<'a> Deletion<'a> {
+    /// The remaining steps, each with its description. Refuses a resource that has clients.
     fn plan(&self) -> Result<Vec<(Step<'a>, String)>, ErrorReport> {
         let Self {
             hosts, name, found, ..
@@ -210,6 +219,7 @@ impl<'a> Deletion<'a> {
                 steps.push((Step::Demote(node), format!("{node}: stop serving {name}")));
             }
         }
+        // If only one host still knows the resource, an interrupted run is past these steps already.
         if found.len() == 2 {
             if let Some(table) = hosts
                 .config
@@ -244,7 +254,7 @@ impl<'a> Deletion<'a> {
         );
         steps.extend(deletions);
         for (node, _) in found {
-            // This matters only for metadata that are kept.
+            // Erasing matters only if the metadata's file or volume is kept, so the step has no description.
             steps.push((Step::Remove(node, RemoveStep::Erase), String::new()));
         }
         for (node, _) in found {
@@ -272,6 +282,8 @@ impl<'a> Deletion<'a> {
         }
     }
 
+    /// Requires the confirmation `RESOURCE@VIEW`, from `--yes-lose` (`typed`), a prompt or an interrupted run, and
+    /// stores it in the task's record.
     fn confirm(
         &self,
         task: &Task,
@@ -285,21 +297,26 @@ impl<'a> Deletion<'a> {
         {
             return Ok(());
         }
-        let word = format!("{}@{view}", self.name);
-        if typed != Some(&word) {
+        let confirmation = format!("{}@{view}", self.name);
+        if typed != Some(&confirmation) {
             put_plan(context, &lines_of(plan))?;
-            let question =
-                format!("Only a backup can bring {domain} back. To delete it, type {word}: ");
+            let question = format!(
+                "Only a backup can bring {domain} back. To delete it, type {confirmation}: "
+            );
             // The guest may be started or changed while the question is open.
-            if context.prompt(&question).as_ref() != Some(&word)
+            if context.prompt(&question).as_ref() != Some(&confirmation)
                 || losses(&self.plan()?) != losses(plan)
             {
                 let what = format!("{domain} is not deleted until you confirm it");
                 let why = "it is deleted on both hosts with its disks and snapshots, as listed; its backups stay";
-                let next = format!("twinadm guest delete {} --yes-lose={word}", quoted(domain));
+                let next = format!(
+                    "twinadm guest delete {} --yes-lose={confirmation}",
+                    quoted(domain)
+                );
                 return Err(Code::WouldLose.error(what, why).next(next).into());
             }
         }
+        // This command's own demotion will raise the view's number by one.
         let view = view + u64::from(matches!(self.stage(), Stage::Served));
         Ok(task.set_data(
             CONSENT,
@@ -322,6 +339,7 @@ impl<'a> Deletion<'a> {
             .collect()
     }
 
+    /// Performs one step, and appends the items that it has not deleted to `kept`.
     fn carry_out(&self, step: &Step<'_>, kept: &mut Vec<String>) -> Result<(), Failure> {
         let quiet = &Context {
             quiet: true,

@@ -46,7 +46,8 @@ use crate::tasks::replica::metadata::erase_replica;
 use crate::tasks::resource::replica_paths;
 use crate::tasks::task::{self, Intent, Task};
 
-/// In the record: the voters have recorded the end. After the last step nothing else shows that the resource existed.
+/// The key in the task's record that says that the voters have recorded the end. After the last step nothing else shows
+/// that the resource existed.
 const HAS_ENDED: &str = "ended";
 
 /// What a node reports about the resource.
@@ -163,7 +164,7 @@ fn tell_removed(
         let disks = found
             .iter()
             .filter_map(|(node, _)| Some((*node, disk(node)?)));
-        for line in way_back(name, &disks.collect::<Vec<_>>(), found, may_be_newest) {
+        for line in kept_disk_messages(name, &disks.collect::<Vec<_>>(), found, may_be_newest) {
             context.tell_result(&line);
         }
     }
@@ -203,6 +204,7 @@ fn look(context: &Context, name: &str, node: &str) -> Result<NodeAnswer, ErrorRe
     }
 }
 
+/// The error for a resource that is in the local files, but that no daemon has loaded.
 fn not_taken_over(name: &str, here: &str) -> ErrorReport {
     let what = format!("the daemons do not know {name} yet");
     let why = format!("it is in the files of {here}, but these were not applied yet");
@@ -211,8 +213,9 @@ fn not_taken_over(name: &str, here: &str) -> ErrorReport {
         .next(format!("twinadm adjust {name}, then run the command again"))
 }
 
-/// Ends a resource that is in no file any more, but that the voters may still remember. It takes proof that no node
-/// serves it, which only the node that served it last can give, or a hold. So every node that answers is tried.
+/// Ends a resource that is in no file any more, but that the voters may still remember. The voters need proof that no
+/// node serves it, which only its last Primary can give, or an operator's hold in the view. The last Primary is unknown
+/// here, so each node is tried.
 fn end_forgotten(
     context: &Context,
     task: &Task,
@@ -220,14 +223,14 @@ fn end_forgotten(
     found: &Survey<'_>,
 ) -> Result<u8, Failure> {
     if let Some(node) = absent(found).next() {
-        return Err(may_have_it(name, node).into());
+        return Err(absent_node_error(name, node).into());
     }
     let steps = [(Step::End, Step::End.text(name))];
-    task.perform(&steps, |_| end_by_any(context, name, found))?;
+    task.perform(&steps, |_| end_through_any_node(context, name, found))?;
     Ok(exit::OK)
 }
 
-fn end_by_any(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), Failure> {
+fn end_through_any_node(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), Failure> {
     let mut refused = None;
     for (node, _) in found {
         match end_on(context, node, name) {
@@ -237,7 +240,7 @@ fn end_by_any(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), F
                 ));
                 return Ok(());
             }
-            // A refusal by the other node must not hide that the resource may still end.
+            // The vote's outcome is open. Report that, since a refusal by the next node would hide it.
             Err(Failure::Report(report)) if report.is_undecided() => {
                 return Err(Failure::Report(report));
             }
@@ -248,7 +251,7 @@ fn end_by_any(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), F
 }
 
 /// The error if a node is away: none of the others can say whether it has the last good copy.
-fn may_have_it(name: &str, away: &str) -> ErrorReport {
+fn absent_node_error(name: &str, away: &str) -> ErrorReport {
     let what = format!("{name} is not removed");
     let why =
         format!("it is in no file here, and {away}, which is away, may have the latest writes");
@@ -310,6 +313,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
         }
         return Err(report.next(again));
     }
+    // No reachable node knows a view, so the absent node may have the only good copy.
     let newest = newest(found);
     if newest.is_none()
         && !statuses(found).any(|(_, status)| status.removed)
@@ -326,6 +330,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
                 "if nothing on it is needed: twinadm remove {name} --yes-lose={name}@0"
             )));
     }
+    // With only one replica in sync, the view is the only record of which disk is the good one.
     let Some((view, [only])) = newest.map(|(view, status)| (view, &status.in_sync[..])) else {
         return Ok(());
     };
@@ -370,10 +375,10 @@ fn ask_for_yes(
         .next(format!("twinadm remove {name} --yes")))
 }
 
-/// Messages about the disks that are kept. Nothing records any more which of them is good, so this says once how to
-/// use it again, and which one is old. `may_be_newest`: a disk that the view does not count on may have newer data.
-/// The same may be true of a node that is away, whose metadata nobody has read.
-fn way_back(
+/// Messages that say which of the kept disks is current, and how to adopt it again, since nothing records that
+/// afterwards. No disk is recommended if `may_be_newest`, which means that an out-of-sync disk may have newer data, or
+/// if a node is away.
+fn kept_disk_messages(
     name: &str,
     disks: &[(&str, String)],
     found: &Survey<'_>,
@@ -468,7 +473,8 @@ fn may_be_newest(resource: &ResourceConfig, node: NodeId) -> bool {
     own.is_some_and(|it| it.has_outside_writes() || it.is_protected())
 }
 
-/// Ends this node's replica.
+/// Takes this node's replica down and erases its metadata. The report says what remains: the disks, and any domain that
+/// is defined with the resource.
 fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
     let here = context.local_node();
     let mut report = part_report(0, Vec::new());
@@ -507,6 +513,7 @@ fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
             .guest
             .as_ref()
             .filter(|guest| guest.service.is_none());
+        // The empty name exempts no domain from the search.
         match defined_with_export(config.node(node), name, "") {
             Ok(Some(other)) if named.is_none_or(|guest| guest.domain != other) => steps.push(format!("{other} is still defined with {name}, and cannot start any more")),
             Ok(guest) => steps.extend(guest.map(|guest| format!(
@@ -519,6 +526,7 @@ fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
     Ok(report)
 }
 
+/// Takes the resource out of this node's files, and has the daemon drop it.
 fn forget(context: &Context, name: &str) -> Result<PartReport, Failure> {
     let steps = take_out(&context.config_dir, name)?;
     match apply_files(context, Some(name.to_owned()), false) {
@@ -596,7 +604,7 @@ mod tests {
         let said = |in_sync: &[&str], may_be_newest| {
             let there = || status(in_sync, Role::Secondary, 0);
             let found = [("kvm-a", there()), ("kvm-b", there())];
-            way_back("vm-web", &disks, &found, may_be_newest)
+            kept_disk_messages("vm-web", &disks, &found, may_be_newest)
         };
         let both = said(&["kvm-a", "kvm-b"], false);
         assert!(
@@ -615,7 +623,7 @@ mod tests {
         // Story: kvm-b has the only copy and is off, and the first `primary` was given on kvm-a by mistake.
         let known = status(&["kvm-a"], Role::Secondary, 0);
         let found = [("kvm-a", known), ("kvm-b", NodeAnswer::Away)];
-        let unread = way_back("vm-web", &disks, &found, false).concat();
+        let unread = kept_disk_messages("vm-web", &disks, &found, false).concat();
         assert!(
             !unread.contains("is old") && unread.contains("adopt vm-web"),
             "{unread}"

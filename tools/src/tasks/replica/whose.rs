@@ -48,11 +48,12 @@ pub(crate) struct Overwrite<'a> {
 /// # Errors
 /// If the disk is refused, or cannot be read.
 pub(crate) fn check(
-    heir: NewOwner<'_>,
+    new_owner: NewOwner<'_>,
     disk: &Path,
     order: Overwrite<'_>,
 ) -> Result<(), ErrorReport> {
-    let mut facts = heir.facts_of(disk)?;
+    let mut facts = new_owner.facts_of(disk)?;
+    // Unrecognized bytes on a volume that twinblk has just created are only remains of deleted volumes.
     if facts.content == Content::Unknown && is_new_volume(disk) {
         facts.content = Content::Nothing;
     }
@@ -74,13 +75,13 @@ fn is_new_volume(disk: &Path) -> bool {
 /// # Errors
 /// If it has another owner, or cannot be read.
 pub(crate) fn check_owner(
-    heir: NewOwner<'_>,
+    new_owner: NewOwner<'_>,
     disk: &Path,
     order: Overwrite<'_>,
 ) -> Result<(), ErrorReport> {
     let facts = Facts {
         content: Content::Nothing,
-        ..heir.facts_of(disk)?
+        ..new_owner.facts_of(disk)?
     };
     judge(facts, disk, order)
 }
@@ -90,16 +91,17 @@ pub(crate) fn check_owner(
 ///
 /// # Errors
 /// If another resource has the disk.
-pub(crate) fn check_resources(heir: NewOwner<'_>, disk: &Path) -> Result<(), ErrorReport> {
-    let Some(owner) = heir.other_resource(disk).map(Owner::Resource) else {
+pub(crate) fn check_resources(new_owner: NewOwner<'_>, disk: &Path) -> Result<(), ErrorReport> {
+    let Some(owner) = new_owner.other_resource(disk).map(Owner::Resource) else {
         return Ok(());
     };
-    let name = heir.resource.map_or("", |it| &it.name);
+    let name = new_owner.resource.map_or("", |it| &it.name);
     let what = format!("{} is not used for {name}", disk.display());
-    Err(of_others(what, &owner))
+    Err(owned_disk_error(what, &owner))
 }
 
 impl NewOwner<'_> {
+    /// The name of another resource of this node that has `disk`.
     fn other_resource(self, disk: &Path) -> Option<String> {
         let name = self.resource.map_or("", |it| &it.name);
         let others = neighbours(&self.config.resources, self.node, name);
@@ -107,8 +109,9 @@ impl NewOwner<'_> {
         owner.map(str::to_owned)
     }
 
+    /// Examines the disk's content, and looks for another resource or guest that has it.
     fn facts_of(self, disk: &Path) -> Result<Facts, ErrorReport> {
-        // Its own guest may still be defined as before it had a resource.
+        // The resource's own guest does not count as an owner: its definition may still name the disk directly.
         let own = self.resource.and_then(|it| it.guest.as_ref());
         let own = own.map(|it| it.domain.as_str());
         let unreadable = |error| failed(disk, &error);
@@ -145,13 +148,14 @@ fn known_guest(
     }
 }
 
+/// Refuses a disk with an owner, and one with data unless `--yes-overwrite` names it.
 fn judge(facts: Facts, disk: &Path, order: Overwrite<'_>) -> Result<(), ErrorReport> {
     let Overwrite { with, again, .. } = order;
     let path = disk.display();
     let what = format!("{path} is not overwritten with {with}");
     let content = match facts.ownership() {
         Ownership::Free => return Ok(()),
-        Ownership::Owned(owner) => return Err(of_others(what, &owner)),
+        Ownership::Owned(owner) => return Err(owned_disk_error(what, &owner)),
         Ownership::MaybeNeeded(content) => content,
         // Plain dm-crypt and raw database volumes have no signature.
         Ownership::LeftOvers => "data of an unknown kind",
@@ -169,7 +173,7 @@ fn judge(facts: Facts, disk: &Path, order: Overwrite<'_>) -> Result<(), ErrorRep
         )))
 }
 
-fn of_others(what: String, owner: &Owner) -> ErrorReport {
+fn owned_disk_error(what: String, owner: &Owner) -> ErrorReport {
     let report = Code::DiskOfOthers.error(what, owner.to_string());
     let report = report.next("name the right disk");
     match owner {

@@ -43,7 +43,7 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
     task::run(context, intent, |task| {
         let mirrored = Mirrored::read(context, name, &format!("{label} is not enlarged"))?;
         let growth = Growth::new(&mirrored, selector.volume, size)?;
-        let mut is_told = false;
+        let mut is_guest_notified = false;
         task.perform(&growth.plan(context)?, |step| {
             let (resource, volume) = (name.to_owned(), growth.volume.0);
             match step {
@@ -54,7 +54,7 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
                 }
                 GrowStep::Grow => _ = mirrored.order(order(resource, Some(volume)))?,
                 GrowStep::RefreshGuest => {
-                    is_told = mirrored.order(Verb::RefreshGuest { resource, volume })?
+                    is_guest_notified = mirrored.order(Verb::RefreshGuest { resource, volume })?
                 }
             }
             Ok(())
@@ -64,15 +64,20 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
         } else {
             "already"
         };
-        let seen = match &mirrored.resource.guest {
-            Some(guest) if is_told => format!(", and {} sees that", guest.domain),
+        let visibility = match &mirrored.resource.guest {
+            Some(guest) if is_guest_notified => format!(", and {} sees that", guest.domain),
             _ if growth.has_to_grow() => {
                 "; NBD clients see this when they connect again".to_owned()
             }
             _ => String::new(),
         };
-        let message = format!("{label} is {} {now}{seen}", size_text(size));
-        put_done(context, name, growth.has_to_grow() || is_told, &message)
+        let message = format!("{label} is {} {now}{visibility}", size_text(size));
+        put_done(
+            context,
+            name,
+            growth.has_to_grow() || is_guest_notified,
+            &message,
+        )
     })
 }
 
@@ -80,7 +85,7 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
 struct Growth<'a> {
     mirrored: &'a Mirrored,
     volume: VolumeId,
-    /// Bytes that it has, and that it is to have.
+    /// The volume's present size in bytes; `to` is the requested one.
     from: u64,
     to: u64,
     steps: Vec<GrowStep>,
@@ -135,12 +140,14 @@ impl<'a> Growth<'a> {
         self.to > self.from
     }
 
-    /// Lets both nodes carry out a step of the extension.
+    /// Has both nodes check (`Look`) or perform (`Make`) the extension of their disks, and returns the description of
+    /// that.
     fn extend(&self, step: PartStep) -> Result<String, ErrorReport> {
         let volume = Some((self.volume.0, self.to));
         self.mirrored.extend(volume, self.to - self.from, step)
     }
 
+    /// The resource's configuration file with the new size, not yet saved.
     fn file(&self) -> Result<ConfigFile, ErrorReport> {
         let mirrored = self.mirrored;
         let mut file = mirrored.file()?;
@@ -151,6 +158,8 @@ impl<'a> Growth<'a> {
                 "size",
                 size_text(self.to),
             )?;
+            // Only the volume at the end of the address space grows in place. Any other needs a new segment there;
+            // `false` means that this segment is no tombstone of a removed volume.
             if row.growing() != row.place(self.volume) {
                 mirrored.append_segment(&mut file, self.volume, false)?;
             }
@@ -162,6 +171,7 @@ impl<'a> Growth<'a> {
     fn plan(&self, context: &Context) -> Result<Vec<(GrowStep, String)>, ErrorReport> {
         let (name, resource) = (self.mirrored.name(), &self.mirrored.resource);
         let (volume, size) = (self.volume.0, size_text(self.to));
+        // The files must have no unfinished change of the volumes, except this growth from an interrupted run.
         self.mirrored
             .check_none_waits(self.has_to_grow().then_some((self.volume, false)))?;
         described(self.steps.clone(), |step| {

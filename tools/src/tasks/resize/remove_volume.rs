@@ -47,9 +47,13 @@ pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Resul
         });
     }
     let selectors = std::slice::from_ref(selector);
-    let order = || give(context, selectors, |resource, _| leave(resource, volume.0));
-    // The daemon keeps a task of its own for the order, which outlives this process but resumes none. The volume may
-    // have become the last one since an interrupted run.
+    let order = || {
+        give(context, selectors, |resource, _| {
+            removal_request(resource, volume.0)
+        })
+    };
+    // The daemon records this request as a task of its own. A task is begun here only to close the record of an
+    // interrupted run, from a time when the volume was not the last one.
     let is_earlier_run = |it: &TaskRecord| {
         let is_same = it.resource == name && it.subject == volume.0.to_string();
         it.kind == TaskKind::VolumeDel && is_same && it.is_interrupted()
@@ -64,6 +68,8 @@ pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Resul
     })
 }
 
+/// Extends the metadata for a tombstone, writes it into the files, has the voters commit the removal, and deletes the
+/// volume from the files.
 fn remove_by_tombstone(
     context: &Context,
     task: &Task,
@@ -72,23 +78,24 @@ fn remove_by_tombstone(
 ) -> Result<u8, Failure> {
     let label = format!("{name}/{}", volume.0);
     let mirrored = Mirrored::read(context, name, &format!("{label} is not removed"))?;
-    let is_in = mirrored.size_of(volume) > 0;
+    let is_in_view = mirrored.size_of(volume) > 0;
     let is_named = mirrored.resource.volumes.iter().any(|it| it.id == volume);
     let row = mirrored.resource.row();
-    if !is_in && row.place(volume).and_then(|it| row.tombstone(it)).is_none() {
+    // Neither in the view nor tombstoned: the volume is only in the files, waiting to be added.
+    if !is_in_view && row.place(volume).and_then(|it| row.tombstone(it)).is_none() {
         let report = mirrored.refuse(Code::VolumeWaits, "it has not been added yet");
         return Err(report
             .next("delete it from the files, then: twinadm apply")
             .into());
     }
     let (mut steps, number) = (Vec::new(), volume.0);
-    for step in volume_plan::delete(is_in, is_named) {
+    for step in volume_plan::delete(is_in_view, is_named) {
         let text = match step {
             DeleteStep::ExtendMetadata => check_removal(&mirrored, volume)?,
             DeleteStep::WriteTombstone => {
                 format!("write a tombstone for volume {number} into the files of both nodes")
             }
-            DeleteStep::Leave if is_in => {
+            DeleteStep::Leave if is_in_view => {
                 format!("{name}: remove volume {number}; its disks keep their data")
             }
             DeleteStep::DeleteFromFiles if is_named => {
@@ -108,7 +115,7 @@ fn remove_by_tombstone(
                 task.set_data(VOLUME_KEY, &number)?;
                 mirrored.apply(with_tombstone(&mirrored, volume)?)?;
             }
-            DeleteStep::Leave => _ = mirrored.order(leave(name.to_owned(), number))?,
+            DeleteStep::Leave => _ = mirrored.order(removal_request(name.to_owned(), number))?,
             DeleteStep::DeleteFromFiles => {
                 let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
                 file.remove_table(Table::Volume(name, number));
@@ -119,7 +126,8 @@ fn remove_by_tombstone(
         Ok(())
     })?;
     for node in mirrored.nodes() {
-        // A node keeps the volumes of a resource while another command is at work on it.
+        // `is_named`: the daemon's configuration still has the volume, as happens while another command works on the
+        // resource.
         if mirrored.use_of(node, volume, false)?.is_named {
             let what = format!("{label} is gone, but {node} has not released its disk");
             let report = Code::OrderUnderWay.error(what, "another command is under way");
@@ -131,21 +139,24 @@ fn remove_by_tombstone(
     put_done(context, name, is_named, &message)
 }
 
-fn leave(resource: String, volume: u16) -> Verb {
+fn removal_request(resource: String, volume: u16) -> Verb {
     Verb::VolumeDel { resource, volume }
 }
 
+/// Whether the volume is not the last one, or the resource has a `layout` already. The first volume, at position 0,
+/// never gets a tombstone.
 fn needs_tombstone(resource: &ResourceConfig, volume: VolumeId) -> bool {
     let row = resource.row();
     let place = row.place(volume).filter(|it| *it > 0);
     place.is_some_and(|place| resource.layout.is_some() || place < row.last_place())
 }
 
-/// Checks everything, and returns what the disks need.
+/// Checks that the volume can be removed, and returns the description of the metadata extension that its tombstone
+/// needs.
 fn check_removal(mirrored: &Mirrored, volume: VolumeId) -> Result<String, ErrorReport> {
     mirrored.check_none_waits(Some((volume, true)))?;
     let steps = mirrored.extend(None, VolumeRow::TOMBSTONE.bytes().0, PartStep::Look)?;
-    // The Primary asks again. A refusal now leaves nothing in the files.
+    // Look for users of the volume. The Primary checks this again, but a refusal now leaves the files unchanged.
     for node in mirrored.nodes() {
         let known = mirrored.use_of(node, volume, true)?;
         if !known.users.is_empty() {

@@ -4,6 +4,9 @@
 //! everything may differ and that it is unusable, and nothing attaches it. So whatever is interrupted, a source that
 //! comes back copies everything, and the command can be repeated. A merge is never postponed: at some later boot it
 //! would undo what guests have written since.
+//!
+//! Before a resync, the daemon can take an LVM snapshot of each disk. Restoring means merging those snapshots back with
+//! `lvconvert --merge`. A *view* is the voters' agreed list of in-sync replicas.
 
 use std::path::{Path, PathBuf};
 
@@ -59,10 +62,12 @@ struct Replica<'a> {
     volumes: Vec<Volume>,
     /// Time of the snapshots; `None` if an interrupted command has merged them.
     since: Option<String>,
+    /// The locked metadata, from the step `Prepare` until `Release`.
     metadata: Option<Undo>,
 }
 
 impl<'a> Replica<'a> {
+    /// Checks that the replica can be restored, and that `--yes-lose` names the time of the snapshots.
     fn survey(
         context: &'a Context,
         arguments: &'a cli::UndoResync,
@@ -76,16 +81,20 @@ impl<'a> Replica<'a> {
         let known = status.resources.first();
         let known = known.ok_or_else(|| local::no_such_resource(name))?;
         let is_restored = task.previous().is_some() && Undo::has_ended(&config, name, &here)?;
-        let since = (!is_restored).then(|| way_back(known, &here)).transpose()?;
+        let since = (!is_restored)
+            .then(|| usable_snapshot_time(known, &here))
+            .transpose()?;
         check_disks(known, &disks)?;
         let volumes = volumes_of(&disks).map_err(ErrorReport::from)?;
         if let Some(since) = &since {
-            let began = goes_back(&config, name, &here)?;
+            let has_begun_restore = goes_back(&config, name, &here)?;
             for volume in &volumes {
-                if !merge::is_possible(volume, began).map_err(ErrorReport::from)? {
-                    return Err(
-                        no_way_back(name, "LVM has no complete snapshot of it any more").into(),
-                    );
+                if !merge::is_possible(volume, has_begun_restore).map_err(ErrorReport::from)? {
+                    return Err(not_restored_error(
+                        name,
+                        "LVM has no complete snapshot of it any more",
+                    )
+                    .into());
                 }
             }
             let word = format!("{name}@{since}");
@@ -138,12 +147,12 @@ impl<'a> Replica<'a> {
             Step::Up => return self.command(|resource| Verb::Up { resource }),
         };
         result.map_err(|report| {
-            // The replica cannot come up without its volumes. Only the first error is reported.
+            // Reactivate the logical volumes, without which the replica cannot come up. Errors of that are dropped.
             if self.metadata.is_some() {
                 self.volumes.iter().for_each(|it| drop(it.activate()));
             }
             let may_be_merging = |it| !matches!(merge::remaining(it), Ok(None));
-            left_down(report, self.name, self.volumes.iter().any(may_be_merging)).into()
+            with_down_advice(report, self.name, self.volumes.iter().any(may_be_merging)).into()
         })
     }
 
@@ -155,18 +164,19 @@ impl<'a> Replica<'a> {
         }
     }
 
+    /// Locks the metadata, and prepares each logical volume for the merge of its snapshot.
     fn prepare(&mut self) -> Result<(), ErrorReport> {
         self.disks
             .iter()
             .try_for_each(|it| check_no_writer(it, None))?;
         let metadata = Undo::open(&self.config, self.name, &self.here)?;
-        let began = self.metadata.insert(metadata).look()?;
+        let has_begun_restore = self.metadata.insert(metadata).look()?;
         self.volumes
             .iter()
-            .try_for_each(|it| Ok(merge::prepare(it, began)?))
+            .try_for_each(|it| Ok(merge::prepare(it, has_begun_restore)?))
     }
 
-    /// Waits however long LVM takes. All merges have begun, so the replica could be resynced meanwhile.
+    /// Waits until LVM has merged all snapshots. It fails only if the merges make no progress.
     fn await_merges(&self) -> Result<(), ErrorReport> {
         let remaining = || -> Result<_, ErrorReport> {
             let each: Result<Vec<_>, _> = self.volumes.iter().map(merge::remaining).collect();
@@ -195,7 +205,7 @@ impl<'a> Replica<'a> {
 
 /// Adds to `report` that the resource is still down. Suggests `up` only if no LVM merge can be pending: it would
 /// later overwrite resynced data with old data. Pure.
-fn left_down(report: ErrorReport, name: &str, may_be_merging: bool) -> ErrorReport {
+fn with_down_advice(report: ErrorReport, name: &str, may_be_merging: bool) -> ErrorReport {
     let why = format!("{}; {name} is down", report.why);
     let next = if may_be_merging {
         format!(
@@ -217,33 +227,33 @@ fn check_disks(known: &ResourceStatus, disks: &[PathBuf]) -> Result<(), ErrorRep
         return Ok(());
     };
     let why = format!("{used} is in use, but the files say {}", listed.display());
-    Err(no_way_back(&known.name, &why).next("write the disk that is in use into the files"))
+    Err(not_restored_error(&known.name, &why).next("write the disk that is in use into the files"))
 }
 
 /// When the snapshot was taken, as the daemon recorded it; or why the replica cannot go back. Pure.
-fn way_back(known: &ResourceStatus, here: &str) -> Result<String, ErrorReport> {
+fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, ErrorReport> {
     let name = &known.name;
-    if let Some(snapshots) = left_beside_mixture(known, here) {
+    if let Some(snapshots) = snapshots_after_forced_primary(known, here) {
         let why = format!(
             "{here} was made Primary by force during a resync: its copy is part old, part new, and was served since"
         );
-        return Err(no_way_back(name, &why).next(format!(
+        return Err(not_restored_error(name, &why).next(format!(
             "copy damaged files out of the snapshots from before the resync: {snapshots}"
         )));
     }
     if known.role == Some(Role::Primary) {
-        return Err(no_way_back(
+        return Err(not_restored_error(
             name,
             &format!("{here} serves it, so it is not the target of a resync"),
         ));
     }
     if known.in_sync.iter().any(|node| node == here) {
         let why = format!("{here} is in sync in the newest view: its copy is complete");
-        return Err(no_way_back(name, &why));
+        return Err(not_restored_error(name, &why));
     }
     if known.view.is_none() {
         let why = format!("{here} knows no view yet, so its copy may be in sync");
-        return Err(no_way_back(name, &why).next(format!(
+        return Err(not_restored_error(name, &why).next(format!(
             "run the command again once this shows a view: twinadm status {name}"
         )));
     }
@@ -257,17 +267,20 @@ fn way_back(known: &ResourceStatus, here: &str) -> Result<String, ErrorReport> {
             "{} is connected and has everything: the resync continues",
             source.node
         );
-        return Err(no_way_back(name, &why).next(format!("twinadm wait-sync {name}")));
+        return Err(not_restored_error(name, &why).next(format!("twinadm wait-sync {name}")));
     }
     match &known.resync_snapshot {
-        None => Err(no_way_back(name, "no snapshot was taken before a resync")),
+        None => Err(not_restored_error(
+            name,
+            "no snapshot was taken before a resync",
+        )),
         Some(kept) => match (&kept.taken, &kept.why) {
             (Some(taken), None) => Ok(taken.clone()),
             (_, why) => {
                 let why = why
                     .as_deref()
                     .unwrap_or("it is not known when it was taken");
-                Err(no_way_back(
+                Err(not_restored_error(
                     name,
                     &format!("the snapshot cannot be used: {why}"),
                 ))
@@ -277,7 +290,7 @@ fn way_back(known: &ResourceStatus, here: &str) -> Result<String, ErrorReport> {
 }
 
 /// The snapshots that are still there after `primary --force` of a replica whose resync had not ended. Pure.
-fn left_beside_mixture(known: &ResourceStatus, here: &str) -> Option<String> {
+fn snapshots_after_forced_primary(known: &ResourceStatus, here: &str) -> Option<String> {
     let kept = known.resync_snapshot.as_ref()?;
     let counts = known.in_sync.iter().any(|node| node == here);
     let disks = known.volumes.iter().filter_map(|it| it.disk_path.as_ref());
@@ -286,7 +299,7 @@ fn left_beside_mixture(known: &ResourceStatus, here: &str) -> Option<String> {
         .then(|| snapshots.join(", "))
 }
 
-fn no_way_back(name: &str, why: &str) -> ErrorReport {
+fn not_restored_error(name: &str, why: &str) -> ErrorReport {
     let what = format!("the replica of {name} is not restored");
     Code::NoWayBack.error(what, why)
 }
@@ -320,7 +333,9 @@ mod tests {
 
     #[test]
     fn only_a_target_without_its_source_goes_back() {
-        let judge = |known: &ResourceStatus| way_back(known, "kvm-b").map_err(|report| report.why);
+        let judge = |known: &ResourceStatus| {
+            usable_snapshot_time(known, "kvm-b").map_err(|report| report.why)
+        };
         let mut target = healthy().resources.remove(0);
         assert_eq!(target.role, Some(Role::Secondary));
         assert!(judge(&target).unwrap_err().contains("kvm-b is in sync"));
@@ -353,7 +368,7 @@ mod tests {
         forced.forced = true;
         forced.volumes[0].disk_path = Some("/dev/vg0/web".to_owned());
         let names_snapshot = |known: &ResourceStatus| {
-            let steps = way_back(known, "kvm-b").unwrap_err().next;
+            let steps = usable_snapshot_time(known, "kvm-b").unwrap_err().next;
             steps
                 .iter()
                 .any(|it| it.ends_with(": /dev/vg0/web.before-resync"))
@@ -374,7 +389,11 @@ mod tests {
     #[test]
     fn nobody_is_sent_to_up_beside_a_merge() {
         let offers_up = |may_be_merging| {
-            let report = left_down(no_way_back("web", "it is open"), "web", may_be_merging);
+            let report = with_down_advice(
+                not_restored_error("web", "it is open"),
+                "web",
+                may_be_merging,
+            );
             assert!(report.why.contains("web is down"));
             report.next.iter().any(|it| it.contains("twinadm up"))
         };
@@ -403,7 +422,7 @@ mod tests {
                 taken: is_snapshot_valid.map(|_| "then".to_owned()),
                 why: (is_snapshot_valid == Some(false)).then(|| "full".to_owned()),
             });
-            way_back(&target, "kvm-b").is_ok()
+            usable_snapshot_time(&target, "kvm-b").is_ok()
         });
     }
 }

@@ -39,8 +39,11 @@ const NOT_INHERITED: [&str; 10] = [
 /// How far an earlier run has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
+    /// The new resource or some of its volumes do not exist yet.
     LacksVolumes,
+    /// All volumes exist, and nothing is copied yet.
     Blank,
+    /// The copy has begun.
     HalfWritten,
 }
 
@@ -52,7 +55,8 @@ enum Action {
     Copy,
 }
 
-/// The guest is defined before the copy, since a finished copy cannot be resumed.
+/// The actions that are left. The guest is defined before the copy, since a command whose copy has finished cannot be
+/// resumed.
 fn plan(stage: Stage, has_options: bool, has_guest: bool) -> Vec<Action> {
     let create = (stage == Stage::LacksVolumes).then_some(Action::Create);
     let configure = (stage <= Stage::Blank && has_options).then_some(Action::Configure);
@@ -64,6 +68,7 @@ fn plan(stage: Stage, has_options: bool, has_guest: bool) -> Vec<Action> {
         .collect()
 }
 
+/// The cloning of the snapshot `info` of `resource`, whose hosts are `nodes`, into the resource `new`.
 struct Cloning<'a> {
     context: &'a Context,
     task: &'a Task,
@@ -71,10 +76,11 @@ struct Cloning<'a> {
     new: &'a str,
     info: &'a SnapshotInfo,
     nodes: &'a ReplicaPair,
-    /// Without its flags.
+    /// The command line without its options.
     command: String,
 }
 
+/// Runs the command. The inner task records the whole command line, so that `tasks --resume` can repeat it.
 pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result<u8, Failure> {
     let (SnapshotName { resource, name }, new) = (&arguments.snapshot, &arguments.new);
     task::run(
@@ -162,6 +168,7 @@ pub(crate) fn check_none_unfinished(
 }
 
 impl Cloning<'_> {
+    /// Plans the new resource and its guest, checks the snapshot for corruption, and performs the actions.
     fn run(&self, arguments: &cli::SnapshotClone, listing: &Listing) -> Result<u8, Failure> {
         let (pools, domain) = (&arguments.pools[..], arguments.guest.as_deref());
         let Self {
@@ -174,10 +181,10 @@ impl Cloning<'_> {
         } = *self;
         let stage = self.stage()?;
         let config = context.load_config()?.config;
-        let beside = self.nodes.names.iter().filter_map(|node| {
+        let pools_of_snapshot = self.nodes.names.iter().filter_map(|node| {
             let copy = listing.named(&info.name).find(|it| it.0 == *node);
             let of_copy = copy.and_then(|it| Some(it.1.volumes.first()?.pool.clone()));
-            // A replaced host has no copy.
+            // Without `--pool`, each host uses the pool of its copy. A replaced host has none, and uses the source's.
             let place = of_copy.or_else(|| pool_of(&config, resource, node))?;
             let node = Some(node.clone());
             Some(Pool { node, place })
@@ -186,7 +193,7 @@ impl Cloning<'_> {
             name: new.to_owned(),
             sizes: info.volumes.iter().map(|it| it.size_bytes).collect(),
             pools: if pools.is_empty() {
-                beside.collect()
+                pools_of_snapshot.collect()
             } else {
                 pools.to_vec()
             },
@@ -195,6 +202,7 @@ impl Cloning<'_> {
         let data = (0..info.volumes.len()).map(|index| info.extents(index).map(|it| bytes(&it)));
         let data = data.collect::<Result<Vec<_>, _>>()?;
         let mut options = self.options()?;
+        // `resync-snapshot` needs LVM, so a clone in a directory does not inherit it.
         options.retain(|it| {
             it.1 != "resync-snapshot" || !wanted.pools.iter().any(|it| it.place.starts_with('/'))
         });
@@ -293,6 +301,7 @@ impl Cloning<'_> {
         Ok(exit::OK)
     }
 
+    /// How far an earlier run has come. Refuses an existing resource that this command has not created.
     fn stage(&self) -> Result<Stage, ErrorReport> {
         let ReplicaPair {
             status, primary, ..
@@ -302,22 +311,25 @@ impl Cloning<'_> {
             }
             known => known?,
         };
-        let is_own = self.task.data::<String>(CREATED_FOR)?.as_ref() == Some(&self.info.id);
+        let was_created_by_task =
+            self.task.data::<String>(CREATED_FOR)?.as_ref() == Some(&self.info.id);
         let has_volumes =
             status.volumes.len() == self.info.volumes.len() && status.waiting_volume().is_none();
         let lock = show(self.context, self.new)?.replacement;
-        if is_own && lock.is_none() && primary.is_some() && !self.context.dry_run {
+        if was_created_by_task && lock.is_none() && primary.is_some() && !self.context.dry_run {
             self.check_unused(&Reservation::take(self.context, self.new)?)?;
         }
         match lock.map(|it| it.origin) {
-            // Its pools may follow.
+            // The resource is locked as half written by this same command. Only the six words before its options count.
             Some(ContentOrigin::External { command })
                 if command.split(' ').take(6).eq(self.command.split(' ')) =>
             {
                 Ok(Stage::HalfWritten)
             }
-            None if is_own && has_volumes && status.view_primary.is_some() => Ok(Stage::Blank),
-            None if is_own => Ok(Stage::LacksVolumes),
+            None if was_created_by_task && has_volumes && status.view_primary.is_some() => {
+                Ok(Stage::Blank)
+            }
+            None if was_created_by_task => Ok(Stage::LacksVolumes),
             _ => Err(self.exists()),
         }
     }
@@ -353,7 +365,8 @@ impl Cloning<'_> {
         Ok(options)
     }
 
-    /// Some options take effect only when a resource comes up.
+    /// Writes the inherited options into the clone's file. Some take effect only when a resource comes up, so it is
+    /// taken down and up on both hosts.
     fn configure(&self, options: &[(Table<'_>, String, Value)]) -> Result<(), Failure> {
         let (context, force, resource) = (self.context, false, || self.new.to_owned());
         let mut file = ConfigFile::of_resource(&context.config_dir, self.new)?;
@@ -399,7 +412,7 @@ impl Cloning<'_> {
         self.wait(Goal::InSync)
     }
 
-    /// Unless it is half written, somebody may have used the resource since the interruption.
+    /// Refuses a clone that is neither half written nor blank: somebody has used it since the interruption.
     fn check_unused(&self, reservation: &Reservation) -> Result<(), ErrorReport> {
         for (volume, _) in reservation
             .volumes()
@@ -418,6 +431,7 @@ impl Cloning<'_> {
         Ok(())
     }
 
+    /// Writes the snapshot's data into the new resource.
     fn copy(&self) -> Result<(), Failure> {
         let Self {
             context,

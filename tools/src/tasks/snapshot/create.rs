@@ -23,10 +23,11 @@ pub(crate) fn create(
     if !nodes.has_checksums() {
         return take(context, resource, new);
     }
-    // The second copy serves only to check the first.
-    let is_extra = matches!(new.hosts, SnapshotHosts::Only(_));
+    // If only this host's copy is wanted, the peer still takes one, to check the first against. It is removed
+    // afterwards.
+    let is_peer_copy_extra = matches!(new.hosts, SnapshotHosts::Only(_));
     let both = NewSnapshot {
-        hosts: if is_extra {
+        hosts: if is_peer_copy_extra {
             SnapshotHosts::UpToDate
         } else {
             new.hosts.clone()
@@ -37,14 +38,14 @@ pub(crate) fn create(
     if let Some(node) = nodes.sole_replica() {
         scrub::check_sole_replica(context, resource, &nodes, node)?;
     }
-    for is_repaired in [false, true] {
-        if is_repaired {
+    for is_retry in [false, true] {
+        if is_retry {
             scrub::repair_replicas(context, resource, &nodes)?;
         }
         let corrupt_blocks = ReplicaPair::of(context, resource)?.corrupt_blocks();
         let mut listing = take(context, resource, both.clone())?;
-        if is_extra && listing.local(&new.name).is_none() {
-            // The narrower request says why this host has no copy.
+        if is_peer_copy_extra && listing.local(&new.name).is_none() {
+            // This host got no copy. Repeat the original request for this host alone, whose error says why.
             remove(context, resource, &new.name)?;
             take(context, resource, new.clone())?;
             remove(context, resource, &new.name)?;
@@ -54,13 +55,14 @@ pub(crate) fn create(
         if matches!(passed, Ok(true)) {
             for (node, _) in listing
                 .copies
-                .extract_if(.., |it| is_extra && it.0 != listing.here)
+                .extract_if(.., |it| is_peer_copy_extra && it.0 != listing.here)
             {
                 remove_on(context, resource, &new.name, &node)
                     .unwrap_or_else(|it| context.tell_warning(&it));
             }
             return Ok(listing);
         }
+        // The check has failed: remove all copies. An error of the check ends the command, and a mismatch retries.
         passed.and(listing.copies.iter().try_for_each(|(node, _)| {
             match remove_on(context, resource, &new.name, node) {
                 Err(report) if is_away(&report) => Ok(()),
@@ -105,8 +107,8 @@ fn check(
         false => ScrubOutcome::Unknown,
     };
     if verdict == ScrubOutcome::Unknown {
-        // With two replicas, the check may repair a block, which is then still corrupt in the snapshot. This host
-        // counts only its own repairs.
+        // The check reads the replica, and may repair a block there that stays corrupt in the snapshot. Only this
+        // host's repairs are counted, so a lone copy on the peer cannot be checked while both replicas are in sync.
         if !is_local && ReplicaPair::of(context, resource)?.is_mirrored() {
             let what = format!("no snapshot of {resource} is taken");
             let why = format!("only {} could take one", first.0);
@@ -133,6 +135,7 @@ fn check(
     Ok(true)
 }
 
+/// Has the Primary's daemon take the snapshot, after any move of the resource has ended. Returns its copies.
 fn take(context: &Context, resource: &str, new: NewSnapshot) -> Result<Listing, ErrorReport> {
     let (name, step) = (new.name.clone(), SnapshotStep::Create(new));
     let ask_primary = || {

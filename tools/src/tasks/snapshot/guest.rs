@@ -25,7 +25,7 @@ use crate::tasks::guest::{EXPORT_TUNING, Endpoint, socket_of};
 
 const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
-/// The resource's guest, if libvirt runs that.
+/// The name of the resource's libvirt domain; `None` for a service, a plain QEMU guest, or no guest.
 pub(crate) fn domain<'a>(context: &Context, resource: &'a ResourceStatus) -> Option<&'a str> {
     let guest = resource.guest.as_ref().filter(|guest| !guest.service)?;
     let usable = context.load_usable().ok();
@@ -50,7 +50,7 @@ pub(crate) fn left_out(resource: &str, why: impl Into<String>) -> ErrorReport {
     Code::GuestStateLeftOut.error(what, why)
 }
 
-/// See [`GuestStateStep::Define`].
+/// Has the local daemon define `domain` on `resource` from the saved `state`, which it gets in a temporary file.
 pub(crate) fn define(
     context: &Context,
     resource: &str,
@@ -78,7 +78,7 @@ pub(super) struct ClonedGuest {
     pub(super) omitted: Vec<String>,
 }
 
-/// What a [`ClonedGuest`] is derived from.
+/// The source of a [`ClonedGuest`]: the snapshot `info` of `resource` on `node`, and the guest state saved in it.
 pub(super) struct Original<'a> {
     pub(super) node: &'a str,
     pub(super) resource: &'a str,
@@ -87,7 +87,7 @@ pub(super) struct Original<'a> {
 }
 
 impl ClonedGuest {
-    /// Changes nothing. `new` is the resource of the clone.
+    /// Builds the definition of the guest `domain` on the clone's resource `new`. Changes nothing.
     pub(super) fn derive(
         context: &Context,
         config: &Config,
@@ -107,7 +107,7 @@ impl ClonedGuest {
         let unfit = |why: String| refused(why).next("to clone only the disks, leave out --guest");
         let state = state.ok_or_else(|| unfit(format!("the snapshot on {node} has no guest")))?;
         let libvirt = Libvirt::of(config.node_id(node).and_then(|id| config.node(id))).patient();
-        // An interrupted clone may have defined it.
+        // A domain of that name is accepted only if it has the clone's volumes, as after an interrupted run.
         if let Some(present) = if_defined(libvirt.domain(domain).xml(Xml::Next))?
             && !sources(&present).is_ok_and(|all| all.iter().any(|disk| is_export_of(disk, new)))
         {
@@ -116,6 +116,7 @@ impl ClonedGuest {
         }
         let uuid =
             fs::read_to_string(RANDOM_UUID).map_err(|error| unreadable(RANDOM_UUID, &error))?;
+        // `Isolation` rewrites a definition so that the copy shares no identity or host device with the original.
         let mut isolation = Isolation::default();
         (isolation.name, isolation.uuid) = (domain.to_owned(), uuid.trim().to_owned());
         // By the UUID, since a renamed guest keeps the file that has its old name.

@@ -43,6 +43,7 @@ use crate::client;
 use crate::context::Context;
 use twinblk_host::rpc::{self, Rpc};
 
+/// The snapshots of `resource` on both hosts. An unreachable peer is listed as away.
 pub(crate) fn list(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
     list_on(context, resource, &ReplicaPair::of(context, resource)?)
 }
@@ -64,6 +65,7 @@ fn list_own(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
     list_on(context, resource, &nodes)
 }
 
+/// Lists the copies on `nodes`, of which the first is this host.
 fn list_on(context: &Context, resource: &str, nodes: &ReplicaPair) -> Result<Listing, ErrorReport> {
     let nodes = nodes.names.clone();
     let mut listing = Listing {
@@ -138,7 +140,7 @@ pub(crate) fn guest_state(
 pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Result<(), ErrorReport> {
     let report = match ask(context, Some(node), resource, rpc::list_snapshots(resource)) {
         Ok(report) => report,
-        // Any user may ask what `remove` would do.
+        // A denied permission is ignored, since any user may run `remove --dry-run`.
         Err(report) if !is_away(&report) && report.id != Code::Permission => {
             return Err(report);
         }
@@ -157,13 +159,13 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
     Err(Code::SnapshotExists.error(what, why).steps(steps))
 }
 
-/// Tells the resource's volumes from earlier ones with their numbers.
+/// The generation of each volume, which tells it from an earlier volume with the same number.
 pub(crate) fn generations(context: &Context, resource: &str) -> Result<Generations, ErrorReport> {
     let request = rpc::content(resource, ContentQuery::Generations(None));
     Ok(client::send(context, None, request)?.generations)
 }
 
-/// Tells the resource from others of its name.
+/// The id that tells the resource from others with its name.
 pub(crate) fn identity(
     context: &Context,
     resource: &str,
@@ -172,6 +174,7 @@ pub(crate) fn identity(
     Ok(client::send(context, None, request)?.identity)
 }
 
+/// The local daemon's snapshot state of the resource, including the lock of an unfinished rollback or restore.
 fn show(context: &Context, resource: &str) -> Result<SnapshotReport, ErrorReport> {
     ask(context, None, resource, rpc::snapshot_state(resource))
 }
@@ -200,7 +203,8 @@ fn is_away(report: &ErrorReport) -> bool {
     ids.contains(&report.id)
 }
 
-/// `--timeout` limits one part of a step, so it adds to the step's time.
+/// Passes `--timeout` to the daemon, and extends the request's own timeout by it, since it limits only one part of the
+/// work.
 fn with_timeout<R>(context: &Context, request: Rpc<R>) -> Rpc<R> {
     let time = request
         .time()

@@ -32,6 +32,8 @@ pub(super) fn rollback(
     })
 }
 
+/// Checks the snapshot `name`, gets the operator's confirmation, and overwrites the resource. `consent` is
+/// `--yes-lose`.
 fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u8, Failure> {
     let (context, resource) = (target.context, target.name);
     let listing = target
@@ -42,11 +44,11 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
         name: name.to_owned(),
     };
     let lock = show(context, resource)?.replacement;
-    // A resource that is half written needs any way forward that there is.
+    // The space check is skipped for a half-written resource, which is unusable until some rollback finishes.
     let is_locked = lock.is_some();
     let resumes = lock.is_some_and(|lock| lock.origin == origin);
-    let begun = target.task.data::<String>(SNAPSHOT_ID)?.filter(|_| resumes);
-    let info = choose(resource, name, begun.as_deref(), &listing)?;
+    let interrupted_id = target.task.data::<String>(SNAPSHOT_ID)?.filter(|_| resumes);
+    let info = choose(resource, name, interrupted_id.as_deref(), &listing)?;
     if !is_locked {
         check_space(resource, info, &listing)?;
     }
@@ -72,7 +74,7 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
     let mut guest = None;
     if !context.dry_run {
         target.confirm(consent, &loss)?;
-        // The question may have been open for long.
+        // Check the snapshot and the space again, since the prompt may have waited for long.
         if consent.is_none() && !is_locked {
             let present = list(context, resource)?;
             check_space(
@@ -110,7 +112,8 @@ fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failu
         match reservation.origin() {
             Some(_) if !reservation.is_half_written() => {
                 unlock(&target)?;
-                // Records that were imported or lost have no process, and say nothing of their steps.
+                // Report a command that was killed before its first write. A record without a process id was imported
+                // or rebuilt, and does not tell how far the command came.
                 let killed = task.previous().filter(|it| it.pid.is_some());
                 if killed.is_some_and(|it| !has_begun_to_write(it)) {
                     let what = format!("{resource} may still have its earlier content");
@@ -119,9 +122,10 @@ fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failu
                 }
             }
             Some(ContentOrigin::Snapshot { name }) => {
+                // The operator has confirmed the interrupted rollback, so the consent is supplied here.
                 return roll_back(&target, name, Some(resource));
             }
-            // Only an operator can provide a backup again.
+            // An interrupted restore or clone stays locked until the operator repeats it with its source.
             Some(ContentOrigin::External { .. }) | None => {}
         }
         Ok(exit::OK)
@@ -160,10 +164,10 @@ fn choose<'l>(
             format!("{resource} is not rolled back to {name}"),
         )?;
     }
-    let is_meant =
+    let is_wanted_copy =
         |copy: &SnapshotInfo| copy.state.is_usable() && id.is_none_or(|id| copy.id == id);
     let mut report = match listing.usable(resource, name) {
-        Ok(own) if is_meant(own) => return Ok(own),
+        Ok(own) if is_wanted_copy(own) => return Ok(own),
         Ok(own) => {
             let what = format!("{resource} is not rolled back to {name}");
             let (here, taken) = (&listing.here, rfc3339_seconds(own.unix_millis));
@@ -177,7 +181,7 @@ fn choose<'l>(
         Err(report) => report,
     };
     let step = |node| format!("twinadm move {resource} {node}, then run the command there");
-    if let Some((node, _)) = listing.named(name).find(|(_, copy)| is_meant(copy)) {
+    if let Some((node, _)) = listing.named(name).find(|(_, copy)| is_wanted_copy(copy)) {
         report.next.insert(0, step(node));
     } else if let Some(node) = listing.away.first() {
         report.next.push(format!(

@@ -33,7 +33,7 @@ pub(super) enum ScrubOutcome {
     Unknown,
 }
 
-/// The digest of a volume's content, whichever of its zeroes are holes.
+/// A running digest of a volume's content. It skips chunks of zeroes, so holes and written zeroes give the same result.
 struct VolumeDigest {
     /// The digests of a chunk of zeroes, and of such a last chunk.
     zeroes: [String; 2],
@@ -49,7 +49,7 @@ impl VolumeDigest {
         }
     }
 
-    /// Offsets ascend.
+    /// Adds the chunk at `offset`. Chunks must be added in ascending order.
     fn add(&mut self, offset: u64, chunk_digest: &String) {
         if !self.zeroes.contains(chunk_digest) {
             self.sum = digest(format!("{} {offset} {chunk_digest}", self.sum).as_bytes());
@@ -57,6 +57,7 @@ impl VolumeDigest {
     }
 }
 
+/// Compares this host's copy of the snapshot `info` with the peer's, chunk by chunk, by their digests.
 pub(super) fn compare_copies(
     context: &Context,
     resource: &str,
@@ -85,14 +86,14 @@ pub(super) fn compare_copies(
         };
         let chunks = Chunks::covering([image.extents(), theirs].concat(), own.size_bytes);
         let (mut progress, mut done, total) = (CopyProgress::new(context), 0, chunks.bytes());
-        let mut whole = VolumeDigest::new(own.size_bytes);
+        let mut volume_digest = VolumeDigest::new(own.size_bytes);
         let compared = each_chunk(&chunks, Some(other), |offset, theirs| {
             done += chunk_len(offset, own.size_bytes) as u64;
             progress.show(done, total);
             match (image.read_chunk(offset), theirs) {
                 (_, Remote::Unknown) => Err(ScrubOutcome::Unknown),
                 (Ok(chunk), Remote::Digest(theirs)) if digest(chunk) == theirs => {
-                    whole.add(offset, &theirs);
+                    volume_digest.add(offset, &theirs);
                     Ok(())
                 }
                 _ => Err(ScrubOutcome::Differs { volume, offset }),
@@ -101,7 +102,7 @@ pub(super) fn compare_copies(
         if let Err(verdict) = compared {
             return Ok(verdict);
         }
-        digests.push(whole.sum);
+        digests.push(volume_digest.sum);
     }
     Ok(ScrubOutcome::Good(digests))
 }
@@ -157,7 +158,7 @@ pub(super) fn check_single_copy(
     let Some(primary) = &nodes.primary else {
         return Ok(ScrubOutcome::Unknown);
     };
-    // A Primary that has a disk reads nothing from the Secondary.
+    // The copy is on the Secondary, whose blocks the Primary's reads never touch. So verify both replicas instead.
     let is_verified = nodes.is_mirrored() && primary != node;
     if is_verified {
         repair_replicas(context, resource, &nodes)?;
@@ -177,7 +178,8 @@ pub(super) fn check_single_copy(
         };
         let chunks = Chunks::covering(copy.extents()?, own.size_bytes);
         let (mut progress, mut done, total) = (CopyProgress::new(context), 0, chunks.bytes());
-        let (mut offsets, mut whole) = (chunks.offsets(), VolumeDigest::new(own.size_bytes));
+        let (mut offsets, mut volume_digest) =
+            (chunks.offsets(), VolumeDigest::new(own.size_bytes));
         while let batch @ [_, ..] =
             &Vec::from_iter(offsets.by_ref().take(ContentQuery::DIGESTS_MAX))[..]
         {
@@ -190,8 +192,8 @@ pub(super) fn check_single_copy(
                 let Some(saved) = saved else {
                     return Ok(ScrubOutcome::Differs { volume, offset });
                 };
-                // The guest may have written the chunk since. If the replica still has it, though, a Primary that is
-                // being resynced has served its own, good copy.
+                // A mismatch is harmless if the guest has written the chunk since the snapshot. But if the replica of
+                // `node` still equals the snapshot, both are corrupt, and the Primary has served its own, good copy.
                 let is_changed = served.as_ref().is_some_and(|served| served[index] != saved);
                 if is_changed && primary != node {
                     let replica = NodeVolume {
@@ -204,12 +206,12 @@ pub(super) fn check_single_copy(
                         None => return Ok(ScrubOutcome::Unknown),
                     }
                 }
-                whole.add(offset, &saved);
+                volume_digest.add(offset, &saved);
                 done += chunk_len(offset, own.size_bytes) as u64;
             }
             progress.show(done, total);
         }
-        digests.push(whole.sum);
+        digests.push(volume_digest.sum);
     }
     Ok(ScrubOutcome::Good(digests))
 }
@@ -306,6 +308,7 @@ pub(super) fn check_before_use(
         }
         return Ok(());
     }
+    // No digests are recorded. A `check` field then means that the snapshot's first check never finished.
     let is_pending = info.volumes.iter().any(|volume| volume.check.is_some());
     if !has_checksums && !is_pending {
         return Ok(());
@@ -325,19 +328,20 @@ pub(super) fn check_before_use(
     }
 }
 
+/// Reads one volume of this host's copy, and returns its [`VolumeDigest`].
 fn local_digest(context: &Context, own: &SnapshotVolume) -> Result<String, ErrorReport> {
     let mut image = open_copy(own)?;
     let chunks = Chunks::covering(image.extents(), own.size_bytes);
     let (mut progress, mut done, total) = (CopyProgress::new(context), 0, chunks.bytes());
-    let mut whole = VolumeDigest::new(own.size_bytes);
+    let mut volume_digest = VolumeDigest::new(own.size_bytes);
     for offset in chunks.offsets() {
         let chunk = image.read_chunk(offset);
         let chunk = chunk.map_err(|error| unreadable(&own.path, &error))?;
-        whole.add(offset, &digest(chunk));
+        volume_digest.add(offset, &digest(chunk));
         done += chunk.len() as u64;
         progress.show(done, total);
     }
-    Ok(whole.sum)
+    Ok(volume_digest.sum)
 }
 
 /// Has a verify rewrite each corrupt block from the other replica. Refuses if the replicas still differ.
@@ -415,14 +419,14 @@ mod tests {
     fn a_digest_ignores_holes_but_not_the_place_of_data() {
         const MIB: u64 = CHUNK_LEN as u64;
         let sum = |chunks: &[(u64, u8)]| {
-            let mut whole = VolumeDigest::new(2 * MIB + 512);
+            let mut volume_digest = VolumeDigest::new(2 * MIB + 512);
             for &(offset, byte) in chunks {
-                whole.add(
+                volume_digest.add(
                     offset,
                     &digest(&vec![byte; chunk_len(offset, 2 * MIB + 512)]),
                 );
             }
-            whole.sum
+            volume_digest.sum
         };
         assert_eq!(sum(&[(MIB, 1)]), sum(&[(0, 0), (MIB, 1), (2 * MIB, 0)]));
         for other in [&[(0, 1)][..], &[(MIB, 2)], &[]] {

@@ -1,4 +1,8 @@
-//! The verbs of `snapshot`; `create`, `list` and `remove` are here.
+//! Dispatches the subcommands of `twinadm snapshot`, and implements `create`, `list` and `remove`.
+//!
+//! Each host keeps its own *copy* of a snapshot. A host that is away misses a creation or a removal, so two different
+//! snapshots may end up with the same name (*namesakes*). `create` and `remove` run as tasks: commands with a durable
+//! record, which exclude conflicting ones.
 
 use serde_json::json;
 use twinblk_api::{Code, ErrorReport, NewSnapshot, SnapshotHosts, TaskKind, exit, rfc3339_seconds};
@@ -31,6 +35,7 @@ pub(crate) fn snapshot(context: &Context, verb: &SnapshotVerb) -> Result<u8, Fai
     }
 }
 
+/// Takes a snapshot on both hosts, or on the only one that is in sync. Refuses a name that is in use.
 fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Failure> {
     let SnapshotName { resource, name } = &arguments.snapshot;
     task::run(
@@ -65,7 +70,7 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
     )
 }
 
-/// Refuses a name whose removal `node` has missed.
+/// Refuses a name that the absent `node` may still have, because it has missed that snapshot's removal.
 fn check_not_left_on(
     context: &Context,
     node: &str,
@@ -83,6 +88,7 @@ fn check_not_left_on(
     })
 }
 
+/// Takes the snapshot, warns about whatever it lacks, and prints its copies.
 fn take(
     context: &Context,
     arguments: &cli::SnapshotCreate,
@@ -147,6 +153,8 @@ fn put_listing(context: &Context, resource: &str, listing: &Listing) -> Result<u
     Ok(exit::OK)
 }
 
+/// Removes the copies on both hosts, or on the one named with `--on`. Fails afterwards if a host was away, or a
+/// namesake was spared.
 fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Result<u8, Failure> {
     let cli::SnapshotRemove { resource, name, on } = arguments;
     let mut listing = list_own(context, resource)?;
@@ -162,14 +170,16 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
         listing.away.retain(|node| node == only);
     }
     listing.check_unambiguous(resource, name, format!("no snapshot {name} is removed"))?;
-    // The command may follow the advice to remove a snapshot that is invalid, and then does not mean the usable one.
+    // Spare a usable namesake: the user may be following the advice to remove an invalid snapshot of that name.
     let mut namesakes = listing.namesakes(name).into_iter().flatten();
-    let kept = namesakes
+    let spared_node = namesakes
         .find(|(_, copy)| copy.state.is_usable())
         .map(|(node, _)| node);
     crate::tasks::disk_guard::check_snapshots(context, listing.named(name))?;
     let describe = |node| format!("{node}: remove the snapshot {name} of {resource}");
-    let copies = listing.named(name).filter(|(node, _)| Some(node) != kept);
+    let copies = listing
+        .named(name)
+        .filter(|(node, _)| Some(node) != spared_node);
     let steps = Vec::from_iter(copies.map(|(node, _)| (node, describe(node))));
     if steps.is_empty() {
         let mut report = listing.missing(resource, name);
@@ -184,7 +194,7 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
     };
     check_none_unfinished(task::unfinished(context), &snapshot)?;
     task.perform(&steps, |node| Ok(remove_on(context, resource, name, node)?))?;
-    if let Some(node) = kept {
+    if let Some(node) = spared_node {
         let what = format!("only the unusable one of two snapshots called {name} is removed");
         let why = format!("{node} has another one, taken while the other host was away");
         let next = format!("to remove that too: twinadm snapshot remove {resource} {name}");

@@ -70,7 +70,7 @@ pub(crate) fn is_elsewhere(context: &Context) -> bool {
     })
 }
 
-/// Sends a request that tasks answer.
+/// Sends a request whose answer is a list of task records.
 pub(crate) fn request(
     context: &Context,
     node: Option<&str>,
@@ -80,7 +80,7 @@ pub(crate) fn request(
     Ok(list?.operations)
 }
 
-/// Sends a request that the output of a command answers.
+/// Sends a request whose answer is the output of a command.
 pub(crate) fn output(
     context: &Context,
     node: Option<&str>,
@@ -95,7 +95,7 @@ pub(crate) fn merge(operations: &mut Vec<TaskRecord>, tasks: Vec<TaskRecord>) {
     use TaskState::{Done, Failed};
     for task in tasks {
         match operations.iter_mut().find(|it| it.id == task.id) {
-            // The command may go on, or fail, after its operation.
+            // The command may still run, or have failed, after its operation has ended. So the task's state wins.
             Some(it) if matches!(it.state, Done | Failed) => {
                 it.ended_unix_millis = task.ended_unix_millis;
                 (it.state, it.error) = (task.state, task.error);
@@ -106,7 +106,8 @@ pub(crate) fn merge(operations: &mut Vec<TaskRecord>, tasks: Vec<TaskRecord>) {
     }
 }
 
-/// In the worker: becomes the command. Returns only why that has not happened.
+/// Runs in the daemon's worker: checks the command line, and replaces this process with the command. Returns only on
+/// failure.
 pub(crate) fn exec(
     context: &Context,
     words: &[String],
@@ -138,7 +139,8 @@ pub(crate) fn own_command(context: &Context) -> io::Result<std::process::Command
     Ok(command)
 }
 
-/// `None` unless this process is a background task. Its children inherit the variable, but do not lead its group.
+/// The file for this background task's result; `None` if this process is no such task. Its children inherit the
+/// environment variable, so only the leader of the process group counts.
 fn result_path() -> Option<PathBuf> {
     let path = std::env::var_os(TASK_RESULT_VARIABLE)?;
     (nix::unistd::getpgrp() == nix::unistd::getpid()).then(|| path.into())

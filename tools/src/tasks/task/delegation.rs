@@ -47,7 +47,7 @@ const TASKS: &[&str] = &[
     "tasks --resume",
 ];
 
-/// The arbitrator may not name files of a host, or have its configuration edited.
+/// The verbs that the arbitrator may request. None of them names a file of a host, or edits its configuration.
 const FOR_ARBITRATOR: &[&str] = &[
     "start",
     "stop",
@@ -62,14 +62,14 @@ const FOR_ARBITRATOR: &[&str] = &[
 /// The options that the daemon sets.
 const RESERVED: [&str; 3] = ["config", "run_dir", "node"];
 
-/// The arguments that name what a verb is about.
+/// The ids of the arguments that may name a command's resource, in order of preference.
 const SUBJECTS: [&str; 5] = ["into", "resource", "volume", "names", "domain"];
 
 /// A command line that a daemon may run.
 #[derive(Debug)]
 pub(super) struct Delegation {
     verb: String,
-    /// The record of the command, unless it begins an operation of its own.
+    /// The record under which the command is listed, unless it begins a task of its own.
     pub(super) record: TaskRecord,
     pub(super) only_reads: bool,
 }
@@ -91,6 +91,8 @@ pub(super) enum DelegationRefusal {
 }
 
 impl Delegation {
+    /// Parses a command line. Refuses an unlisted verb, a reserved option, and a relative path, since the daemon has
+    /// another working directory.
     pub(super) fn parse(words: &[String]) -> Result<Self, DelegationRefusal> {
         let line = std::iter::once("twinadm").chain(words.iter().map(String::as_str));
         let matches = CommandLine::command().try_get_matches_from(line);
@@ -126,6 +128,7 @@ impl Delegation {
         })
     }
 
+    /// Checks the line against the kind of request (`is_query`) and against its sender.
     pub(super) fn permit(
         self,
         is_query: bool,
@@ -134,7 +137,7 @@ impl Delegation {
         if is_from_arbitrator && !FOR_ARBITRATOR.contains(&self.verb.as_str()) {
             Err(DelegationRefusal::Arbitrator(self.verb))
         } else if is_query && !self.only_reads {
-            // It would be killed at its timeout.
+            // A query is killed at its timeout, which must not happen to a command that changes something.
             Err(DelegationRefusal::Changes)
         } else {
             Ok(())

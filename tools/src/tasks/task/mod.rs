@@ -79,6 +79,8 @@ pub(crate) struct Task {
     shared: Arc<Shared>,
 }
 
+/// The part of a task that nested commands share. `record` is its handle on the daemons' record, and `previous` is the
+/// interrupted task that it resumes.
 struct Shared {
     resource: String,
     record: Record,
@@ -86,6 +88,7 @@ struct Shared {
     state: Mutex<State>,
 }
 
+/// The local copy of the record's contents, and the state of the progress reports.
 struct State {
     data: BTreeMap<String, String>,
     incomplete: Vec<u16>,
@@ -113,11 +116,11 @@ pub(crate) fn run<T>(
     let result = work(&task);
     locked(&RUNNING).retain(|it| !Arc::ptr_eq(&it.shared, &task.shared));
     task.end(&intent, result.as_ref().err());
-    result.map_err(|failure| task.with_way_out(failure))
+    result.map_err(|failure| task.with_abandon_advice(failure))
 }
 
-/// Whether what a command was to work on is gone, or has been made or enlarged in another way.
-fn is_overtaken(report: &ErrorReport) -> bool {
+/// Whether the error means that the command's object is gone, or has been created or enlarged in another way.
+fn is_superseded(report: &ErrorReport) -> bool {
     let ids = [Code::ResourceExists, Code::WouldShrink];
     report.exit == exit::NOT_FOUND || ids.contains(&report.id)
 }
@@ -148,12 +151,14 @@ pub(crate) fn data_of<T: DeserializeOwned>(
 }
 
 impl Task {
+    /// Registers the task with the daemon, finds the interrupted task that it resumes, and inherits that one's data.
     fn begin(context: &Context, intent: &Intent) -> Result<Self, ErrorReport> {
         let new = &intent.operation;
         let (record, others) = Record::begin(context, new)?;
         let previous = match &intent.recovers {
             Some(id) => others.iter().find(|it| it.id == *id && it.needs_recovery()),
-            // One that was killed in its survey has not taken over.
+            // Several may match, since a repeat that was killed in its survey has not replaced its predecessor. Prefer
+            // the one with an undo or with data.
             None => (others
                 .iter()
                 .filter(|it| it.is_interrupted() && new.resumes(it)))
@@ -193,6 +198,8 @@ impl Task {
         Ok(Self { context, shared })
     }
 
+    /// Records how the task has ended. A failure counts as an interruption, to be resumed, if the task has changed its
+    /// record and either holds data or was cut off by an outage.
     fn end(&self, intent: &Intent, failure: Option<&Failure>) {
         use TaskChange::{Discard, End, TakeOver};
         let error = failure.and_then(|failure| match failure {
@@ -206,6 +213,7 @@ impl Task {
         let is_cut_off = report.is_some_and(is_outage);
         let can_resume = state.has_taken_over && (is_cut_off || !state.data.is_empty());
         let changes = match error {
+            // A recovery that has changed nothing leaves no record of its own.
             _ if is_recovery && !state.has_taken_over => vec![Discard],
             _ if can_resume && (is_recovery || error.is_some()) => {
                 vec![End(TaskState::Interrupted, error)]
@@ -230,12 +238,12 @@ impl Task {
 
     /// Adds the advice to abandon the interrupted task, if it cannot be resumed because another command has removed,
     /// created or enlarged its resource. Otherwise `status` would go on advising to resume it.
-    fn with_way_out(&self, failure: Failure) -> Failure {
-        let stays = self.previous().filter(|it| {
+    fn with_abandon_advice(&self, failure: Failure) -> Failure {
+        let still_interrupted = self.previous().filter(|it| {
             !self.state().has_taken_over && !it.needs_recovery() && it.incomplete.is_empty()
         });
-        match (failure, stays) {
-            (Failure::Report(report), Some(it)) if is_overtaken(&report) => report
+        match (failure, still_interrupted) {
+            (Failure::Report(report), Some(it)) if is_superseded(&report) => report
                 .next(format!(
                     "if the interrupted task cannot be finished any more: twinadm tasks --abandon {}",
                     it.id
@@ -321,18 +329,22 @@ impl Task {
         self.change(TaskChange::Incomplete(volumes.to_vec()))
     }
 
-    /// Durably records what the daemon undoes if this process ends. Ctrl-Z waits until that is nothing.
+    /// Durably records what the daemon undoes if this process ends. While there is something to undo, Ctrl-Z is
+    /// deferred.
     pub(crate) fn set_undo(&self, undo: &[Undo]) -> Result<(), ErrorReport> {
         self.change(TaskChange::Undo(undo.to_vec()))?;
         interrupt::defer_stop(!undo.is_empty());
         Ok(())
     }
 
-    /// If this process is killed, the operation runs on while a child has this file open.
+    /// A handle of the task's lock file, to pass to a child process. If this process is killed, the task counts as
+    /// running while the child has it open.
     pub(crate) fn lock_handle(&self) -> Option<File> {
         self.shared.record.lock_handle()
     }
 
+    /// Writes a change to the record. The first one also replaces the interrupted task's record, and copies its data. A
+    /// dry run changes only the local copy.
     fn change(&self, change: TaskChange) -> Result<(), ErrorReport> {
         let (mut state, mut changes) = (self.state(), Vec::new());
         if !state.has_taken_over {
@@ -366,6 +378,7 @@ fn is_outage(report: &ErrorReport) -> bool {
     report.is_undecided() || outages.contains(&report.id)
 }
 
+/// Reports the progress of a copy to all tasks of this process, at most once in [`PROGRESS_INTERVAL`].
 fn note_progress(progress: TaskProgress) {
     for task in locked(&RUNNING).iter() {
         let mut state = task.state();

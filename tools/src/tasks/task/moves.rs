@@ -3,6 +3,8 @@
 //! A move never waits for a backup or a `node replace`, which may take hours. But some of their steps need a Primary
 //! that stays: a guest cannot be frozen for a snapshot while it migrates. Such a step waits until the move has ended,
 //! and is repeated if a move overtakes it.
+//!
+//! A *move* hands a resource and its guest to the other host. A *task* is a long command with a durable record.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +19,7 @@ use crate::tasks::resource::status_of;
 /// A resource may move, come back because its guest does not start, and move again.
 const ATTEMPTS_MAX: usize = 4;
 
-/// Where the resources of a step are.
+/// Of the resources that a step concerns: those that this host serves, and those that are moving.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Placement {
     served_here: BTreeSet<String>,
@@ -27,14 +29,14 @@ struct Placement {
 impl Placement {
     /// An empty `resource` stands for all.
     fn of(list: TaskList, resource: &str) -> Self {
-        let is_meant = |name: &String| resource.is_empty() || name == resource;
+        let is_selected = |name: &String| resource.is_empty() || name == resource;
         Self {
-            served_here: list.served.into_keys().filter(is_meant).collect(),
-            moving: list.moving.into_iter().filter(is_meant).collect(),
+            served_here: list.served.into_keys().filter(is_selected).collect(),
+            moving: list.moving.into_iter().filter(is_selected).collect(),
         }
     }
 
-    /// A daemon that does not answer is left for the step to report.
+    /// Asks the daemons. `None` if that fails, which the step itself then reports.
     fn read(context: &Context, resource: &str) -> Option<Self> {
         Some(Self::of(of_both_hosts(context).ok()?, resource))
     }
@@ -69,7 +71,7 @@ pub(crate) fn between_moves<T, E: StepError>(
     if context.dry_run {
         return step();
     }
-    let mut before = await_rest(context, resource, None)?;
+    let mut before = await_no_move(context, resource, None)?;
     for _ in 1..ATTEMPTS_MAX {
         let error = match step() {
             Err(error) => error,
@@ -79,22 +81,22 @@ pub(crate) fn between_moves<T, E: StepError>(
             return Err(error);
         };
         let after = Placement::read(context, resource);
-        if !is_overtaken(report, before.as_ref(), after.as_ref()) {
+        if !is_explained_by_move(report, before.as_ref(), after.as_ref()) {
             return Err(error);
         }
         context.tell(&format!("{}: {}; trying again", report.what, report.why));
-        before = await_rest(context, resource, before)?;
+        before = await_no_move(context, resource, before)?;
     }
     step()
 }
 
-/// Not if the operator has ended the step, or a wait of its own is over.
+/// Whether a move could have caused this error. Ctrl-C and a timed-out wait for another task cannot be due to one.
 fn may_be_due_to_move(report: &ErrorReport) -> bool {
     report.exit != exit::INTERRUPTED && report.id != Code::TaskRunning
 }
 
 /// Whether a move explains the failure of a step. A move that has failed in the meantime shows only in the refusal.
-fn is_overtaken(
+fn is_explained_by_move(
     report: &ErrorReport,
     before: Option<&Placement>,
     after: Option<&Placement>,
@@ -104,7 +106,7 @@ fn is_overtaken(
 }
 
 /// Waits until nothing moves. `earlier` is the placement before a step that has failed.
-fn await_rest(
+fn await_no_move(
     context: &Context,
     resource: &str,
     mut earlier: Option<Placement>,
@@ -132,7 +134,8 @@ fn await_rest(
     Ok(None)
 }
 
-/// A move ends a moment before the former Primary follows the new one. If it never does, the step says so.
+/// Waits briefly until the replicas are connected and one is Primary, which comes a moment after the end of a move. On
+/// a timeout, the step reports the problem.
 fn await_connection(context: &Context, resource: &str) {
     let is_settled = || {
         let own = status_of(context, resource).ok()?;
@@ -184,11 +187,11 @@ mod tests {
             let before = placement(resource, &["db", "web"], &[]);
             let after = placement(resource, served, moving);
             assert_eq!(
-                is_overtaken(&failure, Some(&before), Some(&after)),
+                is_explained_by_move(&failure, Some(&before), Some(&after)),
                 expected,
                 "{resource}: {after:?}"
             );
-            assert!(!is_overtaken(&failure, Some(&before), None));
+            assert!(!is_explained_by_move(&failure, Some(&before), None));
         }
     }
 
@@ -196,7 +199,7 @@ mod tests {
     fn a_step_that_a_failed_move_has_refused_is_repeated() {
         let same = placement("web", &["web"], &[]);
         let refusal = Code::OrderUnderWay.error("", "");
-        assert!(is_overtaken(&refusal, Some(&same), Some(&same)));
+        assert!(is_explained_by_move(&refusal, Some(&same), Some(&same)));
     }
 
     #[test]

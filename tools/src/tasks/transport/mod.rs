@@ -29,7 +29,9 @@ use crate::tasks::resource::is_primary;
 use crate::tasks::task::{self, Executed, Intent};
 
 enum Action {
+    /// Set `vhost-user = true` in the resource's configuration on both hosts.
     SetKey,
+    /// Write the guest's new libvirt definition.
     Define,
 }
 
@@ -43,7 +45,7 @@ struct Switch<'a> {
     queue: QueueChoice,
 }
 
-/// `guest transport`.
+/// Runs `guest transport`. The guest's volumes must all belong to one resource.
 pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result<u8, Failure> {
     let hosts = &Hosts::find(context, "guest")?;
     let (config, domain) = (&hosts.config, arguments.domain.as_str());
@@ -80,7 +82,7 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
     switch.run()
 }
 
-fn is_closed(status: &ResourceStatus) -> bool {
+fn has_no_vhost_sockets(status: &ResourceStatus) -> bool {
     status
         .volumes
         .iter()
@@ -99,7 +101,7 @@ pub(super) fn like_other_disks(
     if !VhostUse::of(definition).on(name).is_used() {
         return Ok(new);
     }
-    // Only the files have the new volumes.
+    // Load the configuration again, since `hosts.config` was read before the new volumes were added.
     let config = context
         .load_config()
         .map_err(|_| missing("a valid configuration"))?
@@ -132,11 +134,13 @@ pub(super) fn like_other_disks(
 }
 
 impl Switch<'_> {
+    /// `definition` with each volume on the requested transport.
     fn switched(&self, definition: &str) -> Result<String, ErrorReport> {
         let (mut new, disks) = (definition.to_owned(), volumes_in(definition, self.resource));
         let Some(transport) = self.transport else {
             return Ok(new);
         };
+        // The daemons recognize a vhost-user guest by the socket of the resource's first volume.
         let lacks_first = self.resource.guest.is_some() && disks.iter().all(|disk| disk.index > 0);
         if transport == Transport::VhostUser && lacks_first {
             return Err(Unfit::NoFirstVolume.report(self.domain));
@@ -155,6 +159,7 @@ impl Switch<'_> {
     fn run(&self) -> Result<u8, Failure> {
         let (context, name) = (self.hosts.context, self.resource.name.as_str());
         let policy = QueuePolicy::new(&self.hosts.config, self.queue);
+        // Returns whether the transport changes, whether the definition changes at all, and the new definition.
         let new_definition = || -> Result<_, ErrorReport> {
             self.check_host()?;
             let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
@@ -223,6 +228,7 @@ impl Switch<'_> {
         format!("twinadm guest transport {} {words}", quoted(self.domain))
     }
 
+    /// Whether the daemons replicate this guest's definition.
     fn is_replicated(&self) -> bool {
         self.resource
             .guest
@@ -230,6 +236,7 @@ impl Switch<'_> {
             .any(|it| it.domain == self.domain && it.replicate_state)
     }
 
+    /// Refuses to edit a replicated definition on the Secondary, where the Primary's would replace it.
     fn check_host(&self) -> Result<(), ErrorReport> {
         let (here, name) = (&self.hosts.here, &self.resource.name);
         if !self.is_replicated() || is_primary(&self.hosts.status_on(here, name)?) {
@@ -242,7 +249,8 @@ impl Switch<'_> {
         Err(unfit(&what, &why).next(format!("on the Primary: {}", self.command())))
     }
 
-    /// Refuses now what a step would refuse.
+    /// The actions with their descriptions, after all checks. `switches` means that a disk's transport changes, and
+    /// `needs_definition` that the definition changes at all.
     fn plan(
         &self,
         switches: bool,
@@ -259,14 +267,14 @@ impl Switch<'_> {
             {
                 self.check_backups()?;
             }
-            // A guest that has such disks already is only repaired.
+            // Check QEMU's version on both hosts, unless the guest has vhost-user disks already.
             let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
             if !VhostUse::of(&defined).on(name).is_used() {
                 let versions = QemuVersions::ask(self.hosts.context, &self.hosts.config);
                 versions.refuse_old()?;
                 versions.refuse_unknown()?;
             }
-            if !self.resource.vhost_user || statuses.iter().any(is_closed) {
+            if !self.resource.vhost_user || statuses.iter().any(has_no_vhost_sockets) {
                 check_resource(self.hosts.context, name)?;
                 steps.push((
                     Action::SetKey,
@@ -286,7 +294,8 @@ impl Switch<'_> {
         Ok(steps)
     }
 
-    /// Without snapshots a backup reads through QEMU, which does not see vhost-user disks.
+    /// For disks that cannot have snapshots: a live backup then reads through QEMU, which does not see vhost-user
+    /// disks. Refuses if backups are scheduled, and warns otherwise.
     fn check_backups(&self) -> Result<(), Failure> {
         let (context, name) = (self.hosts.context, self.resource.name.as_str());
         let is_scheduled = context

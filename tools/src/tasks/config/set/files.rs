@@ -15,12 +15,13 @@ use crate::tasks::config::edit::ids;
 /// The files of a configuration, `twinblk.toml` first. One that is not TOML is empty.
 pub(super) struct Files {
     documents: Vec<DocumentMut>,
+    /// The text of each document before the first edit.
     unedited: Vec<String>,
     /// The keys that were set or unset.
     touched: Vec<KeyLocation>,
 }
 
-/// Where a key is, or would be.
+/// Where a key is, or would be: the index of its file, its path in that file, and the schema of its value.
 #[derive(Clone)]
 struct KeyLocation {
     file: usize,
@@ -29,6 +30,7 @@ struct KeyLocation {
 }
 
 impl KeyLocation {
+    /// The path as strings, for matching. An array index becomes an empty string.
     fn words(&self) -> Vec<&str> {
         self.path
             .iter()
@@ -93,7 +95,9 @@ impl Files {
         Ok(())
     }
 
-    /// Before one node gets a value of its own, gives each node the value that they have had in common.
+    /// Prepares an edit of one node's value in a setting that is still a single string for all nodes: turns `key = "x"`
+    /// into `key = { a = "x", b = "x" }`. Only settings under `metrics` include the arbitrator. Returns `None` if this
+    /// does not apply.
     fn split_by_node(&mut self, place: &KeyLocation) -> Option<()> {
         let (last, parent) = place.path.split_last()?;
         let nodes = self.documents[0].get("node")?.as_table_like()?;
@@ -125,8 +129,10 @@ impl Files {
             .collect()
     }
 
-    /// `resource.` may be left out, unless the rest is a key of the cluster.
+    /// Resolves a key as it was typed. It is tried as a full path first, and then with `resource.` in front, which
+    /// users may omit.
     fn locate(&self, key: &str) -> Result<KeyLocation, KeyError> {
+        // Quote each `[N]`, so that it parses as a word of a dotted TOML key.
         let keys = Key::parse(&key.replace('[', ".'[").replace(']', "]'"))
             .map_err(|_| KeyError::Malformed)?;
         let words: Vec<_> = keys.iter().map(Key::get).collect();
@@ -157,6 +163,8 @@ impl Files {
             schema: Schema::root(),
         };
         while let Some(&word) = words.first() {
+            // The schema here is a table keyed by node or resource names, an array of tables, or a table with fixed
+            // keys.
             let (segment, schema, used) = if let Some(schema) = place.schema.named() {
                 let (name, file, used) = self.name_at(&place, words)?;
                 place.file = file;
@@ -218,7 +226,8 @@ impl Files {
     }
 }
 
-/// Also removes a table that means nothing without keys, since an older version may not know it.
+/// Removes a key. If that empties a top-level table, or a resource's `backup` or `congestion`, the table is removed
+/// too, since an older version may not know it.
 fn unset(document: &mut DocumentMut, place: &KeyLocation) {
     let table = &place.path[..place.path.len() - 1];
     if document::remove(document, &place.path).is_some()

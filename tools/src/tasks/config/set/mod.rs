@@ -41,7 +41,7 @@ struct Plan {
     /// `None` if the files are not valid without the edits.
     before: Option<Config>,
     after: Config,
-    /// Those that the edits cause.
+    /// The warnings that the edits cause.
     warnings: Vec<Diagnostic>,
 }
 
@@ -66,6 +66,7 @@ pub(crate) fn set(context: &Context, arguments: &Set) -> Result<u8, Failure> {
     Ok(code)
 }
 
+/// Writes the planned edits and, unless `--no-apply` is given, applies them on all nodes. Returns the exit code.
 fn carry_out(
     context: &Context,
     arguments: &Set,
@@ -76,7 +77,8 @@ fn carry_out(
         let edited = write(context, assignments)?;
         return Outcome::show_unapplied(context, edited);
     }
-    let context = &of_this_node(context)?;
+    let context = &local_context(context)?;
+    // `vhost-user` may be turned off only for a resource whose guest does not need its sockets.
     for old in planned.before.iter().flat_map(|it| &it.resources) {
         if old.vhost_user
             && planned
@@ -95,7 +97,8 @@ fn carry_out(
             (edited, None) => Outcome::show_unapplied(context, edited),
         };
     let before = planned.before.as_ref();
-    // Another key might be refused only when the daemons have both sets of addresses.
+    // With `--restart`, a node that loses all its addresses is renumbered in two phases: add the new ones, then drop
+    // the old ones. This requires that only addresses are set, since another key might be refused halfway.
     let is_address =
         |(key, _): &Assignment<'_>| key.starts_with("node.") && key.ends_with(".address");
     let before = before
@@ -106,8 +109,11 @@ fn carry_out(
     }
 }
 
-/// Writes the edits, and has all nodes take them unless it is a dry run. If the caller `will_restart` the daemons for
-/// them, whatever refuses that refuses the edits.
+/// Writes the edits, and applies them on all nodes. Returns the edits and the daemon's report; a dry run with edits has
+/// no report.
+///
+/// The edits are reverted if a dry run of `apply` refuses them, or if the caller `will_restart` the daemons and the
+/// rolling restart could not begin.
 fn edit_and_apply(
     context: &Context,
     will_restart: bool,
@@ -125,7 +131,7 @@ fn edit_and_apply(
             return Ok((edited, None));
         }
         let checked = apply::ask(context, resource, true, false).and_then(|preview| {
-            // The preview does not know what a key of another node needs there.
+            // The dry run cannot tell whether another node needs a restart for one of its own keys, so assume it does.
             let is_of_node = assignments.iter().any(|(key, _)| key.starts_with("node."));
             match will_restart && (is_of_node || preview.nodes.iter().any(apply::waits_for_restart))
             {
@@ -134,14 +140,15 @@ fn edit_and_apply(
             }
         });
         if let Err(refusal) = checked {
-            return Err(take_back(context, &edited, refusal).into());
+            return Err(revert_edits(context, &edited, refusal).into());
         }
-        let report = apply::ask(context, resource, context.dry_run, false).map_err(left_edited)?;
+        let report =
+            apply::ask(context, resource, context.dry_run, false).map_err(with_edits_kept_hint)?;
         Ok((edited, Some(report)))
     })
 }
 
-/// Keys are unset first, so that a table can be replaced.
+/// Parses `--unset KEY`, `KEY=VALUE` and `KEY VALUE`. Removals come first, so that one command can replace a table.
 fn assignments(arguments: &Set) -> Result<Vec<Assignment<'_>>, ErrorReport> {
     let mut all: Vec<_> = arguments
         .unset
@@ -157,8 +164,9 @@ fn assignments(arguments: &Set) -> Result<Vec<Assignment<'_>>, ErrorReport> {
     Ok(all)
 }
 
-/// Refuses another `--node`, with which somebody may expect to change only that one.
-fn of_this_node(context: &Context) -> Result<Context, ErrorReport> {
+/// The context for the local daemon. Refuses `--node` with another node, since the user may expect to change only that
+/// one.
+fn local_context(context: &Context) -> Result<Context, ErrorReport> {
     let here = context.here();
     let daemon = version(&here).map_err(|it| {
         it.next("start the daemon, or add --no-apply to edit only this node's files")
@@ -172,7 +180,8 @@ fn of_this_node(context: &Context) -> Result<Context, ErrorReport> {
     Ok(here)
 }
 
-/// Edits the files in memory, and checks them. A wrong file is left out, unless it is edited: that may correct it.
+/// Edits the files in memory, and validates the result. An already invalid file is left out of the validation unless it
+/// is edited, since the edit may correct it.
 fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failure> {
     let mut sources = read_sources(&context.config_dir).map_err(|found| context.refuse(&found))?;
     let (before, refused) = match context.load_usable() {
@@ -229,7 +238,7 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
             .flat_map(|it| &it.warnings)
             .all(|it| it.message != new.message)
     });
-    // As for `check`: no other file can define the guest.
+    // A reference to an unknown guest is an error here, as in `twinadm check`: no other file can define the guest.
     if let Some(unknown) = warnings.iter().find(|it| it.id == Code::UnknownGuest) {
         return Err(refuse(vec![Diagnostic {
             id: Code::BadValue,
@@ -251,7 +260,8 @@ fn check_no_other_edits(
     resource: Option<&str>,
     edits: &[FileChange],
 ) -> Result<(), ErrorReport> {
-    // The edits may correct what is refused now. If not, it is refused again.
+    // A refusal of this dry run is ignored: the edits may correct its cause, and otherwise the later `apply` refuses
+    // too.
     let Ok(report) = apply::ask(context, resource, true, false) else {
         return Ok(());
     };
@@ -270,6 +280,7 @@ fn check_no_other_edits(
             .next("then run the command again"));
         }
     }
+    // The local node is the first in the report.
     let own = report.nodes.iter().take(1).flat_map(|it| &it.changes);
     let pending = own.filter(|change| apply::is_immediate(change));
     let pending: Vec<_> = pending.map(|it| it.key.as_str()).collect();
@@ -284,7 +295,7 @@ fn check_no_other_edits(
     .next("to apply them, too, add --yes"))
 }
 
-/// Edits the text that the files have under the lock.
+/// Takes the lock of the configuration directory, plans the edits again on the current text, and writes them.
 fn write(context: &Context, assignments: &[Assignment<'_>]) -> Result<Vec<FileChange>, Failure> {
     if context.dry_run {
         return Ok(plan(context, assignments)?.edits);
@@ -298,12 +309,13 @@ fn write(context: &Context, assignments: &[Assignment<'_>]) -> Result<Vec<FileCh
         )
     });
     drop(editor);
-    written.map_err(|error| take_back(context, &edits, error.into()))?;
+    written.map_err(|error| revert_edits(context, &edits, error.into()))?;
     Ok(edits)
 }
 
-/// Gives the files their old text back, unless somebody has edited them since. Returns `refusal` with what is left.
-fn take_back(context: &Context, edits: &[FileChange], refusal: ErrorReport) -> ErrorReport {
+/// Restores the old text of the files, unless somebody has edited them since. Returns `refusal`, amended to say whether
+/// the edits are gone or remain.
+fn revert_edits(context: &Context, edits: &[FileChange], refusal: ErrorReport) -> ErrorReport {
     let restore = |editor: &ConfigEditor, edit: &FileChange| {
         let path = context.config_dir.join(&edit.name);
         let now = read_source(FileKind::Cluster, &path)
@@ -318,15 +330,15 @@ fn take_back(context: &Context, edits: &[FileChange], refusal: ErrorReport) -> E
     match ConfigEditor::lock(&context.config_dir) {
         Ok(editor) if edits.iter().all(|it| restore(&editor, it)) => ErrorReport {
             what: format!("no key is changed: {}", refusal.what),
-            // The daemon advises on files that still have the edits.
+            // The daemon's advice assumes that the files still have the edits, so it is reworded.
             next: Vec::from_iter(refusal.next.iter().map(|step| step_for_set(step))),
             ..refusal
         },
-        _ => left_edited(refusal),
+        _ => with_edits_kept_hint(refusal),
     }
 }
 
-fn left_edited(report: ErrorReport) -> ErrorReport {
+fn with_edits_kept_hint(report: ErrorReport) -> ErrorReport {
     report.next("the files here have the new values; to finish: twinadm apply")
 }
 

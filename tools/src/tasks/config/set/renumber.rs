@@ -41,30 +41,32 @@ impl<'a> Renumbering<'a> {
         nodes.iter().any(loses_all).then_some(Self { nodes, after })
     }
 
-    /// Gives the nodes both sets of addresses, and then calls `finish`, which removes the old ones.
+    /// Gives the nodes both sets of addresses, restarts the daemons one by one, and then calls `finish`, which removes
+    /// the old addresses. A failure in either phase restores the addresses from before that phase.
     pub(super) fn around(
         &self,
         context: &Context,
         finish: impl FnOnce() -> Result<u8, Failure>,
     ) -> Result<u8, Failure> {
         context.tell("adding the new addresses beside the old ones");
+        // `true`: refuse the edit unless a rolling restart can follow.
         let restarts = self.assign(context, Addresses::Both, true)?;
         let added = rolling::restart(context, |node| restarts.iter().any(|it| it == node));
         if let Err(failure) = added.and_then(|_| Ok(self.await_new_paths(context)?)) {
             context.tell("going back to the old addresses");
-            self.go_back(context, Addresses::Old);
+            self.roll_back(context, Addresses::Old);
             return Err(failure);
         }
         context.tell("removing the old addresses");
         finish().inspect_err(|_| {
             context.tell("going back to both the old and the new addresses");
-            self.go_back(context, Addresses::Both);
+            self.roll_back(context, Addresses::Both);
         })
     }
 
-    /// Restarts no more than it must, and without the checks of a rolling restart: the trouble may be that a node lacks
-    /// these addresses.
-    fn go_back(&self, context: &Context, which: Addresses) {
+    /// Restores the addresses `which`, and restarts the daemons that need it. Skips the health checks of a rolling
+    /// restart, which may fail precisely because a node lacks these addresses.
+    fn roll_back(&self, context: &Context, which: Addresses) {
         let restarts = match self.assign(context, which, false) {
             Ok(restarts) => restarts,
             Err(failure) => {
@@ -82,7 +84,8 @@ impl<'a> Renumbering<'a> {
         }
     }
 
-    /// Writes and applies these addresses, and returns the nodes that need a restart for them.
+    /// Writes and applies these addresses, and returns the nodes that need a restart for them. With `will_restart`, it
+    /// refuses unless a rolling restart could begin.
     fn assign(
         &self,
         context: &Context,
@@ -102,7 +105,8 @@ impl<'a> Renumbering<'a> {
         Ok(nodes.filter(waits_for_restart).map(|it| it.node).collect())
     }
 
-    /// Waits until each host gets echoes from a new address of each other node.
+    /// Waits until each of the two data hosts, which come first in the configuration, has measured a round trip to a
+    /// new address of each other renumbered node.
     fn await_new_paths(&self, context: &Context) -> Result<(), ErrorReport> {
         let check = || {
             for host in self.after.nodes.iter().take(2) {

@@ -45,7 +45,7 @@ pub(super) enum Reason {
 
 /// The facts that decide the [`Scope`].
 #[derive(Clone, Copy, Debug, Default)]
-struct Stakes {
+struct ScopeFacts {
     has_other_resources: bool,
     may_disturb: bool,
     would_be_fenced: bool,
@@ -53,27 +53,29 @@ struct Stakes {
     would_lose_writes: bool,
 }
 
-impl Stakes {
-    /// For a cut of `node`, without `would_harm`.
+impl ScopeFacts {
+    /// The facts for a cut of `node`. `may_disturb` is `--disturb`. `would_harm` stays false, since it needs a
+    /// `what-if` prediction.
     fn of(hosts: &ClusterUnderTest, node: &str, may_disturb: bool) -> Result<Self, Failure> {
-        let mut stakes = Self {
+        let mut facts = Self {
             may_disturb,
             ..Self::default()
         };
         let is_host = hosts.both().contains(&node);
         for (host, mut status) in hosts.both().into_iter().zip(hosts.statuses()?) {
             status.resources.retain(|resource| resource.name != NAME);
-            stakes.has_other_resources |= !status.resources.is_empty();
-            stakes.would_lose_writes |=
+            facts.has_other_resources |= !status.resources.is_empty();
+            facts.would_lose_writes |=
                 host == node && status.resources.iter().any(acknowledges_alone);
             let has_hook = status.cluster.veto_hooks.iter().any(|hook| hook == "fence");
-            stakes.would_be_fenced |= has_hook && is_host && host != node;
+            facts.would_be_fenced |= has_hook && is_host && host != node;
         }
-        Ok(stakes)
+        Ok(facts)
     }
 }
 
-/// What the stage will do. Whether a cut would harm another resource is known only just before it.
+/// The description of the stage `failures` in the printed plan. Whether a cut would harm another resource is known only
+/// just before it.
 pub(in crate::tasks::qualify) fn announcement(
     hosts: &ClusterUnderTest,
     may_disturb: bool,
@@ -83,13 +85,13 @@ pub(in crate::tasks::qualify) fn announcement(
     };
     let (mut whole, mut scratch, mut others) = (Vec::new(), Vec::new(), "");
     for node in [&hosts.node, &hosts.peer, arbitrator] {
-        let stakes = Stakes::of(hosts, node, may_disturb)?;
-        let scope = Scope::of(stakes);
+        let facts = ScopeFacts::of(hosts, node, may_disturb)?;
+        let scope = Scope::of(facts);
         match scope {
             Scope::Node => whole.push(node.as_str()),
             Scope::Scratch(_) => scratch.push(node.as_str()),
         }
-        if scope == Scope::Node && stakes.has_other_resources && node != arbitrator {
+        if scope == Scope::Node && facts.has_other_resources && node != arbitrator {
             others = "; other guests pause, move and BOOT AGAIN, as after a real failure";
         }
     }
@@ -103,14 +105,14 @@ pub(in crate::tasks::qualify) fn announcement(
 }
 
 impl Scope {
-    fn of(stakes: Stakes) -> Self {
-        if stakes.would_be_fenced {
+    fn of(facts: ScopeFacts) -> Self {
+        if facts.would_be_fenced {
             Self::Scratch(Reason::FenceHook)
-        } else if stakes.has_other_resources && !stakes.may_disturb {
+        } else if facts.has_other_resources && !facts.may_disturb {
             Self::Scratch(Reason::OtherResources)
-        } else if stakes.would_lose_writes {
+        } else if facts.would_lose_writes {
             Self::Scratch(Reason::Loss)
-        } else if stakes.would_harm {
+        } else if facts.would_harm {
             Self::Scratch(Reason::Harm)
         } else {
             Self::Node
@@ -138,23 +140,23 @@ impl Scope {
 /// What `what-if` predicts for the loss of a node, and what may be cut off there.
 struct CutForecast {
     scope: Scope,
-    /// Of the scratch resource.
+    /// The prediction for the scratch resource.
     fate: FateReport,
 }
 
 impl CutForecast {
     fn make(run: &Run<'_>, node: &str) -> Result<Self, Failure> {
-        let mut stakes = Stakes::of(run, node, run.plan.may_disturb)?;
-        let wanted = Scope::of(stakes);
-        // A prediction may lag behind the last failover.
+        let mut facts = ScopeFacts::of(run, node, run.plan.may_disturb)?;
+        let wanted = Scope::of(facts);
+        // The prediction may lag behind the last failover, so ask again for a while if it is unfavourable.
         let mut wait = Wait::new(Timeout::Commit).slow();
         loop {
             let mut fates = client::query(&run.on(&run.node), rpc::what_if(node))?.resources;
             let own = fates.extract_if(.., |fate| fate.resource == NAME).next();
             let fate = own.ok_or_else(|| missing("the prediction for the scratch resource"))?;
-            stakes.would_harm = fates.iter().any(is_harmed);
+            facts.would_harm = fates.iter().any(is_harmed);
             let plan = Self {
-                scope: Scope::of(stakes),
+                scope: Scope::of(facts),
                 fate,
             };
             if (plan.scope == wanted && plan.survives()) || wait.pause().is_err() {
@@ -187,7 +189,8 @@ fn acknowledges_alone(resource: &ResourceStatus) -> bool {
     resource.role == Some(Role::Primary) && resource.protocol == ReplicationProtocol::A
 }
 
-/// The daemon refuses to cut a node off in these cases.
+/// Whether the resource would lose its Primary, or its guest would stay off. The daemon then refuses to cut the node
+/// off.
 fn is_harmed(fate: &FateReport) -> bool {
     (fate.primary_now.is_some() && fate.primary_then.is_none()) || fate.guest_stays_off.is_some()
 }
@@ -195,15 +198,16 @@ fn is_harmed(fate: &FateReport) -> bool {
 /// A cut that a daemon has agreed to.
 pub(super) struct Cut {
     pub(super) scope: Scope,
-    /// The highest record that was acknowledged before it.
+    /// The number of the test guest's highest record that was acknowledged before the cut.
     pub(super) last_record: u32,
     pub(super) time: Duration,
+    /// When the daemon starts to drop traffic, shortly after its reply.
     begins: Instant,
 }
 
 impl Cut {
-    /// Cuts `node` off while the guest writes on `guest_host`. `time` gets the predicted seconds until a takeover.
-    /// Returns `None` after recording the check `id` with the reason why there is no cut.
+    /// Cuts `node` off while the test guest writes on `guest_host`. `time` maps the predicted seconds until a takeover
+    /// to the length of the cut. If there is no cut, this records the reason as the check `id`, and returns `None`.
     pub(super) fn begin(
         run: &Run<'_>,
         id: &str,
@@ -279,14 +283,14 @@ mod tests {
             (false, false, true, false, scratch(Reason::FenceHook)),
             (true, true, true, false, scratch(Reason::FenceHook)),
         ] {
-            let stakes = Stakes {
+            let facts = ScopeFacts {
                 has_other_resources,
                 may_disturb,
                 would_be_fenced,
                 would_harm,
                 would_lose_writes: false,
             };
-            assert_eq!(Scope::of(stakes), expected, "{stakes:?}");
+            assert_eq!(Scope::of(facts), expected, "{facts:?}");
         }
     }
 
@@ -298,11 +302,11 @@ mod tests {
                 protocol,
                 ..ResourceStatus::default()
             };
-            Scope::of(Stakes {
+            Scope::of(ScopeFacts {
                 has_other_resources: true,
                 may_disturb: true,
                 would_lose_writes: acknowledges_alone(&resource),
-                ..Stakes::default()
+                ..ScopeFacts::default()
             })
         };
         let spared = Scope::Scratch(Reason::Loss);

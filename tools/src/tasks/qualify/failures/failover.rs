@@ -24,7 +24,7 @@ pub(super) const ID: &str = "failover";
 /// What a check takes besides the start of the guest: the cut, the resync and the audit.
 const TIME_BESIDES_START: Duration = Duration::from_secs(30);
 
-/// Leaves the voters time for their disks even with `fast` timing.
+/// The shortest cut. Even with `fast` timing, it leaves the voters time to write their votes to disk.
 const CUT_MIN: Duration = Duration::from_secs(5);
 
 /// What has followed the cut.
@@ -41,6 +41,7 @@ enum FailoverOutcome {
     NotKilled,
 }
 
+/// Cuts `host` off, watches `survivor` take the guest over, and records the result and the audit.
 pub(super) fn check(run: &Run<'_>, host: &str, survivor: &str) -> Result<(), Failure> {
     let record = |check: Check| run.record(check.about(host));
     if run.arbitrator.is_none() {
@@ -82,7 +83,7 @@ fn start_timeout(time_left: Duration, longest_start: Duration) -> Duration {
     usual.max(2 * longest_start)
 }
 
-/// How long a host is cut off whose peer takes over after `takeover_seconds`.
+/// The length of the cut, if the peer is predicted to take over after `takeover_seconds`.
 pub(super) fn cut_time(takeover_seconds: Option<f64>) -> Duration {
     let takeover = takeover_seconds.and_then(|it| Duration::try_from_secs_f64(it).ok());
     shortest_drill(takeover.unwrap_or_default()).max(CUT_MIN)
@@ -95,8 +96,8 @@ fn watch(run: &Run<'_>, cut: &Cut, survivor: &str) -> Result<FailoverOutcome, Fa
         after: cut.since_begin(),
         is_exact,
     };
-    // If this whole node is cut off, only the requests that were forwarded before are still answered.
-    let is_blind = match writes_within(cut.until_end()) {
+    // If this command runs on the isolated node, requests to the survivor fail until the cut ends.
+    let was_unobservable = match writes_within(cut.until_end()) {
         Ok(true) => return Ok(writes(true)),
         Ok(false) => false,
         Err(_) => true,
@@ -108,7 +109,7 @@ fn watch(run: &Run<'_>, cut: &Cut, survivor: &str) -> Result<FailoverOutcome, Fa
     })? {
         return Ok(FailoverOutcome::NotTakenOver);
     }
-    if is_blind && writes_within(Duration::ZERO)? {
+    if was_unobservable && writes_within(Duration::ZERO)? {
         return Ok(writes(false));
     }
     if writes_within(start_timeout(run.time_left(), run.longest_start()))? {
@@ -125,7 +126,7 @@ fn watch(run: &Run<'_>, cut: &Cut, survivor: &str) -> Result<FailoverOutcome, Fa
 impl FailoverOutcome {
     fn check(&self, host: &str, survivor: &str, scope: Scope, cut: Duration) -> Check {
         let scope = scope.words();
-        // The scratch resource and its history are gone when this is read.
+        // Point to the journal: the scratch resource and its history are gone when the user reads the report.
         let log = |node: &str| format!("on {node}: journalctl -u twinblkd");
         match self {
             Self::Writes { after, is_exact } => {

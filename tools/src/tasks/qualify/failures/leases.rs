@@ -52,11 +52,12 @@ pub(in super::super) struct Observed {
     timing: String,
     /// The longest time from sending a heartbeat that was answered until the answer to a later one.
     silence: Duration,
-    /// The view has changed, so the peer was left behind. The daemon does not count that silence.
+    /// Whether the Primary has continued without its peer, as a new view shows. `silence` does not include that gap.
     has_separated: bool,
     bytes_per_second: f64,
 }
 
+/// How far the observed silence stays below the suspicion timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Margin {
     Ample,
@@ -78,7 +79,8 @@ pub(super) fn check(run: &Run<'_>, host: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs on the host that serves the scratch resource.
+/// Runs on the host that serves the scratch (test) resource: writes to it at full speed for [`LOAD_TIME`], and samples
+/// the time left on its lease.
 pub(in super::super) fn observe(context: &Context) -> Result<Observed, Failure> {
     let failed = |why: String| {
         let what = format!("{NAME} cannot be put under load");
@@ -118,7 +120,8 @@ pub(in super::super) fn observe(context: &Context) -> Result<Observed, Failure> 
 }
 
 impl Observed {
-    /// `least_sampled`: the fewest seconds that a status in between showed to be left on the lease.
+    /// Derives the longest silence from the statuses before and after the load. `least_sampled` is the fewest seconds
+    /// that any sample in between showed to be left on the lease.
     fn between(
         first: &Status,
         last: &Status,
@@ -127,8 +130,8 @@ impl Observed {
     ) -> Option<Self> {
         let (before, leases) = (first.cluster.leases.as_ref(), last.cluster.leases.as_ref()?);
         let view = |status: &Status| status.resources.first().and_then(|it| it.view);
-        // The daemon's minimum is exact, but tells of this load only if the load has lowered it. Otherwise the gaps
-        // show the answers that were lost, and the samples those that were late.
+        // The daemon's all-time minimum is exact, but belongs to this load only if it has fallen meanwhile. Otherwise,
+        // its histogram of gaps shows the lost answers, and the samples show the late ones.
         let least = match before.is_none_or(|it| leases.least_seconds < it.least_seconds) {
             true => least_sampled.min(leases.least_seconds),
             false => least_sampled,
@@ -145,7 +148,8 @@ impl Observed {
         })
     }
 
-    /// The margin under the profile at `running`, and the first slower profile that has enough, or else the slowest.
+    /// The margin under the profile with the index `running` in [`PROFILES`]. Unless that is ample, also suggests the
+    /// first slower profile with enough margin, or else the slowest.
     fn margin(&self, running: usize) -> (Margin, Option<&'static str>) {
         let timing = PROFILES[running].1;
         let silence = match self.has_separated {
@@ -153,18 +157,21 @@ impl Observed {
             false => self.silence,
         };
         let delay = silence.saturating_sub(timing.beacon);
-        let bears = |it: &Timing| it.beacon + delay * 2 <= it.suspicion;
+        let has_margin = |it: &Timing| it.beacon + delay * 2 <= it.suspicion;
         let margin = match self.has_separated {
             true => Margin::Exceeded,
-            false if bears(&timing) => return (Margin::Ample, None),
+            false if has_margin(&timing) => return (Margin::Ample, None),
             false => Margin::Thin,
         };
         let slower = &PROFILES[running + 1..];
-        let better = slower.iter().find(|(_, it)| bears(it)).or(slower.last());
+        let better = slower
+            .iter()
+            .find(|(_, it)| has_margin(it))
+            .or(slower.last());
         (margin, better.map(|(word, _)| *word))
     }
 
-    /// `None` for a profile that this version does not know.
+    /// The check's result, and a suggested timing profile. `None` if this version does not know the daemon's profile.
     fn judge(&self) -> Option<(Check, Option<Suggestion>)> {
         let running = PROFILES.iter().position(|(word, _)| *word == self.timing)?;
         let (margin, better) = self.margin(running);

@@ -14,6 +14,8 @@
 //!
 //! The host that runs this is cut off, too. Meanwhile its daemon forwards no request, so code that asks the other host
 //! during a cut must tolerate an error.
+//!
+//! The *scratch resource* is the temporary test resource. A *cut* makes a daemon drop network traffic for a fixed time.
 
 mod arbitrator;
 mod cut;
@@ -63,8 +65,8 @@ impl Trial {
         }
     }
 
-    /// A check that begins with less time would fail for the lack of it. If the guest `must_move` to the other host
-    /// first, that costs one more start.
+    /// The time to reserve for this check. `longest_start` is the guest's slowest start so far. If the guest
+    /// `must_move` to the other host first, that costs one more start.
     fn time_needed(self, must_move: bool, longest_start: Duration) -> Duration {
         let own = match self {
             Self::Leases => leases::TIME_NEEDED,
@@ -76,6 +78,7 @@ impl Trial {
     }
 }
 
+/// Runs the stage, and records each check in `run`.
 pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
     if let Err(failure) = guest::ensure_running(run) {
         run.check_in()?;
@@ -110,7 +113,8 @@ pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
     })
 }
 
-/// Runs a check of `node` that records its own result. Its error fails that check, and does not end the stage.
+/// Runs `check` for `node`, if enough of the run's time is left. `check` records its own result. An error is recorded
+/// as a failed check; only an interruption of the run, which `check_in` reports, ends the stage.
 fn attempt(
     run: &Run<'_>,
     trial: Trial,

@@ -51,10 +51,11 @@ pub(in crate::tasks::qualify) enum Probe {
     /// Answered by the [`Ledger`] of the journal.
     ReadJournal,
     EmptyJournal,
-    /// Answered by what this host's disk lacks of these records, if anything.
+    /// Answered by those of the acknowledged records in the ledger that this host's disk lacks, if any.
     Compare(Ledger),
 }
 
+/// Performs a probe on this host, and returns its answer as JSON.
 pub(in super::super) fn answer(
     context: &Context,
     probe: Probe,
@@ -103,7 +104,7 @@ pub(in super::super) fn clean(context: &Context) -> Result<(), Failure> {
 fn libvirt(context: &Context) -> Result<Libvirt, Failure> {
     let config = context.load_config()?.config;
     let node = local::data_node(&config, &local::node_name(context, "qualify")?)?;
-    // libvirt may first have to start.
+    // `patient` allows a long timeout, since libvirt may first have to start.
     Ok(Libvirt::of(config.node(node)).patient())
 }
 
@@ -113,7 +114,7 @@ fn inspect(libvirt: &Libvirt) -> Result<Hypervisor, Failure> {
         Code::LibvirtFailed.error("virsh capabilities failed", why)
     })?;
     if hypervisor.machines.is_empty() {
-        // `capabilities` leaves a broken QEMU out without a word.
+        // `virsh capabilities` silently omits a broken QEMU, while `domcapabilities` gives the error.
         let platform = twinblk_policy::guests::definition::needs::Platform {
             arch: Some(ARCH.to_owned()),
             ..Default::default()
@@ -156,8 +157,8 @@ fn definition(platform: &Platform, disk: &str, journal: &Path) -> String {
     )
 }
 
-/// What the guest has printed while it ran on this host. It stays below the 2 MiB at which virtlogd rotates a file, and
-/// its name is none that logrotate looks for.
+/// The file with the guest's serial output on this host. It stays below the 2 MiB at which virtlogd rotates a file, and
+/// logrotate's patterns do not match its name.
 struct Journal(PathBuf);
 
 impl Journal {

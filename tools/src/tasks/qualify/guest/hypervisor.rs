@@ -26,7 +26,7 @@ pub(super) struct Hypervisor {
     has_kvm: bool,
     /// The machine types for the guest, the default first.
     pub(super) machines: Vec<String>,
-    /// libvirt's reason for having none.
+    /// libvirt's error message if `machines` is empty.
     pub(super) qemu_error: Option<String>,
 }
 
@@ -72,7 +72,8 @@ pub(in crate::tasks::qualify) struct Platform {
 /// A host's name, and its hypervisor or the reason why its libvirt gave no answer.
 pub(super) type Host<'a> = (&'a str, Result<Hypervisor, String>);
 
-/// Without a platform, each check names an obstacle.
+/// Chooses the platform for both hosts, and returns the checks to report. If there is no platform, each check names an
+/// obstacle.
 pub(super) fn judge(hosts: &[Host<'_>; 2]) -> (Option<Platform>, Vec<Check>) {
     const SAME_QEMU: &str = "install the same version of QEMU on both hosts";
     let mut checks: Vec<Check> = hosts.iter().filter_map(obstacle).collect();
@@ -105,7 +106,7 @@ pub(super) fn judge(hosts: &[Host<'_>; 2]) -> (Option<Platform>, Vec<Check>) {
     (Some(Platform { uses_kvm, machine }), checks)
 }
 
-/// `hosts` says of each host whether it has KVM.
+/// The check of KVM support. `hosts` has each host's name, and whether it has KVM.
 fn acceleration(hosts: [(&str, bool); 2], uses_kvm: bool) -> Check {
     const ID: &str = "acceleration";
     let enable = "turn on virtualization in the firmware; then check: virt-host-validate qemu";
@@ -127,6 +128,7 @@ fn acceleration(hosts: [(&str, bool); 2], uses_kvm: bool) -> Check {
     }
 }
 
+/// The failed or skipped check for a host that cannot run the test guest.
 fn obstacle((node, hypervisor): &Host<'_>) -> Option<Check> {
     let failed = |cause: &str| Check::failed(ID, format!("it cannot start guests: {cause}"));
     let check = match hypervisor {
@@ -135,7 +137,7 @@ fn obstacle((node, hypervisor): &Host<'_>) -> Option<Check> {
              libvirt guests: twinadm qualify --only readiness,speed"
         )),
         Ok(Hypervisor { machines, .. }) if !machines.is_empty() => return None,
-        // That says nothing against the host's own guests.
+        // Skipped, not failed: the host may well run guests of its own architecture.
         Ok(Hypervisor { arch, .. }) if arch != ARCH => {
             let why = format!("the test guest is a PC, and {node} ({arch}) has no QEMU that emulates one");
             Check::skipped(ID, why).next(format!("on {node}, install the package qemu-system-x86"))

@@ -65,6 +65,7 @@ pub(super) fn ensure_running(run: &Run<'_>) -> Result<(), Failure> {
             });
             return Err(refusal(&why.unwrap_or_default()).into());
         };
+        // Prove that the peer can start the guest, and then bring the volume back for the start on this host.
         install(run, &platform)?;
         park(run, &run.peer)?;
         start(run, &run.peer)?;
@@ -89,7 +90,7 @@ fn ask<T: DeserializeOwned>(run: &Run<'_>, node: &str, probe: Probe) -> Result<T
     run.probe(node, probe::Probe::Guest(probe))
 }
 
-/// Runs a verb on this host.
+/// Runs a twinadm command on this host, with a timeout that allows for a guest's start.
 fn order(run: &Run<'_>, words: &[&str]) -> Result<(), Failure> {
     let timeout = format!(
         "--timeout={}s",
@@ -106,7 +107,7 @@ fn on_both<'a, T: Send>(run: &'a Run<'_>, work: impl Fn(&str) -> T + Sync) -> [(
     [(node, here), (peer, there)]
 }
 
-/// Runs `second` on another thread meanwhile.
+/// Runs both closures concurrently, `second` on another thread.
 fn beside<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + Send) -> (A, B) {
     thread::scope(|scope| {
         let second = scope.spawn(second);
@@ -118,6 +119,8 @@ fn beside<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + Se
     })
 }
 
+/// Asks both hosts about their hypervisors. Returns the platform on which both can run the guest, if any, and the
+/// checks to report.
 fn survey(run: &Run<'_>) -> (Option<Platform>, Vec<Check>) {
     run.step("asking libvirt on both hosts");
     judge(&on_both(run, |node| {
@@ -141,7 +144,8 @@ fn install(run: &Run<'_>, platform: &Platform) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Zeroes what the benchmarks have left, which a backup would have to copy.
+/// Writes the boot sector, and zeroes the rest of the volume: a backup would otherwise have to copy the benchmarks'
+/// data.
 fn write_program(mut volume: Nbd) -> io::Result<()> {
     let mut block = BOOT_SECTOR.to_vec();
     block.resize(BLOCK_LEN, 0);
@@ -152,7 +156,7 @@ fn write_program(mut volume: Nbd) -> io::Result<()> {
     volume.drain()
 }
 
-/// `migrate-to = "peer"` needs TLS.
+/// Whether live migration is possible; its tunnel (`migrate-to = "peer"`) needs TLS.
 fn can_migrate(context: &Context) -> Result<bool, Failure> {
     Ok(context.load_config()?.config.net.tls != Tls::Off)
 }
@@ -162,7 +166,7 @@ fn can_migrate(context: &Context) -> Result<bool, Failure> {
 fn start(run: &Run<'_>, node: &str) -> Result<(Record, Duration), Failure> {
     let began = now();
     if run.scratch(&run.node)?.guest.is_none() {
-        // The guest has nothing to save, so a stop need not ask it.
+        // At the first start, put the guest under twinblk's management. It has nothing to save, so a stop destroys it.
         let mut keys = vec![("domain", NAME), ("on-demote", "destroy")];
         keys.extend(can_migrate(run.context)?.then_some(("migrate-to", "peer")));
         let pair = |(key, value): &(&str, &str)| format!("resource.{NAME}.guest.{key}={value}");
@@ -202,6 +206,7 @@ fn next_record(run: &Run<'_>, node: &str) -> Result<Record, Failure> {
     Err(Code::TimedOut.error(what, why).into())
 }
 
+/// Waits up to `timeout` for a record on `node` whose number exceeds `after`, or for any new record if that is `None`.
 fn await_record(
     run: &Run<'_>,
     node: &str,
@@ -209,7 +214,7 @@ fn await_record(
     timeout: Duration,
 ) -> Result<Option<Record>, Failure> {
     let deadline = Deadline::after(timeout);
-    // Each probe of the other host costs a process.
+    // Each probe of the other host starts a process there, so those probes wait longer.
     let wait = timeout.min(if node == run.node { POLL } else { WAIT_MAX });
     loop {
         run.check_in()?;

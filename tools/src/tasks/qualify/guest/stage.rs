@@ -40,7 +40,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The least time that a step is expected to take.
 const STEP_TIME_MIN: Duration = Duration::from_secs(5);
 
-/// What [`run`] will do.
+/// The description of this stage in the printed plan. `may_disturb` is `--disturb`, which allows pausing other
+/// resources.
 pub(in crate::tasks::qualify) fn announcement(
     hosts: &ClusterUnderTest,
     may_disturb: bool,
@@ -56,6 +57,7 @@ pub(in crate::tasks::qualify) fn announcement(
     ))
 }
 
+/// Runs the sequence in the module's diagram, and records each check in `run`.
 pub(in crate::tasks::qualify) fn run(run: &Run<'_>) -> Result<(), Failure> {
     let (platform, findings) = survey(run);
     run.check_in()?;
@@ -100,14 +102,17 @@ fn skip_all(run: &Run<'_>) {
     }
 }
 
+/// The state that the checks of this stage share.
 struct Stage<'a> {
     run: &'a Run<'a>,
-    /// `None` for an emulated guest, whose pauses say little about real ones.
+    /// The longest pause that passes without a warning; `None` for an emulated guest, whose pauses say little about
+    /// real ones.
     pause_max: Option<Duration>,
     /// Where the guest runs, and its last known record.
     running: Option<(&'a str, Record)>,
 }
 
+/// A backup of the test guest, with the records that a restore must and must not bring back.
 struct Backup {
     directory: String,
     /// The records that were acknowledged before it began.
@@ -193,7 +198,7 @@ impl<'a> Stage<'a> {
         run.step(&format!("restoring the backup on {node}"));
         self.running = None;
         park(run, node)?;
-        // The records that the restore takes back are no loss.
+        // Empty the journals of acknowledged records, so that later audits do not count the rolled-back ones as lost.
         for host in run.both() {
             ask::<()>(run, host, Probe::EmptyJournal)?;
         }
@@ -237,8 +242,9 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    /// Runs a verb through which the guest must keep its memory, and go on writing on `host`. Times the guest's writes
-    /// meanwhile, and returns a record from afterwards, if there is one. `event` completes "after".
+    /// Runs the twinadm command `words`, which the guest must survive without a reboot, and after which it must write
+    /// on `host`. Records the longest pause of its writes as the check `id`, and returns a later record, if there is
+    /// one. `event` names the command in the audit's subject.
     fn interrupt(
         &mut self,
         id: &str,
@@ -266,6 +272,7 @@ impl<'a> Stage<'a> {
             }
         };
         self.running = Some((host, after));
+        // The guest chooses a new stamp for its records at each boot.
         let effect = match after.stamp == before.stamp {
             true => Effect::Paused(pause?),
             false => Effect::Rebooted,
@@ -350,7 +357,7 @@ fn restart_obstacle(here: &Context, may_disturb: bool) -> Result<Option<Check>, 
         let next = "to allow that: twinadm qualify --only guest --disturb";
         return Ok(Some(Check::optional(RESTART, message).next(next)));
     }
-    // A start reads the files as they are.
+    // A restart would put unapplied edits of the configuration into force. A dry run of `adjust` finds them.
     let pending = match apply_files(here, None, true) {
         Ok(changes) => {
             pending_edit(&changes).map(|key| format!("it would put an edit into force: {key}"))

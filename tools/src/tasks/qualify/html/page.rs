@@ -94,6 +94,8 @@ fn key_figure(figure: KeyFigure) -> String {
     format!("<div><b>{title}</b><strong>{value}</strong><p class=\"subtle\">{meaning}</p></div>")
 }
 
+/// A stage's link in the navigation bar, with its verdict. A skipped stage of which some checks have run is
+/// "incomplete".
 fn tile(stage: &Stage) -> String {
     let label = match stage.verdict {
         Verdict::Skipped if stage.made().next().is_some() => "incomplete",
@@ -113,6 +115,7 @@ fn section(title: &str, body: &str) -> String {
     }
 }
 
+/// The section "Needs attention": failed checks, then skipped ones that were not optional, then warnings.
 fn findings(result: &Qualification) -> String {
     let found = result
         .checks(Verdict::Failed)
@@ -134,9 +137,10 @@ fn suggestions(all: &[Suggestion]) -> String {
     section("Suggested settings", &String::from_iter(rows))
 }
 
+/// A stage's section: its plots, the checks that have not passed, and the passed ones folded away.
 fn stage(stage: &Stage) -> String {
     let plots = plots(stage);
-    let (mut open, mut passed) = (String::new(), Vec::new());
+    let (mut rows_html, mut passed) = (String::new(), Vec::new());
     for check in &stage.checks {
         let unplotted =
             (check.figures.iter()).filter(|it| !plots.iter().any(|plot| plot.shows(it)));
@@ -144,15 +148,15 @@ fn stage(stage: &Stage) -> String {
         let row = row(check, &Vec::from_iter(figures).join(" · "));
         match check.verdict {
             Verdict::Passed => passed.push(row),
-            _ => open += &row,
+            _ => rows_html += &row,
         }
     }
     if !passed.is_empty() {
         let (count, rows) = (counted(passed.len(), "check"), passed.concat());
-        open += &format!("<details><summary>{count} passed</summary>{rows}</details>");
+        rows_html += &format!("<details><summary>{count} passed</summary>{rows}</details>");
     }
     format!(
-        "<section id=\"{}\"><h2>{} <span class=\"subtle\">{}</span></h2>\n<div class=\"plots\">{}</div>{open}</section>\n",
+        "<section id=\"{}\"><h2>{} <span class=\"subtle\">{}</span></h2>\n<div class=\"plots\">{}</div>{rows_html}</section>\n",
         stage.name.word(),
         title(stage.name),
         time(stage.seconds),
@@ -160,21 +164,22 @@ fn stage(stage: &Stage) -> String {
     )
 }
 
+/// One check, with its advice and its already formatted `figures`.
 fn row(check: &Check, figures: &str) -> String {
-    let mut seen = format!("<p>{}</p>", escaped(&check.message));
+    let mut body = format!("<p>{}</p>", escaped(&check.message));
     if let Some(next) = &check.next {
-        // A line must not end within an option.
+        // Each option gets a `<span>`, which the style sheet keeps from wrapping at its hyphens.
         let words = next.split(' ').map(|word| match word.starts_with("--") {
             true => format!("<span>{}</span>", escaped(word)),
             false => escaped(word),
         });
-        seen += &format!("<p><b>Next:</b> {}</p>", Vec::from_iter(words).join(" "));
+        body += &format!("<p><b>Next:</b> {}</p>", Vec::from_iter(words).join(" "));
     }
     if !figures.is_empty() {
-        seen += &format!("<p class=\"subtle\">{}</p>", escaped(figures));
+        body += &format!("<p class=\"subtle\">{}</p>", escaped(figures));
     }
     format!(
-        "<div class=\"check\">{}<p><b>{}</b> <span class=\"subtle\">{}</span></p><div>{seen}</div></div>\n",
+        "<div class=\"check\">{}<p><b>{}</b> <span class=\"subtle\">{}</span></p><div>{body}</div></div>\n",
         badge(check.verdict, check.verdict.word()),
         escaped(&check.id),
         escaped(check.subject.as_deref().unwrap_or_default()),

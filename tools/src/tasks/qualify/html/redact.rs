@@ -48,6 +48,7 @@ pub(super) fn redacted(result: &Qualification) -> Qualification {
     result
 }
 
+/// Replaces addresses in texts, and numbers them consistently. `hosts` are the names of the cluster's hosts.
 struct Redactor {
     hosts: Vec<String>,
     /// The addresses so far; each one's number is its place here.
@@ -55,6 +56,7 @@ struct Redactor {
 }
 
 impl Redactor {
+    /// Removes the secrets from `text`, and replaces each address that begins at a word boundary by `[address N]`.
     fn redact(&mut self, text: &str) -> String {
         let text = self.without_domains(&String::from_utf8_lossy(&scrub(text.as_bytes())));
         let mut rest = text.trim_end();
@@ -63,7 +65,7 @@ impl Redactor {
             let begins_word = !out.ends_with(char::is_alphanumeric);
             let word = prefix(rest, is_in_name).trim_end_matches('.');
             let len = match begins_word.then(|| self.address_len(rest)).flatten() {
-                // `quorum.timing` has the form of a DNS name.
+                // Keep a configuration key such as `quorum.timing`, although it has the form of a DNS name.
                 Some(_) if is_key(word) => {
                     out += word;
                     word.len()
@@ -110,7 +112,8 @@ impl Redactor {
             .or_else(|| forms.iter().find_map(|form| form(text)))
     }
 
-    /// `web@kvm-a` is a guest on its host.
+    /// The length of a leading mail address. `web@kvm-a`, where `kvm-a` is a host of the cluster, names a guest and is
+    /// kept.
     fn mail(&self, text: &str) -> Option<usize> {
         let user = prefix(text, |it| is_in_name(it) || it == '+');
         let domain =
@@ -121,7 +124,7 @@ impl Redactor {
     }
 }
 
-/// Any scheme. `qemu:///system` names no machine.
+/// The length of a leading URL of any scheme. One without host and query, such as `qemu:///system`, is kept.
 fn url(text: &str) -> Option<usize> {
     let scheme = prefix(text, |it| it.is_ascii_alphanumeric() || it == '+');
     let rest = text[scheme.len()..].strip_prefix("://")?;
@@ -131,21 +134,21 @@ fn url(text: &str) -> Option<usize> {
         .then_some(scheme.len() + "://".len() + rest.len())
 }
 
-/// The links of udev contain serial numbers, and the addresses of iSCSI targets.
+/// The length of a leading `/dev/disk/by-*` path. These contain serial numbers, and the addresses of iSCSI targets.
 fn disk_id(text: &str) -> Option<usize> {
     let is_in_path = |it| is_in_name(it) || matches!(it, '/' | ':');
     (text.starts_with("/dev/disk/by-"))
         .then(|| prefix(text, is_in_path).trim_end_matches([':', '.']).len())
 }
 
-/// The serial number after which multipath names a disk. The shortest kind has 64 bits.
+/// The length of a leading WWID, the serial number after which multipath names a disk. The shortest kind has 64 bits.
 fn wwid(text: &str) -> Option<usize> {
     let digits = text.strip_prefix("0x").unwrap_or(text);
     let len = prefix(digits, |it| it.is_ascii_hexdigit()).len();
     (len >= 16).then_some(text.len() - digits.len() + len)
 }
 
-/// The longest beginning that is one: a colon or a full stop of the sentence may follow.
+/// The length of the longest leading IPv6 address. A colon or a full stop of the sentence may follow it.
 fn ipv6(text: &str) -> Option<usize> {
     let candidate = prefix(text, |it| it.is_ascii_hexdigit() || matches!(it, ':' | '.'));
     ("::1".len()..=candidate.len()).rev().find(|len| {
@@ -154,7 +157,7 @@ fn ipv6(text: &str) -> Option<usize> {
     })
 }
 
-/// Also with hyphens, as in the host name `dhcp-192-168-0-66`.
+/// The length of a leading IPv4 address, also with hyphens, as in the host name `dhcp-192-168-0-66`.
 fn ipv4(text: &str) -> Option<usize> {
     ['.', '-'].into_iter().find_map(|separator| {
         let candidate = prefix(text, |it| it.is_ascii_digit() || it == separator);
@@ -183,7 +186,7 @@ fn hardware_id(text: &str) -> Option<usize> {
     })
 }
 
-/// A word with dots that is no number and no file.
+/// The length of a leading DNS name: a word with dots that is neither a number nor a file name.
 fn dns_name(text: &str) -> Option<usize> {
     let mut name = prefix(text, is_in_name).trim_end_matches(['.', '-']);
     if !name.starts_with(char::is_alphanumeric) {

@@ -6,6 +6,9 @@
 //! A loss is a failure however the host went down. The absence of a loss counts only if the host has booted, had not
 //! closed its replica, and has got nothing from its peer since: a disk that ignores flushes survives a clean reboot,
 //! and a resync repairs it.
+//!
+//! The records are made durable in two ways that take turns: by a flush, and by FUA alone. The *scratch resource* is
+//! the temporary resource that holds them.
 
 use std::time::Duration;
 
@@ -17,8 +20,11 @@ use super::witness::{Closing, Replica, Vote};
 /// How the wait for the cut and the boot has ended.
 #[derive(Debug)]
 pub(super) enum Ending {
+    /// The host still ran after this time.
     NoCut(Duration),
+    /// The host's daemon was not back after this time.
     NoReturn(Duration),
+    /// The host is back, but has not rebooted.
     SameBoot,
     Booted(Aftermath),
 }
@@ -28,17 +34,20 @@ pub(super) enum Ending {
 pub(super) struct Aftermath {
     pub(super) confirmed_records: u64,
     pub(super) confirmed_vote: Option<Vote>,
+    /// What the host has read from its own disk and metadata after the boot.
     pub(super) replica: Replica,
     /// How many of the missing records had only FUA to make them durable.
     pub(super) missing_after_last_flush: Option<u64>,
     /// The cut came while confirmed records had nothing but FUA.
     pub(super) is_amid_fua: bool,
+    /// The newest vote in the host's voter store after the boot, or why that cannot be read.
     pub(super) vote: Result<Option<Vote>, String>,
     /// The scratch resource has been connected since the boot, so a resync may have repaired it.
     pub(super) was_connected: bool,
 }
 
-/// Names for the messages. `host` loses power, and `node` keeps the journal.
+/// Names for the messages. `host` loses power, and `node` runs the test. `state_dir`, on `state_disks`, has the voter
+/// store.
 pub(super) struct Places {
     pub(super) node: String,
     pub(super) host: String,
@@ -52,13 +61,17 @@ pub(super) struct Places {
 /// How the host went down, as far as its metadata and its connection show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cut {
+    /// The replica's metadata are still marked as open.
     Abrupt,
+    /// The replica was closed cleanly.
     Orderly,
+    /// The host was connected again before its disk was read.
     Resynced,
     /// The metadata that would tell is lost.
     Unknown,
 }
 
+/// What became of the confirmed records. A number counts the lost ones.
 #[derive(Debug, PartialEq, Eq)]
 enum RecordsFinding<'a> {
     Kept,
@@ -70,6 +83,7 @@ enum RecordsFinding<'a> {
     Unproven,
 }
 
+/// What became of the host's last confirmed vote.
 #[derive(Debug, PartialEq, Eq)]
 enum VotesFinding<'a> {
     Kept {
@@ -119,7 +133,7 @@ impl Aftermath {
         match found.filter(|it| it.round >= confirmed.round && it.view >= confirmed.view) {
             None => VotesFinding::Lost { confirmed, found },
             Some(_) if self.cut() != Cut::Abrupt => VotesFinding::Unproven,
-            // The view without this host was proposed after the cut.
+            // A vote for a view without this host was cast after the cut, so it proves nothing about earlier ones.
             Some(vote) if !vote.is_in_sync => VotesFinding::Overwritten,
             Some(_) => VotesFinding::Kept {
                 view: confirmed.view,
@@ -128,6 +142,7 @@ impl Aftermath {
     }
 }
 
+/// The checks to report for this ending.
 pub(super) fn checks(ending: &Ending, places: &Places) -> Vec<Check> {
     let Places {
         host, state_dir, ..
@@ -170,7 +185,7 @@ pub(super) fn checks(ending: &Ending, places: &Places) -> Vec<Check> {
     checks.into_iter().map(|it| it.about(host)).collect()
 }
 
-/// A failure, so that no script takes the run for a pass.
+/// The check for a run that has proved nothing. It fails, so that no script takes the run for a pass.
 fn no_proof(why: &str, host: &str) -> Check {
     Check::failed("power-cut", format!("nothing is proven: {why}")).next(format!(
         "repeat the command, and pull all power cords of {host} when it says so"
@@ -197,7 +212,7 @@ fn records_check(finding: &RecordsFinding<'_>, confirmed: u64, places: &Places) 
     let Places {
         node, host, disk, ..
     } = places;
-    // The drain is repeated because the disk may have lost that, too.
+    // The advice repeats `node drain`, since the disk may have lost the record of the drain too.
     let repair = format!(
         "Other replicas on {host} may be damaged, too, so keep it drained and repair them: twinadm node drain {host}; \
          then twinadm wait-sync all; then twinadm verify all --repair --keep {node} --wait"

@@ -28,14 +28,16 @@ use crate::context::clock::unix_millis;
 /// How long records are written between two votes.
 const VOTE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Well below the shortest suspicion time.
+/// How often the view is polled to confirm records. It is well below the shortest suspicion timeout, after which a new
+/// view is proposed.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Writes records, and tracks those that `host`, the one to lose power, has confirmed.
 pub(super) struct Load<'a> {
     run: &'a Run<'a>,
     host: &'a str,
     writer: Writer,
-    /// All records before this number are durable on the host, by its own word.
+    /// All records before this number were acknowledged as durable while the view listed the host as in sync.
     confirmed: u64,
     has_host: bool,
 }
@@ -73,7 +75,7 @@ impl<'a> Load<'a> {
         Records::surviving(self.writer.seed, self.confirmed, submitted)
     }
 
-    /// Has two views decided, each with a promise and an acceptance by every voter.
+    /// Forces two votes, by demoting and promoting this host. Each makes every voter store a promise and an acceptance.
     pub(super) fn take_votes(&self) -> Result<(), Failure> {
         self.run.command(|resource| Verb::Secondary {
             resource,
@@ -95,6 +97,7 @@ impl<'a> Load<'a> {
             let writing = scope.spawn(|| writer.write_until(&stop));
             let mut confirm = || -> Result<(), Failure> {
                 loop {
+                    // The order matters: read the counter first, and the view afterwards.
                     let is_finished = writing.is_finished();
                     let durable = writer.durable.load(SeqCst);
                     let ballots = quorum(run)?.resources;
@@ -148,7 +151,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Writes every place of a record. A filesystem flushes after a write that allocates, and so would never use FUA.
+    /// Writes every record slot once in advance. A filesystem flushes after a write that allocates, which would hide an
+    /// ignored FUA.
     fn allocate(&self) -> io::Result<()> {
         const RECORDS_AT_ONCE: usize = 256;
         let mut nbd = Nbd::connect(&self.socket, NAME, Timeout::Cluster.get())?;
@@ -159,7 +163,8 @@ impl Writer {
         nbd.drain()
     }
 
-    /// A disk may honour only one of FLUSH and FUA, so they take turns.
+    /// Writes rounds of records until `stop`: first several that one flush makes durable, then single ones with FUA. A
+    /// disk may honour only one of the two.
     fn write_until(&self, stop: &AtomicBool) -> io::Result<()> {
         let mut nbd = Nbd::connect(&self.socket, NAME, Timeout::Cluster.get())?;
         loop {

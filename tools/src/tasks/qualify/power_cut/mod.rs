@@ -42,11 +42,12 @@ pub(super) fn announcement(node: &str, host: &str) -> String {
     )
 }
 
+/// Runs the stage: `host` is the one whose plug is pulled.
 pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
     check(run, host)?;
     let places = places(run, host)?;
-    let ending = cut(run, host);
-    // The cleanup reports a resource that this leaves in a bad state.
+    let ending = load_until_cut(run, host);
+    // Reconnect the test resource. A failure is ignored, since the cleanup then reports it.
     run.connect().ok();
     let checks = judge::checks(&ending?, &places);
     if checks
@@ -62,7 +63,7 @@ pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The names are collected beforehand: a host that has lost its disk cannot give them.
+/// Collects the names for the messages before the cut, since a host that has lost its disk cannot give them.
 fn places(run: &Run, host: &str) -> Result<Places, Failure> {
     let machine = client::query(&run.on(host), rpc::host())?;
     let disk = scratch_status(run, host)?.and_then(|it| it.volumes.into_iter().next()?.disk_path);
@@ -79,7 +80,9 @@ fn places(run: &Run, host: &str) -> Result<Places, Failure> {
     })
 }
 
-fn cut(run: &Run, host: &str) -> Result<Ending, Failure> {
+/// Tells the administrator to pull the plug, and alternates writes and votes until the view drops `host`. Then examines
+/// that host.
+fn load_until_cut(run: &Run, host: &str) -> Result<Ending, Failure> {
     run.step(&format!("writing flushed records and votes to {host}"));
     let mut load = Load::new(run, host)?;
     load.write_records()?;
@@ -91,7 +94,8 @@ fn cut(run: &Run, host: &str) -> Result<Ending, Failure> {
             .unwrap_or_else(PoisonError::into_inner)
     };
     thread::scope(|scope| {
-        // The probe that the cut interrupts hangs for long, and must not delay the disconnect.
+        // After each vote, another thread reads the host's voter store. A read that the cut interrupts hangs for long,
+        // and must not delay the disconnect.
         let (voted, votes) = sync_channel(1);
         let (boot, newest_vote) = (before.boot, &newest_vote);
         scope.spawn(move || {
@@ -155,7 +159,7 @@ fn examine(
         return Ok(Ending::SameBoot);
     }
     run.step(&format!("reading the disk of {host}"));
-    // If the disk does not come, the probe says why.
+    // Wait for the disk to be attached. A timeout is no error here, since the read below then says why.
     run.poll(timeout.min(Timeout::Change.get()), || {
         let status = scratch_status(run, host).ok()?;
         (!status.is_some_and(|it| awaits_disk(&it))).then_some(())
@@ -188,7 +192,7 @@ fn awaits_disk(resource: &ResourceStatus) -> bool {
         || disks.any(|it| matches!(it, Some(DiskState::Diskless | DiskState::Attaching)))
 }
 
-/// The run cannot end well without the administrator, so this is printed even with `--quiet`.
+/// Prints an instruction for the administrator, even with `--quiet`.
 fn instruct(run: &Run, text: &str) {
     let context = Context {
         quiet: false,
@@ -207,7 +211,8 @@ fn scratch_status(run: &Run, host: &str) -> Result<Option<ResourceStatus>, Failu
     Ok(resources.find(|it| it.name == NAME))
 }
 
-/// This host's controller answers this itself, so unlike `status` it never lags behind a decision.
+/// The local quorum state. Unlike `status`, this comes directly from the consensus code, and never lags behind a
+/// decision.
 fn quorum(run: &Run) -> Result<QuorumReport, Failure> {
     Ok(client::query(&run.on(&run.node), rpc::quorum())?)
 }

@@ -28,7 +28,8 @@ use crate::tasks::qualify::text::quantity;
 const ID: &str = "disk";
 const FLUSHES_ID: &str = "flushes";
 
-/// In seconds. A write at a random place waits half a turn on average, which is twice this at 15,000 turns a minute.
+/// The shortest credible commit time of a rotating disk, in seconds. A random write waits half a revolution on average,
+/// which is 2 ms at 15,000 rpm.
 const ROTATING_COMMIT_MIN: f64 = 0.001;
 
 /// What a host has found about the disk of its replica.
@@ -39,7 +40,7 @@ pub(in super::super) struct Disk {
     /// The kernel's names of the physical disks.
     disks: Vec<String>,
     all_rotate: bool,
-    /// Those with a cache that the kernel does not flush.
+    /// The disks with a write cache that the kernel does not flush.
     unflushed: Vec<String>,
     /// The filesystem's type and options; empty for a device.
     filesystem: String,
@@ -55,7 +56,8 @@ enum Doubt<'a> {
     FasterThanPlatters { commit: f64 },
 }
 
-/// Measures the disk of `host`, whose peer is `other`.
+/// Measures the disk of `host`, and records the checks of its speed and its flushes. `other` is its peer, for the
+/// advice.
 pub(super) fn check(
     run: &Run,
     host: &str,
@@ -83,7 +85,8 @@ pub(super) fn check(
     Ok(disk.speed)
 }
 
-/// Nothing else may write to the scratch volume meanwhile.
+/// Runs the loads on this host's disk of the scratch (test) volume, and inspects the storage below it. Nothing else may
+/// write to the volume meanwhile.
 pub(in super::super) fn measure_here(context: &Context, loads: Loads) -> Result<Disk, ErrorReport> {
     let status = scratch::status(context)?;
     let volume = status
@@ -100,6 +103,7 @@ pub(in super::super) fn measure_here(context: &Context, loads: Loads) -> Result<
     };
     let len = usize::try_from(loads.region_len).map_err(|error| unusable(error.to_string()))?;
     let speed = match Target::rewriting(path, len) {
+        // The filesystem does not support `O_DIRECT`.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => None,
         target => {
             let speed = target.and_then(|it| loads.measure(|job, time| it.run(job, time)));
@@ -138,7 +142,8 @@ impl Disk {
             .then_some(Doubt::FasterThanPlatters { commit })
     }
 
-    /// This check never passes: a disk that lies about flushes looks like one that protects its cache.
+    /// A warning if there is a sign that flushes are ignored, and otherwise a skipped check. It never passes, since a
+    /// disk that ignores flushes looks like one with a protected cache.
     fn flushes(&self, host: &str, other: &str) -> Check {
         let proof =
             format!("on {other}: twinadm node drain {host}; twinadm qualify --power-cut {host}");

@@ -13,7 +13,8 @@ use super::voters::Voter;
 use crate::tasks::qualify::outcome::{Suggestion, Unit};
 use crate::tasks::qualify::text::quantity;
 
-/// The bytes of an ordinary stream for which a commit waits in QEMU's NBD client: 16 ms at 1 Gbit/s.
+/// How many bytes of a sequential write stream are typically queued ahead of a commit in QEMU's NBD client: 16 ms at 1
+/// Gbit/s.
 const NBD_QUEUE_BYTES: f64 = 2e6;
 
 /// In seconds. A shorter wait is not worth the restrictions of vhost-user.
@@ -25,13 +26,14 @@ const VHOST_GAIN_MIN: f64 = 2.0;
 /// A change of a setting, with its reason.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Change {
-    /// Because of this voter's disk; `None`: because of late beacons.
+    /// A slower timing profile. `voter` is the node whose disk needs it; `None` if late heartbeats do.
     Timing {
         profile: String,
         voter: Option<String>,
     },
     Compression,
-    /// With the time of a commit beside a stream, in seconds.
+    /// Switch this guest to vhost-user. The numbers are the seconds that a commit takes beside a write stream, on each
+    /// transport.
     VhostUser {
         domain: String,
         nbd: f64,
@@ -42,6 +44,7 @@ pub(super) enum Change {
 /// How the replicated volume has performed, and how the cluster is set.
 #[derive(Clone, Debug)]
 pub(super) struct Workload {
+    /// What limits the throughput of sequential writes.
     pub(super) stream_limit: Limit,
     /// In bytes a second.
     pub(super) throughput: f64,
@@ -51,19 +54,21 @@ pub(super) struct Workload {
     pub(super) nbd_guests: Vec<String>,
 }
 
-/// The fastest of the slower profiles that suits all voters, and the profiles in `for_leases` that the hosts have derived
-/// from their beacons. Never a faster one: seconds of measuring say nothing about the busiest night.
+/// Suggests the fastest of the slower profiles that gives every voter enough time to store a vote, and is no faster
+/// than any in `for_leases`, which the hosts have derived from their heartbeats. It never suggests a faster profile:
+/// seconds of measuring say nothing about the busiest night.
 pub(super) fn timing(voters: &[Voter], for_leases: &[String]) -> Option<Change> {
-    let neediest = voters
+    let slowest_voter = voters
         .iter()
         .max_by(|a, b| a.needs().total_cmp(&b.needs()))?;
-    let slower = &neediest.slower_timings;
+    // Each entry is a profile's name and the time that it allows for a vote, from the fastest to the slowest.
+    let slower = &slowest_voter.slower_timings;
     let (last, most) = (slower.len().checked_sub(1)?, slower.last()?.1);
-    // The slowest profile is worth having without a margin, too.
-    let helps = neediest.needs() > neediest.allowed && neediest.median <= most;
+    // The voter needs more time than it has now. A change helps if the slowest profile covers at least its median.
+    let helps = slowest_voter.needs() > slowest_voter.allowed && slowest_voter.median <= most;
     let fitting = slower
         .iter()
-        .position(|(_, allowed)| *allowed >= neediest.needs());
+        .position(|(_, allowed)| *allowed >= slowest_voter.needs());
     let for_votes = helps.then_some(fitting.unwrap_or(last));
     let for_leases = slower
         .iter()
@@ -71,10 +76,11 @@ pub(super) fn timing(voters: &[Voter], for_leases: &[String]) -> Option<Change> 
     let chosen = for_votes.max(for_leases)?;
     Some(Change::Timing {
         profile: slower[chosen].0.clone(),
-        voter: (for_votes == Some(chosen)).then(|| neediest.node.clone()),
+        voter: (for_votes == Some(chosen)).then(|| slowest_voter.node.clone()),
     })
 }
 
+/// Suggests compression and vhost-user where the measurements show that they would help.
 pub(super) fn tuning(workload: &Workload) -> Vec<Change> {
     let mut changes = Vec::new();
     // On a faster link the daemon does not compress, whatever the setting.

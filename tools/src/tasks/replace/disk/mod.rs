@@ -103,7 +103,8 @@ impl<'a> Replacement<'a> {
         })
     }
 
-    /// `wanted` is the resource with the new paths. The files need not name disks that `--pool` has `created`.
+    /// Checks that the old replica may be given up, and replaces it. `wanted` is the resource with the new paths.
+    /// `created` are the disks that `--pool` has just made, which the files do not name yet.
     fn run(
         &self,
         task: &Task,
@@ -121,7 +122,7 @@ impl<'a> Replacement<'a> {
         let typed = (self.old.again.as_str(), &self.arguments.yes_overwrite[..]);
         let held = Vec::from_iter(disk_paths(&known).filter(|_| known.up).map(PathBuf::from));
         create_md::judge(context, config, replica, may_forget, &held, typed)?;
-        // `--pool` has asked before it created the disks.
+        // With `--pool`, the user has confirmed before the disks were created.
         if !context.dry_run && created.is_none() {
             check_is_meant(&self.hosts, &known, new)?;
         }
@@ -180,7 +181,7 @@ impl<'a> Replacement<'a> {
             let old = attached
                 .and_then(|own| own.disk_path.as_ref())
                 .map(PathBuf::from);
-            // Under the old name there is the new disk by now.
+            // If the path is unchanged, it leads to the new disk by now, and tells nothing about the old one.
             let old = old
                 .filter(|old| old != new)
                 .and_then(|old| disk_encryption::of_disk(&old));
@@ -190,7 +191,8 @@ impl<'a> Replacement<'a> {
         Ok(())
     }
 
-    /// Which metadata may be lost now, according to this node and to the peer itself.
+    /// Refuses unless the old replica may be given up now, according to this node and to the peer. Returns which
+    /// existing metadata `create-md` may overwrite.
     fn check_given_up(&self) -> Result<Forget, ErrorReport> {
         let (Hosts { here, peer, .. }, name) = (&self.hosts, &self.listed.name);
         let known = self.hosts.status_on(here, name)?;
@@ -198,11 +200,11 @@ impl<'a> Replacement<'a> {
             // Nothing here says what the old replica is worth, so only one that never held data may go.
             return Ok(Forget::Blank);
         }
-        // The view may count on a peer that is dead, so the peer itself is asked.
+        // The view, the voters' agreed list of in-sync replicas, may still list a dead peer. So ask the peer itself.
         let theirs = self.hosts.status_on(peer, name).ok();
-        let apart = have_diverged(&known, theirs.as_ref(), &self.old);
-        check_peer_has_all(&known, here, peer, theirs.as_ref(), apart)?;
-        if apart {
+        let is_split_brain = have_diverged(&known, theirs.as_ref(), &self.old);
+        check_peer_has_all(&known, here, peer, theirs.as_ref(), is_split_brain)?;
+        if is_split_brain {
             check_discard(name, here, peer, &self.old)?;
         }
         Ok(Forget::Own)
@@ -292,7 +294,7 @@ fn check_taken(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> 
     Err(Code::OrderUnderWay.error(what, why))
 }
 
-/// Asks whether a disk should be given up although it works.
+/// Asks for confirmation before a disk that works and is up to date is given up.
 fn check_is_meant(
     hosts: &Hosts<'_>,
     known: &ResourceStatus,
@@ -346,6 +348,8 @@ fn have_diverged(known: &ResourceStatus, theirs: Option<&ResourceStatus>, old: &
         || matches!((own, other), (Some(own), Some(other)) if own != other)
 }
 
+/// After a split brain: refuses unless `--yes-discard` covers all bytes that only the old replica has. If its metadata
+/// are unreadable, `u64::MAX` stands for all of its data.
 fn check_discard(name: &str, here: &str, peer: &str, old: &Old) -> Result<(), ErrorReport> {
     let bytes = old.replica.as_ref().map_or(u64::MAX, |it| it.marked_bytes);
     if bytes == 0 || old.yes_discard.is_some_and(|most| bytes <= most) {
@@ -366,13 +370,13 @@ fn check_discard(name: &str, here: &str, peer: &str, old: &Old) -> Result<(), Er
 }
 
 /// Refuses if, as far as is known, no other node has what the old replica holds. `theirs`: the peer's own status, if
-/// it answers. `apart`: the replicas refuse each other, so they will not connect.
+/// it answers. `is_split_brain`: the replicas refuse each other, so they will not connect.
 fn check_peer_has_all(
     known: &ResourceStatus,
     here: &str,
     peer: &str,
     theirs: Option<&ResourceStatus>,
-    apart: bool,
+    is_split_brain: bool,
 ) -> Result<(), ErrorReport> {
     let name = &known.name;
     let what = format!("the disk of {name} on {here} is not given up");
@@ -384,7 +388,8 @@ fn check_peer_has_all(
         .peers
         .iter()
         .any(|it| it.connection == ConnectionState::Connected);
-    let Some(theirs) = theirs.filter(|it| it.up && (connected || apart || !known.up)) else {
+    let Some(theirs) = theirs.filter(|it| it.up && (connected || is_split_brain || !known.up))
+    else {
         let why =
             format!("{peer} is not connected, so it is not known whether its copy still exists");
         return Err(Code::NodeUnreachable
@@ -414,6 +419,7 @@ fn check_peer_has_all(
     Ok(())
 }
 
+/// The refusal to give up the only up-to-date replica, with advice for a working and for a lost disk.
 fn only_copy(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
     let name = &known.name;
     let missing = known

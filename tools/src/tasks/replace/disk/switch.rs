@@ -23,6 +23,7 @@ use crate::tasks::provision::relocation::{apply_paths, file_with_paths};
 use crate::tasks::replica::create_md::{self, Forget, KnownContent};
 use crate::tasks::resource::{is_primary, status_of};
 
+/// One change-over from the old replica to the new disks.
 pub(super) struct Switch<'a> {
     pub(super) replacement: &'a Replacement<'a>,
     /// The resource with the new disks.
@@ -32,11 +33,14 @@ pub(super) struct Switch<'a> {
 }
 
 impl Switch<'_> {
+    /// Performs the steps of the module's diagram. A refusal before the new metadata restores the old replica where
+    /// possible.
     pub(super) fn run(&self) -> Result<(), Failure> {
-        self.await_drop();
-        self.check().map_err(|refusal| self.put_back(refusal))?;
+        self.await_removal_from_view();
+        self.check()
+            .map_err(|refusal| self.bring_old_replica_up(refusal))?;
         let may_forget = self
-            .take_paths()
+            .apply_new_paths()
             .map_err(|refusal| self.restore_paths(refusal))?;
         match create_md::make(
             self.context(),
@@ -44,11 +48,12 @@ impl Switch<'_> {
             may_forget,
             KnownContent::Unknown,
         ) {
-            Err(Failure::Report(report)) => Err(self.left_unused(*report).into()),
+            Err(Failure::Report(report)) => Err(self.with_unused_replica_advice(*report).into()),
             made => made.map(drop),
         }
     }
 
+    /// Refuses unless the peer has all data. Returns which existing metadata may be overwritten.
     fn check(&self) -> Result<Forget, ErrorReport> {
         self.replacement.check_given_up()
     }
@@ -59,25 +64,27 @@ impl Switch<'_> {
 
     /// Waits, for a limited time, until the Primary no longer lists this node as in sync. Without a Primary the view
     /// does not change, so there is no wait.
-    fn await_drop(&self) {
+    fn await_removal_from_view(&self) {
         let Hosts { here, peer, .. } = &self.replacement.hosts;
         let primary = if is_primary(&self.before) { here } else { peer };
         let ask = || status_of(&self.context().at(primary), &self.wanted.name);
         let counts_on_it = |status| is_primary(&status) && status.in_sync.contains(here);
-        // After this time, the peer's own report has to do.
+        // A timeout is no error: the check that follows asks the peer itself.
         Wait::new(Timeout::Thread).until(|| !ask().is_ok_and(counts_on_it));
     }
 
-    fn take_paths(&self) -> Result<Forget, ErrorReport> {
+    /// Writes the new paths into the files if they are not there yet, and has the local daemon load them.
+    fn apply_new_paths(&self) -> Result<Forget, ErrorReport> {
         let Replacement { hosts, listed, .. } = self.replacement;
         if self.wanted != listed {
             apply_paths(self.context(), &hosts.config, listed, self.wanted)?;
         }
         self.adjust()?;
-        // The new metadata may overwrite the old ones.
+        // Check the peer once more, since the next step may overwrite the old metadata.
         self.check()
     }
 
+    /// Has the local daemon load the files, and refuses if it keeps the old paths.
     fn adjust(&self) -> Result<(), ErrorReport> {
         let name = &self.wanted.name;
         check_taken(
@@ -86,27 +93,28 @@ impl Switch<'_> {
         )
     }
 
-    /// Undoes [`Self::take_paths`] and `down`. Paths that the administrator has written stay.
+    /// Undoes [`Self::apply_new_paths`] and `down`. Paths that the administrator has written stay.
     fn restore_paths(&self, refusal: ErrorReport) -> ErrorReport {
         let Replacement { hosts, listed, .. } = self.replacement;
         if self.wanted == listed {
-            return self.put_back(refusal);
+            return self.bring_old_replica_up(refusal);
         }
         let restore = || {
             file_with_paths(self.context(), &hosts.config, self.wanted, listed)?.save()?;
             self.adjust()
         };
         if restore().is_err() {
-            return self.left_unused(refusal);
+            return self.with_unused_replica_advice(refusal);
         }
-        let refusal = self.put_back(refusal);
+        let refusal = self.bring_old_replica_up(refusal);
         // Last, since it may wait for the peer. One that is away gets the file when it returns.
         apply_resource(self.context(), &self.wanted.name).ok();
         refusal
     }
 
-    /// Undoes `down` if the replica was current, and the daemon has its paths.
-    fn put_back(&self, refusal: ErrorReport) -> ErrorReport {
+    /// Brings the old replica up again if it was an up-to-date Secondary, and the daemon has its paths. Returns
+    /// `refusal` with the resulting state.
+    fn bring_old_replica_up(&self, refusal: ErrorReport) -> ErrorReport {
         let name = &self.wanted.name;
         let is_as_before = |now| disk_paths(&now).eq(disk_paths(&self.before));
         let has_old_paths = status_of(self.context(), name).is_ok_and(is_as_before);
@@ -115,7 +123,7 @@ impl Switch<'_> {
         };
         let may_return = !is_primary(&self.before) && is_current(&self.before) && has_old_paths;
         if !may_return || give_one(self.context(), name, up).is_err() {
-            return self.left_unused(refusal);
+            return self.with_unused_replica_advice(refusal);
         }
         // The advice depends on the role, which may have changed again.
         let has_taken_over = self
@@ -128,7 +136,7 @@ impl Switch<'_> {
     }
 
     /// Adds to an error in which state the resource is now, and how to continue.
-    fn left_unused(&self, mut report: ErrorReport) -> ErrorReport {
+    fn with_unused_replica_advice(&self, mut report: ErrorReport) -> ErrorReport {
         let name = &self.wanted.name;
         let state = if is_primary(&self.before) {
             "without its disk"

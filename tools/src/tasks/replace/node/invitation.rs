@@ -26,16 +26,18 @@ const AUTHORITY: &str = "authority";
 
 /// Where the new machine gets its keys.
 pub(super) enum Invitation {
-    /// It needs none, or runs this command.
+    /// The new machine needs no token: TLS is off, or this command runs on it.
     Needless,
     /// The CA key is in this state directory.
     FromHere(PathBuf),
-    /// The same, once it was created.
+    /// The CA key is lost, and a new one is created in this state directory.
     FromNewAuthority(PathBuf),
+    /// This other node has the CA key, and the administrator gets the token there.
     FromNode(String),
 }
 
 impl Invitation {
+    /// Finds the CA key: on this host, on the third node, or nowhere. Changes nothing.
     pub(super) fn survey(nodes: &NodeRoles<'_>) -> Result<Self, ErrorReport> {
         let NodeRoles { here, new, .. } = nodes;
         if nodes.config.net.tls == Tls::Off || here == new {
@@ -68,6 +70,7 @@ impl Invitation {
                 }
             }
         }
+        // Pending new keys without a CA key: the lost machine had begun a key rotation.
         if NodeKeys::open_next(&state_dir)
             .map_err(|it| keys_report(&it))?
             .is_some()
@@ -104,7 +107,8 @@ impl Invitation {
         }
     }
 
-    /// Returns once the new node answers.
+    /// Creates the new authority if needed, prints the token if this host issues it, and waits until the new node
+    /// answers.
     pub(super) fn carry_out(&self, nodes: &NodeRoles<'_>, task: &Task) -> Result<(), Failure> {
         if let Self::FromNewAuthority(state_dir) = self {
             check_is_lost(nodes)?;
@@ -132,7 +136,8 @@ impl Invitation {
     }
 }
 
-/// A rotation cannot be cancelled, and only the operator can tell a lost machine from one that reboots.
+/// Confirms that the old machine is gone before all keys are replaced, which cannot be cancelled. The operator must say
+/// so, since only they can tell a lost machine from one that reboots, and no other node may still hear it.
 fn check_is_lost(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
     let new = nodes.new;
     let question = format!(
@@ -146,7 +151,7 @@ fn check_is_lost(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
             .next(format!("if {new} is only away: start it"))
             .next("if it is lost: repeat the command with --yes"));
     }
-    // A machine that has just died still counts as heard.
+    // Retry for a while, since a machine that has just died still counts as heard.
     let mut wait = Wait::new(Timeout::Cluster).slow();
     for witness in [nodes.here].into_iter().chain(nodes.third) {
         let check = |lost| nodes.call(witness, ReplaceStep::CheckGone { lost });

@@ -5,6 +5,8 @@
 //! a failover. A resource that fails a step is reported and left out, so that all others get their second copy.
 //!
 //! Invariant: a replica is brought up only while the remaining host serves the resource from its own disk.
+//!
+//! The *remaining* host is the data host that survives; the *third* node is neither this one nor the new one.
 
 mod invitation;
 mod nodes;
@@ -28,6 +30,7 @@ use crate::tasks::task::moves::between_moves;
 use crate::tasks::task::{self, Executed, Intent, Task, described};
 use twinblk_host::rpc;
 
+/// Runs `node replace` as a task, so that repeating the command continues it.
 pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> Result<u8, Failure> {
     let (here, config) = (answering(context)?, context.load_config()?.config);
     let nodes = NodeRoles::new(context, &config, &here, &arguments.which)?;
@@ -56,6 +59,8 @@ struct Replacement<'a> {
 }
 
 impl Replacement<'_> {
+    /// Surveys the remaining host and the new machine. Refuses if the new one has more resources, since the user has
+    /// then probably named the wrong node.
     fn facts(&self) -> Result<Facts, ErrorReport> {
         let (remaining, new) = between_moves(self.nodes.context, "", || self.nodes.survey())?;
         let facts = Facts::of(self.nodes.new, &remaining, new.as_ref());
@@ -72,17 +77,18 @@ impl Replacement<'_> {
         Ok(facts)
     }
 
+    /// Lets the new machine join, plans and executes the other steps, and reports what still prevents a failover.
     fn run(&self) -> Result<u8, Failure> {
         let context = self.nodes.context;
         let mut facts = self.facts()?;
         if !facts.has_joined && !context.dry_run {
-            // What else there is to do depends on what the machine brings along.
+            // Join first and survey again, since the other steps depend on the new machine's disks and state.
             self.execute(&facts, vec![Step::Join], &mut Vec::new())?;
             facts = self.facts()?;
         }
         let mut failed = Vec::new();
         for replica in facts.replicas.iter().filter(|it| it.is_left_out()) {
-            context.tell_error(&self.without_source(&replica.name));
+            context.tell_error(&self.no_source_error(&replica.name));
             failed.push(replica.name.clone());
         }
         match self.execute(&facts, plan(&facts), &mut failed)? {
@@ -92,6 +98,8 @@ impl Replacement<'_> {
         }
     }
 
+    /// Performs the steps. If a step of one resource fails, the resource is added to `failed`, and its later steps are
+    /// skipped. Any other error, and an unreachable node, ends the command.
     fn execute(
         &self,
         facts: &Facts,
@@ -110,7 +118,7 @@ impl Replacement<'_> {
             }
             text.lines().for_each(|it| context.tell(it));
             let result = match step {
-                // It waits for the operator, and concerns no resource.
+                // The other steps wait until no resource is being moved. Joining does not, since it concerns none.
                 Step::Join => self.carry_out(step),
                 _ => between_moves(context, resource.map_or("", String::as_str), || {
                     self.carry_out(step)
@@ -171,7 +179,7 @@ impl Replacement<'_> {
                 for host in [nodes.remaining].into_iter().chain(other_host) {
                     let voter = nodes.new.to_owned();
                     match nodes.ask(host, rpc::verb(Verb::VoterReadmit { voter })) {
-                        // It has the vote on all resources that are served.
+                        // Some resource has no Primary. The node has got its vote on all others, so go on.
                         Err(report) if report.id == Code::NobodyServes => {
                             nodes.context.tell_error(&report)
                         }
@@ -191,12 +199,13 @@ impl Replacement<'_> {
         let remaining = self.nodes.status(self.nodes.remaining)?;
         let source = find(&remaining, name).ok_or_else(|| local::no_such_resource(name))?;
         if !plan::is_source(&remaining.node, source) {
-            return Err(self.without_source(name).into());
+            return Err(self.no_source_error(name).into());
         }
         replicas::provide(&self.nodes, source, self.pool.as_ref(), self.arguments)
     }
 
-    fn without_source(&self, name: &str) -> ErrorReport {
+    /// The error for a resource that the remaining host does not serve from an up-to-date disk.
+    fn no_source_error(&self, name: &str) -> ErrorReport {
         let NodeRoles { new, remaining, .. } = self.nodes;
         let why = format!(
             "{remaining} does not serve it from an up-to-date disk, so {new} may have its newest data"
@@ -206,6 +215,7 @@ impl Replacement<'_> {
             .next(format!("if that is refused, and the disks of {new} have survived, on {new}: twinadm up {name} && twinadm why {name}"))
     }
 
+    /// Fails with a list of whatever still prevents a failover to the new machine; otherwise prints the success.
     fn conclude(&self, failed: &[String]) -> Result<u8, Failure> {
         let NodeRoles { context, new, .. } = self.nodes;
         let mut gaps = readiness::gaps(&self.nodes, failed)?;

@@ -27,7 +27,7 @@ use crate::tasks::provision::relocation::{NodePool, apply_paths, first_free};
 use crate::tasks::provision::steps_of;
 use crate::tasks::resource::find;
 
-/// Refuses edits that would take effect on the remaining host merely because its files are sent.
+/// Refuses if the remaining host's files have unapplied edits, which sending them to the new host would put in force.
 pub(super) fn check_files(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
     let remaining = nodes.remaining;
     let changes = nodes.ask(remaining, rpc::adjust(None, true))?;
@@ -64,13 +64,15 @@ pub(super) fn provide(
             create_in_pool(nodes, pool, &order)
         }
         None => {
+            // Prefer thin volumes, unless the source is visibly a thick one, which only its own host can see.
             order.prefers_thin = nodes.here != nodes.remaining || !is_thick(source);
             create(nodes, order)
         }
     }
 }
 
-/// A host that was installed anew may lack its LUKS, or the mount of that.
+/// Refuses to copy an encrypted replica to disks in clear text. A reinstalled host may lack its LUKS device, or not
+/// have mounted it.
 fn check_encryption(
     nodes: &NodeRoles<'_>,
     name: &str,
@@ -88,7 +90,8 @@ fn check_encryption(
     Ok(check_stays_encrypted(context, name, Some(cipher), disks)?)
 }
 
-/// Avoids names that are taken on the new host, as by a disk that `replace-disk` has retired.
+/// Writes new paths in `pool` into the files, and creates the disks there. Skips names that are taken on the new host,
+/// for example by a disk that `replace-disk` has retired.
 fn create_in_pool(
     nodes: &NodeRoles<'_>,
     pool: &NodePool,
@@ -146,7 +149,8 @@ fn resyncs(status: &ResourceStatus) -> impl Iterator<Item = &ResyncStatus> {
         .filter_map(|it| it.resync.as_ref())
 }
 
-/// Whether waiting does not help.
+/// Whether the resync cannot finish without an operator: the first disk is missing or has failed, the replicas have
+/// diverged, or a block is unreadable.
 fn is_stuck(status: &ResourceStatus) -> bool {
     matches!(
         status.disk(0),
@@ -155,7 +159,7 @@ fn is_stuck(status: &ResourceStatus) -> bool {
         || resyncs(status).any(|status| status.unreadable_byte().is_some())
 }
 
-/// Bytes that are copied, and all.
+/// The bytes of a resource that are in sync, and its total bytes.
 fn progress_of(source: &ResourceStatus) -> (u64, u64) {
     let size: u64 = source.volumes.iter().filter_map(|it| it.size_bytes).sum();
     let left = resyncs(source)
@@ -172,9 +176,9 @@ fn progress_of(source: &ResourceStatus) -> (u64, u64) {
 /// Waits until each replica is in sync, or needs an operator.
 pub(super) fn wait_for_resync(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
     let mut wait = Wait::new(nodes.context.timeout.unwrap_or(FOREVER)).slow();
-    // A replica may be outdated for this long while no resync runs.
+    // Stop waiting if no resync has run, or was about to be retried, for this long.
     let mut stall = Deadline::after(Timeout::Change);
-    // It may be paused or queued. One that hangs is a problem of its own.
+    // Mark this command as waiting, not hung: the resync may be paused or queued, and a hung one is reported elsewhere.
     let _waiting = Waiting::begin("the resync");
     let (mut progress, mut shown, mut was_paused) = (CopyProgress::new(nodes.context), None, false);
     loop {
@@ -189,7 +193,7 @@ pub(super) fn wait_for_resync(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> 
         let all = || pairs.iter().flatten().copied();
         let bytes = pairs.iter().map(|[source, _]| progress_of(source));
         let (done, total) = bytes.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
-        // No resync is shown between its end and the new view.
+        // Progress never goes back, although the status lacks a finished resync until the voters record it.
         let done = done.max(shown.unwrap_or(0)).min(total);
         if total > 0 && shown.replace(done) != Some(total) {
             progress.show(done, total);

@@ -87,7 +87,7 @@ pub(super) enum Content {
     OursUnreadable,
     /// The rest of older metadata whose beginning was zeroed, as LVM does with a new volume.
     BeginZeroed,
-    /// The rest of metadata whose superblocks were erased: a command that replaces metadata was interrupted.
+    /// The remains of metadata whose superblocks were erased by an interrupted `create-md` or `wipe-md`.
     Rest,
     /// Something else; `offset` is that of the first byte that is not zero.
     Foreign { offset: u64 },
@@ -123,10 +123,11 @@ pub(super) struct Recipe {
     pub(super) options: MetaOptions,
     /// Length of the metadata.
     pub(super) needed: ByteLen,
+    /// Whether all disks are known to be all zeroes, so that no first resync is needed.
     pub(super) zero_proven: bool,
     /// With `--assume-clean`: the id of the data that both disks are said to hold.
     pub(super) same: Option<ReplicaId>,
-    /// The disk holds data: nothing is copied over them until an operator has decided whose data count.
+    /// The disks hold data, which the metadata protect from a resync until an operator has decided whose data count.
     pub(super) protects: bool,
     /// Unrecognised data on the disks may be overwritten without a further question.
     pub(super) is_expendable: bool,
@@ -159,8 +160,9 @@ pub(super) fn sizes(wanted: &Wanted, disks: &[DiskFacts]) -> Result<Sizes, Error
     }
 }
 
-/// Refuses disks that are smaller than the volumes of a resource that is served already. Without `size` in the files
-/// nothing else shows this, and the other node would never accept the replica.
+/// Refuses disks that are smaller than the size `founded`, which the voters have recorded for a resource that was
+/// served. Without `size` in the files nothing else shows this, and the peer would never accept the replica. Also
+/// refuses internal metadata if the configured size differs from the recorded one.
 pub(super) fn check_founded(
     wanted: &Wanted,
     sizes: Sizes,
@@ -168,9 +170,9 @@ pub(super) fn check_founded(
 ) -> Result<(), ErrorReport> {
     let has = BlockCount(sizes.volumes.0 - wanted.row.hole_blocks().0).bytes();
     // Volumes that wait to join are in the files and not in the view, so with several the files may have more.
-    let is_moved = |it: &ByteLen| *it > has || *it < has && wanted.volumes.len() == 1;
-    if let Some(present) = founded.filter(|it| wanted.place.is_internal() && is_moved(it)) {
-        return Err(moves_internal(wanted, has, present));
+    let is_other_size = |it: &ByteLen| *it > has || *it < has && wanted.volumes.len() == 1;
+    if let Some(present) = founded.filter(|it| wanted.place.is_internal() && is_other_size(it)) {
+        return Err(misplaced_internal_error(wanted, has, present));
     }
     let Some(needed) = founded.filter(|it| *it > has) else {
         return Ok(());
@@ -192,9 +194,9 @@ pub(super) fn check_founded(
     Err(report.steps(last.map(|disk| enlarge(disk, format!("+{missing}")))))
 }
 
-/// Internal metadata are found by `size`. With another one they would be made in the guest's data, or behind the old
-/// ones.
-fn moves_internal(wanted: &Wanted, listed: ByteLen, present: ByteLen) -> ErrorReport {
+/// Internal metadata begin at the volume's `size`. With a wrong size they would be written into the guest's data, or
+/// behind the old metadata.
+fn misplaced_internal_error(wanted: &Wanted, listed: ByteLen, present: ByteLen) -> ErrorReport {
     let (label, present) = (&wanted.label, size_text(present.0));
     let what = format!("the internal metadata of {label} would be at the wrong place");
     let why = format!(
@@ -319,6 +321,8 @@ fn check_drbd(
         .next(wipe))
 }
 
+/// Refuses unless `may_forget` allows overwriting what the metadata area holds. Returns whether a replica's metadata
+/// will be lost.
 fn check_content(
     wanted: &Wanted,
     content: Content,
@@ -361,7 +365,7 @@ fn check_content(
             "metadata that cannot be read",
             "it is damaged or was made by a newer version",
         )),
-        // Never suggests to keep them: what an earlier volume left may describe disks that have been replaced since.
+        // The advice does not offer `up`: metadata that an earlier volume left may describe disks that are gone.
         Content::BeginZeroed => {
             let why = "its beginning was zeroed, as lvcreate does: the rest may describe other disks than these";
             Err(exists("the rest of older metadata", why).steps(after_begin_zeroed(name)))
@@ -427,6 +431,7 @@ fn enlarge(path: &Path, bytes: impl Display) -> String {
     }
 }
 
+/// The shell command that erases the metadata area, for advice.
 fn wipe(meta: &MetaPlace) -> String {
     let (path, origin) = (shell_path(&meta.path), meta.origin.0);
     match (meta.is_internal(), is_device(&meta.path)) {

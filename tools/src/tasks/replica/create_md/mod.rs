@@ -63,7 +63,8 @@ pub(crate) enum KnownContent {
 struct CreateTerms<'a> {
     may_forget: Forget,
     holds: KnownContent,
-    /// The typed command, whose author may not know what is lost; `None`: the caller has checked that.
+    /// The arguments, if a user has typed `create-md`; the checks against data loss then run here. `None` if another
+    /// command calls, which has made them itself.
     typed: Option<&'a cli::CreateMd>,
 }
 
@@ -107,6 +108,7 @@ pub(crate) fn make(
     make_all(context, &[Selector::of(name)], terms)
 }
 
+/// Creates the metadata of each selected replica, and returns the exit code of the first failure.
 fn make_all(
     context: &Context,
     volumes: &[Selector],
@@ -120,7 +122,8 @@ fn make_all(
         resource: replica.resource,
         wanted: super::metadata::wanted(&config, replica, node),
     }));
-    // A missing image stops only its own resource.
+    // Missing devices are reported for all resources at once. A missing image file counts as present here, and fails
+    // only its own resource below. A dry run lists both.
     let is_there = |path: &Path| !is_missing(path) || !context.dry_run && !is_device(path);
     let mut missing = Missing::default();
     all.iter().for_each(|to| missing.add(&to.wanted, is_there));
@@ -185,6 +188,7 @@ fn is_missing(path: &Path) -> bool {
     path.try_exists().is_ok_and(|exists| !exists)
 }
 
+/// Locks one replica's storage, plans, and writes its metadata.
 fn create_one(
     context: &Context,
     to: &ReplicaToCreate<'_>,
@@ -195,8 +199,9 @@ fn create_one(
     missing.add(wanted, |path| !is_missing(path));
     missing.check(&wanted.node_name)?;
     let found = LockedStorage::look(context, to, terms)?;
+    // `further`: the command names only a later volume, but one metadata area covers all volumes of the resource.
     if wanted.further && terms.may_forget != Forget::Nothing && found.area.has_ours() {
-        return Err(covers_all(&wanted.label).into());
+        return Err(single_volume_error(&wanted.label).into());
     }
     if wanted.further && found.area.content().is_of(wanted) {
         // Made together with the first volume. A script that goes through the volumes one by one must not be refused.
@@ -208,9 +213,9 @@ fn create_one(
     }
     let mut plan = Plan::new(context, to, terms, &found)?;
     if context.dry_run {
-        return put_plan(context, &[would(wanted, &plan.recipe)]);
+        return put_plan(context, &[dry_run_text(wanted, &plan.recipe)]);
     }
-    // A file that was made by hand may be more open than the replica whose data it is about to get.
+    // Restrict the permissions of a disk file that is about to get the peer's data: it may have been made by hand.
     for WantedVolume { disk, .. } in wanted.volumes.iter().filter(|_| plan.recipe.is_expendable) {
         twinblk_host::files::make_private(disk).map_err(|error| failed(disk, &error))?;
     }
@@ -219,16 +224,16 @@ fn create_one(
         // Nothing was refused, so from here on the disks belong to this replica.
         plan.recipe.zero_proven = disks.iter().all(probe::Disk::make_zero);
     }
-    // The metadata name these devices, so that they do not count for others, even before they are used.
+    // The metadata record the disks' identities from the start, so that they are never accepted for other disks.
     let devices = wanted
         .row
         .by_place(disks.iter().map(probe::Disk::identity).collect());
     let replica = write::write(wanted, &plan.recipe, devices, meta)?;
-    put_done(context, wanted, &plan, replica)
+    print_created(context, wanted, &plan, replica)
 }
 
 /// The refusal to give up metadata for one volume of several.
-fn covers_all(label: &str) -> ErrorReport {
+fn single_volume_error(label: &str) -> ErrorReport {
     let what = format!("the metadata of {label} covers all its volumes");
     let why = "--force would give up the whole existing replica, not one volume of it; to add a volume to a resource \
                that has data: twinadm volume add";
@@ -237,7 +242,7 @@ fn covers_all(label: &str) -> ErrorReport {
         .next(format!("to give it up: twinadm create-md {label} --force"))
 }
 
-fn put_done(
+fn print_created(
     context: &Context,
     wanted: &Wanted,
     plan: &Plan<'_>,
@@ -246,7 +251,7 @@ fn put_done(
     let recipe = &plan.recipe;
     match context.output {
         Output::Plain => {
-            context.tell(&did(wanted, recipe, plan.fate));
+            context.tell(&result_text(wanted, recipe, plan.fate));
             if let Some(forgotten) = &plan.forgotten {
                 let (label, node, text) = (&wanted.label, &wanted.node_name, forgotten.text());
                 context.tell(&format!("{label} on {node}: {text}"));
@@ -269,7 +274,7 @@ fn put_done(
     Ok(exit::OK)
 }
 
-fn would(wanted: &Wanted, recipe: &Recipe) -> String {
+fn dry_run_text(wanted: &Wanted, recipe: &Recipe) -> String {
     let how = if recipe.make_file {
         "create the file"
     } else {
@@ -284,7 +289,7 @@ fn would(wanted: &Wanted, recipe: &Recipe) -> String {
     format!("{replica}: {how} {area} for {volumes}{forget}")
 }
 
-fn did(wanted: &Wanted, recipe: &Recipe, fate: Fate) -> String {
+fn result_text(wanted: &Wanted, recipe: &Recipe, fate: Fate) -> String {
     let zero = match recipe.same {
         _ if recipe.zero_proven => {
             "the disk is all zeroes: no first sync if the other disk is, too"

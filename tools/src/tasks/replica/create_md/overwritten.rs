@@ -50,7 +50,7 @@ pub(super) fn check_disks(
     held: Option<&[PathBuf]>,
 ) -> Result<(), ErrorReport> {
     let (config, wanted) = (to.config, &to.wanted);
-    let heir = NewOwner {
+    let new_owner = NewOwner {
         config,
         node: wanted.node,
         resource: Some(to.resource),
@@ -65,10 +65,11 @@ pub(super) fn check_disks(
     for (place, disk) in wanted.disks() {
         match (ownership(wanted, own.as_ref(), place, disk, held), fate) {
             (Ownership::Own, _) => {}
-            (_, Fate::Kept) => check_resources(heir, disk)?,
-            (Ownership::LikelyOwn, Fate::Overwritten) => check_owner(heir, disk, order)?,
+            (_, Fate::Kept) => check_resources(new_owner, disk)?,
+            (Ownership::LikelyOwn, Fate::Overwritten) => check_owner(new_owner, disk, order)?,
             (Ownership::Unknown, Fate::Overwritten) => {
-                check(heir, disk, order).map_err(|report| {
+                check(new_owner, disk, order).map_err(|report| {
+                    // Without metadata, the replica's own disk looks like a stranger's, so add advice for that case.
                     let is_asked = report.id == Code::DiskNotEmpty;
                     match is_asked && own.is_none() && held.is_none() {
                         true => report.next(lost_metadata_advice(&to.resource.name)),
@@ -81,7 +82,8 @@ pub(super) fn check_disks(
     Ok(())
 }
 
-/// Whether `disk` was this replica's volume at `place`, as its existing metadata `own` and the `held` disks say.
+/// Whether `disk` was this replica's disk for the volume at position `place`, according to the existing metadata `own`
+/// and the `held` disks.
 fn ownership(
     wanted: &Wanted,
     own: Option<&Superblock>,
@@ -89,12 +91,13 @@ fn ownership(
     disk: &Path,
     held: Option<&[PathBuf]>,
 ) -> Ownership {
-    // While they protect the disks, nobody has said yet that the data may be lost.
+    // Metadata that still protect pre-existing data prove no ownership: nobody has agreed yet to lose that data.
     let Some(own) = own.filter(|it| !it.is_protected()) else {
         return Ownership::Unknown;
     };
     let found = disk_identity::at(disk);
-    // The samples of a disk that the daemon has open may change while they are read.
+    // The metadata record samples of the disk's contents, by which a foreign disk is recognized. They are not compared
+    // for a disk that the daemon has open, since it may change meanwhile.
     let is_open = held.is_some_and(|held| held.iter().any(|open| is_same(open, disk)));
     let offered = OfferedDisk::new(disk, disk.to_owned(), found.clone());
     let verdict =
@@ -106,8 +109,8 @@ fn ownership(
     if found.is_known() && known == Some(&found) {
         return Ownership::Own;
     }
-    let may_be = known.is_none_or(|known| !found.is_other_than(known));
-    match may_be && (held.is_none() || is_open) {
+    let may_be_same_disk = known.is_none_or(|known| !found.is_other_than(known));
+    match may_be_same_disk && (held.is_none() || is_open) {
         true => Ownership::LikelyOwn,
         false => Ownership::Unknown,
     }
@@ -172,7 +175,8 @@ pub(super) fn holds_data(
     Ok(holds)
 }
 
-/// Refuses internal metadata on a disk that has data. They may reach to its end, even if that is all zeroes so far.
+/// Refuses internal metadata on a disk with recognized content, such as a filesystem. That may extend to the end of the
+/// disk, even if the end is all zeroes so far.
 pub(super) fn check_new_if_internal(wanted: &Wanted) -> Result<(), ErrorReport> {
     let disk = &wanted.place.path;
     let content = wanted

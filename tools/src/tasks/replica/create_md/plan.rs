@@ -19,11 +19,14 @@ use crate::context::Context;
 pub(super) struct LockedStorage {
     pub(super) disks: Vec<Disk>,
     sizes: Sizes,
+    /// The opened metadata area.
     pub(super) meta: Meta,
+    /// The length and content of the metadata area.
     pub(super) area: MetaFacts,
 }
 
 impl LockedStorage {
+    /// Opens and locks the disks and the metadata area, and checks their sizes.
     pub(super) fn look(
         context: &Context,
         to: &ReplicaToCreate<'_>,
@@ -37,7 +40,8 @@ impl LockedStorage {
         let meta = Meta::open(&wanted.place)?;
         let facts: Vec<_> = disks.iter().map(Disk::facts).collect();
         let sizes = sizes(wanted, &facts)?;
-        // Internal metadata at the wrong place would lie in the guest's data, so a stopped daemon is no excuse.
+        // If the daemon does not run, read the recorded size from its state directory. That is needed only for internal
+        // metadata, which at a wrong offset would lie in the guest's data.
         let stored = || {
             let typed = terms.typed.filter(|_| wanted.place.is_internal())?;
             let replica = (to.resource, wanted.node);
@@ -65,6 +69,7 @@ pub(super) struct Plan<'c> {
 }
 
 impl<'c> Plan<'c> {
+    /// Decides what to write, and makes the checks against data loss.
     pub(super) fn new(
         context: &Context,
         to: &ReplicaToCreate<'c>,
@@ -74,7 +79,8 @@ impl<'c> Plan<'c> {
         let (config, resource, wanted) = (to.config, to.resource, &to.wanted);
         let LockedStorage { disks, area, .. } = found;
         let facts = &Vec::from_iter(disks.iter().map(Disk::facts));
-        // Before `decide`, whose advice for an area that is not empty is to erase it.
+        // Refuse internal metadata on a new resource's disk that has data. This comes before `decide`, which would
+        // advise erasing the area.
         if let Some(typed) = terms.typed.filter(|_| !area.has_ours()) {
             let replica = (resource, wanted.node);
             if !is_founded(context, &typed.state_dir.state_dir, config, replica) {
@@ -98,6 +104,7 @@ impl<'c> Plan<'c> {
             let given_up = (typed.yes_overwrite.as_slice(), typed.force);
             recipe.protects = fate == Fate::Kept && holds_data(wanted, disks, given_up)?;
         }
+        // A resync may overwrite unrecognized data without a further question if that was checked or allowed here.
         recipe.is_expendable = match terms.typed {
             Some(typed) => {
                 fate == Fate::Overwritten || (typed.force && !typed.yes_overwrite.is_empty())
@@ -119,8 +126,9 @@ impl<'c> Plan<'c> {
     }
 }
 
-/// What will become of the data on the disks. The only up-to-date copy is kept: it is not attached with new metadata
-/// (E0429), so nothing is copied over it.
+/// Whether a resync will overwrite the disks: it does if the resource was served before, unless this replica is
+/// `alone`, the only up-to-date one. Such a replica is refused at attach with new metadata (E0429), so nothing is
+/// copied over it.
 fn fate_of(context: &Context, to: &ReplicaToCreate<'_>, terms: CreateTerms<'_>) -> Fate {
     let Some(typed) = terms.typed else {
         return Fate::Kept;

@@ -40,7 +40,8 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Opens and locks the disk. From `end` on it has internal metadata.
+    /// Opens and locks the disk. `end` is the offset at which internal metadata begin; nothing beyond it counts as
+    /// data.
     pub(super) fn open(path: &Path, end: ByteLen) -> Result<Self, ErrorReport> {
         let lock = open_locked(path, false)?.ok_or_else(|| missing(path))?;
         check_no_writer(path, None)?;
@@ -79,7 +80,7 @@ fn disk_facts(mut file: &File, end: ByteLen) -> io::Result<DiskFacts> {
     Ok(DiskFacts {
         len,
         zero: proves_zero(file, len)?,
-        // At the real end: before internal metadata there is only what a guest wrote, which may be DRBD's.
+        // Look at the disk's real end. In front of internal metadata lies guest data, which may itself be a DRBD disk.
         drbd: drbd_facts(file, whole)?,
     })
 }
@@ -132,6 +133,8 @@ fn drbd_facts(file: &File, len: ByteLen) -> io::Result<Option<DrbdFacts>> {
         generation: superblock.generation,
         apart: superblock.apart(),
     };
+    // DRBD began a new generation when its peer left. If its bitmap is empty, nothing was written since, so the data
+    // still equal the peer's generation.
     if let Some(generation) = metadata::bitmap_generation(&page) {
         let bitmap = at.saturating_sub(behind_data);
         let end = ByteLen(at.min(bitmap + metadata::bitmap_len(device)));
@@ -199,6 +202,7 @@ impl Meta {
     }
 }
 
+/// Classifies the content of a metadata area: by its superblocks, or else by its first byte that is not zero.
 fn meta_facts(area: &MetaArea, needed: ByteLen) -> io::Result<MetaFacts> {
     let (file, origin, len) = (area.file(), area.origin().0, area.measure()?);
     let looked_at = if file.metadata()?.is_file() {
@@ -305,7 +309,8 @@ pub(crate) fn lock_area(place: &MetaPlace, write: bool) -> Result<Option<MetaAre
 
 /// Takes the lock that keeps a replica from being attached.
 pub(super) fn lock(mut file: File, path: &Path) -> Result<Flock<File>, ErrorReport> {
-    // `O_EXCL` has shown that no replica has this device, but udev examines a disk each time that a writer closes it.
+    // For a block device, retry: `O_EXCL` has shown that no replica has it, so the holder of the lock is probably udev,
+    // which probes a disk each time that a writer closes it.
     let is_file = file.metadata().is_ok_and(|found| found.is_file());
     let mut wait = Wait::new(Timeout::Thread);
     loop {

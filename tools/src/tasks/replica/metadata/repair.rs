@@ -35,13 +35,17 @@ use twinblk_api::text::size;
 ///
 /// # Errors
 /// If the metadata are not this replica's, or nothing safe can be said about what was lost.
-pub(crate) fn plan(wanted: &Wanted, seen: &Inspection) -> Result<Vec<String>, ErrorReport> {
-    if seen.refusal.is_some() && !is_begin_zeroed(seen) {
-        return Err(report::refusal(wanted, seen, "repaired"));
+pub(crate) fn plan(wanted: &Wanted, inspection: &Inspection) -> Result<Vec<String>, ErrorReport> {
+    if inspection.refusal.is_some() && !is_begin_zeroed(inspection) {
+        return Err(report::refusal(wanted, inspection, "repaired"));
     }
-    check_copies(wanted, seen, &format!("{} is not repaired", wanted.place))?;
-    let mut steps = steps(seen);
-    steps.extend(other_disk(wanted, seen).map(|other| {
+    check_copies(
+        wanted,
+        inspection,
+        &format!("{} is not repaired", wanted.place),
+    )?;
+    let mut steps = steps(inspection);
+    steps.extend(other_disk(wanted, inspection).map(|other| {
         let path = other.path.display();
         if !other.found.is_other_than(&other.expected) {
             return format!("accept {path}, although its content is not recognised");
@@ -51,34 +55,34 @@ pub(crate) fn plan(wanted: &Wanted, seen: &Inspection) -> Result<Vec<String>, Er
             other.found, other.expected
         )
     }));
-    if is_put_back(seen) {
+    if is_put_back(inspection) {
         steps.push("continue with the older data; every block counts as out of sync".to_owned());
     }
     Ok(steps)
 }
 
-/// Refuses repairs that only people can decide on, until they say `yes`. A disk that belongs to another resource is
-/// refused in any case.
+/// Refuses the three repairs that only the administrator can judge, unless `yes` is set. A disk that belongs to another
+/// resource is always refused.
 pub(crate) fn check_confirmed(
     config: &Config,
     wanted: &Wanted,
-    seen: &Inspection,
+    inspection: &Inspection,
     yes: bool,
 ) -> Result<(), ErrorReport> {
     let (label, node) = (wanted.label(), &wanted.node_name);
-    if is_begin_zeroed(seen) && !yes {
+    if is_begin_zeroed(inspection) && !yes {
         let what = format!("{} is not repaired without --yes", wanted.place);
         let why = "its beginning was zeroed, as lvcreate does: if its volumes were created again, the rest describes \
                    disks that do not exist any more";
         return Err(Code::NeedsYes.error(what, why));
     }
-    if let Some(other) = other_disk(wanted, seen) {
-        let heir = NewOwner {
+    if let Some(other) = other_disk(wanted, inspection) {
+        let new_owner = NewOwner {
             config,
             node: wanted.node,
             resource: config.resource(&wanted.resource_name),
         };
-        check_resources(heir, &other.path)?;
+        check_resources(new_owner, &other.path)?;
         if !yes {
             let path = other.path.display();
             let what = format!("{path} is not accepted as the disk of {label} without --yes");
@@ -97,7 +101,7 @@ pub(crate) fn check_confirmed(
             return Err(Code::NeedsYes.error(what, why));
         }
     }
-    if is_put_back(seen) && !yes {
+    if is_put_back(inspection) && !yes {
         let what = format!("{label} on {node} does not continue with older data without --yes");
         let why = "disk and metadata were restored from a backup or a snapshot: if the other node has newer data, let \
                    that node serve, and this replica is resynced automatically";
@@ -106,10 +110,10 @@ pub(crate) fn check_confirmed(
     Ok(())
 }
 
-/// Whether a daemon found the metadata to be older than those that were last used here. Only people know whether that
-/// is intended.
-fn is_put_back(seen: &Inspection) -> bool {
-    let contents = seen.contents.as_ref();
+/// Whether a daemon has found these metadata to be older than the ones last used here, as after a restore from a
+/// backup.
+fn is_put_back(inspection: &Inspection) -> bool {
+    let contents = inspection.contents.as_ref();
     contents.is_some_and(|it| it.superblock.put_back)
 }
 
@@ -122,8 +126,8 @@ pub(crate) fn count_on(superblock: &mut Superblock) {
 
 /// Whether the beginning of the area was zeroed. Only somebody who knows the disks can then say whether the metadata
 /// describe them.
-fn is_begin_zeroed(seen: &Inspection) -> bool {
-    seen.refusal == Some(MetaError::BeginZeroed)
+fn is_begin_zeroed(inspection: &Inspection) -> bool {
+    inspection.refusal == Some(MetaError::BeginZeroed)
 }
 
 /// A disk that is not the one which the metadata name.
@@ -135,8 +139,8 @@ struct OtherDisk {
 
 /// The first disk that is not the one which the metadata name. Only people know whether it holds the same data: an
 /// attach assumes nothing.
-fn other_disk(wanted: &Wanted, seen: &Inspection) -> Option<OtherDisk> {
-    let superblock = &seen.contents.as_ref()?.superblock;
+fn other_disk(wanted: &Wanted, inspection: &Inspection) -> Option<OtherDisk> {
+    let superblock = &inspection.contents.as_ref()?.superblock;
     let row = superblock
         .row
         .clone()
@@ -162,24 +166,24 @@ fn is_disk(path: &Path) -> bool {
         .is_ok_and(|found| found.is_file() || found.file_type().is_block_device())
 }
 
-/// Accepts other disks, which people say hold the same data. If another node has the data, both are compared: that
-/// only costs reads if they are right, and does no harm if they are wrong.
-fn take_disks(superblock: &mut Superblock, is_only_copy: bool) {
+/// Accepts disks that the administrator says hold the same data. If the peer has the data too, the replicas are then
+/// compared: that costs only reads if the claim is true, and repairs the disks if it is false.
+fn accept_other_disks(superblock: &mut Superblock, is_only_copy: bool) {
     // The next attach records the new disks.
     superblock.devices.clear();
     superblock.forget_content();
     if is_only_copy {
-        // The other node may be Primary, and remember what its own disk lacks of the one before. This tells
-        // it not to rely on that.
+        // The peer's dirty bitmap is relative to the previous disk. This flag tells it not to rely on that bitmap.
         superblock.bits_coarse = true;
     } else if superblock.state != ReplicaState::Blank {
         go_on_with_older_data(superblock, is_only_copy);
     }
 }
 
-fn steps(seen: &Inspection) -> Vec<String> {
+/// Describes the repairs of the activity log, the bitmap and the superblock copies.
+fn steps(inspection: &Inspection) -> Vec<String> {
     let mut steps = Vec::new();
-    let Some(contents) = &seen.contents else {
+    let Some(contents) = &inspection.contents else {
         return steps;
     };
     if let LogContent::Lost(error) = contents.activity_log {
@@ -196,7 +200,7 @@ fn steps(seen: &Inspection) -> Vec<String> {
             "write {damaged} damaged bitmap pages again, with all their blocks marked"
         ));
     }
-    for (nth, copy) in ["first", "second"].iter().zip(&seen.copies) {
+    for (nth, copy) in ["first", "second"].iter().zip(&inspection.copies) {
         if !matches!(copy, CopyContent::Whole(_)) {
             steps.push(format!(
                 "write the {nth} superblock copy again, from the other one"
@@ -216,19 +220,19 @@ fn steps(seen: &Inspection) -> Vec<String> {
 pub(crate) fn repair(
     file: &MetaArea,
     wanted: &Wanted,
-    seen: &Inspection,
+    inspection: &Inspection,
     is_only_copy: bool,
 ) -> io::Result<()> {
     // What was read may only be in the disk's cache, if a process was killed before it flushed.
     file.sync_all()?;
-    if is_begin_zeroed(seen) {
+    if is_begin_zeroed(inspection) {
         let [first, second] = SUPERBLOCK_OFFSETS;
         let mut page = [0; PAGE_LEN];
         file.read_exact_at(&mut page, second.0)?;
         file.write_all_at(&page, first.0)?;
         file.sync_all()?;
     }
-    let mut opened = open(file, seen)?;
+    let mut opened = open(file, inspection)?;
     if let Some(page) = opened.expect_all_pages(|_| {}) {
         write(file, &page)?;
         file.sync_all()?;
@@ -242,18 +246,19 @@ pub(crate) fn repair(
         write(file, page)?;
     }
     file.sync_all()?;
-    // This is written over the copy that does not count, which is the lost one if any is.
-    let other = other_disk(wanted, seen).is_some();
+    // The new superblock overwrites the older copy, or the damaged one if there is one.
+    let other = other_disk(wanted, inspection).is_some();
     let written = opened.bitmap.written_pages();
     let page = opened.superblock.next_write(|superblock| {
         superblock.bitmap_pages_written = written;
-        // What was lost may be newer than this, and may have said that a peer was to be added.
+        // Drop the claim to be the only current copy: a lost, newer superblock may have recorded that the peer was
+        // about to be in sync.
         superblock.only_copy_in = None;
-        if is_begin_zeroed(seen) {
+        if is_begin_zeroed(inspection) {
             superblock.forget_checksums();
         }
         if other {
-            take_disks(superblock, is_only_copy);
+            accept_other_disks(superblock, is_only_copy);
         }
         if superblock.put_back {
             go_on_with_older_data(superblock, is_only_copy);
@@ -263,8 +268,9 @@ pub(crate) fn repair(
     file.sync_all()
 }
 
-pub(crate) fn open(file: &MetaArea, seen: &Inspection) -> io::Result<Recovered> {
-    let mut loader = Loader::new(seen.area);
+/// Loads the metadata as an attach would, with the repairs applied in memory.
+pub(crate) fn open(file: &MetaArea, inspection: &Inspection) -> io::Result<Recovered> {
+    let mut loader = Loader::new(inspection.area);
     let mut buffer = Vec::new();
     while let Some(range) = loader.next_read() {
         buffer.resize(usize::try_from(range.len().0).unwrap_or(0), 0);
@@ -320,7 +326,7 @@ mod tests {
         ] {
             let mut superblock = superblock(state);
             superblock.devices = vec![DeviceIdentity::new("LV", "3xgPqk-aaaa")];
-            take_disks(&mut superblock, is_only_copy);
+            accept_other_disks(&mut superblock, is_only_copy);
             assert_eq!(superblock.state, expected);
             assert_eq!(superblock.full_sync_needed, is_compared);
             assert_eq!(superblock.bitmap_base.is_none(), is_compared);
@@ -370,9 +376,9 @@ mod tests {
                 let [first, _] = SUPERBLOCK_OFFSETS;
                 file.write_all_at(&[0; PAGE_LEN], first.0).unwrap();
             }
-            let seen = area::inspect(&file).unwrap();
-            assert_eq!(is_begin_zeroed(&seen), !put_back);
-            repair(&file, &wanted(), &seen, true).unwrap();
+            let inspection = area::inspect(&file).unwrap();
+            assert_eq!(is_begin_zeroed(&inspection), !put_back);
+            repair(&file, &wanted(), &inspection, true).unwrap();
             let repaired = area::inspect(&file).unwrap().contents.unwrap().superblock;
             assert_eq!((repaired.state, repaired.only_copy_in), (old.state, None));
         }

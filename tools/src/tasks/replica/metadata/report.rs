@@ -1,7 +1,12 @@
-//! What `dump-md` prints: the schema `twinblk.metadata/1`, documented in docs/metadata.md. Pure.
+//! The JSON report of `twinadm dump-md`, and the wording of problems with a replica's metadata. No I/O.
 //!
-//! Within `/1` fields are only added. `null` means unknown or not applicable; ids are 32 hexadecimal
-//! digits, sizes bytes, places offsets in the area.
+//! The schema is `twinblk.metadata/1`, documented in docs/metadata.md. Within `/1` fields are only added. `null` means
+//! unknown or not applicable. Ids are 32 hexadecimal digits, sizes are bytes, and offsets count from the start of the
+//! metadata area.
+//!
+//! An area has two copies of the superblock, an activity log and a dirty bitmap, as in DRBD. [`Wanted`] is the replica
+//! that the configuration expects there, and [`Inspection`] is what was read. A *view* is a numbered state of the
+//! resource that the voters have agreed on.
 
 use replicator::meta::inspect::{Choice, Contents, CopyContent, LogContent};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
@@ -17,6 +22,7 @@ pub(crate) use crate::tasks::replica::wanted::Wanted;
 /// Value of [`Metadata::schema`].
 const SCHEMA: &str = "twinblk.metadata/1";
 
+/// The whole report. `meta` and `offset` locate the area, and `choice` says why one superblock copy was chosen.
 #[derive(Debug, Serialize)]
 pub(crate) struct Metadata {
     pub(crate) schema: &'static str,
@@ -34,6 +40,7 @@ pub(crate) struct Metadata {
     pub(crate) problem: Option<String>,
 }
 
+/// One superblock copy. `counts` is set for the copy that an attach would use.
 #[derive(Debug, Serialize)]
 pub(crate) struct CopyReport {
     pub(crate) copy: u8,
@@ -46,6 +53,7 @@ pub(crate) struct CopyReport {
     pub(crate) counts: bool,
 }
 
+/// The content of the chosen superblock. `ours` means that it belongs to the configured resource, volume and node.
 #[derive(Debug, Serialize)]
 pub(crate) struct Replica {
     pub(crate) id: String,
@@ -77,6 +85,7 @@ pub(crate) struct Disk {
     pub(crate) identity: Option<String>,
 }
 
+/// The superblock's flags, under the names that they have in [`Superblock`].
 #[derive(Debug, Serialize)]
 pub(crate) struct Flags {
     pub(crate) open: bool,
@@ -96,6 +105,7 @@ pub(crate) struct FeatureBits {
     pub(crate) incompat: String,
 }
 
+/// The activity log: the extents that may have had writes in flight.
 #[derive(Debug, Serialize)]
 pub(crate) struct Log {
     /// `whole`, `none`, `lost`, `cut-off`.
@@ -116,6 +126,8 @@ pub(crate) struct Run {
     pub(crate) count: u32,
 }
 
+/// The dirty bitmap. `marked_on_disk_*` counts the stored bits, and `marked_*` the blocks that count as dirty after
+/// recovery.
 #[derive(Debug, Serialize)]
 pub(crate) struct Bitmap {
     pub(crate) pages: u32,
@@ -135,24 +147,24 @@ pub(crate) struct Bitmap {
 }
 
 impl Metadata {
-    pub(crate) fn new(wanted: &Wanted, seen: &Inspection, in_use: bool) -> Self {
-        let contents = seen.contents.as_ref();
+    pub(crate) fn new(wanted: &Wanted, inspection: &Inspection, in_use: bool) -> Self {
+        let contents = inspection.contents.as_ref();
         let counting = contents.map(|it| counting(it.choice));
-        let copy = |at: usize| copy_report(at, &seen.copies[at], counting == Some(at));
+        let copy = |at: usize| copy_report(at, &inspection.copies[at], counting == Some(at));
         Self {
             schema: SCHEMA,
             volume: wanted.label(),
             node: wanted.node_name.clone(),
             meta: wanted.place.path.display().to_string(),
             offset: wanted.place.origin.0,
-            area_bytes: seen.area.0,
+            area_bytes: inspection.area.0,
             in_use,
             superblocks: [copy(0), copy(1)],
             choice: contents.map(|it| choice_words(it.choice)),
             replica: contents.map(|it| Replica::new(wanted, it)),
             activity_log: contents.map(Log::new),
             bitmap: contents.map(Bitmap::new),
-            problem: problem(wanted, seen).map(|report| report.why),
+            problem: problem(wanted, inspection).map(|report| report.why),
         }
     }
 }
@@ -218,6 +230,7 @@ impl Replica {
             node_index: it.node.raw(),
             state: state_word(it.state),
             in_sync_since,
+            // 0 means that the replica has seen no view.
             last_view: Some(it.last_view.0).filter(|view| *view > 0),
             in_sync_from: it.in_sync_from.map(|view| view.0),
             data_generation: it.data_generation.map(|id| id_text(id.0)),
@@ -357,10 +370,10 @@ pub(crate) fn id_text(id: u128) -> String {
 }
 
 /// What is wrong with the metadata; `None` if they are whole and belong to this replica.
-pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
+pub(crate) fn problem(wanted: &Wanted, inspection: &Inspection) -> Option<ErrorReport> {
     let path = &wanted.place;
     let report = |id: Code, what: String, why: String| Some(id.error(what, why));
-    match seen.refusal {
+    match inspection.refusal {
         Some(MetaError::NoMetadata) => report(
             Code::NoMetadata,
             format!("{path} holds no metadata"),
@@ -382,7 +395,7 @@ pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport>
         ),
         Some(refusal) => {
             let what = format!("the metadata in {path} is damaged and cannot be used");
-            let why = refusal_words(seen, refusal);
+            let why = refusal_words(inspection, refusal);
             let report = Code::MetadataDamaged.error(what, why);
             let next = match refusal {
                 MetaError::BeginZeroed => after_begin_zeroed(&wanted.resource_name).to_vec(),
@@ -390,10 +403,10 @@ pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport>
             };
             Some(report.steps(next))
         }
-        None if seen.is_damaged() => report(
+        None if inspection.is_damaged() => report(
             Code::MetadataDamaged,
             format!("the metadata in {path} is damaged"),
-            damage_words(seen),
+            damage_words(inspection),
         )
         .map(|it| {
             it.next(format!(
@@ -401,21 +414,21 @@ pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport>
                 wanted.resource_name
             ))
         }),
-        None => belonging(wanted, seen),
+        None => foreign_replica_error(wanted, inspection),
     }
 }
 
-/// Why an area that cannot be opened is not `treated`, such as "erased".
-pub(super) fn refusal(wanted: &Wanted, seen: &Inspection, treated: &str) -> ErrorReport {
+/// The error for an area that cannot be opened. `treated` is the action that is refused, such as "erased".
+pub(super) fn refusal(wanted: &Wanted, inspection: &Inspection, treated: &str) -> ErrorReport {
     let what = format!("{} is not {treated}", wanted.place);
-    match problem(wanted, seen) {
+    match problem(wanted, inspection) {
         Some(problem) => ErrorReport { what, ..problem },
         None => Code::MetadataDamaged.error(what, "it cannot be opened"),
     }
 }
 
-fn belonging(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
-    let superblock = &seen.contents.as_ref()?.superblock;
+fn foreign_replica_error(wanted: &Wanted, inspection: &Inspection) -> Option<ErrorReport> {
+    let superblock = &inspection.contents.as_ref()?.superblock;
     if wanted.fits(superblock) {
         return None;
     }
@@ -429,8 +442,8 @@ fn belonging(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
     Some(Code::MetadataForeign.error(what, why))
 }
 
-fn refusal_words(seen: &Inspection, refusal: MetaError) -> String {
-    match (refusal, &seen.copies) {
+fn refusal_words(inspection: &Inspection, refusal: MetaError) -> String {
+    match (refusal, &inspection.copies) {
         (MetaError::Damaged, [CopyContent::Whole(a), CopyContent::Whole(b)])
             if a.replica != b.replica =>
         {
@@ -444,15 +457,15 @@ fn refusal_words(seen: &Inspection, refusal: MetaError) -> String {
 }
 
 /// Everything that is lost, the most important part first.
-fn damage_words(seen: &Inspection) -> String {
+fn damage_words(inspection: &Inspection) -> String {
     let mut lost = Vec::new();
-    for (at, copy) in seen.copies.iter().enumerate() {
+    for (at, copy) in inspection.copies.iter().enumerate() {
         if !matches!(copy, CopyContent::Whole(_)) {
             let nth = if at == 0 { "first" } else { "second" };
             lost.push(format!("the {nth} superblock copy is damaged"));
         }
     }
-    if let Some(contents) = &seen.contents {
+    if let Some(contents) = &inspection.contents {
         if let LogContent::Lost(error) = contents.activity_log {
             lost.push(format!("{error}: every block counts as out of sync"));
         }

@@ -20,8 +20,8 @@ use super::report::Wanted;
 use crate::client::standing::Standing;
 use crate::tasks::replica::create_md::write_over;
 
-/// The lost replica, if the view counts on one of this node whose metadata are gone, and a new one has taken its
-/// place.
+/// Returns `standing` if the view lists a replica of this node as in sync, but the area now holds new, unused metadata
+/// with another id. Refuses if those are for a smaller volume, or if the only in-sync replica's disk is now all zeroes.
 pub(crate) fn lost<'s>(
     wanted: &Wanted,
     standing: Option<&'s Standing>,
@@ -33,9 +33,10 @@ pub(crate) fn lost<'s>(
     let own = &contents.superblock;
     let is_new = wanted.fits(own) && own.is_new();
     let is_lost = is_new && now.counts && now.replica != own.replica;
-    let returns = is_lost && !own.zero_proven;
-    if (returns || !is_new && own.put_back) && now.size_blocks > Some(own.size.0) {
-        return Err(too_short(wanted, now, own.size.0));
+    // A disk that was all zeroes at `create-md` cannot be the old one.
+    let can_be_rebuilt = is_lost && !own.zero_proven;
+    if (can_be_rebuilt || !is_new && own.put_back) && now.size_blocks > Some(own.size.0) {
+        return Err(smaller_volume_error(wanted, now, own.size.0));
     }
     if is_lost && own.zero_proven && now.alone {
         let (label, node) = (wanted.label(), &wanted.node_name);
@@ -53,12 +54,12 @@ pub(crate) fn lost<'s>(
                  would lose: twinadm primary {name} --force"
             )));
     }
-    Ok(returns.then_some(now))
+    Ok(can_be_rebuilt.then_some(now))
 }
 
-/// The volume grew after `size` was written into the file: beyond that size the other node's old data would be
-/// served.
-fn too_short(wanted: &Wanted, lost: &Standing, blocks: u64) -> ErrorReport {
+/// The error for metadata that are smaller than the volume in the view, because it grew after `size` was written into
+/// the file.
+fn smaller_volume_error(wanted: &Wanted, lost: &Standing, blocks: u64) -> ErrorReport {
     let (label, name) = (wanted.label(), &wanted.resource_name);
     let what =
         format!("the metadata of {label} is for a smaller volume than the one that was here");
@@ -125,6 +126,7 @@ pub(crate) fn take_back(file: &MetaArea, new: &Superblock, lost: &Standing) -> i
     write_over(file, &plan)
 }
 
+/// A superblock with the id, data generation and view of the `lost` replica, and the layout of the `new` metadata.
 fn rebuilt_superblock(new: &Superblock, lost: &Standing) -> Superblock {
     let mut superblock = Superblock {
         data_generation: Some(lost.data_generation),
@@ -146,7 +148,7 @@ fn rebuilt_superblock(new: &Superblock, lost: &Standing) -> Superblock {
             zero_proven: false,
         })
     };
-    // The operator vouches for the content, even if a volume is blank.
+    // Drop the record by which an attach recognizes the disks' content: the operator vouches for it.
     superblock.forget_content();
     superblock
 }

@@ -32,17 +32,17 @@ pub(crate) struct Undo {
 enum RestoreState {
     /// A resync has written to it and did not finish.
     Target,
-    /// It is being restored: an earlier order broke off, and nothing was copied to it since.
+    /// An interrupted `undo-resync` has begun to restore it, and no resync has written to it since.
     BeingRestored,
     /// It has been restored, and nothing was copied to it since.
     Restored,
-    /// It has everything that the source had, which is more than any snapshot has.
-    Whole,
+    /// The resync has copied everything, so the replica is newer than any snapshot.
+    ResyncComplete,
     /// No resync has written to it.
     Other,
 }
 
-/// Whether an earlier order began to restore the replica, with no resync since.
+/// Whether an earlier `undo-resync` has begun to restore the replica, with no resync since.
 ///
 /// # Errors
 /// If the replica is not the target of a resync, or its metadata cannot be read.
@@ -113,6 +113,7 @@ impl Undo {
         )
     }
 
+    /// Durably writes a superblock with this `state`, which also says that a full resync is needed.
     fn note(&self, state: ReplicaState) -> Result<(), ErrorReport> {
         let note = || -> io::Result<()> {
             // What is read may only be in the disk's cache, if a process was killed before it flushed.
@@ -137,6 +138,7 @@ fn wanted(config: &Config, resource: &str, node: &str) -> Result<Wanted, ErrorRe
     ))
 }
 
+/// Whether a restore has begun (`true`) or may begin (`false`). Refuses every other state.
 fn has_begun(wanted: &Wanted, seen: &Inspection) -> Result<bool, ErrorReport> {
     check_copies(wanted, seen, WHAT)?;
     let name = &wanted.resource_name;
@@ -151,9 +153,9 @@ fn has_begun(wanted: &Wanted, seen: &Inspection) -> Result<bool, ErrorReport> {
         RestoreState::Restored => {
             Err(says("it was restored already").next(format!("twinadm up {name}")))
         }
-        RestoreState::Whole => Err(says("it has everything that the source had").next(format!(
-            "twinadm up {name}, then twinadm primary {name} --force"
-        ))),
+        RestoreState::ResyncComplete => Err(says("it has everything that the source had").next(
+            format!("twinadm up {name}, then twinadm primary {name} --force"),
+        )),
         RestoreState::Other => Err(says("it is not in the middle of a resync")),
     }
 }
@@ -173,10 +175,13 @@ fn restore_state(contents: &Contents) -> RestoreState {
     match superblock.state {
         ReplicaState::Outdated if untouched => RestoreState::Restored,
         ReplicaState::SyncTarget if untouched => RestoreState::BeingRestored,
-        // The view that includes it may have been committed, and guests may have got answers because of that.
-        ReplicaState::SyncTarget if superblock.in_sync_from.is_some() => RestoreState::Whole,
+        // The resync has ended. The voters may already count the replica as in sync, and guests' writes may have been
+        // acknowledged on that basis.
+        ReplicaState::SyncTarget if superblock.in_sync_from.is_some() => {
+            RestoreState::ResyncComplete
+        }
         ReplicaState::SyncTarget if superblock.bitmap_base.is_some() && !marked => {
-            RestoreState::Whole
+            RestoreState::ResyncComplete
         }
         ReplicaState::SyncTarget => RestoreState::Target,
         _ => RestoreState::Other,

@@ -41,7 +41,8 @@ pub(crate) struct Plan {
     pub(crate) lost: String,
 }
 
-/// What to erase in a locked area; `None` if it holds none of our metadata.
+/// What to erase in a locked area; `None` if it holds no metadata of twinblk. `leftovers` is the result of
+/// [`has_leftovers`].
 ///
 /// # Errors
 /// If the contents are not this replica's metadata.
@@ -93,6 +94,8 @@ pub(crate) fn check_copies(
     Ok(())
 }
 
+/// The plan for this replica's metadata. If they are too damaged to give their length, only recognizable pages are
+/// erased.
 fn plan_for(seen: &Inspection) -> Plan {
     let Some(contents) = &seen.contents else {
         return Plan {
@@ -138,6 +141,7 @@ pub(crate) fn has_leftovers(file: &MetaArea, seen: &Inspection) -> io::Result<bo
     }
     let (mut ours, mut foreign) = (false, false);
     visit(file, seen.area.0, |page, offset| {
+        // A foreign page within the activity log disqualifies the area. After the log, it only ends the metadata.
         match (is_log_or_bitmap(page), offset < BITMAP_OFFSET.0) {
             (true, _) => ours = true,
             (false, true) => foreign = true,
@@ -166,12 +170,12 @@ pub(crate) fn erase(file: &MetaArea, len: u64, plan: &Plan) -> io::Result<u64> {
     let mut erased = 0;
     let mut page = ZERO_PAGE;
     for offset in SUPERBLOCK_OFFSETS {
-        let there = usize::try_from(len.saturating_sub(offset.0)).unwrap_or(PAGE_LEN);
-        let there = there.min(PAGE_LEN);
-        area::read(file, &mut page[..there], offset.0)?;
-        if page[..there] != ZERO_PAGE[..there] {
-            file.write_all_at(&ZERO_PAGE[..there], offset.0)?;
-            erased += u64::try_from(there).unwrap_or(0);
+        let readable_len = usize::try_from(len.saturating_sub(offset.0)).unwrap_or(PAGE_LEN);
+        let readable_len = readable_len.min(PAGE_LEN);
+        area::read(file, &mut page[..readable_len], offset.0)?;
+        if page[..readable_len] != ZERO_PAGE[..readable_len] {
+            file.write_all_at(&ZERO_PAGE[..readable_len], offset.0)?;
+            erased += u64::try_from(readable_len).unwrap_or(0);
         }
     }
     file.sync_all()?;

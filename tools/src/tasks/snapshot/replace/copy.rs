@@ -20,7 +20,8 @@ use crate::tasks::snapshot::compare::{Chunks, NodeVolume, Remote, each_chunk};
 
 pub(super) const BLOCK_LEN: usize = 4096;
 
-/// A daemon that is short of memory disconnects a client that Ctrl-Z has stopped within a request.
+/// How often the copy connects. A daemon that is short of memory disconnects a client that Ctrl-Z has stopped within a
+/// request.
 const ATTEMPTS_MAX: usize = 3;
 
 /// What a comparison has found.
@@ -30,6 +31,7 @@ pub(super) struct Tally {
     pub(super) differing: u64,
     /// Bytes of the chunks in which the Secondary differed from the Primary.
     pub(super) diverged: u64,
+    /// Whether some chunk could not be compared with the Secondary.
     pub(super) is_peer_unchecked: bool,
     /// The guest has got its whole saved state.
     pub(super) has_guest_state: bool,
@@ -47,7 +49,7 @@ enum CopyError {
     Export(io::Error),
 }
 
-/// One volume of a replacement.
+/// The copy of one saved volume to its target volume (`pair`). The `reservation` keeps other NBD clients out.
 pub(super) struct VolumeCopy<'a> {
     pub(super) replacement: &'a Replacement<'a>,
     pub(super) reservation: &'a Reservation,
@@ -55,8 +57,9 @@ pub(super) struct VolumeCopy<'a> {
 }
 
 impl VolumeCopy<'_> {
+    /// Makes the volume equal to its source, and starts over if the NBD connection is lost.
     pub(super) fn write(&self, tally: &mut Tally) -> Result<(), ErrorReport> {
-        let is_cut = |it: &io::Error| {
+        let is_disconnect = |it: &io::Error| {
             matches!(
                 it.kind(),
                 ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
@@ -70,7 +73,8 @@ impl VolumeCopy<'_> {
                 None => nbd.zero(range),
             });
             match written {
-                Err(CopyError::Export(error)) if is_cut(&error) && attempts.next().is_some() => {}
+                Err(CopyError::Export(error))
+                    if is_disconnect(&error) && attempts.next().is_some() => {}
                 written => return written.map_err(|it| self.report(it)),
             }
         }
@@ -103,8 +107,9 @@ impl VolumeCopy<'_> {
             ..
         } = self.replacement;
         let (chunks, peer) = self.chunks(&mut nbd)?;
-        // Writing everything makes up for a comparison, but could fill the space that snapshots need.
-        let rewrites = peer.is_none()
+        // If the Secondary cannot be compared, writing every block makes the replicas equal anyway. That is done only
+        // if there are no snapshots, whose space it could fill.
+        let writes_everything = peer.is_none()
             && target
                 .listing
                 .as_ref()
@@ -114,18 +119,18 @@ impl VolumeCopy<'_> {
         let (mut progress, mut done, total) =
             (CopyProgress::new(target.context), 0, chunks.bytes());
         each_chunk(&chunks, peer, |offset, theirs| {
-            let (len, given) = (
+            let (len, saved_len) = (
                 chunk_len(offset, nbd.size()),
                 chunk_len(offset, self.pair.saved.size),
             );
             let (old, new) = (&mut old[..len], &mut new[..len]);
-            let (saved, grown) = new.split_at_mut(given.min(len));
+            let (saved, grown) = new.split_at_mut(saved_len.min(len));
             grown.fill(0);
             read(offset, saved).map_err(CopyError::Source)?;
             if (self.pair, offset) == (plan.pairs[0], 0) {
                 new[..SECTOR_LEN].copy_from_slice(&marker());
             }
-            // Writing repairs blocks that neither replica can read.
+            // An unreadable chunk becomes `None`, and is then written whole, which repairs it.
             let old = nbd
                 .try_read_at(offset, old)
                 .map_err(CopyError::Export)?
@@ -137,7 +142,7 @@ impl VolumeCopy<'_> {
             let has_diverged = theirs != Remote::Unknown
                 && old.is_some_and(|it| theirs != Remote::Digest(digest(it)));
             tally.diverged += if has_diverged { len as u64 } else { 0 };
-            if has_diverged || rewrites {
+            if has_diverged || writes_everything {
                 runs = differing(None, new);
             }
             for Run { range, is_zero } in runs {
@@ -157,7 +162,8 @@ impl VolumeCopy<'_> {
         let Replacement { target, source, .. } = self.replacement;
         let mut extents = source.extents(self.pair.index).map_err(CopyError::Source)?;
         let replicas = target.replicas(self.pair.target);
-        // An export with checksums shows no holes, and a Primary without a disk has only its export.
+        // Prefer the extents of the local disk, since an export with checksums shows no holes. A diskless Primary has
+        // only its export.
         let own = replicas[0].extents().or_else(|_| exported_extents(nbd));
         extents.extend(own.map_err(CopyError::Export)?);
         let (peer, theirs) = replicas

@@ -39,7 +39,8 @@ use crate::client::nbd::Nbd;
 use crate::context::Failure;
 use crate::tasks::task;
 
-/// A plan, and what it takes to carry it out.
+/// Overwrites `target` with `source` according to `plan`. `origin` is stored with the lock, and says how an interrupted
+/// run is finished.
 pub(crate) struct Replacement<'a> {
     pub(crate) target: &'a Target<'a>,
     pub(crate) plan: Plan,
@@ -50,20 +51,21 @@ pub(crate) struct Replacement<'a> {
 /// A key in the data of the task, from the first write until the volumes are unlocked.
 const WRITING: &str = "writing";
 
-/// Likewise, from before the lock: the id of the snapshot that a rollback writes.
+/// A key in the data of the task, set before the lock: the id of the snapshot that a rollback writes.
 pub(super) const SNAPSHOT_ID: &str = "snapshot-id";
 
-fn forget_writing(task: &task::Task) -> Result<(), ErrorReport> {
+fn clear_writing_flag(task: &task::Task) -> Result<(), ErrorReport> {
     (task.data::<bool>(WRITING)?).map_or(Ok(()), |_| task.clear_data(WRITING))
 }
 
-/// For an operation whose volumes have no marker: whether it has removed them, rather than never written them.
+/// Whether the task has begun to write. If no volume has the marker, this tells a finished copy from one that never
+/// began.
 pub(super) fn has_begun_to_write(operation: &TaskRecord) -> bool {
     operation.data.contains_key(WRITING) || is_at_write_step(operation)
 }
 
 impl Replacement<'_> {
-    /// `loss`, and what else the operator accepts.
+    /// The text that the operator confirms: `loss`, followed by the other consequences.
     pub(crate) fn summary(&self, loss: String) -> String {
         let service = self
             .target
@@ -121,7 +123,7 @@ impl Replacement<'_> {
         let mut tally = Tally::default();
         task.perform(&steps, |step| {
             let done = self.carry_out(step, guest, &mut tally);
-            Ok(done.map_err(|report| self.advise(report))?)
+            Ok(done.map_err(|report| self.with_half_written_advice(report))?)
         })?;
         self.conclude(tally, result);
         Ok(())
@@ -181,10 +183,11 @@ impl Replacement<'_> {
         }
     }
 
+    /// Records the `volumes` as incomplete on both hosts, and tells the daemon that the replacement begins.
     fn lock(&self, volumes: &[u16], guest: Option<&GuestStateReport>) -> Result<(), ErrorReport> {
         let reservation = self.target.reservation()?;
         // An interrupted predecessor may have written other content.
-        forget_writing(self.target.task)?;
+        clear_writing_flag(self.target.task)?;
         if let (ContentOrigin::Snapshot { .. }, Some(id)) =
             (&self.origin, self.source.snapshot_id())
         {
@@ -202,13 +205,15 @@ impl Replacement<'_> {
             .set_incomplete(volumes)
             .and_then(|()| reservation.ask(begin));
         if locked.is_err() && !resumes {
-            // Failing that, the daemon finds no marker, and unlocks it.
+            // Nothing is written yet. If this unlock fails too, the daemon later finds no marker, and unlocks by
+            // itself.
             unlock(self.target).ok();
         }
         locked
     }
 
-    /// The state is too long for a request, so the daemon gets it in a file.
+    /// Has the daemon restore the guest's definition, UEFI variables and TPM state. They are too long for a request, so
+    /// it gets them in a file.
     fn restore_guest(
         &self,
         state: Option<&GuestStateReport>,
@@ -232,7 +237,7 @@ impl Replacement<'_> {
         Ok(())
     }
 
-    fn advise(&self, report: ErrorReport) -> ErrorReport {
+    fn with_half_written_advice(&self, report: ErrorReport) -> ErrorReport {
         let next = match &self.origin {
             _ if self.target.task.incomplete().is_empty() => return report,
             ContentOrigin::Snapshot { .. } => {
@@ -246,6 +251,7 @@ impl Replacement<'_> {
         ))
     }
 
+    /// Prints the result. If an earlier verify had found differences, starts a new one, which clears that warning.
     fn conclude(&self, tally: Tally, result: &str) {
         let Target {
             context,
@@ -301,12 +307,13 @@ pub(crate) fn with_state_file<T>(
     sent
 }
 
-/// Admits guests again to a resource that has no marker.
+/// Flushes the volumes, clears the list of incomplete ones, and admits guests again. No volume may still have the
+/// marker.
 pub(super) fn unlock(target: &Target<'_>) -> Result<(), ErrorReport> {
     let reservation = target.reservation()?;
     reservation.ask(SnapshotStep::Sync)?;
     target.task.set_incomplete(&[])?;
-    forget_writing(target.task)?;
+    clear_writing_flag(target.task)?;
     if target.task.data::<String>(SNAPSHOT_ID)?.is_some() {
         target.task.clear_data(SNAPSHOT_ID)?;
     }
