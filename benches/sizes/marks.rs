@@ -25,7 +25,7 @@ pub(crate) fn scatter(path: &Path, count: u64) -> Result<()> {
         let block = BlockIndex(nr * part + random.next_u64() % part);
         bitmap.set(BlockRange::new(block, BlockCount(1)));
     }
-    for nr in Vec::from_iter(bitmap.grown_pages()) {
+    for nr in Vec::from_iter(bitmap.pages_with_new_marks()) {
         let page = bitmap.write_page(nr);
         file.write_all_at(&page.bytes, page.offset.0)?;
     }

@@ -335,7 +335,7 @@ impl Life {
     fn leaving_pages(&mut self, leaving: &[ExtentNr]) -> Vec<MetaPage> {
         let pages: BTreeSet<_> = leaving
             .iter()
-            .flat_map(|nr| self.replica.bitmap.grown_pages_in(extent(nr.0)))
+            .flat_map(|nr| self.replica.bitmap.pages_with_new_marks_in(extent(nr.0)))
             .collect();
         let write = |page| self.replica.bitmap.write_page(page);
         pages.into_iter().map(write).collect()

@@ -162,7 +162,7 @@ fn main(
         }
         Ok(Command::Run(flags)) => match run(&flags) {
             Ok(End::Stopped) => exit::OK,
-            // `reexec`: replace this process, keeping the listening sockets open. `become_again` returns only on
+            // `reexec`: replace this process, keeping the listening sockets open. `reexec_with_sockets` returns only on
             // failure.
             Ok(End::Again { program, sockets }) => {
                 let shown = program.display();
@@ -171,7 +171,8 @@ fn main(
                         "error: {shown} cannot be started: {error}; the previous program is started again\n"
                     ));
                 };
-                let error = twinblk_os::listeners::become_again(&program, &sockets, complain);
+                let error =
+                    twinblk_os::listeners::reexec_with_sockets(&program, &sockets, complain);
                 emergency_log::say(&format!("error: {shown} cannot be started: {error}\n"));
                 exit::FAILED
             }

@@ -488,7 +488,7 @@ pub trait ShardSink: Send {
     }
     /// Whether a resource has `vhost-user = true`. QEMU's group may then open its vhost-user sockets even if the NBD
     /// socket is restricted.
-    fn has_vhost_key(&self, _resource: ResourceId) -> bool {
+    fn is_vhost_user_configured(&self, _resource: ResourceId) -> bool {
         false
     }
     /// Whether a client of this host may open the resource. One that connects by TCP has no `pid`.
@@ -504,7 +504,7 @@ pub trait ShardSink: Send {
         Ok(())
     }
     /// Takes the handles for health probes of a resource's disks, whenever those disks change.
-    fn tell_disks(&self, _resource: ResourceId, _probes: DiskProbes) {}
+    fn report_disks(&self, _resource: ResourceId, _probes: DiskProbes) {}
     /// Takes the reasons against FUA for a resource's disks, when they change.
     fn tell_flush_reasons(&self, _resource: ResourceId, _reasons: FlushReasons) {}
     /// The present `[net] compression`. It is asked for each large payload, so that a change needs no new session.

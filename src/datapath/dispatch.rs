@@ -79,7 +79,7 @@ impl Frontends<'_> {
         if let Some(resource) = self.cx.resources.get(key) {
             self.cx
                 .clients
-                .evict(key, |it| !resource.still_has(it.identity.place, 1));
+                .evict(key, |it| !resource.still_has_volume(it.identity.place, 1));
             self.disconnect_evicted();
         }
     }
@@ -110,14 +110,14 @@ impl Frontends<'_> {
     }
 
     /// Whether clients are queued for memory.
-    pub(super) fn has_starved(&self) -> bool {
-        self.nbd.has_starved() || self.vhost.has_starved()
+    pub(super) fn has_memory_waiters(&self) -> bool {
+        self.nbd.has_memory_waiters() || self.vhost.has_memory_waiters()
     }
 
     /// How badly the clients need memory.
     pub(super) fn poll_memory(&mut self) -> Pressure {
         let of_nbd = self.nbd.poll_memory(&mut self.cx);
-        match self.vhost.has_starved() {
+        match self.vhost.has_memory_waiters() {
             true => Pressure::Starved,
             false => of_nbd,
         }

@@ -130,7 +130,7 @@ impl Shard {
             // With a single guest write in flight, nothing can be done before both the disk and the peer have
             // answered. Waiting for two completions saves a wake-up.
             let awaits_disk_and_peer =
-                self.links.take_fresh_writes() == 1 && self.requests.count() == 1;
+                self.links.take_sent_write_count() == 1 && self.requests.count() == 1;
             self.io.wait(
                 deadline,
                 awaits_disk_and_peer,
@@ -310,7 +310,7 @@ impl Shard {
             let Some(resource) = self.resources.get_mut(key).filter(|it| !it.is_removing()) else {
                 continue;
             };
-            let blamed = self.disks.take_blame(key, &input);
+            let blamed = self.disks.take_failed_place(key, &input);
             resource.handle(self.io.now(), input, &mut actions);
             for action in actions.drain(..) {
                 self.act(key, action, blamed);
@@ -406,7 +406,11 @@ impl Shard {
         for key in self.resources.keys_where(|it| it.role() == Role::Primary) {
             self.resources.recheck_lease(key);
             self.work();
-            if let Some(resource) = self.resources.get(key).filter(|it| it.is_gate_shut()) {
+            if let Some(resource) = self
+                .resources
+                .get(key)
+                .filter(|it| it.lacks_role_or_lease())
+            {
                 tracing::warn!(
                     resource = resource.name(),
                     "the daemon was held up, and has no lease for this resource; its guests have to reconnect"
@@ -417,8 +421,8 @@ impl Shard {
     }
 
     /// Whether clients or links wait for free buffer memory.
-    fn has_starved(&mut self) -> bool {
-        self.links.has_starved() || self.frontends().has_starved()
+    fn has_memory_waiters(&mut self) -> bool {
+        self.links.has_memory_waiters() || self.frontends().has_memory_waiters()
     }
 
     /// Reports to the other shards how much memory guests use and need here, and makes sure that those that wait are
@@ -431,7 +435,7 @@ impl Shard {
         let pressure = self.frontends().poll_memory();
         self.buffers
             .report(self.io.now(), pressure, || self.resources.suspended_bytes());
-        if self.has_starved() {
+        if self.has_memory_waiters() {
             self.buffers.ask_again(&mut self.io);
         }
     }
@@ -513,7 +517,7 @@ impl Shard {
         }
         self.frontends().flush();
         self.drive_links(PeerLinks::flush);
-        if self.buffers.take_freed() && self.has_starved() {
+        if self.buffers.take_freed() && self.has_memory_waiters() {
             // Otherwise the loop might sleep although the freed memory is enough for those that wait for it.
             self.io.wake();
         }

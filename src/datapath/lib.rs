@@ -71,7 +71,7 @@ use buffers::SharedMemory;
 use disk::open_devices;
 pub(crate) use disk::{Devices, Opener};
 use event_loop::Shard;
-pub use frontend::{guests_on_record, is_guest, owners_file, owners_on_record, pids_passed_on};
+pub use frontend::{forwarded_pids, guests_on_record, is_guest, owners_file, owners_on_record};
 pub(crate) use handover::Moved;
 use nbd::SharedNbd;
 use reactor::ShardGroup;

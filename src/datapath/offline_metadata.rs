@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use replicator::io::Disk;
-use replicator::meta::recovery::choose_with_care;
+use replicator::meta::recovery::choose_conservatively;
 use replicator::meta::superblock::unreadable_page;
 use replicator::meta::{Superblock, SuperblockWriter};
 
@@ -38,7 +38,7 @@ pub(crate) fn change_locked(
     // it together with the copy that is written here.
     file.sync_all()?;
     let [first, second] = superblock_copies(&file)?;
-    let (found, copy) = choose_with_care(&first, &second).map_err(io::Error::other)?;
+    let (found, copy) = choose_conservatively(&first, &second).map_err(io::Error::other)?;
     let mut wanted = found.clone();
     change(&mut wanted);
     if wanted == found {

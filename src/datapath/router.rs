@@ -18,7 +18,7 @@ use super::resources::engines;
 use super::{ShardThread, Shared, Surroundings, start_in};
 
 /// The running shards.
-pub struct Spread {
+pub struct RunningShards {
     /// Takes commands for all of them.
     pub handle: Arc<dyn ShardHandle>,
     /// Their event loops, which end after [`ShardCommand::Stop`].
@@ -33,7 +33,7 @@ pub fn start(
     count: usize,
     mut setup: ShardSetup,
     sink: impl Fn() -> Box<dyn ShardSink>,
-) -> io::Result<Spread> {
+) -> io::Result<RunningShards> {
     let shared = Shared::among(count, setup.nbd_tcp.is_some());
     let group = shared.group.clone();
     let mut setups: Vec<_> = (1..count).map(|_| setup.without_sockets()).collect();
@@ -71,7 +71,7 @@ pub fn start(
             rounds: Mutex::default(),
         }),
     };
-    Ok(Spread { handle, threads })
+    Ok(RunningShards { handle, threads })
 }
 
 /// The resource whose NBD socket has this path: the file is named after it.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};
 
-use crate::disk_users::{how_to_end, machine_or_loop};
+use crate::disk_users::{machine_or_loop, release_advice};
 use crate::libvirt::defined::{definitions, used_among};
 use crate::libvirt::{Libvirt, LibvirtError, Xml};
 
@@ -97,7 +97,9 @@ impl DiskUse {
             }
             DiskUser::Opener(opener) => {
                 let why = format!("{opener} has {disk} open");
-                Code::DeviceInUse.error(what, why).next(how_to_end(opener))
+                Code::DeviceInUse
+                    .error(what, why)
+                    .next(release_advice(opener))
             }
         };
         report.next("then run the command again")

@@ -17,7 +17,7 @@ use replicator::types::Instant;
 use rustix::process::{getpriority_process, setpriority_process};
 use rustls::Connection;
 
-use super::forward::set_long_timeouts;
+use super::forward::disable_user_timeout;
 use super::wire::Wire;
 use twinblk_os::polling::poll_until;
 
@@ -101,7 +101,7 @@ impl Duplex {
         let (tls, remote) = wire.into_parts();
         let mut tls = tls.ok_or_else(|| io::Error::other("it has no TLS"))?;
         tls.set_buffer_limit(None);
-        set_long_timeouts(&remote)?;
+        disable_user_timeout(&remote)?;
         setsockopt(&remote, sockopt::Priority, &PRIORITY)?;
         for socket in [remote.as_fd(), local.as_fd()] {
             // Without CAP_NET_ADMIN the limit is `net.core.wmem_max`.

@@ -104,8 +104,8 @@ impl Caller {
             if form == FORM_WITH_KIND {
                 introduce(&mut wire, &[kind as u8], &call)?;
             }
-            set_long_timeouts(wire.socket())?;
-            forget_at_the_end(wire.socket())?;
+            disable_user_timeout(wire.socket())?;
+            discard_unsent_on_close(wire.socket())?;
             Ok(wire)
         });
         opened.map_err(|error| format!("{to}: {}", words(&error)))
@@ -116,14 +116,14 @@ impl Caller {
 ///
 /// A client that does not read for a long time may be a stopped guest and not a dead host. A dead host is noticed by
 /// the data link, and these connections end with it.
-pub fn set_long_timeouts(stream: &TcpStream) -> io::Result<()> {
+pub fn disable_user_timeout(stream: &TcpStream) -> io::Result<()> {
     // Zero turns the user timeout off.
     Ok(setsockopt(stream, sockopt::TcpUserTimeout, &0)?)
 }
 
 /// Discards what was not sent yet when this end is closed or its process dies. The client will send it again on
 /// another connection, and the old data could arrive after newer writes.
-pub fn forget_at_the_end(stream: &TcpStream) -> io::Result<()> {
+pub fn discard_unsent_on_close(stream: &TcpStream) -> io::Result<()> {
     let linger = nix::libc::linger {
         l_onoff: 1,
         l_linger: 0,

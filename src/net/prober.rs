@@ -204,7 +204,7 @@ impl Prober {
             (self.refresh_at, self.echoes_left) = (now.plus(REFRESH_INTERVAL), ECHOES_MAX);
             // An arbitrator with one address has nothing to choose, and may have hundreds of clusters.
             if self.node.is_data() || carrier.fds().count() > 1 {
-                carrier.follow_routes();
+                carrier.refresh_routes();
             }
         }
         for (other, meter) in self
@@ -245,7 +245,7 @@ impl Prober {
         self.epoch = now.0;
         self.meters
             .iter_mut()
-            .for_each(|(_, meter)| meter.excuse_silence());
+            .for_each(|(_, meter)| meter.forget_pending_probes());
     }
 
     /// The results for each probed node, in the order of its addresses.

@@ -277,13 +277,13 @@ pub struct Mismatches {
 
 impl Mismatches {
     /// Whether a rejected datagram that names this sender may be examined now.
-    pub fn may_look(&self, now: Instant, from: NodeId) -> bool {
+    pub fn may_examine_mismatch(&self, now: Instant, from: NodeId) -> bool {
         self.examined[from.index()].is_due(now, MISMATCH_EXAMINE_INTERVAL)
     }
 
     /// Whether this mismatch may be logged now.
-    pub fn may_tell(&self, now: Instant, from: NodeId, what: Mismatch) -> bool {
-        self.logged[from.index()][what.certainty()].is_due(now, MISMATCH_LOG_INTERVAL)
+    pub fn may_log_mismatch(&self, now: Instant, from: NodeId, what: Mismatch) -> bool {
+        self.logged[from.index()][what.forgery_difficulty()].is_due(now, MISMATCH_LOG_INTERVAL)
     }
 }
 
@@ -303,7 +303,7 @@ pub enum Mismatch {
 impl Mismatch {
     /// How hard it is for a stranger to cause this mismatch, from 0 to 3. One that is easy to cause must not hide
     /// the others.
-    pub fn certainty(self) -> usize {
+    pub fn forgery_difficulty(self) -> usize {
         match self {
             Self::Sealed => 0,
             Self::Bare => 1,
@@ -450,9 +450,9 @@ mod tests {
         for millis in 0..120_000 {
             let now = Instant::ZERO.plus(Duration::from_millis(millis));
             for from in [NodeId::B, NodeId::ARBITRATOR] {
-                looks += usize::from(seen.may_look(now, from));
+                looks += usize::from(seen.may_examine_mismatch(now, from));
                 for what in [Mismatch::Bare, Mismatch::Foreign] {
-                    lines += usize::from(seen.may_tell(now, from, what));
+                    lines += usize::from(seen.may_log_mismatch(now, from, what));
                 }
             }
         }

@@ -87,12 +87,12 @@ impl Carrier {
             .each_ref()
             .map(|addresses| addresses.iter().enumerate().map(path).collect());
         let mut carrier = Self { sockets, paths };
-        carrier.follow_routes();
+        carrier.refresh_routes();
         Ok(carrier)
     }
 
     /// Looks up the source and the MTU of each path.
-    pub(super) fn follow_routes(&mut self) {
+    pub(super) fn refresh_routes(&mut self) {
         // First refresh the interface indexes of link-local IPv6 addresses.
         scopes::follow();
         let own: io::Result<Vec<_>> = self

@@ -64,7 +64,7 @@ pub const DISK_LOCK: &str = "disk-lock";
 /// The program of this process, even if its file was deleted or replaced.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 
-/// Whether an earlier run of this daemon has become this one, by [`become_again`].
+/// Whether an earlier run of this daemon has become this one, by [`reexec_with_sockets`].
 pub fn is_reexecuted() -> bool {
     let own = std::env::var(VARIABLE).unwrap_or_default();
     own.split(';').next() == Some(std::process::id().to_string().as_str())
@@ -174,7 +174,7 @@ impl InheritedSockets {
 
     /// Closes TCP sockets that listen at any address but `wanted`. Call it before anything is bound: a socket of
     /// the previous run would block its own successor.
-    pub fn close_addresses_but(&mut self, wanted: Option<SocketAddr>) {
+    pub fn close_tcp_sockets_except(&mut self, wanted: Option<SocketAddr>) {
         let manager = std::env::var_os(sd_notify::VARIABLE);
         self.sockets.retain(|address, it| {
             let ListenAddress::Tcp(bound) = address else {
@@ -442,7 +442,7 @@ impl KeptListeners {
     }
 
     /// Whether the next run will receive the sockets from the service manager.
-    pub fn manager_has_some(&self) -> bool {
+    pub fn is_stored_with_manager(&self) -> bool {
         self.manager_keeps && self.kept.lock().sent
     }
 
@@ -461,7 +461,7 @@ impl KeptListeners {
 
 /// Replaces this process with `program`, which gets the same arguments and the sockets. If that fails, reports the
 /// error to `report_error` and starts the present program again. Returns only if both fail.
-pub fn become_again(
+pub fn reexec_with_sockets(
     program: &Path,
     sockets: &[(String, OwnedFd)],
     report_error: impl Fn(&io::Error),
@@ -619,10 +619,10 @@ mod tests {
         let mut sockets = InheritedSockets::default();
         sockets.add(everywhere.into(), OWN_TCP);
         TcpListener::bind(here).unwrap_err();
-        sockets.close_addresses_but(Some(here));
+        sockets.close_tcp_sockets_except(Some(here));
         let listener = TcpListener::bind(here).unwrap();
         sockets.add(listener.into(), OWN_TCP);
-        sockets.close_addresses_but(Some(here));
+        sockets.close_tcp_sockets_except(Some(here));
         assert!(sockets.take_address(here).is_some());
     }
 
@@ -634,7 +634,7 @@ mod tests {
             return;
         }
         if std::env::var_os(STAGE).is_some() {
-            let error = become_again(Path::new("/nonexistent/twinblkd"), &[], |_| {});
+            let error = reexec_with_sockets(Path::new("/nonexistent/twinblkd"), &[], |_| {});
             panic!("{error}");
         }
         let ended = Command::new(std::env::current_exe().unwrap())

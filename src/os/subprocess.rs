@@ -17,7 +17,7 @@ use nix::poll::PollTimeout;
 use nix::sys::prctl::{set_name, set_pdeathsig};
 use nix::sys::signal::{SigSet, Signal};
 use replicator::io::pidfd::PidFd;
-use twinblk_host::program::drop_precedence;
+use twinblk_host::program::reset_nice_value;
 
 use super::emergency_log;
 
@@ -41,7 +41,7 @@ const EXEC_FAILED: &str = "twinblk-launch: ";
 const CAUSE: &str = " cannot be run: ";
 
 /// Why the program was not started, if `line` is the launcher's report of that.
-pub fn failure_in(line: &str) -> Option<&str> {
+pub fn parse_launch_failure(line: &str) -> Option<&str> {
     let report = line.strip_prefix(EXEC_FAILED)?;
     Some(report.rsplit_once(CAUSE).map_or(report, |(_, cause)| cause))
 }
@@ -116,7 +116,7 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
     rustix::process::configure_io_flusher_behavior(false).ok();
     SigSet::empty().thread_set_mask().ok();
     fs::write("/proc/self/oom_score_adj", "0").ok();
-    drop_precedence(std::process::id());
+    reset_nice_value(std::process::id());
     let error = Command::new(program).args(arguments).exec();
     emergency_log::say(&format!(
         "{EXEC_FAILED}{}{CAUSE}{error}\n",

@@ -8,7 +8,7 @@
 //! even if its connections break or the daemon restarts. A *mapped* block device of the host claims a volume too. It
 //! excludes every other writer, and where a process would become stale, a device loses its claim.
 //!
-//! [`Ownership::holder`], [`guest_beside_tool`] and [`Ownership::staleness`] are the decisions. The other
+//! [`Ownership::holder`], [`guest_blocking_tool`] and [`Ownership::staleness`] are the decisions. The other
 //! methods keep the claims up to date; those that return a `bool` say whether the claims have to be stored again.
 //!
 //! A *view* is the voters' numbered record of who is Primary. It is *lossy* if acknowledged writes may be missing (R17
@@ -305,7 +305,7 @@ impl Ownership {
 
 /// The guest that keeps a tool, with a `pid` if it is local, from writing to the volume at `place`. Drops the claims
 /// of guests that have ended, so that the next write need not ask about them.
-pub fn guest_beside_tool(
+pub fn guest_blocking_tool(
     ownership: &mut Ownership,
     place: usize,
     pid: Option<i32>,

@@ -137,7 +137,7 @@ impl RunIntents {
     }
 
     /// Whether the workload was started after a stop, and the peer may not know that.
-    pub fn has_unheard_start(&self, resource: &str, theirs: &PowerReport) -> bool {
+    pub fn has_start_unknown_to_peer(&self, resource: &str, theirs: &PowerReport) -> bool {
         !self.stays_off(resource) && self.receipt(resource, theirs) == Receipt::Missing
     }
 
@@ -176,13 +176,13 @@ mod tests {
     fn a_start_counts_at_once_and_is_agreed_when_it_is_stored() {
         let (own, mut peer) = started_on_one_host();
         assert_eq!(own.receipt("web", &report(&peer)), Receipt::Missing);
-        assert!(own.has_unheard_start("web", &report(&peer)));
+        assert!(own.has_start_unknown_to_peer("web", &report(&peer)));
 
         peer.merge(&report(&own));
         assert!(!peer.stays_off("web") && !peer.is_stored());
         assert!(report(&peer).intents["web"].stopped);
         assert_eq!(own.receipt("web", &report(&peer)), Receipt::InMemory);
-        assert!(!own.has_unheard_start("web", &report(&peer)));
+        assert!(!own.has_start_unknown_to_peer("web", &report(&peer)));
 
         peer.note_stored();
         assert_eq!(own.receipt("web", &report(&peer)), Receipt::Stored);
@@ -192,8 +192,8 @@ mod tests {
     #[test]
     fn a_workload_that_was_never_stopped_needs_no_receipt() {
         let (own, _) = started_on_one_host();
-        assert!(!own.has_unheard_start("db", &PowerReport::default()));
-        assert!(own.has_unheard_start("web", &PowerReport::default()));
+        assert!(!own.has_start_unknown_to_peer("db", &PowerReport::default()));
+        assert!(own.has_start_unknown_to_peer("web", &PowerReport::default()));
     }
 
     #[test]

@@ -62,7 +62,7 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
         Ok(code) | Err(Failure::Told(code)) => (code, None),
         Err(Failure::ReaderGone) => (exit::OK, None),
         Err(Failure::Report(report)) => {
-            context.tell_error(&context.where_nothing_is_set_up(&report));
+            context.tell_error(&context.with_setup_advice(&report));
             (report.exit, Some(*report))
         }
     };
@@ -293,7 +293,7 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
 
 fn run_backup_subcommand(context: &Context, verb: &BackupSubcommand) -> Result<u8, Failure> {
     match verb {
-        BackupSubcommand::List { dir } if background::is_elsewhere(context) => {
+        BackupSubcommand::List { dir } if background::names_other_node(context) => {
             let words = ["backup", "list", "--", &dir.to_string_lossy()];
             background::start(context, &words.map(str::to_owned))
         }

@@ -49,7 +49,7 @@ mod tests;
 use core::time::Duration;
 
 use self::disk::LocalDisk;
-use self::pump::is_of_stream;
+use self::pump::is_stream_io;
 use self::replication::PeerLink;
 use self::replication::congestion::Congestion;
 use self::replication::protocol_switch::AheadRecord;
@@ -247,7 +247,7 @@ impl Engine {
         );
         self.now = now;
         self.is_tick = matches!(input, Input::Tick);
-        let (is_plain_io, first_action) = (is_of_stream(&input), out.len());
+        let (is_plain_io, first_action) = (is_stream_io(&input), out.len());
         match input {
             Input::Guest(guest) => self.handle_guest(guest, out),
             Input::GuestGone(request) => self.guests.forget_guest(request, out),
@@ -332,7 +332,7 @@ impl Engine {
         self.guests.check_safety(self.authority.is_active());
         self.rounds.check_safety();
         // Writes that the peer has yet to complete or flush must have become marks when their session ended.
-        let awaits_peer = self.owes_disk() || self.write_log.unretired_len() > 0;
+        let awaits_peer = self.awaits_peer_disk() || self.write_log.unretired_len() > 0;
         assert!(
             self.peer.session().is_some() || !awaits_peer,
             "writes of a lost session are not marked (R21)"

@@ -82,7 +82,7 @@ steps! {
         due: it.guests.no_quorum_deadline(it.now, &it.config, &it.authority, it.strict()),
     }
     pump_give_up {
-        busy: it.leave.gives_up_disk(),
+        busy: it.leave.is_detach_pending(),
     }
     pump_requests {
         waits: it.guests.has_queued() || it.needs_round(),
@@ -171,7 +171,7 @@ steps! {
 
 impl Engine {
     /// Pumps after an input that has led to the actions from `first` on, unless the engine stays calm. `is_stream_input`: see
-    /// [`is_of_stream`].
+    /// [`is_stream_io`].
     pub(super) fn finish_input(&mut self, is_stream_input: bool, first: usize, out: &mut Outbox) {
         if is_stream_input && self.stays_calm(&out[first..]) {
             #[cfg(test)]
@@ -198,7 +198,10 @@ impl Engine {
     fn note_calm(&mut self) {
         let calm = !self.any_waits() && !self.any_busy();
         self.calm_until = if calm {
-            let next_check = earliest(self.next_deadline(), self.disk.prompt_until(&self.config));
+            let next_check = earliest(
+                self.next_deadline(),
+                self.disk.earliest_stall_at(&self.config),
+            );
             let until = self.now.plus(CALM_TIME);
             next_check.map_or(until, |deadline| deadline.min(until))
         } else {
@@ -208,7 +211,7 @@ impl Engine {
 }
 
 /// Whether the input belongs to a mere stream of reads and writes. [`Engine::stays_calm`] sees what it changes.
-pub(super) fn is_of_stream(input: &Input) -> bool {
+pub(super) fn is_stream_io(input: &Input) -> bool {
     match input {
         Input::Guest(guest) => {
             matches!(guest.kind, GuestKind::Write { .. } | GuestKind::Read { .. })

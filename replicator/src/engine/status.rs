@@ -57,7 +57,7 @@ impl Engine {
             peer_sync_paused: self.peer.has_paused_resync(),
             sync_waits: self.resync.orders().waits(),
             resync_rate: self.resync.orders().rate(&self.config),
-            resync_pace: self.told_pace(),
+            resync_pace: self.reported_pace(),
             throttled: self.throttled(),
             outside_writes: self
                 .disk
@@ -258,7 +258,7 @@ impl Engine {
     fn awaited_resync(&self) -> Option<Progress> {
         let session = self.peer.session().filter(|_| self.peer.awaits_turn())?;
         Some(Progress {
-            total_blocks: self.marked_on_both(),
+            total_blocks: self.marked_blocks_on_both(),
             rule: session.rule,
             // Nothing has been requested since the session began.
             began: session.last_peer_progress,

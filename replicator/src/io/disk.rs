@@ -156,7 +156,7 @@ impl OpenError {
     }
 
     /// Whether an administrator must decide what the disk holds, so that a retry cannot help.
-    pub fn is_for_people(&self) -> bool {
+    pub fn needs_administrator(&self) -> bool {
         matches!(self, Self::OfOther { .. } | Self::Exchanged { .. })
     }
 

@@ -99,13 +99,13 @@ pub struct Ring {
     closing: bool,
     /// Whether the kernel continues short transfers by itself, and reports what it had moved if it cannot
     /// continue (6.1). Older kernels lose that count, and the next bytes would land in the wrong place.
-    counts_moved: bool,
+    kernel_reports_partial_count: bool,
     /// Operations on files in flight on the ring.
     file_ops: usize,
     /// Short sends submitted by this turn and not completed yet.
     prompt_sends: usize,
     /// Whether short sends have recently completed during submission, as guessed.
-    sends_are_prompt: Trust,
+    prompt_send_guess: Trust,
     /// Whether waiting for further completions has recently yielded them in time.
     gathering_pays: Trust,
     polling: Polling,
@@ -168,11 +168,11 @@ impl Ring {
         let waker = Waker::new()?;
         let mut ring = Self {
             // This operation came with the same kernel version (6.1) as the corrected count.
-            counts_moved: operations.is_supported(opcode::SendMsgZc::CODE),
+            kernel_reports_partial_count: operations.is_supported(opcode::SendMsgZc::CODE),
             closing: false,
             file_ops: 0,
             prompt_sends: 0,
-            sends_are_prompt: Trust::default(),
+            prompt_send_guess: Trust::default(),
             gathering_pays: Trust::default(),
             polling: Polling::default(),
             load: Load::default(),
@@ -241,7 +241,9 @@ impl Ring {
         if matches!(pending.op, Op::Send { .. }) && pending.message.is_none() {
             pending.message = Some(self.messages.pop().unwrap_or_default());
         }
-        let mut entry = pending.entry(self.counts_moved).user_data(key.to_u64());
+        let mut entry = pending
+            .entry(self.kernel_reports_partial_count)
+            .user_data(key.to_u64());
         if pending.by_worker {
             entry = entry.flags(squeue::Flags::ASYNC);
         }
@@ -262,7 +264,7 @@ impl Ring {
         let pair = usize::from(wait.for_two && self.file_ops > 0);
         let more = pair.max(self.file_ops / GATHER_FILE_OPS);
         Goal {
-            sends: if self.sends_are_prompt.holds() {
+            sends: if self.prompt_send_guess.holds() {
                 self.prompt_sends
             } else {
                 0
@@ -355,10 +357,10 @@ impl Ring {
     fn reap(&mut self, goal: Goal, done: &mut Vec<Completion>) {
         let before = done.len();
         self.reap_all(done);
-        self.sends_are_prompt.note_turn();
+        self.prompt_send_guess.note_turn();
         self.gathering_pays.note_turn();
         if goal.sends > 0 {
-            self.sends_are_prompt.note(self.prompt_sends == 0);
+            self.prompt_send_guess.note(self.prompt_sends == 0);
         }
         if goal.more > 0 {
             self.gathering_pays
@@ -408,7 +410,7 @@ impl Ring {
                     && pending.op.file().is_some()
                     && !self.closing =>
             {
-                return self.hand_to_threads(key);
+                return self.resubmit_to_thread_pool(key);
             }
             Err(_) => Err(Errno::from_raw(-result)),
             Ok(_) if matches!(pending.op, Op::Accept { .. }) => {
@@ -425,7 +427,7 @@ impl Ring {
                 }
                 // The write may have passed a new layer that ignores FUA.
                 if !self.closing && pending.op.fua().is_some_and(|fua| !fua.confirm()) {
-                    return self.hand_to_threads(key);
+                    return self.resubmit_to_thread_pool(key);
                 }
                 Ok(Done::Count(pending.moved))
             }
@@ -445,7 +447,7 @@ impl Ring {
 impl Ring {
     /// Gives the operation, from its beginning, to threads of this process; it waits there until a thread can
     /// be created.
-    fn hand_to_threads(&mut self, key: Key) {
+    fn resubmit_to_thread_pool(&mut self, key: Key) {
         if let Some(Pending { token, op, .. }) = self.ops.remove(key) {
             self.note_completed(&op);
             self.files.submit(token, op, FileRoute::Threads);

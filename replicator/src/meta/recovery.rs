@@ -83,7 +83,7 @@ pub fn probe(first: &PageBytes, second: &PageBytes) -> Result<Superblock, Choose
 ///
 /// # Errors
 /// Like [`choose`].
-pub fn choose_with_care(
+pub fn choose_conservatively(
     first: &PageBytes,
     second: &PageBytes,
 ) -> Result<(Superblock, CopyIndex), ChooseError> {
@@ -95,12 +95,12 @@ pub fn choose_with_care(
         superblock.open = true;
         superblock.forget_boot();
     }
-    if is_one_lost(first, second) || first == second {
+    if is_one_copy_lost(first, second) || first == second {
         // Withdraw the claim to be the only current replica: the lost copy may have recorded that a peer was joining.
         // Equal copies count too, since an interrupted `repair-md` leaves them after it has replaced a lost one.
         superblock.only_copy_in = None;
     }
-    if is_one_lost(first, second) {
+    if is_one_copy_lost(first, second) {
         // The lost copy may have invalidated the block checksums, so they cannot be trusted.
         superblock.forget_checksums();
     }
@@ -116,7 +116,7 @@ pub(crate) fn note_lost_cache(superblock: &mut Superblock, loss: CacheLoss) {
 }
 
 /// Whether a superblock copy is not whole, so that a newer one may be lost.
-pub fn is_one_lost(first: &PageBytes, second: &PageBytes) -> bool {
+pub fn is_one_copy_lost(first: &PageBytes, second: &PageBytes) -> bool {
     [first, second]
         .map(Superblock::decode)
         .iter()
@@ -180,7 +180,7 @@ pub struct Recovered {
     /// The newest superblock, ready to be written again. Its `bits_coarse` is already true if this
     /// opening marked anything coarsely; on disk only after the next write.
     pub superblock: SuperblockWriter,
-    /// The activity log. If it is not clean, make the bitmap durable (`grown_pages`), then reset it.
+    /// The activity log. If it is not clean, make the bitmap durable (`pages_with_new_marks`), then reset it.
     pub activity_log: ActivityLog,
     /// The bitmap, with the blocks of all `replayed` extents marked.
     pub bitmap: Bitmap,
@@ -196,7 +196,7 @@ pub struct Recovered {
     /// Only one superblock copy is whole: the other one may have been newer.
     pub one_copy: bool,
     /// Fewer bitmap pages are there than were written, so that every block is marked. Before any of them is written:
-    /// [`Recovered::expect_all_pages`].
+    /// [`Recovered::record_all_pages_written`].
     pub pages_lost: bool,
 }
 
@@ -207,7 +207,10 @@ impl Recovered {
     /// Lost pages are detected by counting the written ones, so this superblock records that all pages were written.
     /// Otherwise newly written pages could make up the count, and after a crash a lost page would pass for one without
     /// marks.
-    pub fn expect_all_pages(&mut self, change: impl FnOnce(&mut Superblock)) -> Option<MetaPage> {
+    pub fn record_all_pages_written(
+        &mut self,
+        change: impl FnOnce(&mut Superblock),
+    ) -> Option<MetaPage> {
         if !core::mem::take(&mut self.pages_lost) {
             return None;
         }
@@ -413,7 +416,7 @@ impl Opening {
         lost_cache: Option<(ReplicaId, CacheLoss)>,
     ) -> Result<Self, MetaError> {
         let unreadable = [first, second].contains(&&unreadable_page());
-        let (mut superblock, copy) = match choose_with_care(first, second) {
+        let (mut superblock, copy) = match choose_conservatively(first, second) {
             // A later attempt may be able to read it.
             Err(_) if unreadable => return Err(MetaError::Unreadable),
             chosen => chosen?,
@@ -435,7 +438,7 @@ impl Opening {
             recovered: Recovered {
                 // The unreadable copy was being written when power failed, or it is the newer one.
                 copy_unreadable: unreadable,
-                one_copy: is_one_lost(first, second),
+                one_copy: is_one_copy_lost(first, second),
                 activity_log: ActivityLog::new(layout, superblock.options.al_slots, replica),
                 bitmap: Bitmap::new(layout, replica),
                 superblock: SuperblockWriter::new(superblock, copy),

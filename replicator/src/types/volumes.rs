@@ -245,7 +245,7 @@ impl VolumeRow {
 
     /// Whether the first segment that waits to join starts exactly at `total` blocks; true if none waits. If
     /// not, the configuration gives the volume before it a larger size than it has.
-    pub fn goes_on_at(&self, total: BlockCount) -> bool {
+    pub fn next_segment_starts_at(&self, total: BlockCount) -> bool {
         self.waiting(total)
             .next()
             .is_none_or(|it| it.start.0 == total.0)
@@ -356,12 +356,12 @@ impl VolumeRow {
     }
 
     /// Blocks before the last segment that do not belong to [the volume that grows](Self::growing).
-    pub fn beside_growing(&self) -> BlockCount {
+    pub fn blocks_beside_growing_volume(&self) -> BlockCount {
         BlockCount(self.last_start().0 - self.last().offset)
     }
 
     /// How far the row reaches if the volume that grows has `own` blocks; at least to the start of the last segment.
-    pub fn end_with(&self, own: BlockCount) -> BlockCount {
+    pub fn end_with_growing_size(&self, own: BlockCount) -> BlockCount {
         let last = self.last();
         let more = match last.segment.is_tombstone {
             true => Self::TOMBSTONE.0,
@@ -372,7 +372,7 @@ impl VolumeRow {
 
     /// Blocks that are on no disk.
     pub fn hole_blocks(&self) -> BlockCount {
-        let all = BlockRange::new(BlockIndex(0), self.end_with(BlockCount(0)));
+        let all = BlockRange::new(BlockIndex(0), self.end_with_growing_size(BlockCount(0)));
         let holes = self.locate(all).filter(|it| it.on_disk.is_none());
         BlockCount(holes.map(|it| it.in_row.count().0).sum())
     }
@@ -652,8 +652,8 @@ mod tests {
             [9, 11, 1035, 1038].map(sizes),
             [[4, 2, 3], [6, 2, 3], [6, 0, 3], [9, 0, 3]]
         );
-        assert_eq!(whole.end_with(BlockCount(9)), BlockCount(1038));
-        assert_eq!(whole.beside_growing(), BlockCount(1029));
+        assert_eq!(whole.end_with_growing_size(BlockCount(9)), BlockCount(1038));
+        assert_eq!(whole.blocks_beside_growing_volume(), BlockCount(1029));
 
         let released = whole.clone().without_disk(1).unwrap();
         let blocks = |row: &VolumeRow| -> Vec<_> {

@@ -39,7 +39,7 @@ use self::keeper::Keeper;
 use self::shared::Shared;
 use crate::Program;
 use crate::runtime::args::Flags;
-use crate::runtime::running::{End, failed, tell_ready};
+use crate::runtime::running::{End, failed, notify_ready};
 use crate::runtime::start::{Failure, NodeFiles, begin_process, program_path};
 use twinblk_host::config::{FurtherCluster, LogConfig, LogTarget};
 use twinblk_host::wait::Timeout;
@@ -86,7 +86,7 @@ pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
         }
     }
     keeper.start().map_err(failed("thread for the clusters"))?;
-    tell_ready();
+    notify_ready();
     let is_reexec = wait_for_the_end(&shared, &signals).map_err(|why| {
         // Removes the control sockets. Nothing is waited for: a disk may hang.
         drop(shared.stop());

@@ -67,9 +67,9 @@ impl Stores {
     }
 }
 
-/// Has the cluster's store tested if it is quiet for long enough: see [`store::Watched::try_at`].
+/// Has the cluster's store tested if it is quiet for long enough: see [`store::Watched::next_test_at`].
 pub(super) fn try_if_due(cluster: &Cluster) {
-    let is_due = |store: &store::Watched| clock::now() >= store.try_at();
+    let is_due = |store: &store::Watched| clock::now() >= store.next_test_at();
     if cluster.store.try_lock().is_ok_and(|store| is_due(&store)) {
         cluster.node.quorum.store().wake();
     }

@@ -36,7 +36,7 @@ pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
 }
 
 /// Names the user who asks, for people.
-pub(crate) fn asker_words(daemon: &Daemon, asker: Asker) -> String {
+pub(crate) fn describe_asker(daemon: &Daemon, asker: Asker) -> String {
     match asker.relayed_by {
         Some(node) => format!("user {} on {}", asker.uid, daemon.node_name(node)),
         None => format!("user {}", asker.uid),
@@ -65,7 +65,7 @@ pub(crate) fn find_resource(
     name: &str,
 ) -> Result<Arc<ResourceConfig>, ErrorReport> {
     if !daemon.node().is_data() {
-        return Err(holds_no_data(daemon));
+        return Err(arbitrator_refusal(daemon));
     }
     daemon
         .resources()
@@ -74,7 +74,7 @@ pub(crate) fn find_resource(
 }
 
 /// An arbitrator's answer to a command for a resource.
-pub(crate) fn holds_no_data(daemon: &Daemon) -> ErrorReport {
+pub(crate) fn arbitrator_refusal(daemon: &Daemon) -> ErrorReport {
     let what = format!("{} accepts no commands for resources", daemon.name());
     let why = "it is the arbitrator: it votes and holds no data";
     Code::ArbitratorHoldsNoData.error(what, why)
@@ -198,7 +198,7 @@ pub(crate) fn note_command(
     asker: Asker,
     text: String,
 ) {
-    let by = Some(asker_words(daemon, asker));
+    let by = Some(describe_asker(daemon, asker));
     note_history(daemon, history, resource, "order", None, by, text);
 }
 

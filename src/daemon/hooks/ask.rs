@@ -92,7 +92,7 @@ fn judged(path: &Path, said: Result<Said, ProgramError>) -> Said {
     match said {
         Ok(Said::No(words)) => match defect::find(path) {
             Some(defect) => Said::Nothing(cannot_run(defect)),
-            None => match subprocess::failure_in(&words) {
+            None => match subprocess::parse_launch_failure(&words) {
                 Some(error) => Said::Nothing(cannot_run(error)),
                 None => Said::No(words),
             },

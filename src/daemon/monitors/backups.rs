@@ -293,12 +293,12 @@ fn pause_after(pause: Duration, took: Duration) -> Duration {
 }
 
 /// Whether the guest may be about to start on this host: it has not been probed yet, is restarted after a late shutdown
-/// (`went_late`), or is on its way up.
+/// (`has_shut_down_late`), or is on its way up.
 fn may_start(guest: &GuestBoard) -> bool {
     use GuestPhase::{Starting, WaitingForDisk, WaitingForFence, WaitingToRetry};
     guest.shown.as_ref().is_none_or(|it| {
         !it.looked
-            || it.went_late
+            || it.has_shut_down_late
             || matches!(
                 it.phase(),
                 Starting | WaitingForDisk | WaitingForFence | WaitingToRetry

@@ -175,7 +175,13 @@ impl Watch {
             let before = self.stamps_before_transfer(&local);
             let result = match primary == daemon.node() {
                 true => transfer.send().map(drop),
-                false if local.capture().is_ok_and(|it| local.is_as_installed(&it)) => Ok(()),
+                false
+                    if local
+                        .capture()
+                        .is_ok_and(|it| local.matches_last_install(&it)) =>
+                {
+                    Ok(())
+                }
                 false => transfer.pull(history, copies).map(drop),
             };
             copy.error = result.err().map(|report| report.why);

@@ -155,7 +155,7 @@ fn deliver_adds(node: &Node) -> bool {
     let deferred = &daemon.operations().deferred_adds;
     let adds = std::mem::take(&mut *deferred.lock());
     let mut names = adds.keys().map(|id| daemon.resource_name(*id));
-    if names.any(|name| daemon.read(|board| board.power.has_unheard_start(&name))) {
+    if names.any(|name| daemon.read(|board| board.power.has_start_unknown_to_peer(&name))) {
         // A second copy matters more than the start of a guest, so a failure is only a problem in `status`.
         exchange(power(node)).ok();
     }
@@ -163,7 +163,7 @@ fn deliver_adds(node: &Node) -> bool {
     for (resource, report) in adds {
         let name = daemon.resource_name(resource);
         if incomplete(&daemon.board, &name).is_none()
-            || reconcile::send_lock(operations(node), &name).is_ok()
+            || reconcile::send_incomplete_volumes(operations(node), &name).is_ok()
         {
             node.quorum.tell(Input::Engine { resource, report });
         } else {

@@ -24,7 +24,9 @@ use twinblk_api::{Code, Problem, rfc3339_seconds};
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::commands::disk::attach::release_failed_disk;
 use crate::commands::local::Local;
-use crate::commands::resource::up_down::{Claim, add_and_attach, attach_disk, may_be_there_later};
+use crate::commands::resource::up_down::{
+    Claim, add_and_attach, attach_disk, is_attach_worth_retrying,
+};
 use crate::report::decisions::note_local;
 use crate::state::attachments::Returns;
 use crate::state::board::{BoardState, Presence, Publisher, subject};
@@ -239,10 +241,10 @@ fn classify_replica(board: &BoardState, here: NodeId, id: ResourceId) -> Replica
         DiskState::Diskless => closed,
         DiskState::Attaching | DiskState::Detaching => Replica::Unsettled,
         DiskState::Failed if shard.unfinished || awaits_vote => Replica::Unsettled,
-        // The Primary's disk has failed, and the view does not record that yet. `failed_intact`: the failure has lost
+        // The Primary's disk has failed, and the view does not record that yet. `is_failed_disk_intact`: the failure has lost
         // no writes.
         DiskState::Failed if serves && in_sync == Some(InSync::BOTH) => {
-            Replica::Failed(if known.failed_intact {
+            Replica::Failed(if known.is_failed_disk_intact {
                 Stake::Stranded
             } else {
                 Stake::StrandedWithLoss
@@ -331,7 +333,7 @@ fn apply_step(
     };
     match attached {
         Ok(()) => StepResult::Attached,
-        Err(_) if may_be_there_later(local) => StepResult::With(Outcome::NotAttached),
+        Err(_) if is_attach_worth_retrying(local) => StepResult::With(Outcome::NotAttached),
         Err(_) => StepResult::With(Outcome::Refused),
     }
 }

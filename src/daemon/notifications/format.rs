@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use twinblk_api::Severity;
 
 use super::mail::header_text;
-use super::message::{Message, cut, with_entities};
+use super::message::{Message, cut, escape_slack_markup};
 
 /// The header-like line in a webhook's file that selects the format. An older version sends it as an HTTP header, which
 /// does no harm.
@@ -117,7 +117,7 @@ impl Format {
                 "extras": { "client::display": { "contentType": "text/plain" } },
             }),
             Self::Slack => json!({
-                "text": code_block(&with_entities(&text), TEXT_LEN_MAX),
+                "text": code_block(&escape_slack_markup(&text), TEXT_LEN_MAX),
                 "unfurl_links": false,
                 "unfurl_media": false,
             }),

@@ -125,7 +125,7 @@ impl Message {
             time,
             cluster: cluster.clone(),
             node: node.to_owned(),
-            text: with_entities(&title),
+            text: escape_slack_markup(&title),
             title,
             message: message.trim_start().to_owned(),
             problems,
@@ -138,7 +138,7 @@ impl Message {
     /// state.
     pub(super) fn mark_late(&mut self) {
         self.title += " (late)";
-        self.text = with_entities(&self.title);
+        self.text = escape_slack_markup(&self.title);
         self.message += "This message is late: newer ones have arrived before it.\n";
     }
 
@@ -176,7 +176,7 @@ pub(super) fn cut(text: &str, len_max: usize) -> String {
 }
 
 /// Escapes the characters with which Slack begins links and mentions.
-pub(super) fn with_entities(text: &str) -> String {
+pub(super) fn escape_slack_markup(text: &str) -> String {
     text.replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;")

@@ -123,7 +123,7 @@ impl OptionalListener {
 
     /// Loads the TLS certificates if that has not succeeded yet. Returns the shortfall if it fails.
     fn read_certificates(&self) -> Option<Shortfall> {
-        let certificates = self.certificates().filter(|it| it.is_unread())?;
+        let certificates = self.certificates().filter(|it| it.has_no_certificates())?;
         let error = certificates.reload().err()?;
         let what = "there are no usable certificates for NBD over TCP";
         Some(Shortfall {

@@ -19,7 +19,7 @@ use replicator::types::{NodeId, VoterId};
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};
 
-use super::restart_changes::of_place;
+use super::restart_changes::swapped_node_harm;
 use crate::report::errors::directory_refusal;
 use twinblk_host::config::{Config, LogConfig, parse_log_level};
 use twinblk_host::system_error;
@@ -244,7 +244,7 @@ fn check_place(config: &Config, node: NodeId, store: &VoterStore) -> Result<(), 
         return Ok(());
     }
     let (name, other) = (config.node_name(node), config.node_name(node.peer()));
-    let harm = of_place(name, node.peer(), other);
+    let harm = swapped_node_harm(name, node.peer(), other);
     let what = format!("{name} is not the same node as before");
     Err(Code::ClusterShape.error(what, harm.why).next(harm.next))
 }

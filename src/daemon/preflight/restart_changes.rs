@@ -49,7 +49,7 @@ pub(crate) fn harms(
     match files.node_id(name).filter(|it| it.is_data()) {
         None => return Vec::new(),
         Some(place) if place != node => {
-            return vec![of_place(name, node, files.node_name(place.peer()))];
+            return vec![swapped_node_harm(name, node, files.node_name(place.peer()))];
         }
         Some(_) => {}
     }
@@ -97,7 +97,7 @@ pub(crate) fn harms(
 
 /// The harm if a rename swaps the two data nodes. Views, votes and metadata identify them by the sort order of their
 /// names, so a node in the other position finds nothing of its own. `was` is its position so far.
-pub(crate) fn of_place(name: &str, was: NodeId, other: &str) -> Harm {
+pub(crate) fn swapped_node_harm(name: &str, was: NodeId, other: &str) -> Harm {
     let (now, needed) = match was {
         NodeId::A => ("before", "behind"),
         _ => ("behind", "before"),

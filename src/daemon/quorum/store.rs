@@ -117,7 +117,7 @@ pub(crate) fn start(
         let mut store = Watched::new(store);
         loop {
             let mut fds = [PollFd::new(requests.as_fd(), PollFlags::POLLIN)];
-            poll_until(&mut fds, Some(store.try_at()));
+            poll_until(&mut fds, Some(store.next_test_at()));
             if !store.turn(&requests, &sink) {
                 return;
             }
@@ -153,7 +153,7 @@ impl Watched {
     }
 
     /// When the store is tested if no request comes before.
-    pub(crate) fn try_at(&self) -> Instant {
+    pub(crate) fn next_test_at(&self) -> Instant {
         if !self.ok {
             return self.quiet_since.plus(RETRY_INTERVAL);
         }
@@ -169,8 +169,8 @@ impl Watched {
     pub(crate) fn turn(&mut self, requests: &Mailbox<StoreRequest>, sink: &impl StoreSink) -> bool {
         sink.writes(true);
         let requests = requests.drain();
-        if !self.ok || requests.is_empty() && clock::now() >= self.try_at() {
-            self.try_out(sink);
+        if !self.ok || requests.is_empty() && clock::now() >= self.next_test_at() {
+            self.test_write(sink);
         }
         let goes_on = carry_out(self, sink, requests);
         sink.writes(false);
@@ -179,9 +179,9 @@ impl Watched {
     }
 
     /// Tests the store, and reports how long that took.
-    fn try_out(&mut self, sink: &impl StoreSink) {
+    fn test_write(&mut self, sink: &impl StoreSink) {
         let begun = clock::now();
-        let tried = self.store.try_out();
+        let tried = self.store.test_write();
         self.was_tested = true;
         if tried.is_ok() {
             // A disk that is just returning says nothing about its usual speed.
@@ -509,7 +509,7 @@ mod tests {
         let sink = Sink(Arc::clone(&answers));
         let requests = Mailbox::new(1).unwrap();
         watched.note_failure(&io::ErrorKind::TimedOut.into(), &sink);
-        assert!(watched.try_at() <= clock::now().plus(RETRY_INTERVAL));
+        assert!(watched.next_test_at() <= clock::now().plus(RETRY_INTERVAL));
         for op in 1..=3 {
             requests.push(sealed(op, op)).unwrap();
             watched.turn(&requests, &sink);
@@ -530,10 +530,10 @@ mod tests {
         let (disk, mut watched) = Sealable::new("store-quiet");
         let answers = Answers::default();
         let sink = Sink(Arc::clone(&answers));
-        watched.try_out(&sink);
+        watched.test_write(&sink);
         disk.seal(SealFlags::WRITE);
-        watched.try_out(&sink);
-        watched.try_out(&sink);
+        watched.test_write(&sink);
+        watched.test_write(&sink);
         carry_out(&mut watched, &sink, [sealed(1, 3)].into());
         let answers = answers.lock().unwrap();
         let answers: Vec<_> = answers.iter().map(|(op, _, ok)| (op.0, *ok)).collect();

@@ -17,7 +17,7 @@ use replicator::io::clock;
 use twinblk_api::text::{resync_line, size};
 use twinblk_api::{Code, ErrorReport, GuestDescription, ReadinessStep, Reply, ResyncStatus, Verb};
 
-use super::permissions::{QemuAccess, create_directories, imitate, is_easier_to_reach};
+use super::permissions::{QemuAccess, copy_owner_and_mode, create_directories, is_easier_to_reach};
 use crate::peer::relay::PeerClient;
 use crate::report::outcome::{Outcome, done};
 use crate::report::progress::Progress;
@@ -126,7 +126,7 @@ pub(super) fn fetch(
         expect_answer(&mut wire)?;
         // Give the copy the source's owner and permissions, and let QEMU's user read it (`0o4`). libvirt does not do
         // that for files named in QEMU's own arguments.
-        imitate(
+        copy_owner_and_mode(
             &file,
             source,
             is_easier_to_reach(directory, &guest.directories),

@@ -24,7 +24,7 @@ use twinblk_policy::readiness::storage::{
 
 use super::HostCheck;
 use crate::peer::relay::PeerClient;
-use crate::report::readiness::{foreign_storage, steps_past_foreign_storage};
+use crate::report::readiness::{foreign_storage, foreign_storage_advice};
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::primary_of;
 use twinblk_os::guarded::Guarded;
@@ -206,7 +206,7 @@ impl OwnStorage<'_> {
         }
         let what = format!("twinblk refuses to start {domain}");
         let report = Code::LibvirtActionRefused.error(what, foreign_storage(&places));
-        Err(report.steps(steps_past_foreign_storage(name, &places, &guest.allowed)))
+        Err(report.steps(foreign_storage_advice(name, &places, &guest.allowed)))
     }
 
     /// Replaces the recorded owners by the result of `after`. Returns the new owners and the result of writing them;

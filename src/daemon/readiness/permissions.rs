@@ -62,13 +62,13 @@ pub(super) fn describe(path: &Path) -> Option<GuestFile> {
 }
 
 /// Describes `directory` and each of its ancestors.
-pub(super) fn describe_way(directory: &Path) -> impl Iterator<Item = (String, GuestFile)> {
+pub(super) fn describe_ancestors(directory: &Path) -> impl Iterator<Item = (String, GuestFile)> {
     (directory.ancestors()).filter_map(|path| Some((path.to_str()?.to_owned(), describe(path)?)))
 }
 
 /// Whether a user may reach `directory` here who may not on the guest's host.
 pub(super) fn is_easier_to_reach(directory: &Path, originals: &Directories) -> bool {
-    describe_way(directory).any(|(path, here)| {
+    describe_ancestors(directory).any(|(path, here)| {
         let Some(original) = originals.get(&path) else {
             return false;
         };
@@ -84,7 +84,7 @@ pub(super) fn is_easier_to_reach(directory: &Path, originals: &Directories) -> b
 ///
 /// # Errors
 /// If a system call fails, or if the filesystem leaves the file more accessible than requested.
-pub(super) fn imitate(
+pub(super) fn copy_owner_and_mode(
     file: &File,
     original: &GuestFile,
     is_exposed: bool,
@@ -174,7 +174,7 @@ pub(super) fn create_directories(
             .read(true)
             .custom_flags(flags.bits())
             .open(path)?;
-        imitate(&made, original.unwrap_or(&passage), is_exposed, qemu)
+        copy_owner_and_mode(&made, original.unwrap_or(&passage), is_exposed, qemu)
             // Remove it on failure, or the next attempt would accept it with the wrong permissions.
             .inspect_err(|_| drop(fs::remove_dir(path)))?;
         sync_parent(path)?;
@@ -203,7 +203,7 @@ mod tests {
         fs::create_dir_all(&logs).unwrap();
         set_mode(&top, 0o750);
         set_mode(&logs, 0o2775);
-        let originals = Directories::from_iter(describe_way(&logs));
+        let originals = Directories::from_iter(describe_ancestors(&logs));
         fs::remove_dir_all(&top).unwrap();
         create_directories(&logs, &originals, true, 0).unwrap();
         assert_eq!([mode_of(&top), mode_of(&logs)], [0o750, 0o2775]);
@@ -230,7 +230,7 @@ mod tests {
                 || test_common::skip("the filesystem has no ACLs")
         );
         set.unwrap();
-        let originals = Directories::from_iter(describe_way(&home));
+        let originals = Directories::from_iter(describe_ancestors(&home));
         fs::remove_dir(&home).unwrap();
         create_directories(&home, &originals, false, QEMU.uid).unwrap();
         let mut found = [0; 64];
@@ -246,7 +246,7 @@ mod tests {
         set_mode(&path, 0o4750);
         let mut original = describe(&path).unwrap();
         let mode_after = |original: &GuestFile, is_exposed| {
-            imitate(
+            copy_owner_and_mode(
                 &file,
                 original,
                 is_exposed,

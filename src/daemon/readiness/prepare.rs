@@ -39,7 +39,7 @@ pub(crate) fn describe(daemon: &Daemon, domain: &str) -> Result<GuestDescription
         if let Need::Directory(path) = need {
             description
                 .directories
-                .extend(permissions::describe_way(path.as_ref()));
+                .extend(permissions::describe_ancestors(path.as_ref()));
         }
     }
     guest
@@ -57,7 +57,7 @@ pub(crate) fn describe(daemon: &Daemon, domain: &str) -> Result<GuestDescription
             let way = Path::new(path)
                 .parent()
                 .into_iter()
-                .flat_map(permissions::describe_way);
+                .flat_map(permissions::describe_ancestors);
             description.directories.extend(way);
             description.files.insert(path.clone(), file);
         }

@@ -174,7 +174,7 @@ pub(crate) fn order_outcome(
 }
 
 /// A warning about the data for an operator who has made a node Primary. Empty if the data are complete.
-pub(crate) fn what_is_missing(board: &BoardState, resource: ResourceId) -> &'static str {
+pub(crate) fn data_loss_warning(board: &BoardState, resource: ResourceId) -> &'static str {
     let controller = board.controller_state(resource);
     match controller.and_then(|it| it.view) {
         Some(view) if view.lossy => "; acknowledged writes may be missing: check what uses it",
@@ -185,7 +185,9 @@ pub(crate) fn what_is_missing(board: &BoardState, resource: ResourceId) -> &'sta
 /// The progress line of `twinadm primary`: the blockers that waiting may remove. Empty if there are none.
 pub(crate) fn waiting_for(blockers: &[Blocker], names: Names<'_>) -> String {
     // Others, such as that the peer serves, will soon be either confirmed or outdated.
-    let waits = blockers.iter().filter(|blocker| blocker.may_pass());
+    let waits = blockers
+        .iter()
+        .filter(|blocker| blocker.may_clear_by_waiting());
     let words: Vec<_> = waits.map(|blocker| names.why(*blocker)).collect();
     if words.is_empty() {
         String::new()
@@ -195,7 +197,7 @@ pub(crate) fn waiting_for(blockers: &[Blocker], names: Names<'_>) -> String {
 }
 
 /// Progress line of an order that demotes the Primary, while the voters decide.
-pub(crate) fn waits_for_demotion(resource: &ResourceConfig) -> String {
+pub(crate) fn demotion_progress_line(resource: &ResourceConfig) -> String {
     format!(
         "{}: waiting until everything is on the disks and a majority of voters agrees",
         resource.name
@@ -277,7 +279,7 @@ pub(crate) fn attach_report(
     let what = format!("{} cannot be attached on {name}", resource.name);
     let (why, steps) = match failure {
         AttachFailure::Open(OpenError::InUse { path }) => {
-            let (why, mut steps) = disk_users::why_taken(path);
+            let (why, mut steps) = disk_users::explain_busy_disk(path);
             steps.push(format!("then: twinadm up {}", resource.name));
             (format!("{} is in use: {why}", path.display()), steps)
         }
@@ -356,7 +358,7 @@ fn steps_after_attach(
     let is_other_replica = matches!(failure, AttachFailure::Engine(AttachError::OtherReplica));
     if let AttachFailure::Open(OpenError::WrittenTo { by, .. }) = failure {
         return vec![
-            disk_users::how_to_end(by),
+            disk_users::release_advice(by),
             format!("then: twinadm up {name}"),
             format!(
                 "only this disk has what was written to it, so you may then have to decide which copy to keep: \
@@ -489,7 +491,8 @@ pub(crate) fn guest_why(state: &State, noun: &str) -> Option<String> {
         State::Running { unguarded } => guest_fault(unguarded.as_ref()?),
         State::Unmirrored(fault) => guest_fault(fault),
         State::Blocked(
-            blocked @ Blocked::StartFailed(Fault::PastMirror { .. } | Fault::NewerThere(_)),
+            blocked
+            @ Blocked::StartFailed(Fault::BypassesReplication { .. } | Fault::NewerThere(_)),
         ) => {
             format!(
                 "it is not started: {}; for what to do: /usr/share/doc/twinblk/troubleshooting.md",
@@ -499,7 +502,7 @@ pub(crate) fn guest_why(state: &State, noun: &str) -> Option<String> {
         State::Blocked(blocked @ Blocked::StartFailed(_)) => {
             format!("it could not be started: {}", given_up(blocked))
         }
-        State::Blocked(blocked @ (Blocked::Flapping | Blocked::InHand)) => given_up(blocked),
+        State::Blocked(blocked @ (Blocked::Flapping | Blocked::UnderRepair)) => given_up(blocked),
         State::OffByHand => "it was switched off from within the guest or by hand".to_owned(),
         State::Ended => "it stopped on its own, and automation is frozen".to_owned(),
         State::WaitingForFence { .. } => format!("the {noun} on the other host may still run"),
@@ -520,7 +523,7 @@ pub(crate) fn given_up(why: &Blocked) -> String {
     match why {
         Blocked::StartFailed(fault) => guest_fault(fault),
         Blocked::Flapping => "it stopped on its own too often".to_owned(),
-        Blocked::InHand => {
+        Blocked::UnderRepair => {
             "while it was off, another client used its volume, perhaps for a repair".to_owned()
         }
     }
@@ -569,7 +572,7 @@ pub(crate) fn guest_fault(fault: &Fault) -> String {
         Fault::OtherDisk => {
             "it has no disk from the NBD socket of this node (twinadm guest xml)".to_owned()
         }
-        Fault::PastMirror { target, file } => {
+        Fault::BypassesReplication { target, file } => {
             format!("{target} is {file}, not the volume, so what is written there is not mirrored")
         }
         Fault::NewerThere(place) => format!("{NEWEST_ELSEWHERE}{place}"),
@@ -580,7 +583,7 @@ pub(crate) fn guest_fault(fault: &Fault) -> String {
         } => format!(
             "{}; {}",
             super::readiness::foreign_storage(places),
-            super::readiness::steps_past_foreign_storage(resource, places, allowed).join("; ")
+            super::readiness::foreign_storage_advice(resource, places, allowed).join("; ")
         ),
         Fault::NotHere { target, path } => {
             format!("its disk {target} is {path}, which is not on this host")

@@ -8,7 +8,7 @@ use replicator::engine::Snapshot;
 use replicator::engine::handshake::Rule;
 use replicator::types::ReplicationState;
 
-use super::status::why_words;
+use super::status::resync_reason_words;
 
 /// The verdict of the newest handshake in one word; `None` if there is none.
 pub(crate) fn word(engine: &Snapshot) -> Option<&'static str> {
@@ -48,7 +48,7 @@ pub(crate) fn sentence(engine: &Snapshot) -> Option<String> {
         Rule::LeavesFirst => Some("the Secondary must be marked outdated before it is compared"),
         Rule::LeftBehind => Some("the Secondary could not keep up, and catches up later"),
         Rule::AwaitsTurn => Some("other resyncs go first"),
-        _ => why_words(rule),
+        _ => resync_reason_words(rule),
     };
     let why = why.map(|why| format!(", {why}")).unwrap_or_default();
     Some(format!("{verdict}{why}: {}", rule.name()))

@@ -19,7 +19,7 @@ use twinblk_quorum::controller::placement::{
 };
 
 /// The facts that the description uses.
-pub(crate) struct Told<'a> {
+pub(crate) struct PlacementDescription<'a> {
     pub(crate) names: Names<'a>,
     /// This node is the preferred one.
     pub(crate) is_preferred: bool,
@@ -47,7 +47,7 @@ pub(crate) const CANNOT_START: &str = "libvirt does not answer or does not know 
      for it, or `on-failover` does not start it";
 
 /// Describes the placement of one resource, as a short word and a sentence.
-pub(crate) fn tell(facts: &Told<'_>) -> PlacementStatus {
+pub(crate) fn tell(facts: &PlacementDescription<'_>) -> PlacementStatus {
     let state = facts.shown.map_or(PlacementState::NotHere, |it| it.state);
     let plain = |word: &str, text: String| PlacementStatus {
         word: word.to_owned(),
@@ -80,7 +80,7 @@ pub(crate) fn tell(facts: &Told<'_>) -> PlacementStatus {
                     "{node} is preferred and in standby; unless it is rebooting: twinadm node resume {node}"
                 ),
             ),
-            _ if facts.is_preferred && facts.automation.keeps_places() => plain(
+            _ if facts.is_preferred && facts.automation.forbids_automatic_moves() => plain(
                 "maintenance",
                 format!(
                     "{node} is preferred, but maintenance is on there, or automation is frozen"
@@ -138,7 +138,7 @@ fn mark_words(mark: &Mark) -> String {
 }
 
 /// Explains why the Primary does not fail back. `left` is the rest of the delay, for a reason that ends by itself.
-fn stay_words(facts: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
+fn stay_words(facts: &PlacementDescription<'_>, stay: Stay, left: Option<Duration>) -> String {
     let Names {
         resource,
         node,
@@ -288,8 +288,8 @@ mod tests {
         arbitrator: Some("arb"),
     };
 
-    fn told(state: PlacementState) -> Told<'static> {
-        Told {
+    fn told(state: PlacementState) -> PlacementDescription<'static> {
+        PlacementDescription {
             names: NAMES,
             is_preferred: false,
             mark: None,
@@ -371,7 +371,7 @@ mod tests {
             unix_seconds: 1_795_226_400,
             by: "user 0".to_owned(),
         };
-        let away = Told {
+        let away = PlacementDescription {
             is_preferred: true,
             mark: Some(&mark),
             ..told(PlacementState::NotHere)
@@ -382,7 +382,7 @@ mod tests {
             told_away.text.contains("2026-11-21T02:00:00Z"),
             "{told_away:?}"
         );
-        let standby = Told {
+        let standby = PlacementDescription {
             mark: None,
             automation: Automation {
                 standby: true,
@@ -395,19 +395,19 @@ mod tests {
             chosen: Chosen::Unknown,
             ..mark.clone()
         };
-        let guest = Told {
+        let guest = PlacementDescription {
             automation: Automation::default(),
             guest_fails: Some(CANNOT_START),
             ..standby
         };
         assert_eq!(tell(&guest).word, "guest");
-        let unmigratable = Told {
+        let unmigratable = PlacementDescription {
             guest_fails: None,
             migration_blocker: Some("web cannot migrate live"),
             ..guest
         };
         assert_eq!(tell(&unmigratable).word, "guest");
-        let damaged = Told {
+        let damaged = PlacementDescription {
             mark: Some(&unknown),
             ..guest
         };
@@ -420,7 +420,7 @@ mod tests {
     fn the_preferred_node_takes_nothing_back_that_could_not_leave_again() {
         let now = 1_795_226_400;
         let word = |went: &[u64]| {
-            let told = Told {
+            let told = PlacementDescription {
                 is_preferred: true,
                 went,
                 ..told(PlacementState::NotHere)
@@ -436,7 +436,7 @@ mod tests {
     fn a_lost_result_of_a_verify_is_not_called_a_difference() {
         for is_verify_lost in [false, true] {
             let differs = told(PlacementState::Stays(Stay::Busy(Busy::Differs)));
-            let text = tell(&Told {
+            let text = tell(&PlacementDescription {
                 is_verify_lost,
                 ..differs
             })

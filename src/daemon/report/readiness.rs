@@ -126,7 +126,7 @@ pub(crate) fn foreign_storage(places: &[String]) -> String {
 }
 
 /// The two ways to start a guest whose unreplicated data at `places` are on another host.
-pub(crate) fn steps_past_foreign_storage(
+pub(crate) fn foreign_storage_advice(
     resource: &str,
     places: &[String],
     allowed: &[String],

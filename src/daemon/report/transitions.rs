@@ -9,7 +9,7 @@ use replicator::types::{BLOCK_LEN, ConnectionState, DiskError, DiskState, Replic
 use twinblk_api::text::{duration, size};
 
 use super::handshake;
-use super::status::{disk_words, replication, why_words};
+use super::status::{disk_words, replication, resync_reason_words};
 use twinblk_datapath::snapshot::ShardSnapshot;
 use twinblk_os::log::message_ids;
 
@@ -138,7 +138,7 @@ fn resyncs(snapshot: &Snapshot) -> bool {
 fn rule_words(snapshot: &Snapshot) -> Option<String> {
     let rule = snapshot.rule?;
     let name = rule.name();
-    Some(why_words(rule).map_or_else(|| name.to_owned(), |why| format!("{why}: {name}")))
+    Some(resync_reason_words(rule).map_or_else(|| name.to_owned(), |why| format!("{why}: {name}")))
 }
 
 /// Names the rule by which the nodes refused each other: `refused: diverged`. `status` explains it.

@@ -20,7 +20,7 @@ use super::resource_verbs::ResourceVerbs;
 use super::route::route;
 use crate::commands::apply::receive::{check_files, fetch_files, list_files};
 use crate::commands::apply::send::Apply;
-use crate::commands::checks::{check_known, find_resource, holds_no_data, note_command};
+use crate::commands::checks::{arbitrator_refusal, check_known, find_resource, note_command};
 use crate::commands::guest::check::check_guest;
 use crate::commands::guest::generations::answer_generation;
 use crate::commands::guest::libvirt_hook::answer_hook;
@@ -317,7 +317,9 @@ impl Dispatcher {
                 bench_net(daemon, peers, &peer, time_ms, asker, answers)
             }
             Verb::Operation { request } => {
-                let calls = self.operation_calls.ok_or_else(|| holds_no_data(daemon))?;
+                let calls = self
+                    .operation_calls
+                    .ok_or_else(|| arbitrator_refusal(daemon))?;
                 (calls.answer)(self.operations(), request, timeout, asker, answers)
             }
             Verb::Content { resource, query } => {
@@ -372,7 +374,9 @@ impl Dispatcher {
             }
             Verb::DrainRestarting => self.drain().run(Unmigratable::Restarts, timeout, answers),
             verb => {
-                let carry_out = self.resource_verbs.ok_or_else(|| holds_no_data(daemon))?;
+                let carry_out = self
+                    .resource_verbs
+                    .ok_or_else(|| arbitrator_refusal(daemon))?;
                 carry_out(self, verb, timeout, asker, answers)
             }
         }

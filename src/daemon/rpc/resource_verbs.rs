@@ -15,7 +15,7 @@ use super::dispatch::Dispatcher;
 use crate::commands::Outcome;
 use crate::commands::checks::{check_peer, check_volume, find_resource};
 use crate::commands::disk::attach::{attach, detach};
-use crate::commands::guest::migrate::migrate_or;
+use crate::commands::guest::migrate::migrate_or_stop;
 use crate::commands::guest::receive::release_guest;
 use crate::commands::guest::state::Transfer;
 use crate::commands::local::Local;
@@ -216,7 +216,7 @@ fn run(
             // Migrate the guest live if it is configured so; with `--restart`, or otherwise, shut it down.
             let stop = match restart {
                 true => Stop::Asked,
-                false => migrate_or(local, Stop::Asked),
+                false => migrate_or_stop(local, Stop::Asked),
             };
             mover.move_resource(stop, resource, &to, timeout, progress)
         }

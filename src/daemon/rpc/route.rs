@@ -6,10 +6,10 @@ use twinblk_api::{Code, ErrorReport, Request, Verb};
 
 use super::access::authorize;
 use crate::commands::checks::{find_node, find_resource};
-use crate::commands::query::what_if::left_by;
+use crate::commands::query::what_if::node_to_answer_what_if;
 use crate::commands::resync::control::is_source;
 use crate::commands::resync::invalidate::invalidate_remote;
-use crate::commands::role::move_resource::{as_promotion, node_that_moves};
+use crate::commands::role::move_resource::{as_promotion, node_to_forward_move_to};
 use crate::commands::volume::delete::has_left;
 use crate::state::daemon::Daemon;
 use twinblk_net::request::Asker;
@@ -56,8 +56,8 @@ pub(super) fn route(
             to,
             passed_on,
             ..
-        } => node_that_moves(daemon, resource, to, *passed_on)?,
-        Verb::WhatIf { kill } => left_by(daemon, find_node(daemon, kill)?),
+        } => node_to_forward_move_to(daemon, resource, to, *passed_on)?,
+        Verb::WhatIf { kill } => node_to_answer_what_if(daemon, find_node(daemon, kill)?),
         _ => None,
     };
     if let Some(target) = target {

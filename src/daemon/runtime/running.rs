@@ -40,7 +40,8 @@ use crate::Program;
 use crate::commands::guest::start_guard::start_guard;
 use crate::commands::node::adjust::{self, configured as configured_as};
 use crate::commands::resource::up_down::{
-    claim_what_was_up, hand_over_all, has_clients, leave_down, quiesce_all, remove_all, up_again,
+    claim_if_previously_up, hand_over_all, has_clients, leave_down, quiesce_all, remove_all,
+    up_again,
 };
 use crate::commands::role::pre_promote::PrePromoteRunner;
 use crate::monitors::applied_files::AppliedFilesMonitor;
@@ -299,7 +300,7 @@ impl Running {
         let calls = IncomingCalls::new(calls, call_policy(&self.node));
         let control = ControlServer::start(run_dir, handler, calls)
             .map_err(|error| directory_refusal(run_dir, &error))?;
-        tell_ready();
+        notify_ready();
         log_running(&self.node);
         monitors
             .start(self.node.for_monitors())
@@ -355,7 +356,7 @@ impl Running {
     fn start_what_was_up(&self) -> Vec<JoinHandle<()>> {
         let mut threads = Vec::new();
         for resource in self.node.daemon.resources().all() {
-            if !claim_what_was_up(
+            if !claim_if_previously_up(
                 &self.node.daemon.board,
                 &self.node.claims,
                 &self.node.shards,
@@ -466,7 +467,7 @@ impl Running {
         let with_guests = has_clients(daemon);
         // Keep the listening sockets open before any client is disconnected, so that reconnecting clients queue for the
         // next process.
-        if again || node.kept_listeners.manager_has_some() {
+        if again || node.kept_listeners.is_stored_with_manager() {
             node.kept_listeners.close();
             node.shards.send(ShardCommand::KeepListeners);
         }
@@ -655,7 +656,7 @@ pub(crate) fn lock_memory() -> bool {
 }
 
 /// Tells the service manager that the start is complete.
-pub(crate) fn tell_ready() {
+pub(crate) fn notify_ready() {
     if let Err(error) = sd_notify::tell_manager("READY=1") {
         tracing::warn!(%error, "the service manager cannot be notified");
     }

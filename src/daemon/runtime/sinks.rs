@@ -21,7 +21,7 @@ use crate::report::decisions::note_transition;
 use crate::report::transitions::transitions;
 use crate::state::shutdown::PanicGuard;
 use crate::state::snapshots;
-use crate::tasks::reconcile::defer_add;
+use crate::tasks::reconcile::defer_peer_rejoin;
 use crate::workloads::volume_access;
 use twinblk_datapath::api::{ShardEvent, ShardSink};
 use twinblk_datapath::snapshot::{AttachFailure, DiskProbes, FlushReasons, ShardSnapshot};
@@ -78,10 +78,10 @@ impl NodeSink {
         if let Event::Connected { .. } = event {
             node.shards.engines.count_connection(resource);
         }
-        // `defer_add` holds back the report that the peer is in sync until the peer knows of half-written volumes and
+        // `defer_peer_rejoin` holds back the report that the peer is in sync until the peer knows of half-written volumes and
         // started workloads.
         if let Some(report) = engine_adapter::report_of(event)
-            && let Some(report) = defer_add(&node.daemon, resource, report)
+            && let Some(report) = defer_peer_rejoin(&node.daemon, resource, report)
         {
             node.quorum.tell(Input::Engine { resource, report });
         }
@@ -177,7 +177,7 @@ impl ShardSink for NodeSink {
         self.node.daemon.live().disk.fua
     }
 
-    fn has_vhost_key(&self, resource: ResourceId) -> bool {
+    fn is_vhost_user_configured(&self, resource: ResourceId) -> bool {
         let config = self.node.daemon.resources().with_id(resource);
         config.is_some_and(|config| config.vhost_user)
     }
@@ -197,7 +197,7 @@ impl ShardSink for NodeSink {
         }
     }
 
-    fn tell_disks(&self, resource: ResourceId, probes: DiskProbes) {
+    fn report_disks(&self, resource: ResourceId, probes: DiskProbes) {
         self.node.shards.engines.note_disks(resource, probes);
     }
 

@@ -24,7 +24,7 @@ use crate::preflight::rehearsal::{self, Predecessor, Setback};
 use crate::preflight::resource_files::{self, Record, log_unused};
 use crate::preflight::start::{Local, Site, Start, acquire};
 use crate::report::errors;
-use crate::workloads::watchdog::stop_orphan;
+use crate::workloads::watchdog::stop_orphaned_watchdog;
 use twinblk_host::config::canonical::key_text;
 use twinblk_host::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Tls};
 use twinblk_host::voter_store::store_exists;
@@ -93,7 +93,7 @@ pub(crate) fn run(flags: &Flags) -> Result<End, Failure> {
     // Must be first: before this process opens any descriptor of its own.
     let mut inherited = InheritedSockets::take();
     // Before anything that takes time or may fail: an abandoned watchdog would reset this host.
-    let orphan = stop_orphan(&flags.run_dir);
+    let orphan = stop_orphaned_watchdog(&flags.run_dir);
     // Before a newer program takes the place of this one on the disk.
     let program_path = program_path(std::env::args_os().next(), std::env::current_exe());
     let NodeFiles {
@@ -120,7 +120,7 @@ pub(crate) fn run(flags: &Flags) -> Result<End, Failure> {
     }
     let config = log_warnings(checked, &notes);
     log_unused(&resources.unused);
-    inherited.close_addresses_but(config.nbd.listen_of(node));
+    inherited.close_tcp_sockets_except(config.nbd.listen_of(node));
     let mut start = Start {
         bind: prepare::bind,
         inherited: &mut inherited,
@@ -276,7 +276,7 @@ fn unknown_node(program: Program, config: &Config, name: &str) -> ErrorReport {
     let known: Vec<_> = config.nodes.iter().map(|node| node.name.as_str()).collect();
     let what = format!("there is no [node.{}] in the configuration", key_text(name));
     let why = format!("it has {}", known.join(", "));
-    let Some(like) = config.node_like(name) else {
+    let Some(like) = config.node_with_similar_name(name) else {
         return Code::UnknownNode
             .error(what, why)
             .next("name one of them with --node NAME");

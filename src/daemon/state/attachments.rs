@@ -170,7 +170,7 @@ impl Attachments {
     /// Records whether the disk that has just failed is expected to have every acknowledged write.
     pub(crate) fn note_failure(&self, id: ResourceId, is_intact: bool) {
         self.publisher
-            .publish(|step| *step.failed_intact(id) = is_intact);
+            .publish(|step| *step.is_failed_disk_intact(id) = is_intact);
     }
 
     /// Records that the daemon keeps trying to bring the resource up.

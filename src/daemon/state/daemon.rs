@@ -274,7 +274,7 @@ impl Daemon {
     }
 
     /// Whether this is a cluster that an arbitrator serves beside its first one, which has the log and the metrics.
-    pub(crate) fn is_further_cluster(&self) -> bool {
+    pub(crate) fn is_additional_cluster(&self) -> bool {
         !self.node.is_data()
             && self
                 .config_dir()

@@ -28,7 +28,7 @@ impl Fences {
     pub(crate) fn note_installed(&self, installed: Installed) {
         self.0.publish(|step| {
             *step.installed() = installed;
-            step.end_void_debts();
+            step.cancel_needless_fences();
         });
     }
 
@@ -54,9 +54,9 @@ impl Fences {
     }
 
     /// Releases the guests that owe a fence although they run here.
-    pub(crate) fn end_void_debts(&self) {
-        if self.0.board().read(BoardState::has_void_debts) {
-            self.0.publish(|step| step.end_void_debts());
+    pub(crate) fn cancel_needless_fences(&self) {
+        if self.0.board().read(BoardState::has_needless_fence) {
+            self.0.publish(|step| step.cancel_needless_fences());
         }
     }
 

@@ -36,7 +36,7 @@ pub(crate) fn of(board: &BoardState, now: Instant) -> Health {
 }
 
 pub(crate) fn store_hangs(board: &BoardState, now: Instant) -> bool {
-    let since = board.votes_since;
+    let since = board.store_write_started_at;
     since.is_some_and(|since| now.since(since) >= STORE_HANGS_AFTER)
 }
 

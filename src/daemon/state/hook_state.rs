@@ -37,7 +37,7 @@ pub(crate) struct HookBoard {
     /// Which of them this node has.
     pub(crate) installed: Installed,
     /// The peer has a hook `pre-promote`, according to its last status.
-    pub(crate) peer_asks: bool,
+    pub(crate) peer_has_pre_promote: bool,
     /// Resources for which `pre-promote` runs now.
     pub(crate) asked: BTreeSet<ResourceId>,
     /// For each resource, the number of the last question for which it was started.
@@ -79,8 +79,8 @@ impl Installed {
 
 impl HookBoard {
     /// Whether the peer may have a hook `pre-promote`. Most sites have the same hooks on both nodes.
-    pub(crate) fn may_ask(&self) -> bool {
-        self.installed.pre_promote || self.peer_asks
+    pub(crate) fn peer_may_have_pre_promote(&self) -> bool {
+        self.installed.pre_promote || self.peer_has_pre_promote
     }
 }
 
@@ -140,13 +140,13 @@ impl BoardState {
     }
 
     /// Whether a guest owes a fence although it runs here.
-    pub(crate) fn has_void_debts(&self) -> bool {
+    pub(crate) fn has_needless_fence(&self) -> bool {
         let mut guests = self.resources.values().map(|it| &it.guest);
         guests.any(|it| it.fence.is_owed() && it.runs_here())
     }
 
     /// Releases guests that run here already, and all of them if there is no hook `fence`.
-    pub(crate) fn end_void_debts(&mut self) {
+    pub(crate) fn cancel_needless_fences(&mut self) {
         for guest in self.resources.values_mut().map(|it| &mut it.guest) {
             if guest.fence.is_owed() && (guest.runs_here() || !self.hooks.installed.fence) {
                 // Without a fence, the guest relies on the time bound within which the peer stops its own guests.
@@ -162,7 +162,7 @@ impl ResourceBoard {
         let blockers = &self.controller.as_ref()?.blockers;
         blockers
             .contains(&Blocker::HookRefused)
-            .then_some(&self.hook_said)
+            .then_some(&self.pre_promote_output)
     }
 }
 
@@ -211,15 +211,15 @@ mod tests {
         };
         board.resource(VM).guest.shown = Some(shown);
         activate(&mut board, Predecessor::LeftOut);
-        assert!(board.has_void_debts());
-        board.end_void_debts();
+        assert!(board.has_needless_fence());
+        board.cancel_needless_fences();
         assert_eq!(board.resource(VM).guest.fence, Fence::Bound);
         // That guest is about to be killed.
         activate(&mut board, Predecessor::Silent);
-        board.end_void_debts();
+        board.cancel_needless_fences();
         assert_eq!(board.resource(VM).guest.fence, OWED);
         board.hooks.installed.fence = false;
-        board.end_void_debts();
+        board.cancel_needless_fences();
         assert_eq!(board.resource(VM).guest.fence, Fence::Bound);
     }
 

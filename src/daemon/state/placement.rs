@@ -221,7 +221,7 @@ impl PlacementFile {
 
     /// Records that a move back begins at this time. If the file cannot be written, it counts until the daemon
     /// restarts.
-    pub(crate) fn note_went(&self, resource: &str, unix_seconds: u64) {
+    pub(crate) fn record_failback(&self, resource: &str, unix_seconds: u64) {
         let note = |known: &mut Records| {
             let went = known.went.entry(resource.to_owned()).or_default();
             if went.len() >= FAILBACKS_MAX {
@@ -233,7 +233,7 @@ impl PlacementFile {
     }
 
     /// Forgets the newest move back, which did not begin after all.
-    pub(crate) fn forget_newest(&self, resource: &str) {
+    pub(crate) fn forget_last_failback(&self, resource: &str) {
         let forget = |known: &mut Records| {
             if let Some(went) = known.went.get_mut(resource) {
                 went.pop();
@@ -445,7 +445,7 @@ mod tests {
         file.end("vm-web", Instant(9));
         assert!(file.is_under_way("vm-web", Instant(8)));
         assert!(!file.is_under_way("vm-web", Instant(9)));
-        file.note_went("vm-db", 7);
+        file.record_failback("vm-db", 7);
         let again = PlacementFile::open(&dir, &[]);
         assert_eq!(again.mark("vm-web"), Some(mark(Chosen::Away)));
         assert!(!again.is_under_way("vm-web", Instant(0)));
@@ -495,11 +495,11 @@ mod tests {
     fn a_clock_that_was_ahead_is_mended_in_the_file_too() {
         let dir = TestDir::new("placement-clock");
         let file = PlacementFile::open(&dir, &[]);
-        file.note_went("vm-web", 7);
-        file.note_went("vm-web", 9_000);
+        file.record_failback("vm-web", 7);
+        file.record_failback("vm-web", 9_000);
         file.note_clock("vm-web", 100);
         assert_eq!(PlacementFile::open(&dir, &[]).went("vm-web"), [7, 100]);
-        file.forget_newest("vm-web");
+        file.forget_last_failback("vm-web");
         assert_eq!(PlacementFile::open(&dir, &[]).went("vm-web"), [7]);
     }
 
@@ -548,7 +548,7 @@ mod tests {
             // What the placement thread does on its own.
             for name in ["vm-web", "vm-db"] {
                 assert!(!file.end_mark(name).unwrap());
-                file.note_went(name, 7);
+                file.record_failback(name, 7);
                 file.note_clock(name, 1);
                 assert_eq!(chosen(name), Some(Chosen::Unknown));
             }
@@ -595,7 +595,7 @@ mod tests {
     fn went_is_bounded() {
         let file = PlacementFile::default();
         for second in 0..10 {
-            file.note_went("vm-web", second);
+            file.record_failback("vm-web", second);
         }
         assert_eq!(file.went("vm-web"), [7, 8, 9]);
     }

@@ -71,8 +71,8 @@ impl PowerBoard {
     }
 
     /// Whether the workload was started here, while the peer may still have it recorded as stopped.
-    pub(crate) fn has_unheard_start(&self, resource: &str) -> bool {
-        self.intents.has_unheard_start(resource, &self.peer)
+    pub(crate) fn has_start_unknown_to_peer(&self, resource: &str) -> bool {
+        self.intents.has_start_unknown_to_peer(resource, &self.peer)
     }
 
     /// Whether the peer has not taken the last `start` or `stop` of the workload, and would undo it in a failover.

@@ -61,13 +61,15 @@ impl StoreStatus {
 
     /// Records how long a test write of all records has taken.
     pub(crate) fn note_test(&self, took: Duration) {
-        self.0.publish(|step| *step.vote_took() = Some(took));
+        self.0
+            .publish(|step| *step.store_write_duration() = Some(took));
     }
 
     /// A write begins or has ended.
     pub(crate) fn note_writing(&self, begins: bool) {
         let since = begins.then(clock::now);
-        self.0.publish(|step| *step.votes_since() = since);
+        self.0
+            .publish(|step| *step.store_write_started_at() = since);
     }
 
     /// Counts records that wait for a thread as being written. `are_queued` is asked while the board is locked, so a
@@ -75,7 +77,7 @@ impl StoreStatus {
     pub(crate) fn note_queued(&self, are_queued: impl FnOnce() -> bool) {
         self.0.publish(|step| {
             if are_queued() {
-                step.votes_since().get_or_insert_with(clock::now);
+                step.store_write_started_at().get_or_insert_with(clock::now);
             }
         });
     }

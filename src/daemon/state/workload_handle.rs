@@ -88,7 +88,7 @@ impl Stops {
     }
 
     fn show(self, guest: &mut GuestBoard) {
-        (guest.stop, guest.stoppers, guest.stop_request_id) =
+        (guest.stop, guest.stop_request_count, guest.stop_request_id) =
             (self.stop, self.holders, self.serial);
     }
 }

@@ -19,12 +19,12 @@ use crate::state::shards::Shards;
 use crate::state::workload_handle::WorkloadRequest;
 use twinblk_datapath::api::ShardCommand;
 use twinblk_policy::guests::Stop;
-use twinblk_policy::tasks::exclusion::lock_of;
+use twinblk_policy::tasks::exclusion::incomplete_volumes_record;
 use twinblk_policy::tasks::lifecycle;
 
 /// The record of the task that has left volumes of `resource` incomplete on this node, if any.
 pub(crate) fn incomplete(board: &Board, resource: &str) -> Option<TaskRecord> {
-    lock_of(&store::records(board), resource).cloned()
+    incomplete_volumes_record(&store::records(board), resource).cloned()
 }
 
 /// Records an operation that an older version has begun, as interrupted. It replaces an earlier one for the same work.
@@ -65,7 +65,7 @@ pub(crate) fn record_half_written(daemon: &Daemon, shards: &Shards) {
         let volumes = resource.volumes.iter().map(|it| it.id.0);
         record.incomplete = volumes.filter(|it| *it >= marked.0).collect();
         store::note(daemon, |all| {
-            if lock_of(all, &resource.name).is_none() {
+            if incomplete_volumes_record(all, &resource.name).is_none() {
                 all.push(record);
             }
         });

@@ -161,7 +161,10 @@ pub(crate) fn may_peer_take_over(daemon: &Daemon, board: &BoardState, id: Resour
 }
 
 /// Has the peer store the incomplete volumes of a resource.
-pub(crate) fn send_lock(context: TaskContext<'_>, name: &str) -> Result<(), PeerError> {
+pub(crate) fn send_incomplete_volumes(
+    context: TaskContext<'_>,
+    name: &str,
+) -> Result<(), PeerError> {
     match exchange(context) {
         Ok(theirs)
             if !covers(
@@ -180,15 +183,18 @@ pub(crate) fn send_lock(context: TaskContext<'_>, name: &str) -> Result<(), Peer
 }
 
 /// Waits until the peer has recorded the incomplete volumes of a resource, or is disconnected and outdated. In that
-/// case [`defer_add`] tells it before it rejoins.
-pub(super) fn share_lock(context: TaskContext<'_>, name: &str) -> Result<(), ErrorReport> {
+/// case [`defer_peer_rejoin`] tells it before it rejoins.
+pub(super) fn await_peer_knows_incomplete(
+    context: TaskContext<'_>,
+    name: &str,
+) -> Result<(), ErrorReport> {
     let id = ResourceId::of_name(name);
     let mut wait = Wait::new(Timeout::Peer + Timeout::Disk).slow();
     let is_peer_outdated = |board: &BoardState| {
         let is_connected = board.shard_state(id)?.engine.connection == ConnectionState::Connected;
         (!is_connected && !may_peer_take_over(context.daemon, board, id)).then_some(())
     };
-    while let Err(error) = send_lock(context, name) {
+    while let Err(error) = send_incomplete_volumes(context, name) {
         if context.daemon.read(is_peer_outdated).is_some() {
             break;
         }
@@ -208,14 +214,14 @@ pub(super) fn share_lock(context: TaskContext<'_>, name: &str) -> Result<(), Err
 /// Holds back the report on which the controller adds the peer to `in_sync`, if volumes are incomplete or the peer
 /// may have missed the start of their workload. A monitor delivers it after telling the peer; the controller ignores it
 /// if that attempt is over by then.
-pub(crate) fn defer_add(
+pub(crate) fn defer_peer_rejoin(
     daemon: &Daemon,
     id: ResourceId,
     report: EngineReport,
 ) -> Option<EngineReport> {
     let has_news = |name: &str| {
         lock::incomplete(&daemon.board, name).is_some()
-            || daemon.read(|board| board.power.has_unheard_start(name))
+            || daemon.read(|board| board.power.has_start_unknown_to_peer(name))
     };
     let is_add = matches!(report, EngineReport::AddPrepared { .. });
     if !is_add || !has_news(&daemon.resource_name(id)) {
@@ -235,5 +241,5 @@ pub(super) fn before_readmission(context: TaskContext<'_>) -> Result<(), ErrorRe
     let mut locks = records
         .iter()
         .filter(|task| !task.incomplete.is_empty() && served.contains_key(&task.resource));
-    locks.try_for_each(|lock| share_lock(context, &lock.resource))
+    locks.try_for_each(|lock| await_peer_knows_incomplete(context, &lock.resource))
 }

@@ -145,7 +145,7 @@ fn update(context: TaskContext<'_>, id: &str, changes: &[TaskChange]) -> Result<
     if changes_lock {
         lock::enforce_all(daemon, context.shards);
         match lock::incomplete(&daemon.board, &own.resource) {
-            Some(_) => reconcile::share_lock(context, &own.resource)?,
+            Some(_) => reconcile::await_peer_knows_incomplete(context, &own.resource)?,
             // The volumes are complete again. Tell the peer now, not through the periodic sync, since the next command
             // may be a move.
             None => drop(reconcile::exchange(context)),

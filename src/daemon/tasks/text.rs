@@ -10,7 +10,7 @@ use twinblk_api::{
 
 use super::cancel::Cause;
 use super::running::{is_backup, is_run_by_daemon};
-use twinblk_policy::tasks::exclusion::{is_half_done, lock_of};
+use twinblk_policy::tasks::exclusion::{incomplete_volumes_record, is_half_done};
 
 pub(super) fn name(record: &TaskRecord) -> String {
     format!("{} on {} (task {})", title(record), record.node, record.id)
@@ -166,8 +166,9 @@ fn ways_to_complete(lock: &TaskRecord) -> impl Iterator<Item = String> {
 /// The warnings of `status` on `node`: half-written volumes, pending undo steps, and interrupted or stalled tasks.
 pub(super) fn problems(node: &str, records: &[TaskRecord]) -> Vec<Problem> {
     let unfinished = || records.iter().filter(|it| it.needs_recovery());
-    let locks = unfinished()
-        .filter(|it| lock_of(records, &it.resource).is_some_and(|lock| lock.id == it.id));
+    let locks = unfinished().filter(|it| {
+        incomplete_volumes_record(records, &it.resource).is_some_and(|lock| lock.id == it.id)
+    });
     let own = unfinished().filter(|it| it.node == node && !it.is_running());
     locks
         .map(locked)

@@ -31,13 +31,13 @@ const SETTLED: [TaskChange; 2] = [TaskChange::Undo(Vec::new()), TaskChange::Disc
 /// The duty to resume or thaw a guest. If it is dropped without [`Debt::settle`], a monitor takes it over.
 pub(crate) struct Debt<'a> {
     hold: Hold<'a>,
-    was_owed: bool,
+    was_already_pending: bool,
 }
 
 impl Debt<'_> {
     /// Whether an earlier command has left the same change behind.
-    pub(crate) fn was_owed(&self) -> bool {
-        self.was_owed
+    pub(crate) fn was_already_pending(&self) -> bool {
+        self.was_already_pending
     }
 
     /// Notes that the change is undone, or was never made.
@@ -59,9 +59,12 @@ pub(crate) fn owe<'a>(
     store::commit(daemon, |records| {
         let earlier = (records.iter())
             .find(|it| (&it.kind, &it.node, &it.undo) == (&new.kind, &new.node, &new.undo));
-        let was_owed = earlier.is_some();
-        debt = Hold::take(daemon, &earlier.unwrap_or(&new).id).map(|hold| Debt { hold, was_owed });
-        records.extend((!was_owed).then_some(new));
+        let was_already_pending = earlier.is_some();
+        debt = Hold::take(daemon, &earlier.unwrap_or(&new).id).map(|hold| Debt {
+            hold,
+            was_already_pending,
+        });
+        records.extend((!was_already_pending).then_some(new));
     })?;
     debt.ok_or_else(|| {
         let what = format!("the guest of {resource} is busy");

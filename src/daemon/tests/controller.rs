@@ -200,7 +200,7 @@ impl Controllers {
             view: is_informed.then_some(view),
             peer: (is_informed && network.has_beacons()).then_some(peer),
             move_blocker: self.move_blocker,
-            peer_well_since: network
+            peer_ready_since: network
                 .has_beacons()
                 .then_some(replicator::types::Instant::ZERO),
             ..known_to_the_controller(true)

@@ -16,7 +16,7 @@ use super::cluster::{Cluster, Node};
 use super::supervisor::CHECK_INTERVAL;
 use super::task::{Task, new_pid};
 use super::{Guest, Peer, Replica};
-use crate::commands::guest::stop::ask_guest;
+use crate::commands::guest::stop::request_guest_stop;
 use crate::commands::local::Local;
 use crate::monitors::peer_sync::{PeerSync, Records};
 use crate::monitors::placement::PlacementMonitor;
@@ -240,7 +240,7 @@ impl Host {
             replica: ReplicaId(1),
             attempt: AddId(1),
         };
-        if let Some(report) = reconcile::defer_add(&handles.daemon, resource, report) {
+        if let Some(report) = reconcile::defer_peer_rejoin(&handles.daemon, resource, report) {
             handles.quorum.tell(Input::Engine { resource, report });
         }
     }
@@ -270,7 +270,7 @@ impl Host {
     pub(crate) fn during_migration<T>(&self, meanwhile: impl FnOnce() -> T) -> T {
         let handles = self.handles();
         let resource = handles.daemon.resources().named("web").unwrap();
-        let _request = ask_guest(Local::new(&handles.daemon, &resource), Stop::Migrates);
+        let _request = request_guest_stop(Local::new(&handles.daemon, &resource), Stop::Migrates);
         meanwhile()
     }
 

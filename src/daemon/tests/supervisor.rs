@@ -235,7 +235,7 @@ impl Supervisor {
             stopped: machine.is_stopped().then_some(serial),
             stop_failed: (state == State::StopFailed).then_some((serial, stop)),
             runs: matches!(state, State::Running { .. }),
-            went_late: machine.went_late(),
+            has_shut_down_late: machine.has_shut_down_late(),
             can_start: machine.can_start() && shortage.is_none(),
             shortage,
             looked: state != State::Unknown,

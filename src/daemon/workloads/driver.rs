@@ -23,7 +23,7 @@ use replicator::io::pidfd::PidFd;
 use replicator::types::{Instant, ResourceId};
 
 use super::backend::{Answer, Backend};
-use super::guardian::{self, Charge};
+use super::guardian::{self, GuardianSpec};
 use super::hypervisor::guest_state::{GuestState, Stamp, StartGuard};
 use super::hypervisor::saved_memory::SavedMemory;
 use super::memory::SharedRoom;
@@ -38,7 +38,9 @@ use twinblk_os::mailbox::Mailbox;
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_policy::guests::condition::{Condition, DomainStatus};
-use twinblk_policy::guests::definition::{Build, build_of, has_huge_pages, preserves_crash};
+use twinblk_policy::guests::definition::{
+    Build, has_huge_pages, preserves_crash, virtual_hardware_of,
+};
 use twinblk_policy::guests::freeze::FreezeObstacle;
 use twinblk_policy::guests::{
     Bound, DomainState, Ended, Fault, GuestAction, OrderId, PauseReason, ProcessId, Seen,
@@ -265,7 +267,7 @@ impl Driver {
         at: Instant,
         definition: &str,
     ) -> Option<Fault> {
-        self.build = build_of(definition);
+        self.build = virtual_hardware_of(definition);
         self.has_huge_pages = has_huge_pages(definition);
         self.preserves_crash = preserves_crash(definition);
         let mut astray = self.mark.check_disk(definition).err();
@@ -486,7 +488,7 @@ impl Driver {
             return Ok(());
         }
         let not_active = || Fault::NoGuardian("this node no longer serves the volume".to_owned());
-        let charge = Charge {
+        let charge = GuardianSpec {
             process,
             socket,
             until: self.links.until().ok_or_else(not_active)?,

@@ -81,7 +81,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// What a guardian is started with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Charge {
+pub(super) struct GuardianSpec {
     pub(super) process: ProcessId,
     /// Path of its socket.
     pub(super) socket: PathBuf,
@@ -102,7 +102,7 @@ pub(super) enum StartError {
 }
 
 /// Starts a guardian and waits until it guards.
-pub(super) fn start(charge: &Charge) -> Result<(), StartError> {
+pub(super) fn start(charge: &GuardianSpec) -> Result<(), StartError> {
     let nanos = u64::try_from(charge.kill_after.as_nanos()).unwrap_or(u64::MAX);
     let numbers = [charge.process.start, charge.until.0, nanos].map(|number| number.to_string());
     let mut child = Command::new("/proc/self/exe")
@@ -143,12 +143,12 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     }
 }
 
-fn parse(arguments: &[OsString]) -> Option<Charge> {
+fn parse(arguments: &[OsString]) -> Option<GuardianSpec> {
     let [name, pid, start, until, kill_after, socket] = arguments else {
         return None;
     };
     let number = |text: &OsString| text.to_str()?.parse::<u64>().ok();
-    Some(Charge {
+    Some(GuardianSpec {
         process: ProcessId {
             pid: i32::try_from(number(pid)?).ok()?,
             start: number(start)?,
@@ -162,7 +162,7 @@ fn parse(arguments: &[OsString]) -> Option<Charge> {
 
 /// The guardian's loop. Each round reads the daemon's messages, kills, freezes or thaws the guest as the lease
 /// requires, and sleeps. It returns when the guest has ended or was released.
-fn guard(charge: &Charge) -> io::Result<()> {
+fn guard(charge: &GuardianSpec) -> io::Result<()> {
     let gone = || io::Error::other("its process has ended");
     let guest = process::hold(charge.process).ok_or_else(gone)?;
     let socket = listen(&charge.socket)?;

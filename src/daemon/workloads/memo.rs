@@ -108,7 +108,7 @@ fn text(head: &str, memo: &Memo) -> String {
         (memo.by_hand, "by-hand\n"),
         (memo.in_hand, "in-hand\n"),
         (memo.was_away, "was-away\n"),
-        (memo.is_made, "made\n"),
+        (memo.is_being_created, "made\n"),
         (memo.is_incoming, "incoming\n"),
         (memo.departs, "departs\n"),
     ] {
@@ -129,7 +129,7 @@ fn parse(text: &str, head: &str) -> Memo {
             ("by-hand", _) => memo.by_hand = true,
             ("in-hand", _) => memo.in_hand = true,
             ("was-away", _) => memo.was_away = true,
-            ("made", _) => memo.is_made = true,
+            ("made", _) => memo.is_being_created = true,
             ("incoming", _) => memo.is_incoming = true,
             ("departs", _) => memo.departs = true,
             ("asked", at) => memo.asked_to_go = at.parse().ok().map(Instant),
@@ -161,7 +161,7 @@ mod tests {
             let memo = Memo {
                 by_hand: bits & 1 != 0,
                 in_hand: bits & 2 != 0,
-                is_made: bits & 4 != 0,
+                is_being_created: bits & 4 != 0,
                 asked_to_go: asked_to_go.filter(|_| bits & 8 != 0),
                 was_away: bits & 16 != 0,
                 is_incoming: bits & 32 != 0,

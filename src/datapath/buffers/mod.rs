@@ -62,7 +62,7 @@ const ASK_EVERY: Duration = Duration::from_millis(50);
 
 /// Bytes of memory for a read: one block more than its length, in case it is not aligned, rounded up to a buffer
 /// size of the pool.
-pub(super) fn room_of(read_len: usize) -> usize {
+pub(super) fn read_buffer_bytes(read_len: usize) -> usize {
     match read_len {
         0 => 0,
         len => BufferPool::footprint(len + BUFFER_ALIGN),
@@ -170,7 +170,7 @@ impl Buffers {
 
     /// Counts the memory of a client that comes from another shard. `awaited_len` is the length of the payload that is
     /// still arriving from it, or 0.
-    pub(super) fn welcome(&mut self, account: &mut Account, awaited_len: usize) {
+    pub(super) fn adopt_account(&mut self, account: &mut Account, awaited_len: usize) {
         self.read_room += account.read_room;
         self.note_awaited(account, awaited_len);
     }
@@ -203,7 +203,7 @@ impl Buffers {
     }
 
     /// A receive buffer of `len` bytes.
-    pub(super) fn to_receive(&self, len: usize) -> AlignedBuf {
+    pub(super) fn take_receive_buffer(&self, len: usize) -> AlignedBuf {
         self.pool.take(len)
     }
 
@@ -234,7 +234,7 @@ impl Buffers {
 
     /// Whether a client that was denied memory might get it now. Asked in each turn for each client that waits;
     /// ignores suspensions, which show only when the client is served.
-    pub(super) fn might_serve(&self, account: &Account, in_flight: usize) -> bool {
+    pub(super) fn may_grant_denied_request(&self, account: &Account, in_flight: usize) -> bool {
         let fits = |want| self.has_room_for(want, self.guarantee_for(account, in_flight));
         account.denied.is_none_or(fits)
     }
@@ -335,7 +335,7 @@ impl Buffers {
             MemoryRequest::Whole(len) | MemoryRequest::Ahead(len) => {
                 (len, BufferPool::footprint(len))
             }
-            MemoryRequest::Read(len) => (len, room_of(len)),
+            MemoryRequest::Read(len) => (len, read_buffer_bytes(len)),
         };
         let InUse { taken, awaited } = self.in_use(room);
         let is_within_reserve = taken + room <= GUEST_BYTES_MAX + LONE_BYTES_MAX;
@@ -383,11 +383,11 @@ impl Allowance<'_> {
             .then(|| self.buffers.pool.take(len))
     }
 
-    /// Reserves [`room_of`] a read, until [`Buffers::free_read_room`].
+    /// Reserves [`read_buffer_bytes`] a read, until [`Buffers::free_read_room`].
     pub(super) fn reserve_read(&mut self, len: usize) -> bool {
         let fits = self.grant(MemoryRequest::Read(len));
         if fits {
-            let room = room_of(len);
+            let room = read_buffer_bytes(len);
             self.buffers.read_room += room;
             self.account.read_room += room;
         }

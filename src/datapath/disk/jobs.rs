@@ -136,7 +136,7 @@ pub(super) fn measure(
     match (disk.measure(), meta.measure()) {
         (Ok(device), Ok(meta)) => Some(Lengths {
             device: row
-                .end_with(BlockCount::whole_blocks_in(whole_blocks(device)))
+                .end_with_growing_size(BlockCount::whole_blocks_in(whole_blocks(device)))
                 .bytes(),
             meta: meta_len_max.map_or(meta, |meta_len_max| meta.min(meta_len_max)),
         }),

@@ -212,7 +212,7 @@ impl Disks {
             resource.set_evidence(evidence);
         }
         replica.open(key, resource.setup(), devices, &self.pool);
-        replica.tell_disks(io, resource.setup());
+        replica.report_disks(io, resource.setup());
         // The engine needs the devices' capabilities before the attach, since the following handshake reports them to
         // the peer.
         self.update_capabilities(io, resources, key);
@@ -267,7 +267,7 @@ impl Disks {
             return change.end(false);
         }
         resource.set_row(row.clone());
-        replica.tell_disks(io, resource.setup());
+        replica.report_disks(io, resource.setup());
         let devices = row.by_place(identities);
         for request in [AdminRequest::Volumes(row), AdminRequest::Devices(devices)] {
             resources.push(key, Input::Admin(request));
@@ -489,15 +489,15 @@ impl Disks {
     }
 
     /// Place of the volume whose error `input` reports to the engine; `None` for any other input.
-    pub(super) fn take_blame(&mut self, key: Key, input: &Input) -> Option<usize> {
+    pub(super) fn take_failed_place(&mut self, key: Key, input: &Input) -> Option<usize> {
         let Input::DiskDone { op, result: Err(_) } = input else {
             return None;
         };
-        self.replicas.get_mut(key)?.take_blame(*op)
+        self.replicas.get_mut(key)?.take_failed_place(*op)
     }
 
     /// Follows an event of a resource's engine, and returns it unless it is reported later. `blamed`:
-    /// [`Self::take_blame`] for the input that caused it.
+    /// [`Self::take_failed_place`] for the input that caused it.
     pub(super) fn on_event(
         &mut self,
         io: &Reactor,

@@ -118,8 +118,8 @@ impl Opening {
         if let Some(own) = &own {
             super::postponed_merge::check(own, disks)?;
             self.expected
-                .note_past_writes(own, (disks, meta), &devices, &self.socket)?;
-            self.expected.protect_if_filled(own, meta, &devices)?;
+                .record_counted_writes(own, (disks, meta), &devices, &self.socket)?;
+            self.expected.protect_if_prefilled(own, meta, &devices)?;
             detected_change = self.expected.change(own, &devices.0, &self.socket);
             let change = detected_change.unwrap_or(Change::NotSeen);
             let change = (self.expected).note_change((disks, meta), &devices.1, change)?;
@@ -209,7 +209,7 @@ pub(super) fn row_len(
             growing = own;
         }
     }
-    Ok(row.end_with(growing).bytes())
+    Ok(row.end_with_growing_size(growing).bytes())
 }
 
 pub(super) fn whole_blocks(device: ByteLen) -> ByteLen {

@@ -73,7 +73,11 @@ impl LastRecord {
 
 /// Place of the first disk that others wrote to since the replica with the superblock `own` ended; `None` if no such
 /// writes are known. A new replica has checks of its own, and everything is copied to a failed one.
-pub(super) fn first_written(socket: &Path, own: &Superblock, disks: &[Disk]) -> Option<usize> {
+pub(super) fn first_written_place(
+    socket: &Path,
+    own: &Superblock,
+    disks: &[Disk],
+) -> Option<usize> {
     if own.open || matches!(own.state, ReplicaState::Blank | ReplicaState::Failed) {
         return None;
     }

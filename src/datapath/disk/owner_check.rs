@@ -28,7 +28,7 @@ use replicator::io::disk::disk_error;
 use replicator::io::{BufferPool, Disk, OpenError, clock};
 use replicator::meta::evidence::{DiskTrust, Evidence};
 use replicator::meta::layout::{BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
-use replicator::meta::recovery::is_one_lost;
+use replicator::meta::recovery::is_one_copy_lost;
 use replicator::meta::superblock::unreadable_page;
 use replicator::meta::{
     PAGE_LEN, ReplicaState, Superblock, note_changed_content, probe, require_comparison,
@@ -39,7 +39,7 @@ use replicator::types::{
 
 use super::activity::change_since_crash;
 use super::open::Devices;
-use super::outside_writes::first_written;
+use super::outside_writes::first_written_place;
 use super::stamp::{Change, StampFile};
 use crate::offline_metadata::{change_locked, change_superblock};
 use twinblk_host::config::MetaPlace;
@@ -231,7 +231,7 @@ impl Expected {
 
     /// Protects an image that was copied to a new replica after `create-md`, as that would have done. The peer may
     /// become the first Primary while this node cannot be asked.
-    pub(super) fn protect_if_filled(
+    pub(super) fn protect_if_prefilled(
         &self,
         own: &Superblock,
         place: &MetaPlace,
@@ -268,7 +268,7 @@ impl Expected {
     /// Records that others wrote to the disks since the replica with the superblock `own` ended, if the kernel has
     /// counted such writes. The devices, which are configured as `paths` and `place`, are locked. `socket`: the
     /// resource's NBD socket.
-    pub(super) fn note_past_writes(
+    pub(super) fn record_counted_writes(
         &self,
         own: &Superblock,
         (paths, place): (&[PathBuf], &MetaPlace),
@@ -277,7 +277,7 @@ impl Expected {
     ) -> Result<(), OpenError> {
         let joined = self.row.disk_places().filter(|it| *it < self.joined(own));
         let joined = joined.count().min(disks.len());
-        let written = first_written(socket, own, &disks[..joined]);
+        let written = first_written_place(socket, own, &disks[..joined]);
         let Some(disk) = written.and_then(|nr| paths.get(nr)) else {
             return Ok(());
         };
@@ -372,7 +372,7 @@ pub(super) fn own_superblock(path: &Path, meta: &Disk) -> Result<Option<Superblo
     match probe(&first, &second) {
         Ok(mut own) => {
             // As in the engine: the disk may have lost the newer copy, with the last write.
-            own.sequence += u64::from(is_one_lost(&first, &second));
+            own.sequence += u64::from(is_one_copy_lost(&first, &second));
             Ok(Some(own))
         }
         Err(_) if [first, second].contains(&unreadable_page()) => Err(unreadable(Errno::EIO)),

@@ -128,10 +128,10 @@ impl Replica {
     }
 
     /// Reports the devices that it has from now on. Internal metadata are probed with their disk.
-    pub(super) fn tell_disks(&self, io: &Reactor, setup: &ResourceSetup) {
+    pub(super) fn report_disks(&self, io: &Reactor, setup: &ResourceSetup) {
         let volumes = setup.row.disk_ids().map(Some).chain([None]);
         let separate = self.all_disks().filter(|disk| disk.origin().0 == 0);
-        io.tell_disks(
+        io.report_disks(
             setup.resource,
             volumes.zip(separate.map(DiskProbe::of)).collect(),
         );
@@ -245,7 +245,7 @@ impl Replica {
     }
 
     /// Place of the volume on which `op` has failed.
-    pub(super) fn take_blame(&mut self, op: OpId) -> Option<usize> {
+    pub(super) fn take_failed_place(&mut self, op: OpId) -> Option<usize> {
         let nr = self.errors.iter().position(|(failed, _)| *failed == op)?;
         Some(self.errors.swap_remove(nr).1)
     }
@@ -451,7 +451,7 @@ impl Replica {
     }
 
     /// The file that guests of the volume at `place` read now; `None` if that is no file, or on the peer.
-    pub(crate) fn file_of_guests(&self, resource: &Resource, place: usize) -> Option<&IoFile> {
+    pub(crate) fn guest_image_file(&self, resource: &Resource, place: usize) -> Option<&IoFile> {
         let disk = self.queue()?.disk(place)?;
         let knows_holes = disk.kind() == DiskKind::File && may_report_holes(resource);
         knows_holes.then(|| disk.file())

@@ -382,7 +382,7 @@ impl Admission {
             owners, sharing, ..
         } = self.rules.get_mut(key)?;
         let guests = || clients.guests(key, place);
-        let denial = match owners.guest_beside_tool(place, pid, *sharing) {
+        let denial = match owners.guest_blocking_tool(place, pid, *sharing) {
             Some(guest) => Denial::Held {
                 by: owners.describe(guest),
                 record: (!clients.is_connected(key, guest.pid)).then(|| owners.file().to_owned()),
@@ -400,7 +400,8 @@ impl Admission {
         };
         // A TCP client that connected before every guest is exempt: it may be the same guest migrating here, or a
         // remote guest that must not get I/O errors.
-        let predates_guests = guests().map(|guest| guest.born).min() > Some(info.born);
+        let predates_guests =
+            guests().map(|guest| guest.connection_seq).min() > Some(info.connection_seq);
         (!(is_tcp && predates_guests)).then_some(denial)
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct ClientInfo {
     /// It has chosen an export that it can write to.
     can_write: bool,
     /// Sequence number of the connection; older connections have smaller ones.
-    pub(crate) born: u64,
+    pub(crate) connection_seq: u64,
     /// How far its session has progressed; `None` until the frontend calls [`Clients::set_stage`].
     pub stage: Option<Stage>,
 }
@@ -81,7 +81,7 @@ impl Clients {
             process,
             forwarded_kind: ClientKind::Unknown,
             can_write: false,
-            born: io.next_born(),
+            connection_seq: io.next_connection_seq(),
             stage: None,
         })
     }
@@ -129,11 +129,13 @@ impl Clients {
         };
         let before = std::mem::replace(&mut info.stage, stage);
         let Some(key) = info.resource else {
-            return self.unassigned.note(client, info.born, before, stage);
+            return self
+                .unassigned
+                .note(client, info.connection_seq, before, stage);
         };
         if let (Some(roster), Some(resource)) = (self.rosters.get_mut(key), resources.get_mut(key))
         {
-            roster.note(client, info.born, before, stage);
+            roster.note(client, info.connection_seq, before, stage);
             // A change that is large for the list's length is published at once, a small one with the next periodic
             // status.
             if roster.is_due() {

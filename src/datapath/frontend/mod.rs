@@ -7,7 +7,7 @@
 //! 2. It chooses a volume: [`Context::attach`], which lets only one guest write; [`Clients::set_stage`] for status.
 //! 3. It sends requests: [`Context::allowance`] for their memory, [`Requests::begin`], and then [`Context::submit`] or
 //!    [`Context::pass_gate`].
-//! 4. It leaves: [`Context::note_goodbye`], [`Context::abandon`], [`Buffers::forget`], [`Clients::remove`].
+//! 4. It leaves: [`Context::note_orderly_disconnect`], [`Context::abandon`], [`Buffers::forget`], [`Clients::remove`].
 //!
 //! The event loop brings replies back, and has clients cut off, by way of `dispatch.rs`. That file and [`Frontend`]
 //! are where a new frontend is added.
@@ -40,7 +40,7 @@ use super::reactor::Reactor;
 use super::resources::Resources;
 pub(super) use admission::{Admission, Denial};
 pub(super) use clients::{ClientInfo, Clients};
-pub use owners::{guests_on_record, owners_file, owners_on_record, pids_passed_on};
+pub use owners::{forwarded_pids, guests_on_record, owners_file, owners_on_record};
 pub use process::is_guest;
 pub(super) use process::{ClientProcess, kind_of};
 pub(super) use requests::{Requester, Requests};
@@ -172,7 +172,9 @@ impl Context<'_> {
         } = selection;
         let (resource, info) = (self.resources.live(key)?, self.clients.get(client)?);
         // Since the offer, this node's role may have changed, or the volume may have been removed.
-        if self.denial(key, Some(&info.identity)).is_some() || !resource.still_has(place, len) {
+        if self.denial(key, Some(&info.identity)).is_some()
+            || !resource.still_has_volume(place, len)
+        {
             return None;
         }
         // A volume that is mapped as /dev/nbdX is writable only by that device, and a device only while it is mapped.
@@ -197,7 +199,7 @@ impl Context<'_> {
     }
 
     /// Handles an orderly disconnect: the guest's claim on the volume ends, unless it has another connection to it.
-    pub(super) fn note_goodbye(&mut self, client: Key, volume: Volume) {
+    pub(super) fn note_orderly_disconnect(&mut self, client: Key, volume: Volume) {
         let info = self.clients.get(client);
         if info.is_some_and(|it| it.identity.is_device) {
             // Another program has disconnected the device.

@@ -19,7 +19,7 @@ use replicator::types::{DataGeneration, ViewNumber, VolumePlace};
 use super::process::{ClientProcess, is_running};
 use twinblk_os::state_file;
 use twinblk_policy::ownership::{
-    Claim, ClaimState, Ownership, Process, Processes, Sharing, Staleness, guest_beside_tool,
+    Claim, ClaimState, Ownership, Process, Processes, Sharing, Staleness, guest_blocking_tool,
 };
 
 /// The processes that have a resource's volumes to write to, connected or not: after a restart of the daemon, QEMU
@@ -127,13 +127,13 @@ impl VolumeOwners {
     }
 
     /// The guest whose claim keeps the tool with process id `pid` from writing to the volume at `place`.
-    pub(super) fn guest_beside_tool(
+    pub(super) fn guest_blocking_tool(
         &mut self,
         place: usize,
         pid: Option<i32>,
         sharing: Sharing,
     ) -> Option<Process> {
-        guest_beside_tool(
+        guest_blocking_tool(
             &mut self.ownership,
             place,
             pid,
@@ -287,7 +287,7 @@ pub fn owners_on_record(socket: &Path, is_wanted: impl Fn(i32) -> bool) -> Vec<(
 }
 
 /// Ids of the processes that this node passes on to the Primary, running or not. `socket`: the resource's socket.
-pub fn pids_passed_on(socket: &Path) -> Vec<i32> {
+pub fn forwarded_pids(socket: &Path) -> Vec<i32> {
     let text = fs::read_to_string(owners_file(socket)).unwrap_or_default();
     let theirs = parse_claims(&text).filter(|it| it.state == ClaimState::Forwarded);
     theirs.map(|it| it.pid).collect()
@@ -475,11 +475,11 @@ mod tests {
         let machine = ClientProcess::of(pid).unwrap();
         VolumeOwners::of(&socket).claim(0, machine, ClaimState::Forwarded);
         assert_eq!(owners_on_record(&socket, |_| true).len(), 1);
-        assert_eq!(pids_passed_on(&socket), [pid]);
+        assert_eq!(forwarded_pids(&socket), [pid]);
         let next = VolumeOwners::restored(&socket);
         assert_eq!(next.staleness(pid), Some(Staleness::ServedElsewhere));
         assert!(owners_on_record(&socket, |_| true).is_empty());
-        assert!(pids_passed_on(&socket).is_empty());
+        assert!(forwarded_pids(&socket).is_empty());
     }
 
     #[test]

@@ -57,18 +57,18 @@ impl Roster {
     pub(super) fn note(
         &mut self,
         client: Key,
-        born: u64,
+        connection_seq: u64,
         before: Option<Stage>,
         now: Option<Stage>,
     ) {
         match before {
-            Some(Stage::Handshake) => _ = self.handshakes.remove(&(born, client)),
+            Some(Stage::Handshake) => _ = self.handshakes.remove(&(connection_seq, client)),
             Some(Stage::Attached) => _ = self.attached.remove(&client),
             Some(Stage::ForwardPending | Stage::Forwarded) => _ = self.forwarded.remove(&client),
             Some(Stage::Leaving | Stage::Closed) | None => {}
         }
         match now {
-            Some(Stage::Handshake) => _ = self.handshakes.insert((born, client)),
+            Some(Stage::Handshake) => _ = self.handshakes.insert((connection_seq, client)),
             Some(Stage::Attached) => {
                 let is_first = self.attached.is_empty();
                 let returns = std::mem::replace(&mut self.had_any, true) && is_first;

@@ -65,7 +65,7 @@ pub(super) struct StatusQuery {
 pub(super) struct StatusQueries {
     statuses: Slab<StatusQuery>,
     /// One for each search for holes under way, including those whose client no longer waits.
-    looks: Vec<Counted>,
+    hole_searches: Vec<Counted>,
     shared: Arc<SharedNbd>,
 }
 
@@ -73,7 +73,7 @@ impl StatusQueries {
     pub(super) fn new(shared: Arc<SharedNbd>) -> Self {
         Self {
             statuses: Slab::default(),
-            looks: Vec::new(),
+            hole_searches: Vec::new(),
             shared,
         }
     }
@@ -95,10 +95,10 @@ impl StatusQueries {
         let file = allocation_resource.and_then(|allocation_resource| {
             cx.disks
                 .replica(resource)?
-                .file_of_guests(allocation_resource, place)
+                .guest_image_file(allocation_resource, place)
                 .cloned()
         });
-        let file = file.filter(|_| self.shared.looks.get() < HOLE_SEARCHES_MAX);
+        let file = file.filter(|_| self.shared.hole_searches.get() < HOLE_SEARCHES_MAX);
         let survey = allocation_resource.and_then(|allocation_resource| {
             cx.disks
                 .survey_to_await(cx.io, resource, allocation_resource, place)
@@ -122,7 +122,8 @@ impl StatusQueries {
             None => cx.pass_gate(request, volume),
         }
         if let Some(file) = file {
-            self.looks.push(self.shared.looks.one_more());
+            self.hole_searches
+                .push(self.shared.hole_searches.one_more());
             let find = Op::FindExtents {
                 file,
                 offset: question.range.offset().0,
@@ -141,7 +142,7 @@ impl StatusQueries {
         key: Key,
         completion: Completion,
     ) {
-        self.looks.pop();
+        self.hole_searches.pop();
         let holes = match (completion.result, completion.op) {
             (Ok(_), Op::FindExtents { found, .. }) => found,
             (result, _) => {
@@ -149,11 +150,16 @@ impl StatusQueries {
                 Vec::new()
             }
         };
-        self.end_look(cx, key, holes);
+        self.end_hole_search(cx, key, holes);
     }
 
     /// Ends the search for holes, or gives it up, and asks the engine next. Does so only once for each request.
-    pub(super) fn end_look(&mut self, cx: &mut Context<'_>, key: Key, holes: Vec<KnownExtent>) {
+    pub(super) fn end_hole_search(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Key,
+        holes: Vec<KnownExtent>,
+    ) {
         // None: its client was dropped meanwhile.
         let Some(query) = self.statuses.get_mut(key) else {
             return;
@@ -169,7 +175,7 @@ impl StatusQueries {
     /// Goes on with the requests that wait for this survey.
     pub(super) fn on_surveyed(&mut self, cx: &mut Context<'_>, survey: u64) {
         for key in self.statuses.keys_where(|it| it.survey == Some(survey)) {
-            self.end_look(cx, key, Vec::new());
+            self.end_hole_search(cx, key, Vec::new());
         }
     }
 
@@ -197,7 +203,7 @@ impl StatusQuery {
         let (key, place) = (self.volume.resource(), self.volume.place());
         if let (Some(resource), Some(replica)) = (cx.resources.get(key), cx.disks.replica(key)) {
             let count_max = extent_count_max(self.question);
-            if replica.file_of_guests(resource, place).is_some() {
+            if replica.guest_image_file(resource, place).is_some() {
                 known.allocation = self.holes.iter().map(allocation).collect();
             } else if self.question.contexts.allocation {
                 let range = self.question.range;

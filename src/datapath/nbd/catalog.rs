@@ -103,7 +103,11 @@ impl Catalog {
     }
 
     /// The exports offered to a client, and the volume behind each.
-    pub(super) fn choice_of(&self, cx: &Context<'_>, who: &Who) -> (ExportList, Vec<Choice>) {
+    pub(super) fn exports_for_client(
+        &self,
+        cx: &Context<'_>,
+        who: &Who,
+    ) -> (ExportList, Vec<Choice>) {
         let mut offered = Vec::new();
         let mut add = |mut exports: Vec<(Export, Choice)>, access| {
             restrict(exports.iter_mut().map(|(export, _)| export), &access);
@@ -151,12 +155,12 @@ impl Catalog {
     }
 
     /// What was offered to a client in its handshake and would now be refused, or no longer be offered to write to.
-    pub(super) fn refused_now(
+    pub(super) fn newly_refused_exports(
         &self,
         cx: &Context<'_>,
         client: &Client,
     ) -> Vec<(ExportIndex, ExportRefusal)> {
-        let (exports, choice) = self.choice_of(cx, &Who::of(client));
+        let (exports, choice) = self.exports_for_client(cx, &Who::of(client));
         let now = |old: &Choice| exports.iter().zip(&choice).find(|(_, it)| *it == old);
         let before = client.choice.iter().enumerate();
         let refused = before.filter_map(|(index, old)| {
@@ -227,7 +231,7 @@ fn refusal_on_this_shard(
         return Some(TAKEN_DOWN.to_owned());
     };
     let removed =
-        || (!resource.still_has(choice.place, export?.size)).then(|| TAKEN_DOWN.to_owned());
+        || (!resource.still_has_volume(choice.place, export?.size)).then(|| TAKEN_DOWN.to_owned());
     describe(cx, key, cx.denial(key, Some(client))).or_else(removed)
 }
 

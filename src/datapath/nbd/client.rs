@@ -18,7 +18,7 @@ use super::delivery::Delivery;
 use super::exports::Choice;
 use super::memory_waiters::Arrival;
 use super::successors::{Entry, TURNS_TO_POLL};
-use crate::buffers::{Account, Allowance, Buffers, RECEIVE_LEN, room_of};
+use crate::buffers::{Account, Allowance, Buffers, RECEIVE_LEN, read_buffer_bytes};
 use crate::frontend::{Identity, Stage, Volume};
 use crate::net::Tls;
 use crate::reactor::Counted;
@@ -72,7 +72,7 @@ pub(super) struct Client {
     /// It is connected by TCP, itself or through the peer's daemon.
     pub(super) is_by_tcp: bool,
     /// It has filled its present receive buffer: the next receive gets a longer one.
-    pub(super) sends_much: bool,
+    pub(super) needs_larger_buffer: bool,
     /// The last receive filled its buffer, or took only a payload: more may have arrived.
     pub(super) was_full: bool,
     /// Its socket may hold more than was received. Not so on a Unix socket while a receive is in flight after one
@@ -97,13 +97,13 @@ pub(super) struct Client {
     /// Bytes discarded while lingering.
     pub(super) leftovers: usize,
     /// When it is cut off after the end of its session, unless it is still taking its answers.
-    pub(super) leave_by: Option<Instant>,
+    pub(super) close_deadline: Option<Instant>,
     /// It is in the list of clients whose queued bytes are sent at the end of this turn.
     pub(super) dirty: bool,
     /// It waits for free buffer memory.
     pub(super) starved: bool,
     /// At least one of its requests was answered, which gives it priority when memory is short.
-    pub(super) had_answer: bool,
+    pub(super) has_been_answered: bool,
     /// Its requests that engines have not answered, by slot of the session, which limits their number.
     requests: Vec<Option<OpenRequest>>,
     /// Requests submitted since the connection began.
@@ -132,7 +132,7 @@ impl Client {
         identity: &Identity,
         buffers: &Buffers,
     ) -> Self {
-        let buffer = buffers.to_receive(RECEIVE_LEN_HANDSHAKE);
+        let buffer = buffers.take_receive_buffer(RECEIVE_LEN_HANDSHAKE);
         Self {
             choice,
             volume: None,
@@ -150,7 +150,7 @@ impl Client {
             receives_since: None,
             sends_since: None,
             is_by_tcp: identity.pid.is_none(),
-            sends_much: false,
+            needs_larger_buffer: false,
             was_full: false,
             unread: false,
             delivery: Delivery::default(),
@@ -163,10 +163,10 @@ impl Client {
             closing: false,
             lingering: None,
             leftovers: 0,
-            leave_by: None,
+            close_deadline: None,
             dirty: false,
             starved: false,
-            had_answer: false,
+            has_been_answered: false,
             requests: Vec::new(),
             submitted: 0,
         }
@@ -176,7 +176,7 @@ impl Client {
     pub(super) fn stage(&self) -> Stage {
         if self.is_attached() {
             Stage::Attached
-        } else if self.is_shaking_hands() {
+        } else if self.is_in_handshake() {
             Stage::Handshake
         } else if self.lingering.is_some() {
             Stage::Closed
@@ -211,26 +211,26 @@ impl Client {
         self.submitted
     }
 
-    pub(super) fn is_shaking_hands(&self) -> bool {
-        let is_negotiated = self.session.phase() != Phase::Handshake && !self.is_on_its_way();
+    pub(super) fn is_in_handshake(&self) -> bool {
+        let is_negotiated = self.session.phase() != Phase::Handshake && !self.is_attach_deferred();
         !is_negotiated && !self.closing
     }
 
     /// Whether it has been sent more than the greeting: it has asked for something.
-    pub(super) fn has_asked(&self) -> bool {
+    pub(super) fn has_sent_option(&self) -> bool {
         self.reads.sent + self.session.unsent_bytes() as u64 > GREETING_LEN as u64
     }
 
     /// Whether it has chosen a volume and is not served yet: it moves to another shard, or waits for clients that
     /// left before it chose.
-    pub(super) fn is_on_its_way(&self) -> bool {
+    pub(super) fn is_attach_deferred(&self) -> bool {
         self.departure.is_some() || self.entry.is_some()
     }
 
     /// Whether it is past its handshake and takes part. A client that only waits for its last answers does not keep
     /// a resource from being demoted.
     pub(super) fn is_attached(&self) -> bool {
-        matches!(self.session.phase(), Phase::Transmission(_)) && !self.is_on_its_way()
+        matches!(self.session.phase(), Phase::Transmission(_)) && !self.is_attach_deferred()
     }
 
     /// The export that it has opened, once its handshake has ended with that.
@@ -272,7 +272,7 @@ impl Client {
             && self.queue.is_idle()
             && !self.is_deaf
         {
-            tls.forget_waiting();
+            tls.discard_unsent();
             tls.end_session();
             let mut last = Vec::new();
             tls.seal(|bytes| last.extend_from_slice(bytes));
@@ -282,17 +282,17 @@ impl Client {
     }
 
     /// Whether any reply bytes were sent to it since the last call.
-    pub(super) fn has_taken_more(&mut self) -> bool {
+    pub(super) fn has_send_progress(&mut self) -> bool {
         let before = std::mem::replace(&mut self.reads.sent_before, self.reads.sent);
         before != self.reads.sent
     }
 
     /// The buffer for the next receive: `buffer`, or a longer one if the client sends much.
     pub(super) fn receive_buffer(&mut self, buffer: AlignedBuf, buffers: &Buffers) -> AlignedBuf {
-        let longer = self.sends_much && self.is_attached() && buffer.len() < RECEIVE_LEN;
+        let longer = self.needs_larger_buffer && self.is_attached() && buffer.len() < RECEIVE_LEN;
         if longer && buffers.has_room_to_receive() {
-            self.sends_much = false;
-            buffers.to_receive(buffer.len() * RECEIVE_GROWTH)
+            self.needs_larger_buffer = false;
+            buffers.take_receive_buffer(buffer.len() * RECEIVE_GROWTH)
         } else {
             buffer
         }
@@ -348,15 +348,17 @@ impl Client {
 
     /// Whether memory that it was denied might be granted now.
     pub(super) fn might_get_memory(&self, buffers: &Buffers) -> bool {
-        buffers.might_serve(&self.account, self.session.in_flight_count())
+        buffers.may_grant_denied_request(&self.account, self.session.in_flight_count())
     }
 
     /// Notes an answered request. The memory of a read is in use until the answer has been sent.
     pub(super) fn note_answered(&mut self, read_len: usize) {
-        self.had_answer = true;
+        self.has_been_answered = true;
         if read_len > 0 {
             let end = self.reads.sent + self.session.unsent_bytes() as u64;
-            self.reads.answers.push_back((end, room_of(read_len)));
+            self.reads
+                .answers
+                .push_back((end, read_buffer_bytes(read_len)));
         }
     }
 
@@ -391,7 +393,7 @@ pub(super) enum Presence {
 struct ReadAnswers {
     /// Bytes sent since the connection began.
     sent: u64,
-    /// Value of `sent` at the last call of [`Client::has_taken_more`].
+    /// Value of `sent` at the last call of [`Client::has_send_progress`].
     sent_before: u64,
     /// Answers to reads that were not sent yet: where each ends in the stream, and its bytes of memory.
     answers: VecDeque<(u64, usize)>,

@@ -108,7 +108,7 @@ impl End {
         let Some(tls) = &mut self.tls else {
             return Some(received.to_vec());
         };
-        let mut plaintext = tls.take_kept();
+        let mut plaintext = tls.take_unread_plaintext();
         let mut piece = Vec::new();
         let mut rest = received;
         while !rest.is_empty() {
@@ -190,7 +190,7 @@ impl Forwarder {
     ///
     /// # Errors
     /// Why this client is refused although others are passed on.
-    pub(super) fn is_to_forward(
+    pub(super) fn should_forward(
         &self,
         cx: &Context<'_>,
         key: Key,
@@ -364,7 +364,7 @@ impl Forwarder {
                 };
                 let mut ends = [end(client, None), end(primary, tls)];
                 // The Primary may have sent its greeting right behind its answer.
-                let early = ends[1].tls.as_mut().map(|tls| tls.take_kept());
+                let early = ends[1].tls.as_mut().map(|tls| tls.take_unread_plaintext());
                 let early = early.filter(|it| !it.is_empty());
                 if let Some(early) = &early {
                     ends[0].push(early);
@@ -406,7 +406,7 @@ impl Forwarder {
     }
 
     /// The clients of resources that this node serves by now, and the postponed ones that have waited long enough.
-    pub(super) fn that_are_over(&self, cx: &Context<'_>) -> Vec<Key> {
+    pub(super) fn finished_forwards(&self, cx: &Context<'_>) -> Vec<Key> {
         self.keys_where(|forward| {
             let resource = cx.resources.get(forward.resource);
             let has_waited =
@@ -631,7 +631,7 @@ pub(super) fn accept_forwarded(
     };
     // This does not wait: the first bytes of a connection fit its buffer.
     let sent =
-        forward::set_long_timeouts(wire.socket()).and_then(|()| wire.write_all(&reply.encode()));
+        forward::disable_user_timeout(wire.socket()).and_then(|()| wire.write_all(&reply.encode()));
     let (Ok(()), PreambleStatus::Accepted, Some(key)) = (sent, status, key) else {
         return None;
     };

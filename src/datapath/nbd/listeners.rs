@@ -305,12 +305,12 @@ impl Listeners {
         if awaited {
             io.set_timer(io.now().plus(RETURN_TIMEOUT), NbdTimer::IdleSocket(key));
         } else {
-            self.turn_away(io, key);
+            self.reject_clients(io, key);
         }
     }
 
     /// Disconnects clients that come to a socket, since its resource is not there, or not in time.
-    pub(super) fn turn_away(&mut self, io: &mut Reactor, key: Key) {
+    pub(super) fn reject_clients(&mut self, io: &mut Reactor, key: Key) {
         if self.is_restarting {
             return;
         }
@@ -323,7 +323,12 @@ impl Listeners {
         idle.rejecting_accept = Some(io.submit(NbdOp::IdleSocket(key), accept));
     }
 
-    pub(super) fn on_turned_away(&mut self, io: &mut Reactor, key: Key, completion: Completion) {
+    pub(super) fn on_client_rejected(
+        &mut self,
+        io: &mut Reactor,
+        key: Key,
+        completion: Completion,
+    ) {
         match completion.result {
             // Dropping it closes the connection.
             Ok(Done::Accepted(client)) => drop(client),
@@ -338,12 +343,17 @@ impl Listeners {
                 return;
             }
         }
-        self.turn_away(io, key);
+        self.reject_clients(io, key);
     }
 
     /// After a restart: lets waiting clients in when this node serves. TCP clients also stop waiting for a resource
     /// that the peer serves.
-    pub(super) fn poll_return(&mut self, io: &mut Reactor, resources: &Resources, key: Key) {
+    pub(super) fn poll_awaited_resource(
+        &mut self,
+        io: &mut Reactor,
+        resources: &Resources,
+        key: Key,
+    ) {
         if !self.is_awaited(key) {
             return;
         }

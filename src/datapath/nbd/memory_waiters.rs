@@ -87,7 +87,7 @@ impl MemoryWaiters {
     /// to time, since busy guests may use all the memory for hours.
     pub(super) fn take_in_order(&mut self, now: Instant, clients: &KeyMap<Client>) -> Vec<Key> {
         let mut waiting = std::mem::take(&mut self.waiting);
-        let is_new = |key: &Key| clients.get(*key).is_some_and(|it| !it.had_answer);
+        let is_new = |key: &Key| clients.get(*key).is_some_and(|it| !it.has_been_answered);
         sort_newcomers_last(&mut waiting, now >= self.newcomer_next, is_new);
         waiting
     }
@@ -105,7 +105,7 @@ impl MemoryWaiters {
             self.push(io, key, client);
             return false;
         }
-        if !client.had_answer {
+        if !client.has_been_answered {
             self.newcomer_next = io.now().plus(NEWCOMER_EVERY);
         }
         true
@@ -159,7 +159,7 @@ impl MemoryWaiters {
 
     /// The client that holds the most memory for replies that it does not read, if a well-behaved client on any shard
     /// is starved.
-    pub(super) fn deaf_reader(
+    pub(super) fn largest_non_reader(
         &self,
         now: Instant,
         buffers: &Buffers,

@@ -118,7 +118,7 @@ impl NbdServer {
                     self.sessions.begin_tcp(cx, socket);
                 }
             }
-            NbdOp::IdleSocket(key) => self.listeners.on_turned_away(cx.io, key, completion),
+            NbdOp::IdleSocket(key) => self.listeners.on_client_rejected(cx.io, key, completion),
             NbdOp::Recv(key) => self.sessions.on_received(cx, key, completion),
             NbdOp::Send(key) => self.sessions.on_sent(cx, key, completion),
             NbdOp::Extents(key) => self
@@ -134,17 +134,20 @@ impl NbdServer {
         match timer {
             NbdTimer::Client(key) => self.sessions.on_client_timer(cx, key),
             // The search for holes of a block status request has timed out, so it reports none.
-            NbdTimer::Look(key) => self.sessions.statuses().end_look(cx, key, Vec::new()),
+            NbdTimer::Look(key) => self
+                .sessions
+                .statuses()
+                .end_hole_search(cx, key, Vec::new()),
             // Reading from this client was postponed: resume it.
             NbdTimer::Handshake { client, .. } | NbdTimer::Passed(client) => {
                 self.sessions.pump(cx, client)
             }
-            NbdTimer::Payloads => self.sessions.end_stalls(cx),
+            NbdTimer::Payloads => self.sessions.disconnect_stalled_clients(cx),
             // Clients that wait to be passed on are checked in every turn.
             NbdTimer::Forward(_) => {}
             NbdTimer::Accept(key) => self.listeners.on_accept_timer(cx.io, key),
             NbdTimer::TcpAccept => self.listeners.arm_tcp_accept(cx.io),
-            NbdTimer::IdleSocket(key) => self.listeners.turn_away(cx.io, key),
+            NbdTimer::IdleSocket(key) => self.listeners.reject_clients(cx.io, key),
         }
     }
 
@@ -154,7 +157,7 @@ impl NbdServer {
         // `Ok(true)`: forward the client. `Ok(false)`: greet it here. `Err`: greet it here, and refuse its exports.
         let verdict = match exports::describe(cx, key, cx.access_denial(key, &identity)) {
             Some(refusal) => Err(refusal),
-            None => self.forwarder.is_to_forward(cx, key, &identity),
+            None => self.forwarder.should_forward(cx, key, &identity),
         };
         match verdict {
             Ok(true) => self.forwarder.begin(cx, key, socket, identity),
@@ -230,7 +233,7 @@ impl NbdServer {
 
     /// Tells TCP clients in their handshake, from now on, that the daemon stops.
     pub(super) fn begin_shutdown(&mut self, clients: &Clients) {
-        self.sessions.tell_of_stop(clients);
+        self.sessions.announce_shutdown(clients);
     }
 
     /// Before a restart: stops accepting, but leaves the sockets open so that new clients wait for the next process.
@@ -241,7 +244,7 @@ impl NbdServer {
     /// Called after each input of a resource's engine. After a restart, this begins to accept the clients that wait for
     /// the resource to be served again.
     pub(super) fn after_input(&mut self, io: &mut Reactor, resources: &Resources, key: Key) {
-        self.listeners.poll_return(io, resources, key);
+        self.listeners.poll_awaited_resource(io, resources, key);
     }
 
     /// Updates what a resource offers to TCP clients that another shard greets.
@@ -295,12 +298,12 @@ impl NbdServer {
     /// Called in each turn: goes on with clients that wait for memory, or for clients that left before them.
     pub(super) fn resume_waiting(&mut self, cx: &mut Context<'_>) {
         self.sessions.retry_starved(cx);
-        self.sessions.let_in(cx);
+        self.sessions.admit_waiting(cx);
     }
 
     /// Whether clients are queued for memory.
-    pub(super) fn has_starved(&self) -> bool {
-        self.sessions.has_starved()
+    pub(super) fn has_memory_waiters(&self) -> bool {
+        self.sessions.has_memory_waiters()
     }
 
     /// How badly its clients need memory. If they need none but those of other shards do, it begins to look for clients
@@ -312,7 +315,7 @@ impl NbdServer {
     /// Called in each turn, after the engines: ends the forwarding for resources that this node serves by now, greets
     /// clients that no Primary has taken, and calls the Primary for those that no longer have to wait.
     pub(super) fn poll_forwarded(&mut self, cx: &mut Context<'_>) {
-        for key in self.forwarder.that_are_over(cx) {
+        for key in self.forwarder.finished_forwards(cx) {
             if let Some(Unforwarded {
                 resource,
                 socket,

@@ -26,7 +26,7 @@ pub(crate) struct SharedNbd {
     /// Clients that have all their answers and have not closed their connection yet.
     pub(super) lingering: Count,
     /// Searches for holes under way, including those whose client no longer waits.
-    pub(super) looks: Count,
+    pub(super) hole_searches: Count,
 }
 
 impl SharedNbd {

@@ -165,7 +165,7 @@ impl Tls {
         &self.kept
     }
 
-    pub(crate) fn take_kept(&mut self) -> Vec<u8> {
+    pub(crate) fn take_unread_plaintext(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.kept)
     }
 
@@ -175,7 +175,7 @@ impl Tls {
     }
 
     /// Discards the first `len` stored bytes, which the session has now taken.
-    pub(crate) fn drop_kept(&mut self, len: usize) {
+    pub(crate) fn consume_unread_plaintext(&mut self, len: usize) {
         self.kept.drain(..len);
         if self.kept.is_empty() {
             self.kept = Vec::new();
@@ -192,7 +192,7 @@ impl Tls {
     }
 
     /// Drops what waits to be encrypted, since nobody is there to receive it.
-    pub(crate) fn forget_waiting(&mut self) {
+    pub(crate) fn discard_unsent(&mut self) {
         self.waiting = Outgoing::default();
     }
 

@@ -97,7 +97,11 @@ impl PeerLinks {
             .links
             .keys_where(|link| link.phase == LinkPhase::AwaitPreamble);
         // Connections from the peer's addresses are dropped last; among the others, the oldest first.
-        let rank = |key: &Key| self.links.get(*key).map(|link| (link.of_peer, link.born));
+        let rank = |key: &Key| {
+            self.links
+                .get(*key)
+                .map(|link| (link.is_from_peer, link.connection_seq))
+        };
         if unknown.len() >= UNKNOWN_LINKS_MAX
             && let Some(oldest) = unknown.into_iter().min_by_key(rank)
         {
@@ -105,26 +109,26 @@ impl PeerLinks {
         }
         send_at_once(&socket);
         let from = peer_address(&socket).map(|it| it.ip());
-        let of_peer = from.is_some_and(|ip| {
+        let is_from_peer = from.is_some_and(|ip| {
             let mut all = self.setup.peer_addresses.iter();
             all.any(|address| address.ip().to_canonical() == ip)
         });
-        let born = io.next_born();
+        let connection_seq = io.next_connection_seq();
         let mut link = Link::new(
             socket,
             None,
             LinkPhase::AwaitPreamble,
-            born,
+            connection_seq,
             self.buffers.pool(),
         );
-        link.of_peer = of_peer;
+        link.is_from_peer = is_from_peer;
         link.path = listener as usize;
         let key = self.links.insert(link);
-        let limit = match of_peer {
+        let limit = match is_from_peer {
             true => HANDSHAKE_TIMEOUT,
             false => SET_UP_TIMEOUT,
         };
-        self.limit_link(io, key, limit);
+        self.set_link_deadline(io, key, limit);
         self.pump_link(io, resources, key);
     }
 
@@ -165,9 +169,15 @@ impl PeerLinks {
         send_at_once(&socket);
         let session = session_id(self.setup.incarnation, io.group().next_session_nr());
         let phase = LinkPhase::AwaitReply { session };
-        let born = io.next_born();
+        let connection_seq = io.next_connection_seq();
         let pool = self.buffers.pool();
-        let mut link = Link::new(socket.clone(), Some(resource_key), phase, born, pool);
+        let mut link = Link::new(
+            socket.clone(),
+            Some(resource_key),
+            phase,
+            connection_seq,
+            pool,
+        );
         link.path = path;
         link.is_probe = matches!(attempt, Attempt::Probe(_));
         let key = self.links.insert(link);
@@ -178,7 +188,7 @@ impl PeerLinks {
             link.phase = LinkPhase::Connecting { operation, session };
         }
         peering.attempt = Some(key);
-        self.limit_link(io, key, limit);
+        self.set_link_deadline(io, key, limit);
     }
 
     /// After the TCP connect: sends a probe, a request for TLS, or the preamble.
@@ -201,7 +211,7 @@ impl PeerLinks {
             return;
         }
         let is_probe = link.is_probe;
-        self.limit_link(io, key, HANDSHAKE_TIMEOUT);
+        self.set_link_deadline(io, key, HANDSHAKE_TIMEOUT);
         match self.secure_opening() {
             _ if is_probe => self.send_probe(key, session),
             None => self.send_preamble(io, resources, key, session),
@@ -343,7 +353,7 @@ impl PeerLinks {
             return;
         };
         // The caller must wait for an answer before it sends more: bytes received here could not be handed over.
-        if !link.is_taken() || link.tls.is_some() {
+        if !link.is_input_consumed() || link.tls.is_some() {
             static LOG_LIMITER: LogRateLimiter = LogRateLimiter::new();
             if LOG_LIMITER.may_log_unknown_caller() {
                 tracing::warn!("a forwarded connection did not wait for the answer");
@@ -651,10 +661,10 @@ impl PeerLinks {
                 return link.socket.shutdown();
             }
         }
-        link.born = io.next_born();
+        link.connection_seq = io.next_connection_seq();
         link.dirty = false;
         let key = self.links.insert(link);
-        self.limit_link(io, key, SET_UP_TIMEOUT);
+        self.set_link_deadline(io, key, SET_UP_TIMEOUT);
         self.answer_preamble(io, resources, key, &preamble);
         self.pump_link(io, resources, key);
     }

@@ -40,13 +40,13 @@ pub(super) struct Link {
     /// It is in the list of links that send at the end of this iteration of the event loop.
     pub(super) dirty: bool,
     /// Sequence number of the connection; older connections have smaller ones.
-    pub(super) born: u64,
+    pub(super) connection_seq: u64,
     /// Number of the address that it uses: the peer's where this side dials, else this node's own.
     pub(super) path: usize,
     /// Set while it moves to the shard that has its resource: the number of that shard, and the preamble.
     pub(super) departure: Option<(usize, Preamble)>,
     /// It comes from one of the peer's addresses: a flood of connections from elsewhere does not displace it.
-    pub(super) of_peer: bool,
+    pub(super) is_from_peer: bool,
     /// It only finds out whether its path carries a large packet.
     pub(super) is_probe: bool,
     /// When it is dropped, unless it carries a session by then.
@@ -131,7 +131,7 @@ impl Link {
         socket: Socket,
         resource: Option<Key>,
         phase: LinkPhase,
-        born: u64,
+        connection_seq: u64,
         pool: &BufferPool,
     ) -> Self {
         Self {
@@ -149,10 +149,10 @@ impl Link {
             },
             closing: false,
             dirty: false,
-            born,
+            connection_seq,
             path: 0,
             departure: None,
-            of_peer: false,
+            is_from_peer: false,
             is_probe: false,
             deadline: Instant::ZERO,
             heard_at: Instant::ZERO,
@@ -182,7 +182,7 @@ impl Link {
     }
 
     /// Whether everything that was received has been taken, and no receive is in flight.
-    pub(super) fn is_taken(&self) -> bool {
+    pub(super) fn is_input_consumed(&self) -> bool {
         matches!(&self.incoming, Incoming::Here { start, end, .. } if start == end)
     }
 

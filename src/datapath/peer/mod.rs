@@ -74,7 +74,7 @@ pub(super) struct PeerLinks {
     /// For those from all other addresses.
     stranger_budget: HandshakeBudget,
     /// Number of writes sent to the peer in this turn.
-    fresh_writes: usize,
+    sent_write_count: usize,
     /// A link has compressed in this turn, so the others wait for the next one.
     has_compressed: bool,
 }
@@ -104,7 +104,7 @@ impl PeerLinks {
             grades: [0; 8],
             peer_budget: HandshakeBudget::new(io.now()),
             stranger_budget: HandshakeBudget::new(io.now()),
-            fresh_writes: 0,
+            sent_write_count: 0,
             has_compressed: false,
         };
         for (index, _) in (0..).zip(&links.listeners) {
@@ -184,8 +184,8 @@ impl PeerLinks {
     }
 
     /// Number of writes that were sent to the peer since the last call.
-    pub(super) fn take_fresh_writes(&mut self) -> usize {
-        std::mem::take(&mut self.fresh_writes)
+    pub(super) fn take_sent_write_count(&mut self) -> usize {
+        std::mem::take(&mut self.sent_write_count)
     }
 
     /// What a snapshot shows of a resource's paths.
@@ -300,7 +300,7 @@ impl PeerLinks {
         }
     }
 
-    pub(super) fn has_starved(&self) -> bool {
+    pub(super) fn has_memory_waiters(&self) -> bool {
         !self.starved.is_empty()
     }
 
@@ -366,13 +366,19 @@ impl PeerLinks {
         let is_limited = handshaking && secure.listens;
         let begun = clock::now();
         // The peer's addresses have a budget of their own, which nobody else can use up.
-        let budget = match link.of_peer {
+        let budget = match link.is_from_peer {
             true => &mut self.peer_budget,
             false => &mut self.stranger_budget,
         };
         if is_limited && let Some(wait_until) = budget.wait_until(begun) {
-            let born = link.born;
-            io.set_timer(wait_until, LinkTimer::Handshake { born, link: key });
+            let connection_seq = link.connection_seq;
+            io.set_timer(
+                wait_until,
+                LinkTimer::Handshake {
+                    connection_seq,
+                    link: key,
+                },
+            );
             return Opened::Wait;
         }
         secure.begin_round();
@@ -464,7 +470,7 @@ impl PeerLinks {
             return;
         };
         if link.session() == Some(session) && !link.closing {
-            self.fresh_writes += usize::from(matches!(message, Message::Data { .. }));
+            self.sent_write_count += usize::from(matches!(message, Message::Data { .. }));
             link.push(io, session, view, message);
             self.note_dirty_link(link_key);
         }
@@ -508,7 +514,7 @@ impl PeerLinks {
             return self.drop_link(io, resources, key);
         }
         link.closing = true;
-        self.limit_link(io, key, CLOSE_TIMEOUT);
+        self.set_link_deadline(io, key, CLOSE_TIMEOUT);
         self.note_dirty_link(key);
     }
 
@@ -674,7 +680,7 @@ impl PeerLinks {
     }
 
     /// Drops a link after `limit`, unless it carries a session by then. This replaces any earlier limit.
-    fn limit_link(&mut self, io: &mut Reactor, key: Key, limit: Duration) {
+    fn set_link_deadline(&mut self, io: &mut Reactor, key: Key, limit: Duration) {
         if let Some(link) = self.links.get_mut(key) {
             link.deadline = io.now().plus(limit);
             io.set_timer(link.deadline, LinkTimer::Deadline(key));

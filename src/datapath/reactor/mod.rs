@@ -196,8 +196,8 @@ impl Reactor {
     }
 
     /// Whether the resource's configuration sets the key `vhost-user`.
-    pub(super) fn has_vhost_key(&self, resource: ResourceId) -> bool {
-        self.sink.has_vhost_key(resource)
+    pub(super) fn is_vhost_user_configured(&self, resource: ResourceId) -> bool {
+        self.sink.is_vhost_user_configured(resource)
     }
 
     /// Asks the daemon whether a local process or user may open the resource.
@@ -210,8 +210,8 @@ impl Reactor {
         self.sink.check_access(resource, pid, uid)
     }
 
-    pub(super) fn tell_disks(&self, resource: ResourceId, probes: DiskProbes) {
-        self.sink.tell_disks(resource, probes);
+    pub(super) fn report_disks(&self, resource: ResourceId, probes: DiskProbes) {
+        self.sink.report_disks(resource, probes);
     }
 
     pub(super) fn tell_flush_reasons(&self, resource: ResourceId, reasons: FlushReasons) {
@@ -245,7 +245,7 @@ impl Reactor {
     }
 
     /// Sequence number of a new connection; older connections have smaller ones.
-    pub(super) fn next_born(&mut self) -> u64 {
+    pub(super) fn next_connection_seq(&mut self) -> u64 {
         self.connections += 1;
         self.connections
     }

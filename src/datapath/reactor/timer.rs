@@ -28,7 +28,7 @@ pub(crate) enum LinkTimer {
     /// Setting up or closing a link takes too long.
     Deadline(Key),
     /// A link's TLS handshake may continue after a pause; the oldest link comes first.
-    Handshake { born: u64, link: Key },
+    Handshake { connection_seq: u64, link: Key },
     /// Accepting connections of the peer resumes after an error.
     Accept { listener: u32 },
 }
@@ -45,7 +45,7 @@ pub(crate) enum NbdTimer {
     /// Checks whether a TCP client that may have disconnected has acknowledged a reply, so that it can be read again.
     Passed(Key),
     /// A client's TLS handshake may continue after a pause; the oldest client comes first.
-    Handshake { born: u64, client: Key },
+    Handshake { connection_seq: u64, client: Key },
     /// Accepting on the socket of this resource begins, or resumes after an error.
     Accept(Key),
     /// The same for the TCP listener.

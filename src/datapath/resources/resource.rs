@@ -132,7 +132,7 @@ impl Resource {
     }
 
     /// Whether the engine would answer no request now, for its role or its lease (R2).
-    pub(crate) fn is_gate_shut(&self) -> bool {
+    pub(crate) fn lacks_role_or_lease(&self) -> bool {
         let snapshot = self.snapshot();
         snapshot.role != Role::Primary || snapshot.held == Some(HeldReason::Lease)
     }
@@ -156,7 +156,7 @@ impl Resource {
 
     /// Whether the volume at `place` still exists with at least the `len` bytes that a client was offered. Every volume
     /// but the first can be removed, and another may then get its place or its blocks.
-    pub(crate) fn still_has(&self, place: usize, len: u64) -> bool {
+    pub(crate) fn still_has_volume(&self, place: usize, len: u64) -> bool {
         let row = &self.setup.row;
         place == 0 || row.size_of(place, self.engine.offered_blocks()).bytes().0 >= len.max(1)
     }

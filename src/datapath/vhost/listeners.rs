@@ -91,7 +91,7 @@ fn listen(io: &Reactor, path: &Path, setup: &ResourceSetup) -> io::Result<Socket
     }
     let listener = UnixListener::bind(path)?;
     // With `vhost-user = true`, QEMU's group gets the socket in any case; otherwise only if it can open the NBD socket.
-    match io.has_vhost_key(setup.resource) {
+    match io.is_vhost_user_configured(setup.resource) {
         true => socket_group::share_like(path, &setup.nbd_socket)?,
         false => socket_group::share_no_wider(path, &setup.nbd_socket)?,
     }

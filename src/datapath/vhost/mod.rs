@@ -68,7 +68,7 @@ impl VhostServer {
             self.listeners.update(cx.io, key, resource.setup());
             for (client, _) in cx.clients.attached(key) {
                 if let Some(session) = self.sessions.get_mut(client) {
-                    session.follow_size(resource);
+                    session.update_capacity(resource);
                 }
             }
         }
@@ -147,7 +147,7 @@ impl VhostServer {
         }
     }
 
-    pub(super) fn has_starved(&self) -> bool {
+    pub(super) fn has_memory_waiters(&self) -> bool {
         self.is_starved
     }
 

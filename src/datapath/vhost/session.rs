@@ -14,7 +14,7 @@ use replicator::types::slab::Key;
 use replicator::types::{ByteLen, ByteOffset, Instant, VolumeId};
 use vhost_blk::{Device, Error, Pool, Reply, Request, Tag, Taken};
 
-use crate::buffers::{Account, Allowance, room_of};
+use crate::buffers::{Account, Allowance, read_buffer_bytes};
 use crate::frontend::{Context, Denial, Frontend, Requester, Selection, Stage, Volume};
 use crate::reactor::{Reactor, VhostOp, VhostTimer};
 use crate::resources::Resource;
@@ -148,7 +148,7 @@ impl Session {
     }
 
     /// Tells the guest if its volume has grown.
-    pub(super) fn follow_size(&mut self, resource: &Resource) {
+    pub(super) fn update_capacity(&mut self, resource: &Resource) {
         if let Some((_, len)) = self.extent(resource).filter(|_| self.is_attached()) {
             self.device.serve(len);
         }
@@ -235,7 +235,7 @@ impl Session {
             // The protocol has no disconnect message. QEMU closes a stopped device only when it exits or the disk is
             // unplugged, so this releases its claim on the volume.
             (Error::Closed, Access::Attached(volume)) if self.device.is_shut_down() => {
-                cx.note_goodbye(self.key, *volume)
+                cx.note_orderly_disconnect(self.key, *volume)
             }
             (Error::Closed, _) => {}
             (Error::NotServed, Access::Waiting(Some(denial))) => {
@@ -333,7 +333,7 @@ impl Session {
         request: Request<AlignedBuf>,
     ) {
         let read_room = match request {
-            Request::Read { len, .. } => room_of(len),
+            Request::Read { len, .. } => read_buffer_bytes(len),
             _ => 0,
         };
         let kind = guest_kind(request);

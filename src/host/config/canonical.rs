@@ -18,7 +18,7 @@ use replicator::types::NodeId;
 use super::keys;
 use super::keys::{Config, ResourceConfig};
 use super::nbd::tls_dir_default;
-use super::shape::OF_REPLICA;
+use super::shape::REPLICA_WIDE_KEYS;
 use super::types::{ReplicaPaths, VolumeConfig};
 
 /// A table that has no meaning without keys, so it is left out then.
@@ -154,7 +154,7 @@ impl Config {
         for (place, volume) in resource.volumes.iter().enumerate() {
             let mut table = keys::volume::print(name, self, volume);
             // Keys about the whole replica, such as `meta`, count only in the first volume.
-            let has_effect = |entry: &Entry| place == 0 || !OF_REPLICA.contains(&entry.key);
+            let has_effect = |entry: &Entry| place == 0 || !REPLICA_WIDE_KEYS.contains(&entry.key);
             table.entries.retain(has_effect);
             tables.push(table);
         }

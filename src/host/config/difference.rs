@@ -178,7 +178,7 @@ impl ResourceConfig {
     ///
     /// Only the `size` of the present last volume may differ, since the view records where it really ends. Even that is
     /// fixed if internal metadata lie behind the volume.
-    pub fn with_further_volumes_of(&self, new: &Self) -> Option<Self> {
+    pub fn with_appended_volumes_of(&self, new: &Self) -> Option<Self> {
         let (known, further) = new.volumes.split_at_checked(self.volumes.len())?;
         let last = self.volumes.len().checked_sub(1)?;
         let is_same = |(nr, old): (usize, &VolumeConfig)| {
@@ -203,7 +203,7 @@ impl ResourceConfig {
     /// the volumes differ in anything else. Whether volumes may be dropped depends on the view.
     pub fn without_last_volumes_of(&self, new: &Self) -> Option<Self> {
         // Seen from `new`, the volumes to drop are further ones.
-        new.with_further_volumes_of(self)?;
+        new.with_appended_volumes_of(self)?;
         let mut mixed = self.with_live_values_of(new)?;
         mixed.volumes.clone_from(&new.volumes);
         Some(mixed)
@@ -452,7 +452,7 @@ meta = "/dev/two.md"
         // Further volumes come behind the present ones, of which only the last may have another size.
         let further = |sizes: &[&str]| {
             let new = volumes(sizes);
-            let wider = one.with_further_volumes_of(&new.resources[0]);
+            let wider = one.with_appended_volumes_of(&new.resources[0]);
             wider
                 .inspect(|it| assert_eq!(*it, new.resources[0]))
                 .is_some()

@@ -76,7 +76,7 @@ pub fn migration_address(addresses: &[std::net::SocketAddr]) -> IpAddr {
 
 /// Whether virsh(1) would not take `name` for the name of a domain. It looks a domain up by id, then by UUID, then by
 /// name.
-pub fn is_no_domain_name(name: &str) -> bool {
+pub fn is_ambiguous_domain_name(name: &str) -> bool {
     let digits = name.bytes().all(|byte| byte.is_ascii_digit());
     let hex = |byte: u8| byte.is_ascii_hexdigit() || byte == b'-';
     let uuid = name.len() >= 32 && name.bytes().all(hex);
@@ -105,7 +105,7 @@ pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Opti
     let domain = keys::DOMAIN.written(&mut section, found);
     if let Some(at) = section.key_span("domain")
         && let Some(name) = domain.as_deref()
-        && is_no_domain_name(name)
+        && is_ambiguous_domain_name(name)
     {
         let message = format!("{} cannot be used as the name of a domain", shown(name));
         let label = "virsh reads it as an option, an id or a UUID: rename the domain";

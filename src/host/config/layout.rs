@@ -98,7 +98,7 @@ pub(super) fn row_of(
             .and_then(|place| size_of(row.starts()[place].0));
         let next = Segment {
             volume,
-            start: BlockIndex(row.end_with(before.unwrap_or(BlockCount(0))).0),
+            start: BlockIndex(row.end_with_growing_size(before.unwrap_or(BlockCount(0))).0),
             is_tombstone: false,
         };
         row = row.then(next).ok_or(LayoutMismatch::Further(volume))?;

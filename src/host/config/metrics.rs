@@ -6,7 +6,7 @@ use twinblk_api::Code;
 use super::address::lacks_scope;
 use super::diagnostic::Findings;
 use super::keys::Config;
-use super::nbd::{NEEDS_NO_SCOPE, refuse_taken};
+use super::nbd::{NEEDS_NO_SCOPE, refuse_cluster_address};
 use super::reader::{PerNode, bad_value, shown};
 use super::rules::node_hint;
 use super::source::Located;
@@ -54,7 +54,9 @@ fn read(text: &Located<&str>, nodes: &[NodeConfig], found: &mut Findings) -> Met
             let hint = "write \"IP:PORT\", or \"\" for none";
             bad_value(found, "listen", text.value, span, hint);
         }
-        Some(value) if !lacks_scope(value) => refuse_taken(&Located { value, span }, nodes, found),
+        Some(value) if !lacks_scope(value) => {
+            refuse_cluster_address(&Located { value, span }, nodes, found)
+        }
         None | Some(_) => bad_value(found, "listen", text.value, span, NEEDS_NO_SCOPE),
     }
     MetricsConfig {

@@ -55,7 +55,7 @@ pub use difference::{
     Difference, UsedTwice, device_used_twice, is_live_cluster_key, is_same_guest,
 };
 pub use failback::{failback_text, parse_failback};
-pub use guest::{MigrationConfig, RestartPolicy, is_no_domain_name, migration_address};
+pub use guest::{MigrationConfig, RestartPolicy, is_ambiguous_domain_name, migration_address};
 pub use keys::{
     BackupConfig, Config, DiskConfig, GuestConfig, LogConfig, NetConfig, NotifyConfig,
     QuorumConfig, ResourceConfig, ResyncConfig, VerifyConfig,

@@ -47,7 +47,7 @@ pub(super) fn resolve(
     for located in listen.iter().flatten() {
         // An address that is written once for both nodes is checked once.
         if last.replace(located.span) != Some(located.span) {
-            refuse_taken(located, nodes, found);
+            refuse_cluster_address(located, nodes, found);
         }
     }
     warn_of_shared_address(&listen, nodes, found);
@@ -129,7 +129,7 @@ fn address(text: &Located<&str>, found: &mut Findings) -> Option<Located<SocketA
 }
 
 /// Reports `address` if a node already uses it for the cluster.
-pub(super) fn refuse_taken(
+pub(super) fn refuse_cluster_address(
     address: &Located<SocketAddr>,
     nodes: &[NodeConfig],
     found: &mut Findings,

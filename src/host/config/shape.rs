@@ -84,8 +84,8 @@ pub(super) struct DraftVolume<'a> {
     pub(super) options: MetaOptions,
     pub(super) disk: Option<Located<PerNode<'a>>>,
     pub(super) meta: Option<Located<PerNode<'a>>>,
-    /// Keys of [`OF_REPLICA`] that are written for this volume.
-    pub(super) of_replica: Vec<(&'static str, Span)>,
+    /// Keys of [`REPLICA_WIDE_KEYS`] that are written for this volume.
+    pub(super) replica_wide_keys: Vec<(&'static str, Span)>,
 }
 
 /// Reads one file into the draft.
@@ -465,7 +465,7 @@ pub(super) fn parse_disk_timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// Keys of a volume that are about the whole replica: only those of volume 0 have an effect.
-pub(super) const OF_REPLICA: [&str; 5] = [
+pub(super) const REPLICA_WIDE_KEYS: [&str; 5] = [
     "disk-timeout",
     "al-extents",
     "bitmap-granularity",
@@ -483,7 +483,7 @@ fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<Dra
     if id.as_ref().is_none_or(|id| id.value == 0) {
         section.require("meta", "meta = \"/dev/VG/LV.md\"", found);
     }
-    let of_replica = OF_REPLICA
+    let replica_wide_keys = REPLICA_WIDE_KEYS
         .iter()
         .filter_map(|key| Some((*key, section.key_span(key)?)))
         .collect();
@@ -496,7 +496,7 @@ fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<Dra
         options,
         disk,
         meta,
-        of_replica,
+        replica_wide_keys,
     })
 }
 

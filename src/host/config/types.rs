@@ -271,7 +271,7 @@ impl Config {
     }
 
     /// The node whose name differs from `host_name` only in capitals or a domain.
-    pub fn node_like(&self, host_name: &str) -> Option<&str> {
+    pub fn node_with_similar_name(&self, host_name: &str) -> Option<&str> {
         let mut names = self.nodes.iter().map(|node| node.name.as_str());
         names.find(|name| super::units::is_same_host(name, host_name))
     }

@@ -99,7 +99,7 @@ fn read(
         .meta
         .filter(|_| is_first)
         .map(|meta| paths(meta, nodes, "meta", found));
-    for (key, span) in draft.of_replica.into_iter().filter(|_| !is_first) {
+    for (key, span) in draft.replica_wide_keys.into_iter().filter(|_| !is_first) {
         let message = format!("`{key}` of volume {number} of {resource} has no effect");
         let label = "the value of volume 0 applies to all volumes: they form one replica";
         found.at(Code::NoEffectHere, span, message, label);

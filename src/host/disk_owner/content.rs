@@ -134,7 +134,7 @@ fn content_before(disk: &Path, end: ByteLen) -> io::Result<Content> {
 ///
 /// # Errors
 /// If it cannot be read.
-pub fn likeness_of(disk: &Path, end: ByteLen) -> io::Result<u32> {
+pub fn sample_checksum(disk: &Path, end: ByteLen) -> io::Result<u32> {
     let (file, len, mut buffer) = open(disk, end)?;
     let mut likeness = crc32c(read(&file, &mut buffer, 0)?);
     for nr in 1..SAMPLE_COUNT {

@@ -15,7 +15,7 @@ mod neighbours;
 
 use core::fmt;
 
-pub use content::{Content, content_of, is_blank, is_still_zero, likeness_of};
+pub use content::{Content, content_of, is_blank, is_still_zero, sample_checksum};
 pub use neighbours::{
     Neighbour, neighbours, owner_among, replica_ids_in, superblock_copies, superblock_in,
 };

@@ -58,7 +58,7 @@ pub fn is_same(a: &Path, b: &Path) -> bool {
 }
 
 /// The advice for releasing a disk from a user that the functions here have found.
-pub fn how_to_end(user: &str) -> String {
+pub fn release_advice(user: &str) -> String {
     match user.starts_with("/dev/loop") {
         true => format!("umount {user}, if it is mounted; then: losetup -d {user}"),
         false => "shut down the guest that uses it".to_owned(),
@@ -66,7 +66,7 @@ pub fn how_to_end(user: &str) -> String {
 }
 
 /// Why a disk could not be opened or locked, as far as that is known, and what helps.
-pub fn why_taken(disk: &Path) -> (String, Vec<String>) {
+pub fn explain_busy_disk(disk: &Path) -> (String, Vec<String>) {
     let if_resource = "if a resource uses it: twinadm down RES".to_owned();
     let found = fs::metadata(disk).ok();
     let Some(device) = found.filter(|it| it.file_type().is_block_device()) else {
@@ -234,7 +234,7 @@ mod tests {
     /// Nobody can shut down a loop device.
     #[test]
     fn who_uses_a_disk_decides_what_helps() {
-        assert!(how_to_end("/dev/loop0").contains("losetup -d /dev/loop0"));
-        assert!(how_to_end("qemu-system-x86 (4711)").contains("shut down the guest"));
+        assert!(release_advice("/dev/loop0").contains("losetup -d /dev/loop0"));
+        assert!(release_advice("qemu-system-x86 (4711)").contains("shut down the guest"));
     }
 }

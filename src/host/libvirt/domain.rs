@@ -102,7 +102,8 @@ impl Domain {
         let reply = self.query(STATUS, &[])?;
         let (state, reason) = codes_in(&reply)?;
         // A pause without a reason is taken for an I/O error, unless no disk reports one.
-        if DomainStatus::is_guess(state, reason) && matches!(self.disk_error(), Ok(None)) {
+        if DomainStatus::is_io_error_guessed(state, reason) && matches!(self.disk_error(), Ok(None))
+        {
             return Ok(DomainState::Paused(PauseReason::Other).into());
         }
         status_in(&reply)

@@ -211,7 +211,7 @@ impl Program {
             io::ErrorKind::NotFound => ProgramError::NotInstalled,
             _ => error.into(),
         })?;
-        drop_precedence(child.id());
+        reset_nice_value(child.id());
         let stdout = merged.or(child.stdout.take().map(OwnedFd::from));
         let stderr = child.stderr.take().map(OwnedFd::from);
         let stdout = Capture::new(stdout, self.bound);
@@ -254,7 +254,7 @@ pub fn is_installed(name: &str) -> bool {
 
 /// Resets a negative nice value of a process to 0. The daemon has such a value so that guests' I/O goes first, and its
 /// child programs must not share it. Resetting it before their `exec` would cost a `fork` of the whole daemon.
-pub fn drop_precedence(pid: u32) {
+pub fn reset_nice_value(pid: u32) {
     let Some(pid) = Pid::from_raw(pid.cast_signed()) else {
         return;
     };

@@ -46,7 +46,7 @@ fn grow_in(
         Some(id) => (named::tag(id), named::CHUNK_KIB),
         None => (resync::TAG.to_owned(), resync::CHUNK_KIB),
     };
-    let row = named::own_row(listing, snapshot, &tag);
+    let row = named::find_tagged_snapshot(listing, snapshot, &tag);
     // Only a valid thick snapshot that is smaller than its origin can overflow. Any other puts no limit on writes.
     let row = row.filter(|row| row.thin_pool().is_none() && !row.lv_snapshot_invalid);
     let Some(row) = row.filter(|row| !is_full_size(listing, row, chunk_kib)) else {

@@ -88,7 +88,11 @@ impl Groups {
 
 /// Finds `snapshot` in the output of `lvs`, if it carries twinblk's `tag`. A snapshot that an administrator is merging
 /// by hand counts as gone.
-pub(super) fn own_row<'a>(listing: &'a Listing, snapshot: &Volume, tag: &str) -> Option<&'a Row> {
+pub(super) fn find_tagged_snapshot<'a>(
+    listing: &'a Listing,
+    snapshot: &Volume,
+    tag: &str,
+) -> Option<&'a Row> {
     listing
         .find(&snapshot.name)
         .filter(|it| it.has_tag(tag) && !it.lv_merging)
@@ -243,7 +247,7 @@ fn inspect(
         ),
         Some(snapshot) => {
             let listing = groups.listing(&snapshot.group)?;
-            let row = own_row(listing, &snapshot, tag);
+            let row = find_tagged_snapshot(listing, &snapshot, tag);
             volume.used_percent = row.and_then(|it| used_percent(listing, it));
             let is_full_size = volume.kind == SnapshotKind::Thick
                 && row.is_some_and(|row| growth::is_full_size(listing, row, CHUNK_KIB));
@@ -264,7 +268,7 @@ fn remove(volume: &SnapshotVolume, tag: &str, groups: &mut Groups) -> Result<(),
     let Some(snapshot) = logical(volume) else {
         return files::remove(volume.path.as_ref()).map_err(at(&volume.path));
     };
-    if own_row(groups.listing(&snapshot.group)?, &snapshot, tag).is_some() {
+    if find_tagged_snapshot(groups.listing(&snapshot.group)?, &snapshot, tag).is_some() {
         snapshot.remove()?;
     }
     Ok(())

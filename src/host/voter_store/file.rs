@@ -343,7 +343,7 @@ impl<F: StoreFile> Entries<F> {
     /// one sync. If this fails, the next records are written to the same sectors.
     ///
     /// These are also the only sectors that a failed write has left in doubt, so a success ends that failure.
-    pub(super) fn try_out(&mut self) -> io::Result<()> {
+    pub(super) fn test_write(&mut self) -> io::Result<()> {
         if self.trust != Trust::Failed {
             self.check_writable()?;
         }
@@ -448,7 +448,7 @@ impl<F: StoreFile> Entries<F> {
 
     /// Makes durable what was read, and records a new incarnation of this node's process. Before that nothing else
     /// may be written or answered.
-    pub(super) fn begin_life(&mut self) -> io::Result<()> {
+    pub(super) fn begin_incarnation(&mut self) -> io::Result<()> {
         self.record_incarnation()?;
         self.trust = Trust::Durable;
         Ok(())
@@ -462,7 +462,7 @@ impl<F: StoreFile> Entries<F> {
         }
     }
 
-    /// Writes records durably. After a failure [`Self::try_out`] must succeed first, unless only the space for new
+    /// Writes records durably. After a failure [`Self::test_write`] must succeed first, unless only the space for new
     /// resources was missing ([`Self::make_room`]). Each resource may have only one record in a batch: a second
     /// generation would overwrite the last durable one before the sync.
     pub(super) fn write(&mut self, records: BTreeMap<ResourceId, VoterRecord>) -> io::Result<()> {
@@ -525,7 +525,7 @@ impl VoterStore {
         let mut entries = load_own(file, dir, identity)?;
         // The name of a file, like its pages, can be visible before it is on the disk.
         sync_names(dir).map_err(system_error(dir))?;
-        entries.begin_life().map_err(system_error(&path))?;
+        entries.begin_incarnation().map_err(system_error(&path))?;
         // Remember which file this is, so that the next start notices a copy that was restored from a backup.
         origin::record(dir, &entries.file, entries.node.voter);
         Ok(Self {
@@ -609,8 +609,8 @@ impl VoterStore {
     ///
     /// # Errors
     /// If it cannot.
-    pub fn try_out(&mut self) -> io::Result<()> {
-        self.entries.try_out()
+    pub fn test_write(&mut self) -> io::Result<()> {
+        self.entries.test_write()
     }
 
     /// Reserves space for resources that are not in the store yet. If this fails, only those cannot be recorded now.
@@ -624,7 +624,7 @@ impl VoterStore {
     /// Writes records durably, with a single sync if no resource is new.
     ///
     /// # Errors
-    /// If a write or sync failed, now or since the last successful [`Self::try_out`], or if new resources find no
+    /// If a write or sync failed, now or since the last successful [`Self::test_write`], or if new resources find no
     /// space: nothing may be acknowledged.
     pub fn write(&mut self, records: BTreeMap<ResourceId, VoterRecord>) -> io::Result<()> {
         self.entries.write(records)

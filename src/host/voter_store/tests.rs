@@ -194,7 +194,7 @@ fn after_a_crash_at_any_step_everything_acknowledged_is_read_again() {
         let mut entries = Entries::load(&file).unwrap();
         let (mut acknowledged, mut attempted) = (Records::new(), Records::new());
         let mut lives = 0;
-        let mut crashed = entries.begin_life().is_err();
+        let mut crashed = entries.begin_incarnation().is_err();
         if !crashed {
             lives = 1;
         }
@@ -227,7 +227,7 @@ fn after_a_crash_at_any_step_everything_acknowledged_is_read_again() {
 fn a_sector_that_cannot_be_read_costs_nothing_and_two_never_bring_back_an_older_record() {
     let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
     let mut entries = Entries::load(&file).unwrap();
-    entries.begin_life().unwrap();
+    entries.begin_incarnation().unwrap();
     let mut acknowledged = Records::new();
     for batch in script() {
         acknowledged.extend(&batch);
@@ -274,7 +274,7 @@ fn check_image(image: Vec<u8>, acknowledged: &Records, attempted: &Records, live
             "{id:?} holds {record:?}, never written"
         );
     }
-    entries.begin_life().unwrap();
+    entries.begin_incarnation().unwrap();
     entries.write(batch(&[(ONE, 9), (THREE, 9)])).unwrap();
     let again = records(&Entries::load(&file).unwrap());
     assert_eq!(again[&ResourceId(ONE)], record(9));
@@ -286,7 +286,7 @@ fn check_image(image: Vec<u8>, acknowledged: &Records, attempted: &Records, live
 fn run_script(file: &CrashingFile) -> Option<Records> {
     let mut acknowledged = Records::new();
     let mut entries = Entries::load(file).unwrap();
-    entries.begin_life().ok()?;
+    entries.begin_incarnation().ok()?;
     for batch in script() {
         if entries.write(batch.clone()).is_err() {
             return Some(acknowledged);
@@ -317,7 +317,7 @@ fn what_a_start_read_after_a_failed_sync_survives_a_power_cut() {
             for steps in 0.. {
                 let file = file.with_lost_writes(durable.clone(), steps);
                 let mut entries = Entries::load(&file).unwrap();
-                let begun = entries.begin_life().is_ok();
+                let begun = entries.begin_incarnation().is_ok();
                 starts += 1;
                 let answered = match begun {
                     true => records(&entries),
@@ -357,7 +357,7 @@ fn what_a_start_read_after_a_failed_sync_survives_a_power_cut() {
 fn records_of_another_format_survive_a_power_cut_at_the_first_start() {
     let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
     let mut entries = Entries::load(&file).unwrap();
-    entries.begin_life().unwrap();
+    entries.begin_incarnation().unwrap();
     for round in 1..=2 {
         entries.write(batch(&[(ONE, round)])).unwrap();
     }
@@ -372,7 +372,7 @@ fn records_of_another_format_survive_a_power_cut_at_the_first_start() {
     }
     for steps in 0.. {
         let file = CrashingFile::new(before.clone(), steps);
-        let begun = Entries::load(&file).unwrap().begin_life();
+        let begun = Entries::load(&file).unwrap().begin_incarnation();
         for image in file.images() {
             let found = Entries::load(&CrashingFile::new(image, 0)).map(|it| records(&it));
             assert_eq!(found, Ok(batch(&[(ONE, 2)])), "step {steps}");
@@ -388,14 +388,14 @@ fn a_start_whose_records_cannot_be_made_durable_fails() {
     let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
     let mut entries = Entries::load(&file).unwrap();
     entries.write(batch(&[(ONE, 1)])).unwrap_err();
-    entries.begin_life().unwrap();
+    entries.begin_incarnation().unwrap();
     entries.write(batch(&[(ONE, 1)])).unwrap();
     for steps in 0..7 {
         file.steps_left.set(steps);
         let mut entries = Entries::load(&file).unwrap();
-        entries.begin_life().unwrap_err();
+        entries.begin_incarnation().unwrap_err();
         file.steps_left.set(usize::MAX);
-        entries.try_out().unwrap_err();
+        entries.test_write().unwrap_err();
         entries.write(batch(&[(ONE, 1)])).unwrap_err();
     }
 }
@@ -404,7 +404,7 @@ fn a_start_whose_records_cannot_be_made_durable_fails() {
 fn after_a_failed_write_nothing_is_acknowledged_any_more() {
     let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
     let mut entries = Entries::load(&file).unwrap();
-    entries.begin_life().unwrap();
+    entries.begin_incarnation().unwrap();
     entries.write(batch(&[(ONE, 0)])).unwrap();
     file.steps_left.set(1);
     entries.write(batch(&[(ONE, 1)])).unwrap_err();
@@ -427,7 +427,7 @@ fn a_store_whose_disk_works_again_goes_on_and_never_risks_an_acknowledged_record
         let recovers = (0..20).any(|steps| {
             let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
             let mut entries = Entries::load(&file).unwrap();
-            entries.begin_life().unwrap();
+            entries.begin_incarnation().unwrap();
             entries.write(old.clone()).unwrap();
             file.steps_left.set(failing);
             entries.write(failed.clone()).unwrap_err();
@@ -436,7 +436,7 @@ fn a_store_whose_disk_works_again_goes_on_and_never_risks_an_acknowledged_record
             }
             file.pending.take();
             file.steps_left.set(steps);
-            let is_back = entries.try_out().is_ok();
+            let is_back = entries.test_write().is_ok();
             let is_written = entries.write(new.clone()).is_ok();
             // The worst case: every sector under way is destroyed.
             let mut image = file.durable.take();
@@ -463,7 +463,7 @@ fn a_store_whose_disk_works_again_goes_on_and_never_risks_an_acknowledged_record
 fn votes_on_two_hundred_resources_cost_one_sync() {
     let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
     let mut entries = Entries::load(&file).unwrap();
-    entries.begin_life().unwrap();
+    entries.begin_incarnation().unwrap();
     let all = |round| batch(&(1..=200).map(|id| (id, round)).collect::<Vec<_>>());
     entries.write(all(1)).unwrap();
     let before = file.syncs.get();
@@ -477,12 +477,12 @@ fn a_test_writes_as_much_as_a_vote_on_everything_and_changes_nothing() {
     for steps in 0.. {
         let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
         let mut entries = Entries::load(&file).unwrap();
-        entries.begin_life().unwrap();
+        entries.begin_incarnation().unwrap();
         for round in 1..=2 {
             entries.write(batch(&[(ONE, round)])).unwrap();
         }
         file.steps_left.set(steps);
-        let tried = entries.try_out();
+        let tried = entries.test_write();
         for image in file.images() {
             let found = Entries::load(&CrashingFile::new(image, 0)).map(|it| records(&it));
             assert_eq!(found, Ok(batch(&[(ONE, 2)])), "step {steps}");
@@ -504,7 +504,7 @@ fn a_test_writes_as_much_as_a_vote_on_everything_and_changes_nothing() {
 fn a_resource_that_found_no_room_is_taken_once_there_is_some() {
     let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
     let mut entries = Entries::load(&file).unwrap();
-    entries.begin_life().unwrap();
+    entries.begin_incarnation().unwrap();
     entries.write(batch(&[(ONE, 1)])).unwrap();
     for steps in 0..2 {
         file.steps_left.set(steps);
@@ -521,9 +521,9 @@ fn a_resource_that_found_no_room_is_taken_once_there_is_some() {
 fn a_counted_record_that_vanished_is_damage_and_not_a_blank_voter() {
     let file = CrashingFile::new(fresh_bytes(&identity()), usize::MAX);
     let mut entries = Entries::load(&file).unwrap();
-    entries.begin_life().unwrap();
+    entries.begin_incarnation().unwrap();
     entries.write(batch(&[(ONE, 1)])).unwrap();
-    Entries::load(&file).unwrap().begin_life().unwrap();
+    Entries::load(&file).unwrap().begin_incarnation().unwrap();
     let whole = file.durable.borrow().clone();
     let read = |len: usize| {
         let shortened = CrashingFile::new(whole[..len].to_vec(), 0);

@@ -120,7 +120,7 @@ impl Certificates {
     }
 
     /// Whether no set has been loaded yet.
-    pub fn is_unread(&self) -> bool {
+    pub fn has_no_certificates(&self) -> bool {
         self.current.lock().chain.is_empty()
     }
 

@@ -323,7 +323,7 @@ impl DomainStatus {
     /// Whether [`Self::of_codes`] only guesses an I/O error. libvirt reports a pause without a reason if QEMU has told
     /// it the reason too late or never. The cause may also be an error of KVM, so the caller must query the disks'
     /// errors.
-    pub fn is_guess(state: u32, reason: u32) -> bool {
+    pub fn is_io_error_guessed(state: u32, reason: u32) -> bool {
         (state, reason) == (libvirt::PAUSED, libvirt::paused::UNKNOWN)
     }
 }

@@ -356,7 +356,7 @@ pub struct Build {
 }
 
 /// Reads [`Build`] from a definition as libvirt prints it, with memory in KiB.
-pub fn build_of(domain: &str) -> Build {
+pub fn virtual_hardware_of(domain: &str) -> Build {
     let build = |tree: &Tree<'_>| {
         let number = |name| -> Option<u64> {
             let element = child(child(tree.top, "domain")?, name)?;
@@ -388,7 +388,7 @@ pub fn preserves_crash(domain: &str) -> bool {
 /// An external snapshot puts a file in front of it: the socket is still in the definition, but is only read.
 ///
 /// # Errors
-/// [`Fault::PastMirror`] with the file that is in front of it, [`Fault::OtherDisk`] if no disk has it at all,
+/// [`Fault::BypassesReplication`] with the file that is in front of it, [`Fault::OtherDisk`] if no disk has it at all,
 /// [`Fault::Said`] if the definition cannot be parsed.
 pub fn check_disk(domain: &str, socket: &str) -> Result<(), Fault> {
     // The definition of a guest without libvirt is the path of its socket.
@@ -415,7 +415,7 @@ pub fn check_disk(domain: &str, socket: &str) -> Result<(), Fault> {
             if is_in("source") {
                 uses_socket = true;
             } else if is_in("backingStore") {
-                return Err(Fault::PastMirror {
+                return Err(Fault::BypassesReplication {
                     target: target_of(element).unwrap_or_default().to_owned(),
                     file: place_in(child(element, "source")),
                 });
@@ -599,8 +599,8 @@ mod tests {
             processors: Some(4),
             cards: cards.map(str::to_owned).to_vec(),
         };
-        assert_eq!(build_of(domain), build);
-        assert_eq!(build_of("<domain"), Build::default());
+        assert_eq!(virtual_hardware_of(domain), build);
+        assert_eq!(virtual_hardware_of("<domain"), Build::default());
     }
 
     fn nbd() -> Backing {
@@ -647,7 +647,7 @@ mod tests {
         assert_eq!(check_disk(&bound, SOCKET), Ok(()));
         let astray = |file: &str| {
             let (target, file) = ("vda".to_owned(), file.to_owned());
-            Err(Fault::PastMirror { target, file })
+            Err(Fault::BypassesReplication { target, file })
         };
         // As `virsh snapshot-create-as --disk-only` leaves it.
         let below = "<backingStore type='network'><format type='raw'/><source protocol='nbd' name='vm-web'>\

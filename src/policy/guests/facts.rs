@@ -173,7 +173,7 @@ pub enum Fault {
     OtherDisk,
     /// The guest's writes bypass replication: they go to a local file, such as the overlay of an external snapshot,
     /// instead of the resource.
-    PastMirror {
+    BypassesReplication {
         /// The disk, by its name in the guest.
         target: String,
         /// Where the writes go.
@@ -349,7 +349,7 @@ pub enum Blocked {
     /// The guest crashed too often.
     Flapping,
     /// Another client, such as a repair or restore tool, has used the volume while the guest was off.
-    InHand,
+    UnderRepair,
 }
 
 /// What a guest is doing on this node, for `status`.

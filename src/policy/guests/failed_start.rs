@@ -11,12 +11,12 @@
 //!
 //! - It periodically observes the guest on the Primary ([`Attempt`]), and updates the guest's start history on this
 //!   node ([`Trial`]), which is stored across restarts.
-//! - Once the start has been given up, it collects that history, the node's state and the peer's answer ([`PeerSays`])
-//!   in a [`WayBack`]. If [`WayBack::obstacle`] finds no [`MoveBackBlocker`], the daemon moves the resource as `twinadm
+//! - Once the start has been given up, it collects that history, the node's state and the peer's answer ([`MoveBackAnswer`])
+//!   in a [`MoveBackFacts`]. If [`MoveBackFacts::obstacle`] finds no [`MoveBackBlocker`], the daemon moves the resource as `twinadm
 //!   move` does, with the same checks.
 //!
 //! Invariant: a resource does not bounce between the nodes for ever. A node that failed to start the guest answers
-//! [`PeerSays::CouldNot`] until the guest has run there, or an operator wants the resource there again. No resource is
+//! [`MoveBackAnswer::CouldNot`] until the guest has run there, or an operator wants the resource there again. No resource is
 //! moved back to such a node.
 
 use core::time::Duration;
@@ -99,7 +99,7 @@ impl Trial {
 
 /// The peer's answer to whether it would take the resource back.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerSays {
+pub enum MoveBackAnswer {
     /// The peer has not answered yet.
     Nothing,
     /// The peer accepts the resource, and would start the guest.
@@ -112,7 +112,7 @@ pub enum PeerSays {
 
 /// The inputs of the decision to move a resource back, after this node has given up starting its guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WayBack {
+pub struct MoveBackFacts {
     /// The resource has just moved here ([`Trial::came`]), or runs a service; see [`Trial::may_leave`].
     pub came: bool,
     /// The resource is configured for manual failover, so only an operator moves it.
@@ -126,7 +126,7 @@ pub struct WayBack {
     /// Automatic moves have to wait: one is in progress, the last one is too recent, or a tool is using the disks.
     pub paused: bool,
     /// The peer's latest answer.
-    pub peer: PeerSays,
+    pub peer: MoveBackAnswer,
 }
 
 /// The reason why a resource is not moved back to the peer.
@@ -134,12 +134,12 @@ pub struct WayBack {
 pub enum MoveBackBlocker {
     /// The failure is unrelated to a move: the resource did not come from the peer, or its guest has run here for
     /// [`SETTLED`] since.
-    AtHome,
-    /// Failover is manual ([`WayBack::manual`]).
+    NotCausedByMove,
+    /// Failover is manual ([`MoveBackFacts::manual`]).
     Manual,
-    /// Maintenance is on, or automation is frozen ([`WayBack::still`]).
+    /// Maintenance is on, or automation is frozen ([`MoveBackFacts::still`]).
     Still,
-    /// Acknowledged writes may be missing ([`WayBack::lossy`]).
+    /// Acknowledged writes may be missing ([`MoveBackFacts::lossy`]).
     Lossy,
     /// The peer cannot start the guest either, for this reason.
     CouldNot(String),
@@ -147,18 +147,18 @@ pub enum MoveBackBlocker {
     Declined(String),
     /// The peer is not in sync, not connected, or not ready to serve.
     PeerNotReady,
-    /// Automatic moves have to wait for now ([`WayBack::paused`]).
+    /// Automatic moves have to wait for now ([`MoveBackFacts::paused`]).
     Paused,
     /// The peer has not yet answered whether it accepts the resource.
     Unasked,
 }
 
-impl WayBack {
+impl MoveBackFacts {
     /// The reason not to move the resource back; `None` if it should move now. Obstacles that need an operator take
     /// precedence over transient ones.
     pub fn obstacle(&self) -> Option<MoveBackBlocker> {
         let local = [
-            (!self.came, MoveBackBlocker::AtHome),
+            (!self.came, MoveBackBlocker::NotCausedByMove),
             (self.manual, MoveBackBlocker::Manual),
             (self.still, MoveBackBlocker::Still),
             (self.lossy, MoveBackBlocker::Lossy),
@@ -167,12 +167,12 @@ impl WayBack {
             return Some(obstacle);
         }
         match &self.peer {
-            PeerSays::CouldNot(why) => Some(MoveBackBlocker::CouldNot(why.clone())),
-            PeerSays::Declines(why) => Some(MoveBackBlocker::Declined(why.clone())),
+            MoveBackAnswer::CouldNot(why) => Some(MoveBackBlocker::CouldNot(why.clone())),
+            MoveBackAnswer::Declines(why) => Some(MoveBackBlocker::Declined(why.clone())),
             _ if !self.peer_ready => Some(MoveBackBlocker::PeerNotReady),
             _ if self.paused => Some(MoveBackBlocker::Paused),
-            PeerSays::Nothing => Some(MoveBackBlocker::Unasked),
-            PeerSays::Takes => None,
+            MoveBackAnswer::Nothing => Some(MoveBackBlocker::Unasked),
+            MoveBackAnswer::Takes => None,
         }
     }
 }
@@ -188,19 +188,19 @@ impl MoveBackBlocker {
 mod tests {
     use super::*;
 
-    fn peers() -> [PeerSays; 4] {
+    fn peers() -> [MoveBackAnswer; 4] {
         let why = || "no bridge".to_owned();
         [
-            PeerSays::Nothing,
-            PeerSays::Takes,
-            PeerSays::CouldNot(why()),
-            PeerSays::Declines(why()),
+            MoveBackAnswer::Nothing,
+            MoveBackAnswer::Takes,
+            MoveBackAnswer::CouldNot(why()),
+            MoveBackAnswer::Declines(why()),
         ]
     }
 
-    fn all_inputs() -> impl Iterator<Item = WayBack> {
+    fn all_inputs() -> impl Iterator<Item = MoveBackFacts> {
         (0..64_u8).flat_map(|bits| {
-            peers().map(|peer| WayBack {
+            peers().map(|peer| MoveBackFacts {
                 came: bits & 1 != 0,
                 manual: bits & 2 != 0,
                 still: bits & 4 != 0,
@@ -213,17 +213,17 @@ mod tests {
     }
 
     /// Whether the condition behind `obstacle` is true, regardless of other obstacles.
-    fn holds(way: &WayBack, obstacle: &MoveBackBlocker) -> bool {
+    fn holds(way: &MoveBackFacts, obstacle: &MoveBackBlocker) -> bool {
         match obstacle {
-            MoveBackBlocker::AtHome => !way.came,
+            MoveBackBlocker::NotCausedByMove => !way.came,
             MoveBackBlocker::Manual => way.manual,
             MoveBackBlocker::Still => way.still,
             MoveBackBlocker::Lossy => way.lossy,
-            MoveBackBlocker::CouldNot(_) => matches!(way.peer, PeerSays::CouldNot(_)),
-            MoveBackBlocker::Declined(_) => matches!(way.peer, PeerSays::Declines(_)),
+            MoveBackBlocker::CouldNot(_) => matches!(way.peer, MoveBackAnswer::CouldNot(_)),
+            MoveBackBlocker::Declined(_) => matches!(way.peer, MoveBackAnswer::Declines(_)),
             MoveBackBlocker::PeerNotReady => !way.peer_ready,
             MoveBackBlocker::Paused => way.paused,
-            MoveBackBlocker::Unasked => way.peer == PeerSays::Nothing,
+            MoveBackBlocker::Unasked => way.peer == MoveBackAnswer::Nothing,
         }
     }
 
@@ -231,7 +231,7 @@ mod tests {
     fn exactly_one_input_moves_back_and_each_reported_obstacle_holds() {
         let why = || "no bridge".to_owned();
         let all = [
-            MoveBackBlocker::AtHome,
+            MoveBackBlocker::NotCausedByMove,
             MoveBackBlocker::Manual,
             MoveBackBlocker::Still,
             MoveBackBlocker::Lossy,
@@ -322,20 +322,20 @@ mod tests {
                 };
                 trials[at] = trials[at].after(core::mem::take(&mut arrived), &attempt);
                 let other = &trials[1 - at];
-                let declines = || PeerSays::Declines("it was off there".to_owned());
+                let declines = || MoveBackAnswer::Declines("it was off there".to_owned());
                 let takes = if other.ran {
-                    PeerSays::Takes
+                    MoveBackAnswer::Takes
                 } else {
                     declines()
                 };
-                let way = WayBack {
+                let way = MoveBackFacts {
                     came: trials[at].came,
                     manual: false,
                     still: false,
                     lossy: false,
                     peer_ready: true,
                     paused: false,
-                    peer: other.failed.clone().map_or(takes, PeerSays::CouldNot),
+                    peer: other.failed.clone().map_or(takes, MoveBackAnswer::CouldNot),
                 };
                 if !starts[at] && way.obstacle().is_none() {
                     (at, arrived, returns) = (1 - at, true, returns + 1);

@@ -177,7 +177,8 @@ impl Guest {
         self.migration.recall(&memo, self.orders.last());
         // A guest that was being created may still appear. If automatic starts are off by now, a process that appears
         // was migrated here instead.
-        self.starts.recall(memo.is_made && self.settings.starts);
+        self.starts
+            .recall(memo.is_being_created && self.settings.starts);
     }
 
     // ---- inputs; the handlers append the resulting orders to `out` ----
@@ -320,7 +321,7 @@ impl Guest {
     }
 
     /// Sets whether the peer is Primary, as far as this node knows. Takes effect with the next [`Self::handle_role`].
-    pub fn set_elsewhere(&mut self, peer_is_primary: bool) {
+    pub fn set_peer_is_primary(&mut self, peer_is_primary: bool) {
         if peer_is_primary && !self.conditions.peer_is_primary {
             self.probe.schedule_by(self.now.plus(RECHECK_INTERVAL));
         }
@@ -332,7 +333,7 @@ impl Guest {
 
     /// Sets whether automation is frozen here. Takes effect with the next [`Self::handle_role`], since the known
     /// role may be outdated.
-    pub fn set_still(&mut self, automation_frozen: bool) {
+    pub fn set_automation_frozen(&mut self, automation_frozen: bool) {
         self.conditions.automation_frozen = automation_frozen;
     }
 
@@ -343,19 +344,19 @@ impl Guest {
 
     /// Sets whether this node is moving resources automatically. It moves one at a time, so the restart of a guest that
     /// shut down late for its move is postponed meanwhile. Takes effect with the next [`Self::handle_role`].
-    pub fn set_moves(&mut self, is_moving_resources: bool) {
+    pub fn set_moving_resources(&mut self, is_moving_resources: bool) {
         self.conditions.is_moving_resources = is_moving_resources;
     }
 
     /// Sets whether the volume is used by a client that connected after the guest had ended, such as a repair tool.
     /// Takes effect with the next [`Self::handle_role`].
-    pub fn set_used(&mut self, volume_in_use: bool) {
+    pub fn set_volume_in_use(&mut self, volume_in_use: bool) {
         self.conditions.volume_in_use = volume_in_use;
     }
 
     /// Sets whether guests with a higher priority are still being started here. Takes effect with the next
     /// [`Self::handle_role`].
-    pub fn set_waits(&mut self, waits: bool) {
+    pub fn set_waits_for_priority(&mut self, waits: bool) {
         self.conditions.waits_for_priority = waits;
     }
 
@@ -628,7 +629,8 @@ impl Guest {
             );
         self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(self.now));
         // A guest that is being created has its disk open, too.
-        let is_used = self.conditions.volume_in_use && !self.is_made() && self.process.is_none();
+        let is_used =
+            self.conditions.volume_in_use && !self.is_being_created() && self.process.is_none();
         self.downtime
             .note_use(self.now, is_used, self.starts.blocked().is_some());
         if self.conditions.is_moving_resources {
@@ -814,7 +816,7 @@ impl Guest {
     fn drive_resume(&mut self, out: &mut Vec<(OrderId, GuestAction)>) {
         let now = self.now;
         let may_resume = self.authority.may_run(now) && !self.is_created_early();
-        let starts = self.is_started_here();
+        let starts = self.is_start_enabled();
         match &mut self.process {
             _ if self.authority.activation().is_none() => {}
             Some(process) if !process.takes_orders(now) => {}
@@ -840,13 +842,13 @@ impl Guest {
         let waits = self.starts.is_backing_off(self.now) || self.downtime.delays_start(self.now);
         // Start only if no operator, migration, fence or other guest has to come first. A guest whose start has been
         // given up is started only if its failure is of a kind that is retried.
-        let wanted = self.is_started_here()
+        let wanted = self.is_start_enabled()
             && !self.needs_manual_start()
             && !self.may_have_incoming()
             && !self.authority.awaits_fence_agent()
-            && self.is_its_turn()
+            && self.is_priority_wait_over()
             && !self.conditions.waits_for_dependencies
-            && (self.starts.blocked().is_none() || self.is_tried_on());
+            && (self.starts.blocked().is_none() || self.is_retried_while_blocked());
         // Somebody may have switched it off before this daemon started, which only the hypervisor knows.
         let is_last_exit_known =
             self.probe.has_answer() || activation.change != PrimaryChange::None;

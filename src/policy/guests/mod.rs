@@ -49,8 +49,8 @@ pub use facts::{
     KillReason, OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, Shortage,
     State, Stop, StopStep,
 };
-pub use failed_start::{Attempt, MoveBackBlocker, PeerSays, SETTLED, Trial, WayBack};
+pub use failed_start::{Attempt, MoveBackAnswer, MoveBackBlocker, MoveBackFacts, SETTLED, Trial};
 pub use machine::{CRASHES_MAX, ExitMemo, Guest, GuestSettings, Memo, STARTS_MAX};
 pub use room::{Room, Tenant, set_memory_limit};
 pub use timing::GuestTiming;
-pub use watchdog::{Bound, Feeder, Step, Stillness, watchdog_timeout};
+pub use watchdog::{Bound, CpuIdleDetector, Feeder, Step, watchdog_timeout};

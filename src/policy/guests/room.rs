@@ -107,7 +107,7 @@ impl Room {
 
     /// Recomputes the shares from the states of all guests of the host. Then gives free memory to the guests that are
     /// blocked for lack of it, in order of priority.
-    pub fn share_out(&mut self, tenants: &mut [Tenant<'_>]) {
+    pub fn distribute_memory(&mut self, tenants: &mut [Tenant<'_>]) {
         let before = core::mem::take(&mut self.shares);
         let footprints = tenants
             .iter()
@@ -131,7 +131,7 @@ impl Room {
         tenants.sort_by_key(|tenant| tenant.priority);
         for tenant in tenants
             .iter_mut()
-            .filter(|tenant| tenant.guest.waits_for_room())
+            .filter(|tenant| tenant.guest.is_waiting_for_memory())
         {
             if self.claim(tenant.resource, tenant.memory_bytes).is_ok() {
                 tenant.guest.note_room();

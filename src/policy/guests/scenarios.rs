@@ -280,7 +280,7 @@ fn after_an_orderly_change_the_guest_starts_at_once() {
 /// host. Weeks later it comes back to that host, and would start from the old file over the new volume.
 #[test]
 fn a_guest_beside_the_mirror_is_told_of_and_never_started() {
-    let past = || Fault::PastMirror {
+    let past = || Fault::BypassesReplication {
         target: "vda".to_owned(),
         file: "/images/web.b".to_owned(),
     };
@@ -509,7 +509,7 @@ fn a_guest_that_was_killed_while_the_daemon_was_stopped_has_not_crashed() {
 #[test]
 fn a_frozen_node_starts_no_guest_again_but_what_an_order_brings() {
     let mut host = Host::running();
-    host.guest.set_still(true);
+    host.guest.set_automation_frozen(true);
     host.ends(Ended::Crashed);
     host.answers(GuestAction::Look);
     assert_eq!(host.guest.state(), State::Ended);

@@ -4,7 +4,7 @@
 //! A guest runs under a *lease*, the peer's promise not to take over for a short time. The peer renews it by answering
 //! periodic *beacons*. Once the lease has expired, the guest must be dead within the *start delay* (1 s by default),
 //! after which the peer may start it. Normally the guest's *guardian* process kills it. The *warden*, the process that
-//! feeds the watchdog and uses this module, kills it too, and verifies that it has stopped ([`Stillness`]).
+//! feeds the watchdog and uses this module, kills it too, and verifies that it has stopped ([`CpuIdleDetector`]).
 //!
 //! Each feed lets the host live for another watchdog timeout, whatever happens. So [`Feeder`] feeds only while that
 //! timeout would end before the peer may start any guest of this host. A host that hangs is then reset in time without
@@ -59,7 +59,7 @@ impl Bound {
     /// Whether a newly started warden may take responsibility for the guest. Starting a warden may take as long as a
     /// lease, so an expired lease may have been renewed meanwhile. The warden must not kill a guest for that, and
     /// leaves it to the guardian, which knows the current lease.
-    pub fn can_be_taken_over(&self, now: Instant) -> bool {
+    pub fn may_warden_adopt(&self, now: Instant) -> bool {
         now < self.until
     }
 
@@ -212,12 +212,12 @@ fn before(at: Instant, by: Duration) -> Instant {
 /// The process may linger without harm while the kernel frees a large guest's memory, or waits for a hung disk. Once a
 /// killed process is inside the kernel, it never leaves it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stillness {
+pub struct CpuIdleDetector {
     since: Instant,
     ticks: u64,
 }
 
-impl Stillness {
+impl CpuIdleDetector {
     /// How long the process must use no CPU time. That is five ticks, at 100 a second; one of them may be counted
     /// late.
     pub const LASTS: Duration = Duration::from_millis(50);
@@ -295,9 +295,9 @@ mod tests {
         for timing in [Timing::DEFAULT, Timing::RELAXED] {
             let bound = bound(&timing, at(5_000));
             let taken = at(4_999);
-            assert!(bound.can_be_taken_over(taken));
+            assert!(bound.may_warden_adopt(taken));
             assert!(bound.kill_at().since(taken) > timing.beacon * 2);
-            assert!(!bound.can_be_taken_over(at(5_000)));
+            assert!(!bound.may_warden_adopt(at(5_000)));
         }
     }
 
@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_killed_process_that_uses_no_time_is_past_running() {
-        let mut detector = Stillness::new(at(0), 100);
+        let mut detector = CpuIdleDetector::new(at(0), 100);
         assert!(!detector.look(at(49), 100), "too early to tell");
         assert!(!detector.look(at(50), 105), "it runs");
         assert!(detector.look(at(100), 106));

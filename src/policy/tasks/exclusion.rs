@@ -154,14 +154,18 @@ pub fn obstacle<'a>(
         all.iter()
             .find(|other| other.is_running() && conflicts(new, other))
     };
-    let incomplete = lock_of(records, &new.resource).filter(|_| needs_complete_volumes(&new.kind));
+    let incomplete = incomplete_volumes_record(records, &new.resource)
+        .filter(|_| needs_complete_volumes(&new.kind));
     (running(records).map(|other| (TaskBlocker::Running, other)))
         .or(incomplete.map(|other| (TaskBlocker::Incomplete, other)))
         .or(running(starting).map(|other| (TaskBlocker::Starting, other)))
 }
 
 /// The newest record that has left volumes of `resource` incomplete.
-pub fn lock_of<'a>(records: &'a [TaskRecord], resource: &str) -> Option<&'a TaskRecord> {
+pub fn incomplete_volumes_record<'a>(
+    records: &'a [TaskRecord],
+    resource: &str,
+) -> Option<&'a TaskRecord> {
     (records.iter()).rfind(|record| record.resource == resource && !record.incomplete.is_empty())
 }
 

@@ -18,7 +18,7 @@ use twinblk_api::{
     TaskChange as Change, TaskKind as Kind, TaskRecord, TaskState as State, Undo, UndoAction,
 };
 
-use super::exclusion::{conflicts, lock_of, obstacle, scratch_resource};
+use super::exclusion::{conflicts, incomplete_volumes_record, obstacle, scratch_resource};
 use super::lifecycle::{
     HISTORY_MAX, apply, awaits_goal, begin, finish, forget, interrupt, prune, repeated,
 };
@@ -264,7 +264,7 @@ impl Pair {
                 "{running:#?}"
             );
         }
-        let lock = lock_of(&self.records[self.primary], "r");
+        let lock = incomplete_volumes_record(&self.records[self.primary], "r");
         assert_eq!(
             lock.map(|record| record.incomplete.clone())
                 .unwrap_or_default(),

@@ -132,7 +132,7 @@ impl Context<'_> {
     }
 
     /// Id of the store with which a voter answers now; `None` if the voter is not seen.
-    pub(super) fn voter_there(&self, node: NodeId) -> Option<VoterId> {
+    pub(super) fn answering_store_id(&self, node: NodeId) -> Option<VoterId> {
         if node == self.me.node {
             return Some(self.me.voter);
         }

@@ -103,7 +103,7 @@ pub struct Automation {
 
 impl Automation {
     /// Whether automatic failovers and moves are disabled, so that only an operator moves a resource.
-    pub fn keeps_places(self) -> bool {
+    pub fn forbids_automatic_moves(self) -> bool {
         self.maintenance || self.frozen
     }
 }

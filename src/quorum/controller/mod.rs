@@ -373,7 +373,7 @@ impl Controller {
             voters[node.index()] = VoterSnapshot {
                 configured: true,
                 seen,
-                from_copy: !seen && peer.is_from_copy(now, window),
+                from_copy: !seen && peer.runs_from_old_copy(now, window),
                 last_seen: self.last_seen(node).map(|at| now.since(at)),
                 // The arbitrator sends no periodic beacons, so its round-trip time would be stale.
                 rtt: peer.rtt().filter(|_| self.me.node.is_data()),

@@ -283,7 +283,7 @@ pub struct ResourceSnapshot {
     pub hold_off: Option<Duration>,
     /// Since when the peer could have taken over from this active node at any moment: in sync, connected, and ready
     /// according to its beacons. `None` if it could not do so now.
-    pub peer_well_since: Option<Instant>,
+    pub peer_ready_since: Option<Instant>,
     /// Whether each voter, by [`NodeId`], answers with another store than the view records: then it has no vote.
     pub forgot: [bool; 3],
     /// The first reason why a move to the peer would be refused; `None` also on a node that is not active.
@@ -528,12 +528,14 @@ pub enum Keeper {
 impl Blocker {
     /// The most important of several reasons: the first that waiting cannot remove, or else the first of all.
     pub fn first_of(blockers: impl Iterator<Item = Self> + Clone) -> Option<Self> {
-        let lasting = blockers.clone().find(|blocker| !blocker.may_pass());
+        let lasting = blockers
+            .clone()
+            .find(|blocker| !blocker.may_clear_by_waiting());
         lasting.or_else(|| blockers.clone().next())
     }
 
     /// Whether waiting may never succeed, so that only a forced promotion helps, which discards acknowledged writes.
-    pub fn awaits_force(&self) -> bool {
+    pub fn may_need_force(&self) -> bool {
         match self {
             Self::PeerKeptMore { keeper, ahead } => match keeper {
                 Keeper::Awaited => false,
@@ -545,7 +547,7 @@ impl Blocker {
     }
 
     /// Whether waiting may remove this reason.
-    pub fn may_pass(&self) -> bool {
+    pub fn may_clear_by_waiting(&self) -> bool {
         match self {
             Self::NoReplica
             | Self::LeaseWait { .. }

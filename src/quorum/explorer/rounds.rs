@@ -259,7 +259,7 @@ impl Machine {
             return next;
         };
         next.forces += u8::from(kind == Kind::Force);
-        if change.succeeds_peer() {
+        if change.takes_over_from_peer() {
             self.begin_drain(&mut next, node, &view, kind);
         } else {
             self.propose(&mut next, node, &view, kind);

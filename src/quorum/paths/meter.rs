@@ -161,13 +161,13 @@ impl Meter {
         path.remote_grade = (echo.grade, now);
         self.is_other_busy = echo.is_busy;
         if self.epoch.replace(echo.epoch) != Some(echo.epoch) {
-            self.excuse_silence();
+            self.forget_pending_probes();
         }
         true
     }
 
     /// Forgets the probes that await their echoes, since one of the nodes was not listening.
-    pub fn excuse_silence(&mut self) {
+    pub fn forget_pending_probes(&mut self) {
         self.rounds.clear();
         self.paths
             .iter_mut()

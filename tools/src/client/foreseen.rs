@@ -63,7 +63,7 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
     };
     match verb {
         Verb::Primary { force: false, .. } if !serves => {
-            let peer = primary_there(resource)?;
+            let peer = peer_primary_name(resource)?;
             let what = format!("{node} may not become Primary for {name}");
             let report = Code::PeerIsPrimary.error(what, format!("{peer} is Primary"));
             Some(report.next(format!("twinadm move {name} {node}")))
@@ -115,7 +115,7 @@ fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorR
 }
 
 /// The peer that serves the resource.
-fn primary_there(resource: &ResourceStatus) -> Option<&str> {
+fn peer_primary_name(resource: &ResourceStatus) -> Option<&str> {
     let mut peers = resource.peers.iter();
     let peer = peers.find(|peer| peer.role == Role::Primary)?;
     Some(&peer.node)

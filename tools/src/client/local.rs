@@ -24,7 +24,7 @@ use crate::{cli, client};
 pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorReport> {
     let local_context = context.here();
     let Ok(daemon) = client::query_within(&local_context, Duration::ZERO, rpc::version()) else {
-        return named_here(context, verb);
+        return node_name_without_daemon(context, verb);
     };
     match &context.node {
         Some(named) if *named != daemon.node => {
@@ -43,7 +43,7 @@ pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorRe
 
 /// The node's name if no daemon answers. Refuses `--node` if this host's own name is that of another node: the paths
 /// are the same on both hosts, the disks are not. Nodes on loopback are all on this machine.
-fn named_here(context: &Context, verb: &str) -> Result<String, ErrorReport> {
+fn node_name_without_daemon(context: &Context, verb: &str) -> Result<String, ErrorReport> {
     let named = context.local_node();
     let host = context.here().local_node();
     let config = context.load_usable().ok();
@@ -82,7 +82,7 @@ pub(crate) fn no_such_node(config: &Config, name: &str) -> ErrorReport {
     let names: Vec<_> = config.nodes.iter().map(|node| node.name.as_str()).collect();
     let what = format!("no node is called {name}");
     let why = format!("the configuration has {}", names.join(", "));
-    let Some(similar_name) = config.node_like(name) else {
+    let Some(similar_name) = config.node_with_similar_name(name) else {
         return Code::NoSuchNode.error(what, why);
     };
     let why = format!("{why}; capitals and the domain count");

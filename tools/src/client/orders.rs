@@ -122,7 +122,7 @@ pub(crate) fn first_failure(before: u8, this: u8) -> u8 {
 ///
 /// # Errors
 /// The error that the daemon reports, or if it cannot be reached.
-pub(crate) fn give_one(context: &Context, name: &str, verb: Verb) -> Result<u8, Failure> {
+pub(crate) fn send_order(context: &Context, name: &str, verb: Verb) -> Result<u8, Failure> {
     if context.dry_run {
         show_plan(context, &verb, name)
     } else {

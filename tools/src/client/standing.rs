@@ -83,7 +83,7 @@ impl Standing {
         let size_blocks = match row.growing() {
             Some(place) => {
                 let size = status.volumes.get(row.disk_index(place)?)?.size_bytes;
-                size.map(|size| row.end_with(BlockCount(size / BLOCK_LEN)).0)
+                size.map(|size| row.end_with_growing_size(BlockCount(size / BLOCK_LEN)).0)
             }
             // The last volume was removed. The status does not tell whether the view's size includes its placeholder.
             None => Some(row.last_start().0),
@@ -148,7 +148,7 @@ impl KnownStanding {
     ///
     /// # Errors
     /// Unless another node is known to have its data, or `yes_lose` confirms the loss.
-    pub(crate) fn check_may_go(
+    pub(crate) fn check_may_discard(
         &self,
         (resource, node): (&str, &str),
         replica: Option<ReplicaId>,
@@ -188,7 +188,7 @@ impl KnownStanding {
 }
 
 /// Whether the resource was served before, as far as this node knows: then a new replica gets the other node's data.
-pub(crate) fn is_founded(
+pub(crate) fn was_ever_served(
     context: &Context,
     state_dir: &Path,
     config: &Config,
@@ -216,7 +216,7 @@ pub(crate) fn stored_size(
 }
 
 /// Size of all volumes together, if the resource was served before and this node's daemon knows it.
-pub(crate) fn founded_size(context: &Context, resource: &str) -> Option<ByteLen> {
+pub(crate) fn agreed_size(context: &Context, resource: &str) -> Option<ByteLen> {
     let status = status_of(context, resource)?;
     status.view?;
     let sizes = status.volumes.iter().map(|it| it.size_bytes);
@@ -256,7 +256,7 @@ mod tests {
     fn may_go(in_sync: &[&str], replica: Option<u128>, yes: Option<&str>) -> bool {
         let replica = replica.map(ReplicaId);
         KnownStanding::Known(standing(in_sync))
-            .check_may_go(("vm-web", "kvm-a"), replica, yes, "twinadm x")
+            .check_may_discard(("vm-web", "kvm-a"), replica, yes, "twinadm x")
             .is_ok()
     }
 
@@ -289,7 +289,7 @@ mod tests {
                     is_other_replica.map(|is_other| ReplicaId(0xa + u128::from(is_other)));
                 let typed = is_typed.map(|is_right| if is_right { word } else { "vm-web@6" });
                 verdict
-                    .check_may_go(("vm-web", "kvm-a"), replica, typed, "")
+                    .check_may_discard(("vm-web", "kvm-a"), replica, typed, "")
                     .is_ok()
             },
         );

@@ -308,7 +308,7 @@ impl Context {
 
     /// Replaces the report of a missing daemon by how to begin, if nothing is set up on this host yet. JSON output
     /// keeps the original, and so does a run directory that is not the default.
-    pub(crate) fn where_nothing_is_set_up(&self, report: &ErrorReport) -> ErrorReport {
+    pub(crate) fn with_setup_advice(&self, report: &ErrorReport) -> ErrorReport {
         let file = self.config_dir.join("twinblk.toml");
         let keeps_original = self.output == Output::Json || self.run_dir != Path::new(cli::RUN_DIR);
         let no_daemon = report.id == Code::DaemonUnreachable;

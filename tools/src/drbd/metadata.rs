@@ -36,7 +36,7 @@ pub struct Superblock {
     /// Size of DRBD's device as last agreed between the nodes; `None` before they ever met.
     pub agreed: Option<ByteLen>,
     /// Bytes from this superblock back to where the metadata begin; `None` if they are external.
-    pub behind_data: Option<u64>,
+    pub metadata_bytes_before: Option<u64>,
     /// Whether the data are whole and up to date.
     pub state: DataState,
     /// The generation of the data: the same on nodes that hold the same.
@@ -104,7 +104,7 @@ pub fn decode(page: &[u8; SUPERBLOCK_LEN]) -> Option<Superblock> {
             .checked_mul(SECTOR)
             .filter(|bytes| *bytes > 0)
             .map(ByteLen),
-        behind_data: (bitmap < 0).then(|| u64::from(bitmap.unsigned_abs()) * SECTOR),
+        metadata_bytes_before: (bitmap < 0).then(|| u64::from(bitmap.unsigned_abs()) * SECTOR),
         generation,
         is_primary: flags & (PRIMARY | CRASHED_PRIMARY) != 0,
         out_of_sync,
@@ -148,7 +148,7 @@ impl Superblock {
 
     /// Size of DRBD's device on a disk with internal metadata that end with this superblock.
     pub fn device(&self, disk: ByteLen) -> Option<ByteLen> {
-        let room = internal_superblock(disk)?.checked_sub(self.behind_data?)?;
+        let room = internal_superblock(disk)?.checked_sub(self.metadata_bytes_before?)?;
         Some(self.agreed.unwrap_or(ByteLen(room)).min(ByteLen(room)))
     }
 }

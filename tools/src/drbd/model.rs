@@ -2,7 +2,7 @@
 //! the resources with their hosts, addresses, volumes and options. A volume inherits its disk and metadata from the
 //! surrounding sections, as in `drbd.conf(5)`.
 //!
-//! Features that twinblk lacks are recorded as [`Beyond`], not refused here. Invalid input gives a [`Mistake`], an
+//! Features that twinblk lacks are recorded as [`UnsupportedFeature`], not refused here. Invalid input gives a [`Mistake`], an
 //! error with its [`Spot`] in the file.
 
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub struct Resource {
     /// Its `on` sections.
     pub hosts: Vec<Host>,
     /// Features that a pair of hosts with a disk each cannot have, and where they stand.
-    pub beyond: Vec<(Beyond, Spot)>,
+    pub beyond: Vec<(UnsupportedFeature, Spot)>,
     pub(crate) template: Option<Template>,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Template {
 
 /// A feature of DRBD that a pair does not have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beyond {
+pub enum UnsupportedFeature {
     /// `floating`: hosts that are known by address, not by name.
     Floating,
     /// `stacked-on-top-of`, or one side that consists of several hosts.
@@ -236,12 +236,14 @@ fn read_resource(statement: &Statement) -> Result<Resource, Mistake> {
     for inner in statement.inner() {
         let at = inner.at();
         match inner.name() {
-            "on" if inner.arguments().len() > 1 => resource.beyond.push((Beyond::Stacked, at)),
+            "on" if inner.arguments().len() > 1 => {
+                resource.beyond.push((UnsupportedFeature::Stacked, at))
+            }
             "on" => hosts.push(inner),
             "connection" | "connection-mesh" => connections.push(inner),
-            "stacked-on-top-of" => resource.beyond.push((Beyond::Stacked, at)),
-            "floating" => resource.beyond.push((Beyond::Floating, at)),
-            "proxy" => resource.beyond.push((Beyond::Proxy, at)),
+            "stacked-on-top-of" => resource.beyond.push((UnsupportedFeature::Stacked, at)),
+            "floating" => resource.beyond.push((UnsupportedFeature::Floating, at)),
+            "proxy" => resource.beyond.push((UnsupportedFeature::Proxy, at)),
             "template-file" => {
                 let path = inner.value()?.clone();
                 resource.template = Some(Template { path, index: None });
@@ -295,7 +297,9 @@ fn read_host(
                     host.add(address, inner.at())?;
                 }
             }
-            "proxy" => resource.beyond.push((Beyond::Proxy, inner.at())),
+            "proxy" => resource
+                .beyond
+                .push((UnsupportedFeature::Proxy, inner.at())),
             _ => read_part(inner, &scope, &mut own, &mut resource.settings)?,
         }
     }
@@ -483,7 +487,7 @@ fn read_end(
 ) -> Result<Option<(usize, Option<SocketAddr>)>, Mistake> {
     let at = statement.at();
     if statement.words.iter().skip(2).any(|it| it.text == "proxy") {
-        resource.beyond.push((Beyond::Proxy, at));
+        resource.beyond.push((UnsupportedFeature::Proxy, at));
         return Ok(None);
     }
     if statement.name() == "address" {
@@ -614,10 +618,10 @@ mod tests {
             .map(|(what, at)| (*what, &text[at.start..at.end]))
             .collect();
         let expected = [
-            (Beyond::Floating, "floating"),
-            (Beyond::Stacked, "stacked-on-top-of"),
-            (Beyond::Stacked, "on"),
-            (Beyond::Proxy, "proxy"),
+            (UnsupportedFeature::Floating, "floating"),
+            (UnsupportedFeature::Stacked, "stacked-on-top-of"),
+            (UnsupportedFeature::Stacked, "on"),
+            (UnsupportedFeature::Proxy, "proxy"),
         ];
         assert_eq!(found, expected);
     }

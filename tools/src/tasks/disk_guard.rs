@@ -9,7 +9,7 @@ use twinblk_host::rpc::{self, RpcError};
 
 use crate::client;
 use crate::context::Context;
-use crate::tasks::provision::said_of;
+use crate::tasks::provision::attribute_to_node;
 use crate::tasks::resource::status_of;
 
 /// Most paths in one request, which has 16 KiB.
@@ -66,7 +66,7 @@ fn check_on(
             Ok(()) => Ok(()),
             Err(RpcError::Refused(report)) => {
                 let what = what.to_owned();
-                Err(said_of(node, ErrorReport { what, ..report }))
+                Err(attribute_to_node(node, ErrorReport { what, ..report }))
             }
             Err(silence) => Err(silence.into()),
         }

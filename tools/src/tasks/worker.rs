@@ -99,7 +99,7 @@ fn answer(
     context: &Context,
     part: impl FnOnce(&Context) -> Result<PartReport, ErrorReport>,
 ) -> Result<u8, Failure> {
-    let with_node = |report| provision::said_of(&context.local_node(), report);
+    let with_node = |report| provision::attribute_to_node(&context.local_node(), report);
     provision::answer(context, |quiet| part(quiet).map_err(with_node))
 }
 

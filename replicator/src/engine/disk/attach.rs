@@ -93,7 +93,7 @@ impl Engine {
         }
         // This Primary's view still lists the failed replica as in sync, or an Add of it is under way. The new disk
         // must not be mistaken for that replica.
-        if self.authority.own_in_sync() || self.authority.adds_own() {
+        if self.authority.own_in_sync() || self.authority.is_adding_own_replica() {
             // The view counts on the replica that failed, or may soon: this one must not be taken for it.
             out.push(Action::Event(Event::Attached(Err(AttachError::Serving))));
             return;
@@ -167,7 +167,7 @@ impl Engine {
 
     /// Undoes an attach without writing to the device, because a newer view shows that it holds no replica of the
     /// resource.
-    pub(crate) fn give_back(&mut self, error: AttachError, out: &mut Outbox) {
+    pub(crate) fn undo_attach(&mut self, error: AttachError, out: &mut Outbox) {
         self.end_session(CloseReason::DiskChanged, out);
         self.release_device(out);
         out.push(Action::Event(Event::Attached(Err(error))));
@@ -209,7 +209,7 @@ impl Engine {
         let cache = is_empty
             .then_some(Cache::Empty)
             .or(cache)
-            .filter(|_| had_all_writes && disk.kept_volatile());
+            .filter(|_| had_all_writes && disk.has_unflushed_writes_intact());
         disk.failure = Failure::new(disk.replica_id().zip(cache));
         if cache == Some(Cache::Flushing) {
             self.submit_io(DiskOp::RescueFlush, DiskCommand::Flush, out);
@@ -227,7 +227,7 @@ impl Engine {
         // cache.
         let is_follower = !self.authority.is_active()
             && self.disk.is_attached()
-            && self.disk.is_covered_by_peer();
+            && self.disk.is_covered_by_peer_bitmap();
         // Under protocols A and B, a Secondary acknowledges writes that its disk has not got yet.
         let acks_after_write = self.disk.superblock().is_some_and(|superblock| {
             superblock.boot_id == self.config.boot_id && !superblock.may_be_behind
@@ -237,7 +237,7 @@ impl Engine {
             || is_follower && acks_after_write;
         if self.disk.is_attached() {
             self.judge_cache(had_all_writes && keeps_flushed, cache, out);
-            self.mark_missed_writes();
+            self.begin_tracking_missed_writes();
         } else if cache.is_none() {
             self.disk.failure.note_error();
         }
@@ -264,7 +264,9 @@ impl Engine {
         // that were not flushed may be lost, as after a power cut: the boot id is cleared, so the next activation
         // counts as lossy (R17). The same holds for a replica that alone has some acknowledged writes (protocol A),
         // until the peer has them, too (`pump_leave`).
-        if self.authority.is_only_in_sync() || serves_diskless_primary || self.alone_has_answered()
+        if self.authority.is_only_in_sync()
+            || serves_diskless_primary
+            || self.has_unreplicated_acks()
         {
             crate::rare!("the disk of the only replica fails (R17)");
             (self.disk).record_lost_cache(self.now, CacheLoss::WritesAndMarks, out);
@@ -283,7 +285,7 @@ impl Engine {
 
     /// Starts to list the writes that this Primary's disk misses from now on. That is possible only if both replicas
     /// are in sync and equal; otherwise the disk needs a full resync.
-    pub(crate) fn mark_missed_writes(&mut self) {
+    pub(crate) fn begin_tracking_missed_writes(&mut self) {
         let authority = &self.authority;
         match authority.own_in_sync() && authority.peer_in_sync() && self.peer.is_equal() {
             true => self.missed.begin(
@@ -314,7 +316,7 @@ impl Engine {
     pub(crate) fn fail_peers_flush(&mut self, error: DiskError, out: &mut Outbox) {
         if self.is_full_secondary(error) {
             self.missed.forget();
-            let loss = match self.disk.is_covered_by_peer() {
+            let loss = match self.disk.is_covered_by_peer_bitmap() {
                 true => CacheLoss::Writes,
                 false => CacheLoss::WritesAndMarks,
             };
@@ -420,7 +422,7 @@ impl Engine {
                 self.submit_io(DiskOp::DetachFlush, DiskCommand::Flush, out);
             }
             AttachState::LettingGo => {
-                self.missed.tell_left(&mut self.disk, out);
+                self.missed.record_final_sequence(&mut self.disk, out);
                 self.disk.set_state(AttachState::Diskless, out);
                 out.push(Action::Event(Event::Detached));
             }
@@ -443,9 +445,9 @@ impl Engine {
             self.disk.record_samples(self.now, out);
         }
         // This flush does not bring back writes that an earlier boot lost, or an earlier flush of this detach.
-        let cached = self.disk.kept_volatile();
+        let cached = self.disk.has_unflushed_writes_intact();
         let whole = cached && !self.disk.detach_failed;
-        let only = self.authority.is_only_in_sync() || self.alone_has_answered();
+        let only = self.authority.is_only_in_sync() || self.has_unreplicated_acks();
         if !clean {
             // The final flush has failed. Record that in the voter store, too: the metadata may be on the same disk
             // (R23).
@@ -492,7 +494,7 @@ impl Engine {
 
     /// Checks the disks again when this node hears of a view that may include a further volume, or count on no other
     /// copy any more, with the same consequences as at an attach.
-    pub(crate) fn look_at_devices(&mut self, view: &View, out: &mut Outbox) {
+    pub(crate) fn recheck_devices_for_view(&mut self, view: &View, out: &mut Outbox) {
         if !self.disk.is_attached() {
             return;
         }
@@ -515,14 +517,14 @@ impl Engine {
                     device,
                     blank: false,
                 });
-            return self.give_back(error, out);
+            return self.undo_attach(error, out);
         }
-        let Some(device) = self.disk.exchanged_in(&self.config, view) else {
+        let Some(device) = self.disk.replaced_device_in(&self.config, view) else {
             return;
         };
         let blank = self.disk.replica_state() == Some(ReplicaState::Blank);
         if blank || self.authority.is_only_in_sync() {
-            return self.give_back(AttachError::OtherDevice { device, blank }, out);
+            return self.undo_attach(AttachError::OtherDevice { device, blank }, out);
         }
         crate::rare!("the disk of a volume that has joined is another one");
         self.end_session(CloseReason::DiskChanged, out);

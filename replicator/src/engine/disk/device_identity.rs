@@ -82,7 +82,7 @@ pub(super) fn unproven(
 }
 
 /// Whether each volume at one of `places` certainly has the disk that it had.
-pub(super) fn are_recognised(
+pub(super) fn are_same_devices(
     known: &[DeviceIdentity],
     found: &[DeviceIdentity],
     mut places: impl Iterator<Item = usize>,
@@ -131,7 +131,7 @@ pub(super) fn is_put_back(request: &AttachRequest, found: &Recovered) -> bool {
 /// A record usually replaces the older superblock copy, and if it tears, the newer one is left. If that is only one
 /// write older than remembered, it looks like what is left after a disk has lost its newest copy, and is believed. So
 /// this record replaces the newer copy: the older one is too old to be believed.
-pub(super) fn keep_age_visible(request: &AttachRequest, found: &mut Recovered) {
+pub(super) fn keep_restore_detectable(request: &AttachRequest, found: &mut Recovered) {
     let is_one_older = found.superblock.written() + 1 == request.known.written;
     if is_one_older && !found.one_copy && is_put_back(request, found) {
         found.superblock.replace_newest();
@@ -175,7 +175,7 @@ pub(super) fn remembered(
 /// The disks that an attach records after it has checked the first `count` volumes, those of the view that it knows.
 ///
 /// For further volumes the recorded disks stay. Mostly such a volume waits to join and holds nothing; but a newer
-/// view may include it, with data on its disk: `look_at_devices` checks that once this node hears of the view.
+/// view may include it, with data on its disk: `recheck_devices_for_view` checks that once this node hears of the view.
 pub(super) fn recorded(
     known: &[DeviceIdentity],
     devices: &[DeviceIdentity],
@@ -228,7 +228,11 @@ impl LocalDisk {
     }
 
     /// A disk of `view` that is not the one the metadata know, unless the replica is doubted already.
-    pub(crate) fn exchanged_in(&self, config: &EngineConfig, view: &View) -> Option<OtherDevice> {
+    pub(crate) fn replaced_device_in(
+        &self,
+        config: &EngineConfig,
+        view: &View,
+    ) -> Option<OtherDevice> {
         match self.is_doubted() {
             true => None,
             false => self.device_unknown_up_to(config, BlockCount(view.size_blocks)),
@@ -335,7 +339,11 @@ impl LocalDisk {
 
     /// Why the attached replica cannot belong to `view`: its volumes do not start where the configuration says,
     /// or its device has become too short. The attach may have missed this, if the voter store was out of date.
-    pub(crate) fn unfit_for(&self, config: &EngineConfig, view: &View) -> Option<AttachError> {
+    pub(crate) fn mismatch_with_view(
+        &self,
+        config: &EngineConfig,
+        view: &View,
+    ) -> Option<AttachError> {
         let blocks = BlockCount(view.size_blocks);
         let replica = self.replica.as_ref()?;
         let superblock = replica.superblock.current();
@@ -373,12 +381,12 @@ mod tests {
         assert_eq!(exchanged(&lvs(&[1, 2]), &lvs(&[1, 3]), 2).unwrap().place, 1);
         assert_eq!(exchanged(&lvs(&[1, 2]), &lvs(&[1, 3]), 1), None);
         for (known, found, same) in [([1, 2], [1, 2], true), ([1, 2], [1, 3], false)] {
-            assert_eq!(are_recognised(&lvs(&known), &lvs(&found), 0..2), same);
-            assert!(are_recognised(&lvs(&known), &lvs(&found), 0..1));
+            assert_eq!(are_same_devices(&lvs(&known), &lvs(&found), 0..2), same);
+            assert!(are_same_devices(&lvs(&known), &lvs(&found), 0..1));
         }
         for (known, found) in [([1, 0], [1, 2]), ([1, 2], [1, 0])] {
             assert!(
-                !are_recognised(&lvs(&known), &lvs(&found), 0..2),
+                !are_same_devices(&lvs(&known), &lvs(&found), 0..2),
                 "not known"
             );
         }

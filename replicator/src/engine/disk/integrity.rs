@@ -197,7 +197,7 @@ impl LocalDisk {
         // If most of the page cache has unwritten checksums, close the older half early. Waiting operations are not
         // delayed by this.
         let may_close = self.integrity.as_ref().filter(|it| it.closing.is_none());
-        if let Some(time) = may_close.and_then(|it| it.map.crowded_until()) {
+        if let Some(time) = may_close.and_then(|it| it.map.eviction_cutoff()) {
             self.begin_closing(now, config, takes_over, time, out);
         }
     }

@@ -103,7 +103,7 @@ impl Engine {
             _ => result.as_ref().map(|_| ()).map_err(|error| *error),
         };
         self.route_disk_result(what, result, out);
-        if self.disk.shared_flush.take_beside(op) {
+        if self.disk.shared_flush.take_concurrent_fua_write(op) {
             self.settle_shared_flush(ended, out);
         }
     }
@@ -245,7 +245,7 @@ impl Engine {
                     // on later attaches trust its bitmap (`is_unvouched`).
                     self.disk
                         .record_in_store(ReplicaMark::Attached(replica), out);
-                    if let Some(mark) = self.disk.mark_of_old_failure() {
+                    if let Some(mark) = self.disk.store_entry_for_old_failure() {
                         self.disk.record_in_store(mark, out);
                     }
                     self.disk.note_opened(out);
@@ -282,7 +282,7 @@ impl Engine {
             MetaThen::Invalidated => self.invalidate.on_recorded(true, out),
             MetaThen::GrowPages(run) => self.write_growth(run, out),
             MetaThen::Grown(run) => self.on_growth_recorded(run, out),
-            MetaThen::GrownTwice(run) => self.on_growth_kept(run, out),
+            MetaThen::GrownTwice(run) => self.on_growth_recorded_twice(run, out),
             MetaThen::Closed => self.on_close_recorded(out),
             MetaThen::MapRead(run) => self.on_map_read(run, reply, out),
             MetaThen::MapOpened => self.on_map_opened(Ok(()), out),
@@ -466,7 +466,7 @@ impl Engine {
         // Acknowledged writes that only this disk has cannot be served from anywhere else (R18).
         let peer_has_all_writes = self.peer.is_equal() || (whole && !self.write_log.ahead_lost());
         self.authority.peer_in_sync()
-            && self.peer_is_recorded()
+            && self.peer_replica_matches_view()
             && peer_has_all_writes
             && peer_disk_works
     }
@@ -489,15 +489,15 @@ impl Engine {
         if is_needed && !self.rounds.is_running() {
             self.want_round(out);
             crate::rare!("the peer's disk is asked for a sign of life");
-        } else if is_needed && !self.owes_disk() {
-            self.ask_for_signs_of_life(out);
+        } else if is_needed && !self.awaits_peer_disk() {
+            self.send_probe_reads(out);
         }
     }
 
     /// Asks the peer to read the first block of each volume. A barrier cannot serve as the probe here: the peer
     /// answered the current one before this disk fell silent, and the next one would tell it that this disk has
     /// flushed, too.
-    fn ask_for_signs_of_life(&mut self, out: &mut Outbox) {
+    fn send_probe_reads(&mut self, out: &mut Outbox) {
         let session = self.peer.session_id();
         let (Some(session), Some(since)) = (session, self.disk.stall.oldest_op_began()) else {
             return;
@@ -507,7 +507,7 @@ impl Engine {
         }
         crate::rare!("the peer is asked to read for a sign of life");
         let row = self.config.row.up_to(self.volume_blocks());
-        let id = self.disk.stall.ask_signs(self.now, session, row.count());
+        let id = self.disk.stall.begin_probe(self.now, session, row.count());
         for (_, start) in row.starts() {
             let read = WriteId(id.into());
             let range = BlockRange::new(*start, BlockCount(1));
@@ -516,12 +516,12 @@ impl Engine {
     }
 
     /// Handles the peer's answer to a read if it was a probe of its disk, and returns whether it was.
-    pub(crate) fn takes_sign_of_life(&mut self, read: WriteId, is_ok: bool) -> bool {
+    pub(crate) fn handle_probe_reply(&mut self, read: WriteId, is_ok: bool) -> bool {
         // The ids of probing reads fit in 32 bits. Those of guests' reads never do.
         let Ok(id) = u32::try_from(read.0) else {
             return false;
         };
-        if is_ok && self.disk.stall.take_sign(id) {
+        if is_ok && self.disk.stall.note_probe_reply(id) {
             self.peer.note_disk_answer(self.now);
         }
         true

@@ -17,7 +17,8 @@
 
 use super::attach::{AttachStage, Attaching};
 use super::device_identity::{
-    are_recognised, devices_of, is_put_back, is_reverted, is_unvouched, keep_age_visible, recorded,
+    are_same_devices, devices_of, is_put_back, is_reverted, is_unvouched, keep_restore_detectable,
+    recorded,
 };
 use super::ops::MetaThen;
 use super::replica::Replica;
@@ -79,7 +80,7 @@ impl Engine {
         let (mut found, conversion) = match stage {
             AttachStage::Loading(loader) => match loader.finish() {
                 Ok(mut found) => {
-                    keep_age_visible(&request, &mut found);
+                    keep_restore_detectable(&request, &mut found);
                     self.disk.failure.note_found(found.superblock.current());
                     let conversion = conversion(&found, &request, out);
                     (Box::new(found), conversion)
@@ -193,11 +194,12 @@ impl Engine {
         let doubted = judged.is_doubted();
         let volumes = self.config.row.up_to(judged.reaches).count();
         let places = self.config.row.disk_places().filter(|it| *it < volumes);
-        let is_same = are_recognised(&superblock.devices, &request.devices, places);
+        let is_same = are_same_devices(&superblock.devices, &request.devices, places);
         let is_doubtful = doubted || judged.reverted || judged.unvouched || judged.one_copy;
         // If this is a Primary's failed disk, and it returns unchanged, only the writes that it missed are copied to
         // it.
-        self.missed.note_back(superblock, is_same && !is_doubtful);
+        self.missed
+            .note_reattached(superblock, is_same && !is_doubtful);
         let was_closed = judged.unvouched && !superblock.open;
         let unclean_end = superblock.open.then_some(match judged.lost_volatile {
             true => UncleanEnd::Host,
@@ -270,7 +272,9 @@ impl LocalDisk {
     ) -> Option<Vec<MetaPage>> {
         // If bitmap pages were lost, a superblock write must precede their rewrite. It raises the sequence and so hides
         // a restore, which is therefore recorded with it.
-        if let Some(page) = found.expect_all_pages(|superblock| superblock.put_back |= put_back) {
+        if let Some(page) =
+            found.record_all_pages_written(|superblock| superblock.put_back |= put_back)
+        {
             self.counters.superblock_writes += 1;
             return Some(vec![page]);
         }

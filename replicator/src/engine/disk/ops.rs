@@ -97,7 +97,7 @@ impl DiskOp {
     }
 
     /// Whether this may leave data in a volatile cache.
-    pub(super) fn writes_plainly(self) -> bool {
+    pub(super) fn is_plain_write(self) -> bool {
         matches!(
             self,
             Self::Write(_)
@@ -384,11 +384,11 @@ impl LocalDisk {
         out: &mut Outbox,
     ) -> Option<(DiskOp, Result<DiskReply, DiskError>)> {
         let (what, on) = self.ops.end_disk(op)?;
-        if what.writes_plainly() && result.is_ok() {
+        if what.is_plain_write() && result.is_ok() {
             self.shared_flush.note_plain_write();
         }
         if let Some(sampler) = &mut self.sampler
-            && (what.writes_plainly() || what.writes_durably())
+            && (what.is_plain_write() || what.writes_durably())
         {
             match result {
                 Ok(_) => sampler.end_write(op, what.writes_durably()),

@@ -80,7 +80,7 @@ impl LocalDisk {
     }
 
     /// Whether there is a replica, and it has lost no completed but unflushed write.
-    pub(crate) fn kept_volatile(&self) -> bool {
+    pub(crate) fn has_unflushed_writes_intact(&self) -> bool {
         self.replica().is_some_and(|replica| !replica.lost_volatile)
     }
 
@@ -242,7 +242,7 @@ impl LocalDisk {
 
     /// Whether the Primary's bitmap would cover all that this replica lacks after a power cut, so that a partial resync
     /// suffices (D2). That is not so if this replica has served as Primary since they were last equal.
-    pub(super) fn is_covered_by_peer(&self) -> bool {
+    pub(super) fn is_covered_by_peer_bitmap(&self) -> bool {
         self.replica().is_some_and(|replica| {
             let superblock = replica.superblock.current();
             let is_in_use = !superblock.is_new() && superblock.state != ReplicaState::Failed;
@@ -267,7 +267,7 @@ impl LocalDisk {
     /// For a new replica the entry is `Clean`, so that only the metadata remember the failure. The resource may be
     /// first served from that replica, and if the voter store still listed it as failed after the next crash, the only
     /// copy could not serve.
-    pub(super) fn mark_of_old_failure(&self) -> Option<ReplicaMark> {
+    pub(super) fn store_entry_for_old_failure(&self) -> Option<ReplicaMark> {
         let replica = self.replica.as_ref()?;
         let superblock = replica.superblock.current();
         if superblock.state != ReplicaState::Failed {

@@ -59,7 +59,7 @@ impl SharedFlush {
 
     /// Whether every plain write has ended and is flushed.
     pub(super) fn is_clean(&self, ops: &PendingOps) -> bool {
-        self.is_flushed() && ops.keys_of(DiskOp::writes_plainly).next().is_none()
+        self.is_flushed() && ops.keys_of(DiskOp::is_plain_write).next().is_none()
     }
 
     /// Whether `op` is the key of the flush under way.
@@ -88,7 +88,7 @@ impl SharedFlush {
     }
 
     /// Whether a flush has waited for the operation on data that ends now.
-    pub(super) fn take_beside(&mut self, op: Key) -> bool {
+    pub(super) fn take_concurrent_fua_write(&mut self, op: Key) -> bool {
         let at = self.concurrent_fua_writes.iter().position(|it| *it == op);
         at.map(|at| self.concurrent_fua_writes.swap_remove(at))
             .is_some()

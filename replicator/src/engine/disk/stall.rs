@@ -331,7 +331,7 @@ impl Stall {
     }
 
     /// Expects `count` signs of life, and returns the id of their reads.
-    pub(super) fn ask_signs(&mut self, now: Instant, session: SessionId, count: usize) -> u32 {
+    pub(super) fn begin_probe(&mut self, now: Instant, session: SessionId, count: usize) -> u32 {
         let id = self.signs.map_or(0, |it| it.id.wrapping_add(1));
         self.signs = Some(SignsOfLife {
             session,
@@ -343,7 +343,7 @@ impl Stall {
     }
 
     /// Takes the answer to read `id`, and returns whether all of the peer's disks have answered now.
-    pub(super) fn take_sign(&mut self, id: u32) -> bool {
+    pub(super) fn note_probe_reply(&mut self, id: u32) -> bool {
         self.signs.as_mut().is_some_and(|signs| signs.take(id))
     }
 }
@@ -397,7 +397,7 @@ impl LocalDisk {
 
     /// Until this time, no operation that is under way or begins from now on can be late or make the disk
     /// doubtful, in any order of their ends.
-    pub(crate) fn prompt_until(&self, config: &EngineConfig) -> Option<Instant> {
+    pub(crate) fn earliest_stall_at(&self, config: &EngineConfig) -> Option<Instant> {
         let timeout = config.disk_timeout? / Engine::DISK_DOUBT_PARTS;
         Some(self.stall.oldest_op_began()?.plus(timeout))
     }

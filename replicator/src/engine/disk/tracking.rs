@@ -133,7 +133,8 @@ impl LocalDisk {
             return;
         };
         // A bitmap page has "grown" if it has marks that are not on disk yet.
-        let grown = |extent: &ExtentNr| bitmap.grown_pages_in(extent.blocks(bitmap.size()));
+        let grown =
+            |extent: &ExtentNr| bitmap.pages_with_new_marks_in(extent.blocks(bitmap.size()));
         let mut pages: Vec<_> = leaving.iter().flat_map(grown).collect();
         pages.sort_unstable();
         pages.dedup();
@@ -150,7 +151,7 @@ impl LocalDisk {
             return true;
         }
         // If many marks of the logged extents are unwritten, a batch of them goes first, and the caller tries again.
-        if !self.writes_logged_marks(now, out)
+        if !self.write_slice_of_logged_marks(now, out)
             && let Some(replica) = &mut self.replica
             && let Begin::Transaction(transaction) = replica.activity_log.begin_reset()
         {
@@ -223,7 +224,7 @@ impl LocalDisk {
     /// For how long guests must have been idle before a long log is emptied.
     pub(crate) fn log_idle_time(&self) -> Duration {
         match &self.replica {
-            Some(replica) if replica.activity_log.is_kept_warm() => Engine::LOG_WARM_FOR,
+            Some(replica) if replica.activity_log.prefetches_extents() => Engine::LOG_WARM_FOR,
             _ => Engine::IDLE_ROUND_AFTER,
         }
     }

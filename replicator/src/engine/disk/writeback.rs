@@ -120,13 +120,14 @@ impl LocalDisk {
 
     /// Whether the extents in the activity log have too many grown pages to write them together with the transaction
     /// that empties the log. If so, this also starts to write one slice of them.
-    pub(super) fn writes_logged_marks(&mut self, now: Instant, out: &mut Outbox) -> bool {
+    pub(super) fn write_slice_of_logged_marks(&mut self, now: Instant, out: &mut Outbox) -> bool {
         let Some(replica) = &self.replica else {
             return false;
         };
         let (bitmap, mut slice) = (&replica.bitmap, BTreeSet::new());
         let extents = replica.activity_log.listed();
-        let mut grown = extents.flat_map(|it| bitmap.grown_pages_in(it.blocks(bitmap.size())));
+        let mut grown =
+            extents.flat_map(|it| bitmap.pages_with_new_marks_in(it.blocks(bitmap.size())));
         let are_many = grown.any(|page| slice.insert(page) && slice.len() == SLICE_RUNS_MAX);
         drop(grown);
         if are_many && replica.writeback.requests == 0 {
@@ -149,7 +150,7 @@ impl LocalDisk {
         let Some(replica) = replica.filter(|it| may_write && it.writeback.requests == 0) else {
             return false;
         };
-        let has_all_marks = replica.bitmap.grown_pages().next().is_none();
+        let has_all_marks = replica.bitmap.pages_with_new_marks().next().is_none();
         if replica.writeback.next.is_some() {
             let slice = replica.writeback.take_slice(&replica.bitmap);
             self.write_bitmap_pages(now, slice, out);

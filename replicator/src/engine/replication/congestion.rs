@@ -117,7 +117,7 @@ impl Congestion {
     }
 
     /// Whether one more write may be answered before the peer has it.
-    pub(crate) fn may_be_further_ahead(
+    pub(crate) fn may_answer_ahead(
         &self,
         config: &EngineConfig,
         write_log: &WriteLog,
@@ -164,7 +164,7 @@ impl Congestion {
         write: Key,
         protocol: ReplicationProtocol,
     ) {
-        if !self.may_be_further_ahead(config, write_log, protocol) {
+        if !self.may_answer_ahead(config, write_log, protocol) {
             self.waiting.push_back(write);
         }
     }
@@ -242,7 +242,7 @@ impl Engine {
             if pending.is_some_and(|it| {
                 !self
                     .congestion
-                    .may_be_further_ahead(&self.config, &self.write_log, it.protocol)
+                    .may_answer_ahead(&self.config, &self.write_log, it.protocol)
             }) {
                 return;
             }
@@ -368,7 +368,7 @@ impl Engine {
     /// for more zeroes.
     fn stalled_peer_deadline(&self) -> Option<Instant> {
         let session = self.peer.session.as_ref().filter(|it| it.is_replicating());
-        let session = session.filter(|_| !self.strict() && self.owes_disk())?;
+        let session = session.filter(|_| !self.strict() && self.awaits_peer_disk())?;
         let admitted = self.guests.blocked_since(self.quiesce.holds_guests());
         let waiting = earliest(self.throttle.busy_since(), admitted)?;
         // Count from the later of the two: a request that zeroes a whole disk may be hours older than the peer's stall.

@@ -29,7 +29,9 @@ use super::handshake::{Rule, SyncDecision};
 use super::session::{Phase, Session};
 use crate::engine::disk::AttachState;
 use crate::engine::resize::volumes::{awaits_view_of, means_same_volumes, resource_id_for_peer};
-use crate::engine::role::split_brain::{known_view, serves_in_other_view, was_forced_apart_from};
+use crate::engine::role::split_brain::{
+    hello_shows_split_brain, known_view, was_forced_apart_from,
+};
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox, VerifyEnd};
 use crate::protocol::{Hello, Message, ReplicaClaim, SessionRefusal};
 use crate::types::time::earliest;
@@ -102,7 +104,7 @@ impl Engine {
         if self.authority.is_active() && !self.strict() {
             !self.disk.ops().has_old()
         } else {
-            (self.disk.is_quiet() || self.leaves_own_aside()) && self.secondary.is_empty()
+            (self.disk.is_quiet() || self.serves_without_own_disk()) && self.secondary.is_empty()
         }
     }
 
@@ -111,7 +113,7 @@ impl Engine {
             self.disk.state(),
             AttachState::Attaching | AttachState::Detaching
         );
-        (!changes || self.leaves_own_aside()) && !self.authority.is_starting()
+        (!changes || self.serves_without_own_disk()) && !self.authority.is_starting()
     }
 
     /// Ends the session if `view` is held or has another Primary than the peer, whose writes this side takes.
@@ -286,7 +288,7 @@ impl Engine {
         // The peer serves in a view that contradicts what this node has recorded: a split brain that the lineages do
         // not show. This replica gets a lineage of its own below, so that no resync overwrites it.
         let has_other_history =
-            !is_refused && serves_in_other_view(&self.config, &self.authority, &self.disk, peer);
+            !is_refused && hello_shows_split_brain(&self.config, &self.authority, &self.disk, peer);
         if has_other_history {
             (decision, rule) = (
                 SyncDecision::Refuse(SessionRefusal::Diverged),
@@ -343,7 +345,7 @@ impl Engine {
                 }
                 self.enter(Phase::Idle, out);
                 // A resync that waited for those of other resources may have been released since the hello was sent.
-                self.begin_in_turn(out);
+                self.begin_resync_if_released(out);
             }
             SyncDecision::MirrorSource => self.enter(Phase::MirrorSource, out),
             SyncDecision::MirrorTarget => {
@@ -351,7 +353,9 @@ impl Engine {
                 self.record_whole(out);
             }
             // The peer has another replica than the view names, so it must not serve for this Primary.
-            SyncDecision::ForwardSource if !self.peer_is_recorded() => self.enter(Phase::Idle, out),
+            SyncDecision::ForwardSource if !self.peer_replica_matches_view() => {
+                self.enter(Phase::Idle, out)
+            }
             SyncDecision::ForwardSource => {
                 // The peer's disk may have changed between the sessions, so a resync of this Primary's own disk starts
                 // over.
@@ -380,7 +384,7 @@ impl Engine {
         if self.peer.is_forwarding() {
             self.resend_forwarded(out);
         } else if self.peer.is_equal() {
-            self.guests.settle_equalised(&mut self.write_log);
+            self.guests.complete_legs_after_resync(&mut self.write_log);
         }
     }
 
@@ -393,7 +397,7 @@ impl Engine {
             .filter(|claim| !claim.blank && !claim.inconsistent)
             .is_some_and(|claim| claim.lost_volatile || self.write_log.ahead_lost());
         let diskless = rule == Rule::PrimaryDiskless && self.authority.is_active();
-        if diskless && lost && self.peer_is_recorded() && self.authority.peer_in_sync() {
+        if diskless && lost && self.peer_replica_matches_view() && self.authority.peer_in_sync() {
             out.push(Action::Event(Event::PeerLostWrites));
         }
     }
@@ -416,7 +420,7 @@ impl Engine {
 
     /// Whether the peer's replica is the one that the view counts on. Also true if the view does not say which
     /// one that is.
-    pub(crate) fn peer_is_recorded(&self) -> bool {
+    pub(crate) fn peer_replica_matches_view(&self) -> bool {
         let peer = self.peer.session.as_ref().and_then(Session::peer_replica);
         self.authority.active_view().is_some_and(|view| {
             let recorded = view.replicas[self.config.node.peer().index()];
@@ -546,8 +550,9 @@ impl Engine {
 
     /// Records what the session that is ending has shown of the link; `lost`: the link has ended it.
     fn record_link_outcome(&mut self, lost: bool) {
-        let has_pending_data =
-            self.owes_disk() || self.guests.reads_from_peer() || self.peer.resync().is_some();
+        let has_pending_data = self.awaits_peer_disk()
+            || self.guests.reads_from_peer()
+            || self.peer.resync().is_some();
         let failed = lost && has_pending_data;
         // A session counts as stalled if it was stuck for longer than it worked, or delivered little and was stuck for
         // half the timeout. It must not reset the back-off: a link that passes a few writes in each session would make
@@ -660,7 +665,9 @@ impl Engine {
     /// Whether the link's throughput is monitored: guests wait for the peer, and the local disk could serve alone.
     /// Under protocol A the limits for the lag apply instead.
     fn watches_rate(&self) -> bool {
-        self.owes_disk() && self.local_usable() && self.protocol_now() != ReplicationProtocol::A
+        self.awaits_peer_disk()
+            && self.local_usable()
+            && self.protocol_now() != ReplicationProtocol::A
     }
 
     /// When a ping follows data that have not been answered: it tells a slow link from a slow disk.
@@ -678,29 +685,29 @@ impl Engine {
     /// Whether guests may be waiting for something that the peer has to do.
     fn peer_owes(&self) -> bool {
         let equalising = self.peer.resync().is_some_and(|sync| sync.equalise);
-        self.owes_disk()
+        self.awaits_peer_disk()
             || self.guests.reads_from_peer()
             || equalising
             || self.verify.owes_digests()
     }
 
     /// Whether the peer's disk has something to write or to flush for this side.
-    pub(crate) fn owes_disk(&self) -> bool {
+    pub(crate) fn awaits_peer_disk(&self) -> bool {
         self.write_log.owes_acks() || self.rounds.owes_barrier()
     }
 
     /// Whether the peer owes nothing but digests.
     pub(crate) fn owes_only_digests(&self) -> bool {
-        !self.owes_disk() && !self.guests.has_remote_reads()
+        !self.awaits_peer_disk() && !self.guests.has_remote_reads()
     }
 
     /// Called before something is requested from the peer. If the peer owed nothing so far, its time starts now.
-    pub(crate) fn note_debt(&mut self) {
+    pub(crate) fn note_request_to_peer(&mut self) {
         if !self.peer_owes() {
             self.peer.record_peer_progress(self.now);
         }
-        if !self.owes_disk() {
-            self.peer.note_debts_paid(self.now);
+        if !self.awaits_peer_disk() {
+            self.peer.note_peer_answered_all(self.now);
         }
     }
 
@@ -745,7 +752,9 @@ impl Engine {
             true => self.volume_blocks(),
             false => self.disk.replica_blocks(),
         };
-        self.disk.claim(size).filter(|_| !self.leaves_own_aside())
+        self.disk
+            .claim(size)
+            .filter(|_| !self.serves_without_own_disk())
     }
 
     /// The peer reported that its disk failed, so it acknowledges nothing any more.

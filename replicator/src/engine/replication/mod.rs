@@ -244,7 +244,7 @@ impl PeerLink {
     }
 
     /// Whether the Primary of the present session may acknowledge writes to guests before they arrive here.
-    pub(crate) fn takes_under_a(&self) -> bool {
+    pub(crate) fn receives_under_protocol_a(&self) -> bool {
         let session = self.session.as_ref();
         let forwarded = session.is_some_and(|it| matches!(it.phase, Phase::ForwardTarget));
         !forwarded && session.is_some_and(|it| it.agreed == ReplicationProtocol::A)
@@ -350,7 +350,7 @@ impl PeerLink {
     }
 
     /// The peer owes nothing that was requested before now.
-    pub(crate) fn note_debts_paid(&mut self, now: Instant) {
+    pub(crate) fn note_peer_answered_all(&mut self, now: Instant) {
         if let Some(session) = &mut self.session {
             session.debts_since = now;
         }

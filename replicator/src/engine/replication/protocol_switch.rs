@@ -256,11 +256,11 @@ impl Engine {
         let id = session.id;
         let (boot_id, behind) = (
             self.peer.volatile_scope_id(&self.config),
-            self.peer.takes_under_a(),
+            self.peer.receives_under_protocol_a(),
         );
         // A stale `boot_id` shows that unflushed writes were lost in an earlier boot. It must stay while they are
         // missing.
-        let whole = self.disk.kept_volatile();
+        let whole = self.disk.has_unflushed_writes_intact();
         self.disk.record(
             self.now,
             |superblock| {

@@ -289,7 +289,7 @@ impl Engine {
     fn pump_zeroing(&mut self, out: &mut Outbox) {
         loop {
             // Zeroes pause for a handover, and while this Primary's own resynced disk is being listed as in sync again.
-            let is_held = self.quiesce.holds_guests() || self.authority.adds_own();
+            let is_held = self.quiesce.holds_guests() || self.authority.is_adding_own_replica();
             match self
                 .guests
                 .dequeue_zeroing(self.now, &self.write_log, is_held)
@@ -351,7 +351,7 @@ impl GuestIo {
             && !self.queues.zeroing.is_full()
             // A part of a large write may not have begun yet, and then holds no lock.
             && self.queues.waiting_parts.is_empty()
-            && !suspend::reads_what_is_written(kind, &self.queues.held)
+            && !suspend::reads_held_write(kind, &self.queues.held)
     }
 
     /// Registers an admitted request that is answered once `parts` parts have ended. The caller may add parts later.

@@ -205,7 +205,7 @@ impl Engine {
             peer_is_equal: self.peer.is_equal(),
         };
         if terms.replicating {
-            self.note_debt();
+            self.note_request_to_peer();
         }
         let epoch = self.rounds.start(self.now, terms);
         if self.writes_through() {
@@ -264,7 +264,7 @@ impl Engine {
                 self.leave.note_peer_flushed(epoch);
             }
             self.peer.note_disk_answer(self.now);
-            self.peer.note_debts_paid(self.now);
+            self.peer.note_peer_answered_all(self.now);
             self.settle_round(out);
         }
     }

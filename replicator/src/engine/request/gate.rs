@@ -47,7 +47,9 @@ impl Engine {
         if !self.authority.is_active() {
             return Err(Closed::NotPrimary);
         }
-        if self.quiesce.holds_guests() || !self.authority.is_serving() || self.authority.adds_own()
+        if self.quiesce.holds_guests()
+            || !self.authority.is_serving()
+            || self.authority.is_adding_own_replica()
         {
             return Err(Closed::Held(HeldReason::Quiesce));
         }

@@ -221,7 +221,7 @@ impl GuestIo {
 
     /// The peer was made equal: it has the writes whose answers were lost with an earlier session, and those
     /// submitted while there was none.
-    pub(crate) fn settle_equalised(&mut self, write_log: &mut WriteLog) {
+    pub(crate) fn complete_legs_after_resync(&mut self, write_log: &mut WriteLog) {
         for key in self.writes.keys() {
             if let Some(Submitted { local, peer, .. }) = self.submitted_mut(key)
                 && *local == Leg::Done

@@ -150,7 +150,7 @@ impl Engine {
             return;
         };
         crate::rare!("a read is served from the peer");
-        self.note_debt();
+        self.note_request_to_peer();
         let pieces = remote_pieces(parked.range);
         let wanted: Vec<_> = pieces.iter().map(|(piece, _)| *piece).collect();
         let key = self.guests.remote_reads.insert(RemoteRead {
@@ -180,7 +180,7 @@ impl Engine {
         out: &mut Outbox,
     ) {
         // The read was not for a guest, but only probed whether the peer's disk works.
-        if self.takes_sign_of_life(id, data.is_ok()) {
+        if self.handle_probe_reply(id, data.is_ok()) {
             return;
         }
         let key = Key::from_u64(id.0);

@@ -114,8 +114,8 @@ impl GuestIo {
     /// others.
     fn release_reads_behind(&mut self, mut at: usize, forgotten: &GuestRequest) {
         while let Some(guest) = self.suspend.held.get(at) {
-            let waited = reads_what_is_written(&guest.kind, [forgotten]);
-            if waited && !reads_what_is_written(&guest.kind, self.suspend.held.iter().take(at)) {
+            let waited = reads_held_write(&guest.kind, [forgotten]);
+            if waited && !reads_held_write(&guest.kind, self.suspend.held.iter().take(at)) {
                 self.queues.held.extend(self.suspend.held.remove(at));
             } else {
                 at += 1;
@@ -129,7 +129,7 @@ impl GuestIo {
         let held = &mut self.suspend.held;
         let Some(at) = held.iter().position(|it| it.request == gone) else {
             // It may be in the queue of paused zeroes instead.
-            return self.forget_paused(gone, out);
+            return self.cancel_in_zeroing_queue(gone, out);
         };
         let Some(forgotten) = held.remove(at) else {
             return;
@@ -162,7 +162,7 @@ impl GuestIo {
             GuestKind::Write { .. } | GuestKind::Trim { .. } | GuestKind::Zeroes { .. } => {
                 self.is_suspended()
             }
-            GuestKind::Read { .. } => reads_what_is_written(&guest.kind, &self.suspend.held),
+            GuestKind::Read { .. } => reads_held_write(&guest.kind, &self.suspend.held),
             GuestKind::Flush => false,
         };
         if !waits {
@@ -203,7 +203,7 @@ impl GuestIo {
 
 /// Whether `kind` is a read of something that a request in `held` writes. Such a read must wait: the writing
 /// client may be gone, and the next client must not see the old data and later find it changed.
-pub(super) fn reads_what_is_written<'a>(
+pub(super) fn reads_held_write<'a>(
     kind: &GuestKind,
     held: impl IntoIterator<Item = &'a GuestRequest>,
 ) -> bool {

@@ -246,7 +246,7 @@ impl Engine {
         write.submitted = Some(submitted);
 
         if replicating {
-            self.note_debt();
+            self.note_request_to_peer();
             self.write_log.record_sent(epoch, range, &kind);
             let message = Message::Data {
                 write: WriteId(key.to_u64()),
@@ -419,7 +419,7 @@ impl Engine {
     /// The protocol for a write that is submitted now. C without `strict`, since nothing is promised on the
     /// peer's behalf, and without a local disk, or soon without one, since the peer's is then the only one.
     pub(crate) fn protocol_now(&self) -> ReplicationProtocol {
-        let stays = self.local_usable() && !self.leave.gives_up_disk();
+        let stays = self.local_usable() && !self.leave.is_detach_pending();
         let ahead = self.strict() && stays && self.peer.is_equal();
         let session = self.peer.session().filter(|_| ahead);
         session.map_or(ReplicationProtocol::C, |it| self.protocol_of(it))
@@ -552,7 +552,7 @@ impl Engine {
             submitted.promised && submitted.local == Leg::Done && submitted.peer == Leg::Pending;
         let is_lag_allowed =
             self.congestion
-                .may_be_further_ahead(&self.config, &self.write_log, submitted.protocol);
+                .may_answer_ahead(&self.config, &self.write_log, submitted.protocol);
         if promised && is_lag_allowed && self.peer.is_equal() && self.local_usable() {
             return Some(Ok(()));
         }
@@ -613,7 +613,7 @@ impl Engine {
             .collect();
         unanswered.sort_unstable();
         for (_, key) in unanswered {
-            self.note_debt();
+            self.note_request_to_peer();
             let Some(write) = self.guests.writes.get_mut(key) else {
                 continue;
             };
@@ -721,7 +721,7 @@ impl Engine {
 
     /// Whether only this disk may have some acknowledged writes (protocol A): they are on their way to the peer, or
     /// were lost with their session.
-    pub(crate) fn alone_has_answered(&self) -> bool {
+    pub(crate) fn has_unreplicated_acks(&self) -> bool {
         if !self.authority.is_active() {
             return self.left_peer_behind();
         }

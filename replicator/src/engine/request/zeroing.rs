@@ -203,7 +203,7 @@ impl Zeroing {
 impl GuestIo {
     /// Cancels a request whose client is gone, if it waits here during a suspension. Otherwise the next client would
     /// have to wait for it.
-    pub(super) fn forget_paused(&mut self, gone: RequestId, out: &mut Outbox) {
+    pub(super) fn cancel_in_zeroing_queue(&mut self, gone: RequestId, out: &mut Outbox) {
         if !self.is_suspended() {
             return;
         }

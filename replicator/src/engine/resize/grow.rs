@@ -575,7 +575,7 @@ impl Engine {
     }
 
     /// The second copy of the superblock records the new size, too.
-    pub(crate) fn on_growth_kept(&mut self, run: u64, out: &mut Outbox) {
+    pub(crate) fn on_growth_recorded_twice(&mut self, run: u64, out: &mut Outbox) {
         if let Some((Stage::Recording, _)) = self.grow.stage_of(run) {
             self.end_run(Ok(()), out);
         }

@@ -83,7 +83,7 @@ impl Engine {
             self.send_resync_control(out);
         }
         out.push(Action::Event(Event::Changed));
-        self.begin_in_turn(out);
+        self.begin_resync_if_released(out);
         self.pull(out);
     }
 
@@ -93,7 +93,7 @@ impl Engine {
     }
 
     /// Target: begins the resync that has waited for its turn, unless it still has to.
-    pub(crate) fn begin_in_turn(&mut self, out: &mut Outbox) {
+    pub(crate) fn begin_resync_if_released(&mut self, out: &mut Outbox) {
         if !self.authority.is_active() && !self.resync.orders.waits() {
             self.begin_deferred_resync(out);
         }
@@ -189,7 +189,7 @@ impl Engine {
 
     /// [`Self::pace`] as users see it. Copying also rests for moments, to measure guests without it: that is not
     /// shown as a limit.
-    pub(crate) fn told_pace(&self) -> Option<u64> {
+    pub(crate) fn reported_pace(&self) -> Option<u64> {
         let pace = self.pace()?;
         match self.throttled() {
             Some(_) => Some(pace),
@@ -262,8 +262,10 @@ impl Engine {
         // A measuring window has ended. While guests are held for another reason, their latency says nothing about the
         // resync, and is ignored.
         let changed = match self.may_admit() {
-            Err(Closed::NotPrimary | Closed::Held(_)) => self.throttle.turn_unfelt(now, moved),
-            _ if self.guests.is_suspended() => self.throttle.turn_unfelt(now, moved),
+            Err(Closed::NotPrimary | Closed::Held(_)) => {
+                self.throttle.end_window_without_guests(now, moved)
+            }
+            _ if self.guests.is_suspended() => self.throttle.end_window_without_guests(now, moved),
             Ok(()) | Err(Closed::Busy) => {
                 let target = self.config.guest_latency_target;
                 self.throttle.turn(now, target, moved, self.longest_wait())

@@ -80,7 +80,7 @@ impl MissedWrites {
 
     /// A replica is attached, with the superblock `found`. The marks are kept only if it is the one that left, unused
     /// since. `is_same`: nothing suggests that its disk or metadata were replaced or restored.
-    pub(crate) fn note_back(&mut self, found: &Superblock, is_same: bool) {
+    pub(crate) fn note_reattached(&mut self, found: &Superblock, is_same: bool) {
         let is_as_left = |missed: &Missed| {
             missed.left.as_ref().is_some_and(|(replica, sequences)| {
                 *replica == found.replica && sequences.contains(&found.sequence)
@@ -122,7 +122,7 @@ impl MissedWrites {
 
     /// The last operation on the disk has ended. Records the superblock's sequence on the host's root disk, so that the
     /// daemon can tell later whether another program has written to the disk.
-    pub(crate) fn tell_left(&mut self, disk: &mut LocalDisk, out: &mut Outbox) {
+    pub(crate) fn record_final_sequence(&mut self, disk: &mut LocalDisk, out: &mut Outbox) {
         if let Some((_, sequences)) = self.record.as_ref().and_then(|it| it.left.as_ref()) {
             disk.record_in_store(ReplicaMark::Written(*sequences.start()), out);
         }

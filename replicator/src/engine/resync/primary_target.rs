@@ -162,7 +162,7 @@ impl OwnResync {
 impl Engine {
     /// Whether this Primary serves from its peer's disk, and nothing is copied to its own one. No session needs the own
     /// disk then, so guests do not wait for it, even if it hangs while it is attached, or after it has failed.
-    pub(crate) fn leaves_own_aside(&self) -> bool {
+    pub(crate) fn serves_without_own_disk(&self) -> bool {
         self.authority.is_active() && !self.authority.own_in_sync() && !self.own_resync.is_running()
     }
 
@@ -177,7 +177,7 @@ impl Engine {
     }
 
     /// Whether this Primary's own disk holds what the peer's holds, apart from writes in flight.
-    pub(crate) fn own_is_whole(&self) -> bool {
+    pub(crate) fn is_own_resync_complete(&self) -> bool {
         self.own_resync.is_running()
             && self.peer.is_equal()
             && self.own_resync_left() == 0
@@ -186,9 +186,9 @@ impl Engine {
     }
 
     /// Whether both disks hold the same, and no write has been submitted since the last flush round began. While
-    /// `adds_own`, none begins either.
-    pub(crate) fn own_is_settled(&self) -> bool {
-        self.own_is_whole()
+    /// `is_adding_own_replica`, none begins either.
+    pub(crate) fn is_own_resync_flushed(&self) -> bool {
+        self.is_own_resync_complete()
             && self.guests.writes_have_ended()
             && self.write_log.unretired_len() == 0
     }
@@ -262,7 +262,7 @@ impl Engine {
 
     /// Copies more blocks, as far as the window and the pace allow, and reports when none is left.
     pub(crate) fn pump_own_resync(&mut self, out: &mut Outbox) {
-        if !self.peer.is_equal() || self.authority.adds_own() {
+        if !self.peer.is_equal() || self.authority.is_adding_own_replica() {
             return;
         }
         match self.own_resync.stage {
@@ -322,7 +322,7 @@ impl Engine {
             self.own_resync.retry_at.get_or_insert(retry_at);
         }
         let session = self.peer.session_id();
-        if self.own_is_whole() && self.own_resync.reported_in != session {
+        if self.is_own_resync_complete() && self.own_resync.reported_in != session {
             self.own_resync.reported_in = session;
             self.end_progress();
             self.verify.settle();
@@ -434,7 +434,7 @@ impl Engine {
 
     /// Everything is on both disks, and guests wait. Records "in sync from `view` on", which is void unless the
     /// register agrees (R19).
-    pub(crate) fn record_own_return(&mut self, view: ViewNumber, out: &mut Outbox) {
+    pub(crate) fn record_own_add(&mut self, view: ViewNumber, out: &mut Outbox) {
         self.disk.set_lost_volatile(false);
         let boot_id = self.config.boot_id;
         let lineage = self
@@ -458,7 +458,7 @@ impl Engine {
 
     /// The Add of this Primary's own replica was aborted, so its record is withdrawn: guests' writes go on, and may be
     /// missing here after a crash.
-    pub(crate) fn void_own_return(&mut self, out: &mut Outbox) {
+    pub(crate) fn revoke_own_add_record(&mut self, out: &mut Outbox) {
         if self.own_resync.is_running() {
             crate::rare!("the return of the Primary's disk is off");
             let change = |superblock: &mut Superblock| {

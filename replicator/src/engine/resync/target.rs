@@ -551,7 +551,7 @@ impl Engine {
         let (session, boot_id, behind) = (
             session.id,
             self.peer.volatile_scope_id(&self.config),
-            self.peer.takes_under_a(),
+            self.peer.receives_under_protocol_a(),
         );
         let Some(replica) = self.disk.replica() else {
             return;
@@ -589,7 +589,7 @@ impl Engine {
         };
         let (boot_id, behind) = (
             self.peer.volatile_scope_id(&self.config),
-            self.peer.takes_under_a(),
+            self.peer.receives_under_protocol_a(),
         );
         self.disk.set_lost_volatile(false);
         self.disk.set_has_served(false);
@@ -623,7 +623,7 @@ impl Engine {
     }
 
     /// At most this many blocks are marked, here or at the peer when it greeted.
-    pub(crate) fn marked_on_both(&self) -> u64 {
+    pub(crate) fn marked_blocks_on_both(&self) -> u64 {
         let theirs = self.peer.claim().map_or(0, |it| it.dirty_blocks);
         let marked = self.disk.dirty_blocks().saturating_add(theirs);
         marked.min(self.volume_blocks().0)
@@ -636,7 +636,7 @@ impl Engine {
             .hello()
             .and_then(|it| it.active)
             .unwrap_or(ViewNumber::NONE);
-        let (all, marked) = (self.volume_blocks().0, self.marked_on_both());
+        let (all, marked) = (self.volume_blocks().0, self.marked_blocks_on_both());
         let blocks = if sync.full { all } else { marked };
         self.target_snapshot.ask(self.now, blocks, view, out);
         // Otherwise the source blames the link, and may delay its next greeting.

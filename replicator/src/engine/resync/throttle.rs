@@ -12,13 +12,13 @@
 //! the Primary sends it. A pace is advice: no data is less safe without it.
 //!
 //! The *pace* is the rate limit, and a *window* is one period of measurement. In a *rest* copying nearly stops, to
-//! measure guests without it; in a *free* window it has no limit, to measure its own top speed. `Felt` is the guests'
+//! measure guests without it; in a *free* window it has no limit, to measure its own top speed. `WindowWrites` is the guests'
 //! writes in one window. The *gate* is where requests wait for admission.
 
 use core::num::NonZeroU64;
 use core::time::Duration;
 
-use self::rests::{Felt, Loss, Next, Rests};
+use self::rests::{Loss, Next, Rests, WindowWrites};
 use crate::engine::Engine;
 use crate::types::latency::{LATENCY_BUCKETS, latency_bound, latency_bucket};
 use crate::types::{BLOCK_LEN, Instant};
@@ -121,7 +121,7 @@ struct Window {
     moved: u64,
     /// Guests' writes that were answered in this window.
     writes: u32,
-    felt: Felt,
+    felt: WindowWrites,
     /// Copying has no limit in this window, to measure `free_rate`.
     free: bool,
 }
@@ -184,7 +184,7 @@ impl Throttle {
             ends: now.plus(Engine::THROTTLE_WINDOW),
             moved,
             writes: 0,
-            felt: Felt::begin(now, next == Next::Rest),
+            felt: WindowWrites::begin(now, next == Next::Rest),
             free: next == Next::Free,
         });
     }
@@ -294,12 +294,12 @@ impl Throttle {
 
     /// Like [`Self::turn`], for a window whose latencies say nothing, because no guest is served or writes are
     /// suspended.
-    pub(super) fn turn_unfelt(&mut self, now: Instant, moved: u64) -> bool {
+    pub(super) fn end_window_without_guests(&mut self, now: Instant, moved: u64) -> bool {
         self.latencies = Latencies::EMPTY;
         self.quiet = Self::QUIET;
         if let Some(window) = &mut self.window {
             window.writes = 0;
-            window.felt = Felt::begin(window.begun, window.felt.rests);
+            window.felt = WindowWrites::begin(window.begun, window.felt.rests);
         }
         self.turn(now, Duration::MAX, moved, Duration::ZERO)
     }

@@ -24,7 +24,7 @@
 //! The peer is *equal* if it holds the same data, apart from writes in flight. `self.leaving()` means that the local
 //! disk has failed, and the Leave is not committed yet. The *voter store* is this node's quorum state on the root disk.
 
-use super::split_brain::record_rules_out;
+use super::split_brain::superblock_shows_split_brain;
 use crate::engine::disk::AttachState;
 use crate::engine::disk::ops::MetaThen;
 use crate::engine::{Action, CloseReason, Engine, Event, GrowEnd, Outbox, ReplicaMark, VerifyEnd};
@@ -40,8 +40,8 @@ impl Engine {
             return;
         }
         let has_known_disks =
-            !self.disk.is_doubted() && self.disk.exchanged_in(&self.config, &view).is_none();
-        let fit = self.disk.unfit_for(&self.config, &view).is_none()
+            !self.disk.is_doubted() && self.disk.replaced_device_in(&self.config, &view).is_none();
+        let fit = self.disk.mismatch_with_view(&self.config, &view).is_none()
             && has_known_disks
             && self.disk.is_named_in(&self.config, &view);
         if !self.disk.is_attached() || !fit || !self.disk.is_current_for(&view) {
@@ -180,8 +180,8 @@ impl Engine {
         self.note_view_of_shortening(&view, out);
         if change.add_overtaken {
             self.rounds.forget_add();
-            self.void_own_return(out);
-            self.authority.tell_add_aborted(out);
+            self.revoke_own_add_record(out);
+            self.authority.report_add_aborted(out);
         }
         if change.peer_removed {
             self.note_removed();
@@ -254,16 +254,16 @@ impl Engine {
             return;
         };
         if self.disk.is_attached()
-            && let Some(error) = self.disk.unfit_for(&self.config, &view)
+            && let Some(error) = self.disk.mismatch_with_view(&self.config, &view)
         {
             crate::rare!("a replica lacks a volume of the view");
-            return self.give_back(error, out);
+            return self.undo_attach(error, out);
         }
-        self.look_at_devices(&view, out);
+        self.recheck_devices_for_view(&view, out);
         self.disk
             .forget_devices(self.now, &self.config, self.authority.view_number(), out);
         // The view drops a replica that was the only copy, without an Add in between: a split brain.
-        if record_rules_out(&self.config, &self.disk, &view) {
+        if superblock_shows_split_brain(&self.config, &self.disk, &view) {
             self.take_own_lineage(out);
         }
         let is_in_sync = view.in_sync.contains(self.config.node);
@@ -332,8 +332,8 @@ impl Engine {
         if self.authority.abort_proposal() {
             crate::rare!("an add is given up by the controller (R19)");
             self.rounds.forget_add();
-            self.void_own_return(out);
-            self.authority.tell_add_aborted(out);
+            self.revoke_own_add_record(out);
+            self.authority.report_add_aborted(out);
             if self.leaving() && !self.strict() {
                 // Only this Add could have let the peer serve for the failed disk (`stop_local_disk`).
                 self.end_session(CloseReason::DiskChanged, out);

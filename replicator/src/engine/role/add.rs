@@ -23,8 +23,8 @@
 //! is one replication connection to the peer; it begins with a *hello* from each side. Numbered rules and promises are
 //! in docs/dev/rules.md.
 //!
-//! The peer is *equal* if it holds the same data, apart from writes in flight. `own_is_whole` says that the resync of
-//! the Primary's own disk is complete, and `own_is_settled` that no write is in flight or unflushed either.
+//! The peer is *equal* if it holds the same data, apart from writes in flight. `is_own_resync_complete` says that the resync of
+//! the Primary's own disk is complete, and `is_own_resync_flushed` that no write is in flight or unflushed either.
 
 use super::authority::AddStage;
 use crate::engine::disk::ops::MetaThen;
@@ -39,7 +39,7 @@ impl Engine {
     /// controller.
     pub(crate) fn begin_add(&mut self, view: ViewNumber, attempt: AddId, out: &mut Outbox) {
         let mirrors = self.peer.is_equal() && self.peer.is_source() && self.local_usable();
-        let ready = mirrors || self.own_is_whole();
+        let ready = mirrors || self.is_own_resync_complete();
         let session = self.peer.session();
         let is_prepared = session.is_some_and(|session| session.prepared == Some(view));
         let prepared = self.added_replica().filter(|_| is_prepared);
@@ -100,10 +100,11 @@ impl Engine {
         if !self.authority.is_add_at(AddStage::Round, view) {
             return;
         }
-        let equal = matches!(self.peer.phase(), Some(Phase::MirrorSource)) || self.own_is_settled();
+        let equal =
+            matches!(self.peer.phase(), Some(Phase::MirrorSource)) || self.is_own_resync_flushed();
         // The Primary's own disk returns, and requests from before the Add were still under way. No new ones begin, so
         // another round covers them.
-        if durable && !equal && self.own_is_whole() && self.may_reply() {
+        if durable && !equal && self.is_own_resync_complete() && self.may_reply() {
             // Requests of before the Add were still under way. No new ones begin, so another round covers them.
             self.rounds.queue_add(view);
             return self.want_round(out);
@@ -122,7 +123,7 @@ impl Engine {
             };
             self.authority.advance_add(view, AddStage::Round, next);
             match own_returns {
-                true => self.record_own_return(view, out),
+                true => self.record_own_add(view, out),
                 false => self.peer.send(Message::PrepareAdd { view }, out),
             }
         } else {
@@ -146,10 +147,10 @@ impl Engine {
             return;
         }
         if !self.authority.is_adding() {
-            self.void_own_return(out);
+            self.revoke_own_add_record(out);
         }
         self.rounds.forget_add();
-        self.authority.tell_add_aborted(out);
+        self.authority.report_add_aborted(out);
     }
 
     /// The peer has recorded the Add. Tells the controller that it may propose the view.
@@ -166,7 +167,7 @@ impl Engine {
             self.disk.set_coarse(false);
             self.own_resync.note_base(&self.peer);
             self.peer.note_prepared(view);
-            self.authority.tell_add_prepared(view, replica, out);
+            self.authority.report_add_prepared(view, replica, out);
         }
     }
 }

@@ -140,7 +140,7 @@ impl Authority {
 
     /// Whether this Primary's own replica is about to return to the view. Guests' requests wait until that is decided:
     /// otherwise the view could name a replica that lacks one of their writes.
-    pub(crate) fn adds_own(&self) -> bool {
+    pub(crate) fn is_adding_own_replica(&self) -> bool {
         let active = self.active.as_ref();
         active.is_some_and(|active| active.add.is_some()) && !self.own_in_sync()
     }
@@ -338,7 +338,7 @@ impl Authority {
     ) -> bool {
         self.add_attempt = attempt;
         let Some(active) = self.active.as_mut().filter(|_| ready) else {
-            self.tell_add_aborted(out);
+            self.report_add_aborted(out);
             return false;
         };
         let known = active.add.filter(|add| add.view == view);
@@ -346,7 +346,7 @@ impl Authority {
             return false; // The request was repeated; one answer is enough.
         }
         if let Some(replica) = prepared.filter(|_| known.is_some()) {
-            self.tell_add_prepared(view, replica, out);
+            self.report_add_prepared(view, replica, out);
             return false;
         }
         active.add = Some(Add {
@@ -382,7 +382,12 @@ impl Authority {
         true
     }
 
-    pub(super) fn tell_add_prepared(&self, view: ViewNumber, replica: ReplicaId, out: &mut Outbox) {
+    pub(super) fn report_add_prepared(
+        &self,
+        view: ViewNumber,
+        replica: ReplicaId,
+        out: &mut Outbox,
+    ) {
         let attempt = self.add_attempt;
         out.push(Action::Event(Event::AddPrepared {
             view,
@@ -391,7 +396,7 @@ impl Authority {
         }));
     }
 
-    pub(super) fn tell_add_aborted(&self, out: &mut Outbox) {
+    pub(super) fn report_add_aborted(&self, out: &mut Outbox) {
         let attempt = self.add_attempt;
         out.push(Action::Event(Event::AddAborted { attempt }));
     }

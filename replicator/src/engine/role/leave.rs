@@ -31,7 +31,7 @@ pub(crate) struct Leave {
 
 impl Leave {
     /// Whether a working disk is about to be given up.
-    pub(crate) fn gives_up_disk(&self) -> bool {
+    pub(crate) fn is_detach_pending(&self) -> bool {
         self.pending_detach.is_some()
     }
 
@@ -63,7 +63,7 @@ impl Engine {
     /// until the Leave is decided, so the peer must be there and have everything, apart from writes in flight.
     pub(crate) fn begin_leave(&mut self, out: &mut Outbox) {
         if self.authority.peer_is_only_in_sync()
-            && !self.authority.adds_own()
+            && !self.authority.is_adding_own_replica()
             && self.disk.is_attached()
         {
             // It is still being resynced, so nothing depends on it.
@@ -103,7 +103,7 @@ impl Engine {
         {
             self.leave.pending_detach = None;
             // Track the writes that the disk misses from now on, so that it needs no full resync if it returns.
-            self.mark_missed_writes();
+            self.begin_tracking_missed_writes();
             self.give_up_local_disk(out);
         }
     }
@@ -169,7 +169,7 @@ impl Engine {
         let boot_id = self.config.boot_id;
         // A stale `boot_id` shows that unflushed writes were lost in an earlier boot. It must stay while they are
         // missing.
-        let whole = self.disk.kept_volatile();
+        let whole = self.disk.has_unflushed_writes_intact();
         // Cancels a pending invalidate, even if a Remove is on its way: this is the only whole copy now.
         self.invalidate.cancel(out);
         self.disk.record(

@@ -32,7 +32,11 @@ use crate::types::{View, ViewNumber};
 
 /// Whether the decided `view` proves a split brain: it has this replica's lineage and leaves it out, although the
 /// superblock says that this replica was the only one in sync, and that no Add has begun since.
-pub(super) fn record_rules_out(config: &EngineConfig, disk: &LocalDisk, view: &View) -> bool {
+pub(super) fn superblock_shows_split_brain(
+    config: &EngineConfig,
+    disk: &LocalDisk,
+    view: &View,
+) -> bool {
     let lineage = disk.superblock().and_then(|it| it.data_generation);
     lineage == Some(view.data_generation)
         && !view.in_sync.contains(config.node)
@@ -63,7 +67,7 @@ pub(crate) fn was_forced_apart_from(disk: &LocalDisk, peer: &Hello) -> bool {
 ///
 /// The second case relies on the superblock, because after a start the hello arrives before the controller has named a
 /// view.
-pub(crate) fn serves_in_other_view(
+pub(crate) fn hello_shows_split_brain(
     config: &EngineConfig,
     authority: &Authority,
     disk: &LocalDisk,

@@ -286,7 +286,7 @@ impl Engine {
         if let Some(compare) = self.verify.compares.get_mut(key) {
             compare.asked = Some(self.now);
         }
-        self.note_debt();
+        self.note_request_to_peer();
         self.verify.owed += 1;
         self.peer
             .send(Message::VerifyRequest { id, range, in_turn }, out);

@@ -47,7 +47,7 @@ fn a_flush_that_the_kernel_never_began_is_carried_out_all_the_same() {
 #[test]
 fn short_transfers_go_on_without_the_kernels_help() {
     let Ok(mut ring) = Ring::new() else { return };
-    ring.counts_moved = false;
+    ring.kernel_reports_partial_count = false;
     let (ours, mut theirs) = std::os::unix::net::UnixStream::pair().unwrap();
     let socket = ring.adopt(ours.into()).unwrap();
     let op = Op::Recv {

@@ -194,12 +194,12 @@ impl ActivityLog {
     ///
     /// Slots that a waiting request needs and that are already hot are not given to another request.
     pub fn begin_transaction(&mut self, waiting: impl IntoIterator<Item = BlockRange>) -> Begin {
-        self.begin_ageing(waiting, Ageing::NEVER, None)
+        self.begin_with_eviction(waiting, Ageing::NEVER, None)
     }
 
     /// Whether the log prefetches, and outlasts short idleness. One that is configured shorter than the default is
     /// meant to keep the comparison after a crash short, and does neither.
-    pub(crate) fn is_kept_warm(&self) -> bool {
+    pub(crate) fn prefetches_extents(&self) -> bool {
         self.slots() >= SLOTS_DEFAULT
     }
 
@@ -211,8 +211,8 @@ impl ActivityLog {
         waiting: impl IntoIterator<Item = BlockRange>,
         ageing: Ageing,
     ) -> Begin {
-        if !self.is_kept_warm() || self.is_in_flight() {
-            return self.begin_ageing(waiting, ageing, None);
+        if !self.prefetches_extents() || self.is_in_flight() {
+            return self.begin_with_eviction(waiting, ageing, None);
         }
         let mut waiting = waiting.into_iter().peekable();
         let miss = waiting
@@ -221,8 +221,8 @@ impl ActivityLog {
             .map(|extent| self.misses.classify(now, extent, self.slots()));
         // Scattered writes will return to their extents, so the log grows instead of evicting them early.
         match miss.is_some_and(Miss::is_scattered) {
-            true => self.begin_ageing(waiting, ageing.growing(), miss),
-            false => self.begin_ageing(waiting, ageing, miss),
+            true => self.begin_with_eviction(waiting, ageing.growing(), miss),
+            false => self.begin_with_eviction(waiting, ageing, miss),
         }
     }
 
@@ -232,7 +232,7 @@ impl ActivityLog {
     /// `ageing` says how many extents stay however old they are (`resident`). Beyond that number, an extent that was
     /// last used before `replace_until` is replaced in preference to a free slot. One last used before `overdue_until`
     /// makes the log shrink, which evicts those last used before `vacate_until`.
-    fn begin_ageing(
+    fn begin_with_eviction(
         &mut self,
         waiting: impl IntoIterator<Item = BlockRange>,
         ageing: Ageing,

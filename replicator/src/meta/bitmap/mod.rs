@@ -271,12 +271,15 @@ impl Bitmap {
 
     /// Pages with marks that are only in memory. They must be durable before anything relies on the marks: before an
     /// extent leaves the activity log, a write is acknowledged without the peer, or a handshake is answered.
-    pub fn grown_pages(&self) -> impl Iterator<Item = BitmapPageNr> + '_ {
+    pub fn pages_with_new_marks(&self) -> impl Iterator<Item = BitmapPageNr> + '_ {
         self.grown.iter_in(BitSet::ALL).map(page_nr)
     }
 
-    /// Like [`Bitmap::grown_pages`], but only the pages that hold bits of `range`.
-    pub fn grown_pages_in(&self, range: BlockRange) -> impl Iterator<Item = BitmapPageNr> + '_ {
+    /// Like [`Bitmap::pages_with_new_marks`], but only the pages that hold bits of `range`.
+    pub fn pages_with_new_marks_in(
+        &self,
+        range: BlockRange,
+    ) -> impl Iterator<Item = BitmapPageNr> + '_ {
         let pages = self.pages_of(self.in_volume(range));
         self.grown.iter_in(pages).map(page_nr)
     }

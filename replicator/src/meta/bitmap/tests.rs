@@ -179,9 +179,9 @@ impl Bench {
                 self.oracle.replace(Fact::Unsettled, Fact::Marked);
             }
             Op::WriteGrown => {
-                let grown = self.bitmap.grown_pages().collect();
+                let grown = self.bitmap.pages_with_new_marks().collect();
                 self.write(grown);
-                assert_eq!(self.bitmap.grown_pages().next(), None);
+                assert_eq!(self.bitmap.pages_with_new_marks().next(), None);
             }
             Op::WriteAll => {
                 let dirty = pages_of(&self.bitmap);
@@ -198,7 +198,11 @@ impl Bench {
 
     fn check(&self) {
         let dirty = pages_of(&self.bitmap);
-        assert!(self.bitmap.grown_pages().all(|page| dirty.contains(&page)));
+        assert!(
+            self.bitmap
+                .pages_with_new_marks()
+                .all(|page| dirty.contains(&page))
+        );
         let marked = self.oracle.marked();
         assert_eq!(self.bitmap.count().0, marked.len() as u64);
         for part in [
@@ -220,7 +224,11 @@ impl Bench {
                 self.oracle.disk[at] || self.oracle.facts[at] == Fact::Clean
             };
             let covered = in_volume.into_iter().all(on_disk);
-            let grown = self.bitmap.grown_pages_in(nr.blocks()).next().is_some();
+            let grown = self
+                .bitmap
+                .pages_with_new_marks_in(nr.blocks())
+                .next()
+                .is_some();
             assert!(covered || grown, "page {nr:?} lacks marks on disk");
             // A page with a mark too many on disk must be among the dirty ones.
             let mut in_volume = nr.blocks().iter().take_while(|block| block.0 < SIZE);
@@ -280,7 +288,7 @@ proptest! {
                 Op::EndSettle => bitmap.end_settle(),
                 Op::UnsettleAll => bitmap.unsettle_all(),
                 Op::WriteGrown | Op::WriteAll | Op::Crash => {
-                    let grown = bitmap.grown_pages_in(blocks(0, size.0)).collect();
+                    let grown = bitmap.pages_with_new_marks_in(blocks(0, size.0)).collect();
                     let found = write(&mut bitmap, grown);
                     let mut needed = bitmap.clone();
                     needed.unsettle_all();
@@ -482,7 +490,10 @@ fn a_torn_page_marks_all_its_blocks_and_wants_rewriting() {
     page[512..1024].fill(0xa5);
     let loaded = load(&[page, ZERO_PAGE], false);
     assert_eq!(loaded.count(), BlockCount(BITS_PER_PAGE));
-    assert_eq!(loaded.grown_pages().collect::<Vec<_>>(), [BitmapPageNr(0)]);
+    assert_eq!(
+        loaded.pages_with_new_marks().collect::<Vec<_>>(),
+        [BitmapPageNr(0)]
+    );
 }
 
 #[test]

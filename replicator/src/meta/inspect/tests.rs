@@ -83,7 +83,7 @@ fn write_to(area: &mut Area, listed: &[BlockRange], marked: &[BlockRange]) {
         opened.activity_log.commit_done();
     }
     marked.iter().for_each(|range| opened.bitmap.set(*range));
-    let pages: Vec<_> = opened.bitmap.grown_pages().collect();
+    let pages: Vec<_> = opened.bitmap.pages_with_new_marks().collect();
     for page in pages {
         area.write(&opened.bitmap.write_page(page));
     }

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::meta::MetaOptions;
 use crate::meta::page::PAGE_LEN;
-use crate::meta::recovery::choose_with_care;
+use crate::meta::recovery::choose_conservatively;
 
 fn superblock() -> Superblock {
     Superblock {
@@ -369,7 +369,7 @@ fn a_copy_made_of_the_other_one_does_not_name_an_only_copy() {
     };
     let (older, newer) = (older.encode(), newer.encode());
     let named = |first: &PageBytes, second: &PageBytes| {
-        let (chosen, _) = choose_with_care(first, second).unwrap();
+        let (chosen, _) = choose_conservatively(first, second).unwrap();
         chosen.only_copy_in
     };
     assert_eq!(named(&newer, &older), Some(ViewNumber(6)));

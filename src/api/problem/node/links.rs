@@ -15,7 +15,7 @@ impl ClusterStatus {
     }
 
     /// The addresses of `ping` that do not answer this node.
-    pub(crate) fn not_reached(&self) -> Vec<&str> {
+    pub(crate) fn unreached_ping_addresses(&self) -> Vec<&str> {
         let lost = self.ping.iter().filter(|target| !target.reached);
         lost.map(|target| target.address.as_str()).collect()
     }
@@ -126,7 +126,7 @@ pub(crate) fn arbitrator_lost(_node: &str, cluster: &ClusterStatus) -> Vec<Probl
 
 /// Addresses of `[quorum] ping`, which test the guests' network, do not answer this node.
 pub(crate) fn guest_network(node: &str, cluster: &ClusterStatus) -> Vec<Problem> {
-    let lost = cluster.not_reached().join(", ");
+    let lost = cluster.unreached_ping_addresses().join(", ");
     Vec::from_iter((!lost.is_empty()).then(|| {
         Problem::new(Code::NetworkLost, format!("{lost} of [quorum] ping does not answer {node}"))
             .why("guests there may have lost their network")

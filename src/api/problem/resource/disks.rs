@@ -100,7 +100,7 @@ pub(crate) fn outdated(facts: Facts<'_>) -> Option<Text> {
 }
 
 /// The peer's replica is not up to date.
-pub(crate) fn of_peer(facts: Facts<'_>) -> Option<Text> {
+pub(crate) fn peer_disk_not_current(facts: Facts<'_>) -> Option<Text> {
     let (name, _, peer) = facts.names();
     let volume = (facts.peer.volumes.iter()).find(|volume| volume.disk != UpToDate)?;
     let (number, state) = (volume.volume, volume.disk);

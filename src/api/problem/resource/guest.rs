@@ -41,7 +41,7 @@ pub(crate) fn fails(facts: Facts<'_>) -> Option<Text> {
         }
         // Without a reason the pause is short: the guest waits for its disk.
         GuestPhase::PausedIo if guest.why.is_some() => {
-            let repair = resync::for_read_error(facts);
+            let repair = resync::advice_for_read_error(facts);
             let setting = match &guest.program {
                 Some(program) => format!("rerror=report in {program}"),
                 None => "rerror_policy='report' in its definition".to_owned(),
@@ -224,7 +224,7 @@ fn advice_to_free_memory(guest: &GuestStatus, node: &str) -> Option<Advice> {
 
 impl GuestStatus {
     /// How to make room for the guest on `node`, whose status this is. `None` if it fits there.
-    pub fn step_to_room(&self, node: &str) -> Option<String> {
+    pub fn step_to_free_memory(&self, node: &str) -> Option<String> {
         Some(advice_to_free_memory(self, node)?.to_string())
     }
 }

@@ -8,7 +8,7 @@ use super::{Facts, Text, advice, votes};
 use replicator::types::DiskState::{Diskless, Failed, Inconsistent};
 
 /// An operator or a snapshot command has suspended writes on purpose.
-pub(crate) fn for_snapshots(facts: Facts<'_>) -> Option<Text> {
+pub(crate) fn suspended_for_snapshots(facts: Facts<'_>) -> Option<Text> {
     let name = &facts.resource.name;
     (facts.resource.suspended.as_deref()? == "user").then(|| Text::new(
         "writes are suspended for snapshots: guests' writes wait, reads continue",
@@ -18,7 +18,7 @@ pub(crate) fn for_snapshots(facts: Facts<'_>) -> Option<Text> {
 }
 
 /// I/O is held for any other reason. The remaining word, `peer`, means that the Primary waits for its peer.
-pub(crate) fn by_fault(facts: Facts<'_>) -> Option<Text> {
+pub(crate) fn held_by_fault(facts: Facts<'_>) -> Option<Text> {
     let node = facts.node;
     Some(match facts.resource.suspended.as_deref()? {
         "user" => return None,

@@ -164,7 +164,7 @@ impl<'a> Facts<'a> {
     }
 
     /// Describes `what` as the effect of a blocked link, if there is one.
-    fn blame_link(self, what: &str) -> Option<Text> {
+    fn explain_by_blocked_link(self, what: &str) -> Option<Text> {
         let other = self.cluster.other_node(&self.peer.node)?;
         // Only one of the nodes dials, so data may flow although TCP is blocked in the other direction.
         let link = links::to(self.node, self.cluster, other);
@@ -189,7 +189,7 @@ impl<'a> Facts<'a> {
     /// Describes a state that ends automatically, unless the link is blocked or it has stalled.
     fn transient(self, what: String) -> Text {
         let name = &self.resource.name;
-        match self.blame_link(&what) {
+        match self.explain_by_blocked_link(&what) {
             Some(text) => text,
             None if self.is_stalled() => {
                 self.stalled(&what, advice!("and: "["twinadm why {name}"]))

@@ -65,7 +65,9 @@ fn unreachable(facts: Facts<'_>) -> Text {
         ),
     };
     let what = format!("{peer} {state}, {ONE_COPY}");
-    facts.blame_link(&what).unwrap_or(Text::new(what, advice))
+    facts
+        .explain_by_blocked_link(&what)
+        .unwrap_or(Text::new(what, advice))
 }
 
 /// Split brain: the replicas have different histories, so the connection was refused.
@@ -121,7 +123,8 @@ pub(crate) fn held_off(facts: Facts<'_>) -> Option<Text> {
         "{peer} was lost several times within minutes: it cannot take over until the connection has lasted another \
          {seconds} s"
     );
-    (facts.blame_link(&what)).or(Some(Text::new(what, advice!("check the link to {peer}"))))
+    (facts.explain_by_blocked_link(&what))
+        .or(Some(Text::new(what, advice!("check the link to {peer}"))))
 }
 
 /// Sessions keep failing although the peer runs.

@@ -65,7 +65,7 @@ pub(crate) fn stalled(facts: Facts<'_>) -> Option<Text> {
     let (name, what) = (&facts.resource.name, exposure(facts)?);
     let reconnect =
         advice!("if it names nothing: "["twinadm disconnect {name} && twinadm connect {name}"]);
-    let is_unexplained = facts.is_stalled() && facts.blame_link(&what).is_none();
+    let is_unexplained = facts.is_stalled() && facts.explain_by_blocked_link(&what).is_none();
     is_unexplained.then(|| facts.stalled(&what, reconnect))
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn source_unreadable(facts: Facts<'_>) -> Option<Text> {
 }
 
 /// Advice for a guest that is paused because its disk returned an error.
-pub(super) fn for_read_error(facts: Facts<'_>) -> Advice {
+pub(super) fn advice_for_read_error(facts: Facts<'_>) -> Advice {
     let peer = &facts.peer.node;
     if !facts.is_connected() || facts.is_in_sync(peer) {
         return advice!("bring the other node back, which may have what cannot be read here");

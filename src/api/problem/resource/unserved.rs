@@ -89,7 +89,7 @@ pub(crate) fn failover_is_manual(facts: Facts<'_>) -> Option<Text> {
 }
 
 /// Both nodes are connected and neither serves: the Primary of the view may have lost what the other one kept.
-pub(crate) fn both_wait(facts: Facts<'_>) -> Option<Text> {
+pub(crate) fn both_await_operator(facts: Facts<'_>) -> Option<Text> {
     let (name, resource) = (&facts.resource.name, facts.resource);
     let is_manual = resource.failover == Failover::Manual || automation_off(facts).is_some();
     let is_wanted = resource.view_primary.is_some() && !resource.held;
@@ -177,7 +177,7 @@ pub(crate) fn primary_unreachable(facts: Facts<'_>) -> Option<Text> {
             ),
         ),
     };
-    facts.blame_link(&text.what).or(Some(text))
+    facts.explain_by_blocked_link(&text.what).or(Some(text))
 }
 
 /// This node is Primary in the view, and sees too few voters to serve again: for example after a power cut of all
@@ -219,7 +219,7 @@ pub(crate) fn only_copy_fails(facts: Facts<'_>) -> Option<Text> {
 }
 
 /// No node has been seen to serve for longer than any takeover takes.
-pub(crate) fn for_long(facts: Facts<'_>) -> Option<Text> {
+pub(crate) fn unserved_for_long(facts: Facts<'_>) -> Option<Text> {
     let (name, resource) = (&facts.resource.name, facts.resource);
     let lasts = resource.unserved_seconds? >= TAKEOVER_SECONDS;
     let may_serve = peer_serves(facts).unwrap_or(facts.arbitrator_hears_peer() != Some(false));

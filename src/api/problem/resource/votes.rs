@@ -41,7 +41,7 @@ pub(crate) fn store_is_new(facts: Facts<'_>) -> Option<Text> {
 
 /// The Primary of record cannot serve: its disk failed or was exchanged, or lost writes that the other node kept. That
 /// other one lost its voter store, and without a vote it takes nothing over. So each waits for the other.
-pub(crate) fn survivor_has_none(facts: Facts<'_>) -> Option<Text> {
+pub(crate) fn survivor_has_no_vote(facts: Facts<'_>) -> Option<Text> {
     let (name, resource) = (&facts.resource.name, facts.resource);
     let (primary, survivor) = deadlocked(resource).filter(|_| !resource.held)?;
     let waits = "does not take over, because it lost its voter store";
@@ -59,8 +59,8 @@ pub(crate) fn survivor_has_none(facts: Facts<'_>) -> Option<Text> {
     })
 }
 
-/// The same deadlock as in [`survivor_has_none`], after an operator has demoted the Primary of record.
-pub(crate) fn survivor_has_none_while_held(facts: Facts<'_>) -> Option<Text> {
+/// The same deadlock as in [`survivor_has_no_vote`], after an operator has demoted the Primary of record.
+pub(crate) fn survivor_has_no_vote_while_held(facts: Facts<'_>) -> Option<Text> {
     let (_, survivor) = deadlocked(facts.resource).filter(|_| facts.resource.held)?;
     let what = format!("demoted by hand; {survivor} has all data, but lost its voter store");
     Some(Text::new(what, promote_without_loss(facts.resource)?))

@@ -246,7 +246,7 @@ fn concerns_other_clusters(daemon: &Daemon, new: &Config) -> bool {
     let old = daemon.config();
     let addresses = |config: &Config| config.node(node).map(|it| it.written_addresses.clone());
     let moves = addresses(old) != addresses(new);
-    if daemon.is_further_cluster() {
+    if daemon.is_additional_cluster() {
         return moves;
     }
     let differs =
@@ -256,11 +256,11 @@ fn concerns_other_clusters(daemon: &Daemon, new: &Config) -> bool {
 
 fn invalid(daemon: &Daemon, found: &[Diagnostic]) -> ErrorReport {
     let what = format!("the files are not valid on {}", daemon.name());
-    first_mistake(what, found)
+    first_config_error(what, found)
 }
 
 /// An error report for the first diagnostic that is not a warning.
-pub(crate) fn first_mistake(what: String, found: &[Diagnostic]) -> ErrorReport {
+pub(crate) fn first_config_error(what: String, found: &[Diagnostic]) -> ErrorReport {
     let error = found.iter().find(|it| !it.id.is_warning());
     let id = error.map_or(Code::ConfigSyntax, |it| it.id);
     let why = error.map_or_else(String::new, |it| match &it.place {

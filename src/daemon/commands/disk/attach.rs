@@ -80,7 +80,7 @@ fn claim_running<'a>(
 
 /// `up` of a resource that is up: attaches and connects it again if that was undone by hand. Returns whether
 /// anything was done. The caller must hold the resource's claim.
-pub(crate) fn make_whole(
+pub(crate) fn reattach_and_reconnect(
     local: Local<'_>,
     shards: &Shards,
     timeout: Duration,
@@ -123,8 +123,11 @@ fn check_reattach_is_safe(local: Local<'_>) -> Result<(), ErrorReport> {
             )));
     }
     let id = local.id();
-    // `failed_intact`: the disk's last failure is expected to have cost no acknowledged write.
-    if !local.daemon.read(|board| board.known(id).failed_intact) {
+    // `is_failed_disk_intact`: the disk's last failure is expected to have cost no acknowledged write.
+    if !local
+        .daemon
+        .read(|board| board.known(id).is_failed_disk_intact)
+    {
         let why = format!("its disk may have lost unflushed writes that {peer} still has");
         return Err(Code::LastGoodCopy.error( what, why)
             .next(format!("bring back {peer} or the link to it; no data is lost then"))
@@ -161,23 +164,23 @@ pub(crate) fn release_failed_disk(
 
 /// Whether the newest view known here counts on this node's replica alone.
 fn is_only_replica(local: Local<'_>) -> bool {
-    counts_on_only(local, local.daemon.node())
+    is_only_one_in_sync(local, local.daemon.node())
 }
 
 /// Whether the newest view known here counts on the peer's replica alone. Then a Primary here serves from it, and
 /// its own disk can be exchanged.
 fn serves_from_peer(local: Local<'_>) -> bool {
-    counts_on_only(local, local.daemon.peer())
+    is_only_one_in_sync(local, local.daemon.peer())
 }
 
 /// Whether the newest view that is known here has only the replica of `node` in sync.
-pub(crate) fn counts_on_only(local: Local<'_>, node: NodeId) -> bool {
+pub(crate) fn is_only_one_in_sync(local: Local<'_>, node: NodeId) -> bool {
     local.view().map(|view| view.in_sync) == Some(InSync::only(node))
 }
 
 /// Refuses an order that would take the only up-to-date copy away while the peer, without a disk, serves guests
 /// from it. Nothing else on a Secondary shows this.
-pub(crate) fn check_no_guests_live_here(
+pub(crate) fn check_peer_does_not_need_disk(
     local: Local<'_>,
     state: &str,
     order: &str,
@@ -214,7 +217,7 @@ pub(crate) fn needs_peers_disk(local: Local<'_>) -> bool {
 }
 
 /// Refuses to disconnect a Primary from its peer while its guests use the peer's disk.
-pub(crate) fn check_disk_is_here(local: Local<'_>) -> Result<(), ErrorReport> {
+pub(crate) fn check_not_serving_from_peer(local: Local<'_>) -> Result<(), ErrorReport> {
     if !needs_peers_disk(local) {
         return Ok(());
     }
@@ -272,7 +275,7 @@ pub(crate) fn detach(
             .next(format!("twinadm move {name} {peer}"))
             .next(format!("then: twinadm detach {name}")));
     }
-    check_no_guests_live_here(local, "attached", "detach")?;
+    check_peer_does_not_need_disk(local, "attached", "detach")?;
     shards.attachments.set_detached(name, true);
     shards.admin(local.resource, AdminRequest::Detach);
     // The steps above may have used up the time, and the engine still needs some to flush and close the disk.
@@ -342,7 +345,9 @@ fn switch_guests_to_peer_disk(
     let mut blocker = None;
     board.wait(Timeout::Peer.get().min(timeout / 2), |board| {
         blocker = board.controller_state(id).and_then(|it| it.move_blocker);
-        blocker.is_none_or(|it| !it.may_pass()).then_some(())
+        blocker
+            .is_none_or(|it| !it.may_clear_by_waiting())
+            .then_some(())
     });
     if let Some(blocker) = blocker {
         let why = format!(

@@ -255,7 +255,7 @@ pub(crate) fn await_guest<'a>(
 }
 
 /// Waits until each guest runs on the other node, is back here or was stopped, within [`arrival_timeout`].
-pub(crate) fn see_guests_start(
+pub(crate) fn await_guests_on_peer(
     mover: &Mover,
     mut awaited: Vec<Awaited<'_>>,
     progress: &mut Progress<'_>,

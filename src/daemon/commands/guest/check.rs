@@ -4,7 +4,7 @@
 use twinblk_api::{GuestCheckReport, HostRequirement, Reply, UnmetRequirement};
 
 use crate::commands::Outcome;
-use crate::commands::checks::holds_no_data;
+use crate::commands::checks::arbitrator_refusal;
 use crate::migration;
 use crate::peer::relay::PeerClient;
 use crate::readiness::libvirt_failed;
@@ -20,7 +20,7 @@ use twinblk_policy::readiness::guest::{Guest, GuestFinding, assess};
 /// those that would prevent a start.
 pub(crate) fn check_guest(daemon: &Daemon, requirements: Vec<HostRequirement>) -> Outcome {
     if !daemon.node().is_data() {
-        return Err(holds_no_data(daemon));
+        return Err(arbitrator_refusal(daemon));
     }
     let failed = |fault| libvirt_failed(daemon, &fault);
     let (mut check, mut guest) = (HostCheck::patient(daemon), Guest::default());

@@ -24,14 +24,14 @@ use replicator::types::ViewNumber;
 use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::release::{Target, Unreleased};
-use super::stop::{GuestStopped, ask_guest, has_guest};
+use super::stop::{GuestStopped, has_guest, request_guest_stop};
 use super::vhost_disks::VhostDisks;
 use crate::commands::guest::migration_error::MigrationError;
 use crate::commands::local::Local;
 use crate::commands::role::catch_up::{Hurried, hurry_if_behind};
 use crate::commands::role::manual_placement::lost_addresses;
 use crate::commands::role::move_resource::{
-    self, HandedOver, Mover, peer_claim, see_successor_serve,
+    self, HandedOver, Mover, await_successor_serving, peer_claim,
 };
 use crate::commands::{Outcome, done};
 use crate::migration::source::{Tunnel, TunnelError};
@@ -115,7 +115,7 @@ impl From<Fault> for SendFailure {
 
 impl Drop for Departure<'_> {
     fn drop(&mut self) {
-        tell_of_migration(&self.mover.shards, self.local.resource, None);
+        set_migration_side(&self.mover.shards, self.local.resource, None);
     }
 }
 
@@ -167,7 +167,7 @@ pub(crate) fn migrate(
         false => "runs there",
     };
     confirmed.finish(Timeout::Brief.get());
-    let mut outcome = see_successor_serve(local, &handed);
+    let mut outcome = await_successor_serving(local, &handed);
     if let Ok(Reply::Done { message, .. }) = &mut outcome {
         *message += &format!("; {} was migrated live, and {there}", guest.domain);
     }
@@ -189,7 +189,7 @@ fn begin_departure<'a>(
     }
     let vhost_disks = VhostDisks::of(local, &guest.domain, pid)?;
     let target = Target::have_await(local.daemon, &mover.peers, &resource.name, is_paused)?;
-    tell_of_migration(&mover.shards, resource, Some(MigrationSide::Source { pid }));
+    set_migration_side(&mover.shards, resource, Some(MigrationSide::Source { pid }));
     Ok(Departure {
         mover,
         local,
@@ -200,13 +200,13 @@ fn begin_departure<'a>(
         before,
         hurried: None,
         target,
-        _stopped: ask_guest(local, Stop::Migrates),
+        _stopped: request_guest_stop(local, Stop::Migrates),
     })
 }
 
 /// What a move does to the guest here: it is migrated if it may be and its condition allows that, and otherwise stopped
 /// as `stop` says.
-pub(crate) fn migrate_or(local: Local<'_>, stop: Stop) -> Stop {
+pub(crate) fn migrate_or_stop(local: Local<'_>, stop: Stop) -> Stop {
     let guest = local.guest().filter(|it| it.migration.is_some());
     let (is_here, current_stop) = local.daemon.read(|board| {
         (
@@ -294,7 +294,7 @@ fn memory_of(local: Local<'_>) -> Option<u64> {
 
 /// Tells the data path which side of a migration this node is, so that it admits only the right QEMU process. `None`
 /// ends that.
-pub(crate) fn tell_of_migration(
+pub(crate) fn set_migration_side(
     shards: &Shards,
     resource: &ResourceConfig,
     side: Option<MigrationSide>,
@@ -509,7 +509,9 @@ impl Departure<'_> {
             // Cancel if an operator has since ended the standby that drained this node, or switched automatic moves
             // off.
             let (before, now) = (self.before.automation, board.automation);
-            if before.standby && !now.standby || now.keeps_places() && !before.keeps_places() {
+            if before.standby && !now.standby
+                || now.forbids_automatic_moves() && !before.forbids_automatic_moves()
+            {
                 return Err(MigrationError::AutomationChanged);
             }
             check_peer_could_serve(self.local, board)
@@ -563,8 +565,8 @@ impl Departure<'_> {
                 };
             let id = self.local.id();
             let blocker = board.read(|board| board.controller_state(id)?.move_blocker);
-            let may_pass = blocker.is_none_or(|blocker| blocker.may_pass());
-            if !(self.local.is_primary() && may_pass) || wait.pause().is_err() {
+            let may_clear_by_waiting = blocker.is_none_or(|blocker| blocker.may_clear_by_waiting());
+            if !(self.local.is_primary() && may_clear_by_waiting) || wait.pause().is_err() {
                 return Err(MigrationError::Refused(report.into()));
             }
             progress_out.remind_after(PROGRESS_INTERVAL, || {

@@ -34,7 +34,7 @@ pub(crate) fn probe(local: Local<'_>, progress: &mut Progress<'_>) {
             && guest
                 .shown
                 .iter()
-                .any(|shown| !shown.here && !shown.is_made)
+                .any(|shown| !shown.here && !shown.is_being_created)
     });
     // Only twinblk starts a service.
     let Some(guest) = local

@@ -9,7 +9,7 @@ use twinblk_api::{Code, ErrorReport, Problem, ReadinessReport, ReadinessStep, Re
 
 use super::libvirt_hook::libvirt_domain;
 use super::migrate::is_alive;
-use crate::commands::checks::{find_resource, holds_no_data};
+use crate::commands::checks::{arbitrator_refusal, find_resource};
 use crate::commands::done;
 use crate::commands::guest::probe::probe;
 use crate::commands::local::Local;
@@ -36,7 +36,7 @@ pub(crate) fn check_nothing_stays_behind(
     // or was switched off by hand. One that fails to start here must be able to go back to the host with its data.
     if guest.qemu.is_some()
         || guest.service.is_some()
-        || !(shown.here || shown.went_late || shown.off_by_hand)
+        || !(shown.here || shown.has_shut_down_late || shown.off_by_hand)
     {
         return Ok(());
     }
@@ -93,7 +93,7 @@ pub(crate) fn answer_readiness(
     answers: &mut dyn Answers,
 ) -> Result<Reply, ErrorReport> {
     if !daemon.node().is_data() {
-        return Err(holds_no_data(daemon));
+        return Err(arbitrator_refusal(daemon));
     }
     match step {
         ReadinessStep::Assess { resource } => {

@@ -21,7 +21,7 @@ use replicator::io::clock;
 use replicator::types::{DiskState, GuestPhase, Instant, NodeId, ResourceId, Role, ViewNumber};
 use twinblk_api::{Code, ErrorReport, Reply};
 
-use super::migrate::tell_of_migration;
+use super::migrate::set_migration_side;
 use super::state::GuestState;
 use crate::commands::checks::find_resource;
 use crate::commands::local::Local;
@@ -73,7 +73,7 @@ impl Drop for Reception<'_> {
     fn drop(&mut self) {
         // The data path stops admitting the incoming QEMU first. So any process that it has admitted exists already
         // when the state machine checks the guest.
-        tell_of_migration(self.shards, self.resource, None);
+        set_migration_side(self.shards, self.resource, None);
         self.workloads.end_incoming(self.resource.id());
     }
 }
@@ -177,7 +177,7 @@ fn begin_reception<'a>(
         shown.awaits_incoming.then_some(())
     });
     noted.ok_or(NotReady::SupervisorSilent)?;
-    tell_of_migration(shards, resource, Some(MigrationSide::Target));
+    set_migration_side(shards, resource, Some(MigrationSide::Target));
     Ok(reception)
 }
 
@@ -340,7 +340,8 @@ impl MigrationWatch {
             // This node does not serve yet. Give up if an operator has since put it in standby or switched automatic
             // moves off: the host may be about to be shut down.
             let (before, now) = (self.automation, board.automation);
-            return now.standby && !before.standby || now.keeps_places() && !before.keeps_places();
+            return now.standby && !before.standby
+                || now.forbids_automatic_moves() && !before.forbids_automatic_moves();
         };
         let now = clock::now();
         let waited = now.since(*self.serves_since.get_or_insert(now));

@@ -36,7 +36,7 @@ pub(crate) use crate::workloads::hypervisor::guest_state::{GuestState, Stamp};
 use crate::workloads::hypervisor::guest_state::{
     Installed, Record, Sender, StateError, digest_of, unit_of,
 };
-use twinblk_host::config::{ResourceConfig, is_no_domain_name, vhost_path};
+use twinblk_host::config::{ResourceConfig, is_ambiguous_domain_name, vhost_path};
 use twinblk_host::rpc::{self, Rpc};
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Asker;
@@ -91,7 +91,7 @@ impl GuestStateSteps<'_> {
             resource,
             domain,
         };
-        if is_no_domain_name(domain) || domain.contains('/') {
+        if is_ambiguous_domain_name(domain) || domain.contains('/') {
             return Err(transfer.refusal("that is not the name of a domain"));
         }
         match step {
@@ -161,7 +161,7 @@ impl<'a> Transfer<'a> {
         let (id, domain) = (self.resource.id(), self.domain.to_owned());
         let definition = self.local().definition().ok().flatten();
         let checked = definition.map(|definition| self.check_disk(&definition));
-        if let Some(Err(Fault::PastMirror { target, file })) = checked {
+        if let Some(Err(Fault::BypassesReplication { target, file })) = checked {
             // The peer drops its note when it hears that the guest runs from its volume, so `status` has to know first.
             self.daemon.workloads().send(id, WorkloadRequest::Recheck);
             self.daemon.wait(Timeout::Query, |board| {
@@ -360,7 +360,7 @@ impl<'a> Transfer<'a> {
         }
         // If this host's definition writes to an overlay file, it is the only pointer to data that the volume lacks. So
         // it must not be replaced.
-        if let Some(Err(fault @ Fault::PastMirror { .. })) =
+        if let Some(Err(fault @ Fault::BypassesReplication { .. })) =
             own.as_ref().map(|it| self.check_disk(it))
         {
             return Err(failure(StateError::Libvirt(fault)));

@@ -117,7 +117,7 @@ pub(crate) fn stop_guest(
             format!("{} stays on {}", local.name(), local.node_name())
         })?;
     }
-    let stopped = ask_guest(local, stop);
+    let stopped = request_guest_stop(local, stop);
     let Some(guest) = &local.resource.guest else {
         return Ok(stopped);
     };
@@ -144,7 +144,7 @@ pub(crate) fn stop_guest(
 }
 
 /// Like [`stop_guest`], but does not wait for the guest, so that others can be asked at the same time.
-pub(crate) fn ask_guest(local: Local<'_>, stop: Stop) -> GuestStopped {
+pub(crate) fn request_guest_stop(local: Local<'_>, stop: Stop) -> GuestStopped {
     let id = local.resource.guest.is_some().then(|| local.id());
     let watch = KillWatch::begin(&local.daemon.board, local.resource);
     if let Some(id) = id {
@@ -223,7 +223,7 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
                  there stays there"
             ));
     }
-    if let (StopEnd::Failed, Some(report)) = (end, not_asked_report(local, domain, &what)) {
+    if let (StopEnd::Failed, Some(report)) = (end, libvirt_stop_failure(local, domain, &what)) {
         return report;
     }
     let too_slow = format!(
@@ -260,7 +260,11 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
 }
 
 /// The refusal for a stop that has failed, if libvirt is the cause and not the guest.
-pub(crate) fn not_asked_report(local: Local<'_>, domain: &str, what: &str) -> Option<ErrorReport> {
+pub(crate) fn libvirt_stop_failure(
+    local: Local<'_>,
+    domain: &str,
+    what: &str,
+) -> Option<ErrorReport> {
     local
         .read(|known| known.guest.has_libvirt_failed_stop)
         .then(|| {
@@ -277,10 +281,10 @@ pub(crate) fn not_asked_report(local: Local<'_>, domain: &str, what: &str) -> Op
 }
 
 /// Whether the resource's guest is on this node, or has shut down only after an earlier stop request timed out
-/// (`went_late`).
+/// (`has_shut_down_late`).
 pub(crate) fn had_guest(board: &BoardState, resource: ResourceId) -> bool {
     let shown = board.known(resource).guest.shown.as_ref();
-    shown.is_some_and(|it| it.here || it.went_late)
+    shown.is_some_and(|it| it.here || it.has_shut_down_late)
 }
 
 /// Whether a process of the resource's guest is on this node.

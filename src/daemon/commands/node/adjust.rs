@@ -20,15 +20,15 @@ use replicator::io::DiskNumber;
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
 use twinblk_api::{ChangeEffect, Code, ConfigChange, ErrorReport};
 
-use crate::commands::apply::files::{first_mistake, note_versions};
+use crate::commands::apply::files::{first_config_error, note_versions};
 use crate::commands::checks::no_such_resource;
 use crate::commands::guest::stop::has_guest;
 use crate::commands::resource::up_down::Claim;
 use crate::commands::volume::add::{
-    effect_on_volumes, open_further, take_volumes, with_volumes_of,
+    effect_on_volumes, open_added_disks, send_volumes_to_shard, with_volumes_of,
 };
 use crate::preflight::resource_files::{self, Record, log_unused};
-use crate::preflight::restart_changes::of_place;
+use crate::preflight::restart_changes::swapped_node_harm;
 use crate::quorum::handle::QuorumHandle;
 use crate::state::board::{Board, Presence};
 use crate::state::daemon::Daemon;
@@ -266,7 +266,7 @@ fn plan<'a>(
             Duration::ZERO
         };
         // Nobody can bring the resource up or down while its configuration is replaced.
-        let claim = Claim::take_unknown(adjuster.claims, one, timeout);
+        let claim = Claim::take_unchecked(adjuster.claims, one, timeout);
         if has_new_local_path {
             daemon.board.wait_engine(one, deadline.left(), |engine| {
                 engine.disk != DiskState::Attaching
@@ -349,15 +349,15 @@ fn put_plan_in_force(
     let (mut list, _claims) = (plan.list, plan.claims);
     let mut refused = Vec::new();
     for (old, new) in &plan.reshaped {
-        let disks = open_further(daemon, old, new);
-        match disks.and_then(|disks| take_volumes(adjuster.shards, new, disks)) {
+        let disks = open_added_disks(daemon, old, new);
+        match disks.and_then(|disks| send_volumes_to_shard(adjuster.shards, new, disks)) {
             Ok(()) => replace(&mut list, new),
             Err(report) => refused.push((&new.name, report)),
         }
     }
     if plan.selection.has(None) {
         daemon.set_live_keys(plan.new);
-        if plan.new.log.level != plan.in_force.log.level && !daemon.is_further_cluster() {
+        if plan.new.log.level != plan.in_force.log.level && !daemon.is_additional_cluster() {
             log::set_level(&plan.new.log.level);
         }
     }
@@ -413,7 +413,7 @@ fn read_usable(daemon: &Daemon) -> Result<Usable, ErrorReport> {
     let files = load_usable(daemon).map_err(|mistakes| {
         let directory = daemon.config_dir();
         let what = format!("the files in {} are not valid", directory.display());
-        first_mistake(what, &mistakes).next(resource_files::check_command(directory))
+        first_config_error(what, &mistakes).next(resource_files::check_command(directory))
     })?;
     for warning in &files.checked.warnings {
         tracing::warn!("[{}] {}", warning.id.code(), warning.message);
@@ -425,7 +425,7 @@ fn read_usable(daemon: &Daemon) -> Result<Usable, ErrorReport> {
         let what = "the files define other nodes than those that this daemon was started with";
         let own = new.node_id(daemon.name()).filter(|it| it.is_data());
         if let Some(place) = own.filter(|place| *place != daemon.node()) {
-            let harm = of_place(daemon.name(), daemon.node(), new.node_name(place.peer()));
+            let harm = swapped_node_harm(daemon.name(), daemon.node(), new.node_name(place.peer()));
             let report = Code::ClusterShape.error(what, harm.why);
             return Err(report.next(harm.next));
         }

@@ -31,7 +31,7 @@ use crate::report::progress::Progress;
 use crate::state::daemon::{Daemon, timing};
 use twinblk_net::accept::ConnectionPermit;
 use twinblk_net::dial::words;
-use twinblk_net::forward::forget_at_the_end;
+use twinblk_net::forward::discard_unsent_on_close;
 use twinblk_net::request::{Answers, Asker};
 use twinblk_net::wire::Wire;
 
@@ -209,7 +209,7 @@ fn open_route(route: Route<'_>, load: Load) -> Result<Wire, ErrorReport> {
         .and_then(|greeting| {
             set_timeouts(&wire)?;
             setsockopt(wire.socket(), sockopt::Priority, &PRIORITY)?;
-            forget_at_the_end(wire.socket())?;
+            discard_unsent_on_close(wire.socket())?;
             Ok(greeting)
         });
     match greeted {

@@ -14,13 +14,13 @@ use std::time::Duration;
 use replicator::types::Role;
 use twinblk_api::{Code, ErrorReport, Status};
 
-use crate::commands::guest::arrival::{await_guest, see_guests_start};
+use crate::commands::guest::arrival::{await_guest, await_guests_on_peer};
 use crate::commands::guest::kills::{KillWatch, name_kills};
-use crate::commands::guest::migrate::migrate_or;
+use crate::commands::guest::migrate::migrate_or_stop;
 use crate::commands::local::Local;
 use crate::commands::node::maintenance::Switches;
 use crate::commands::role::move_resource::{
-    Mover, clients_left_behind, guest_left_off, starts_by_hand,
+    Mover, clients_left_behind, guest_left_off, manual_start_advice,
 };
 use crate::commands::{Outcome, done};
 use crate::report::progress::Progress;
@@ -126,7 +126,7 @@ impl Drain<'_> {
             );
         }
         if !drained.left_off.is_empty() {
-            notes += &starts_by_hand(&drained.left_off, peer);
+            notes += &manual_start_advice(&drained.left_off, peer);
         }
         // Nothing else names these guests: `status` takes them for switched off on purpose.
         let refuse = |mut report: ErrorReport| {
@@ -210,7 +210,7 @@ impl Drain<'_> {
                     Ok::<_, ErrorReport>((guest, left_off))
                 };
                 let watch = KillWatch::begin(&self.daemon.board, resource);
-                let planned = migrate_or(local, Stop::Asked);
+                let planned = migrate_or_stop(local, Stop::Asked);
                 let (stop, moved) = match attempt(planned, progress) {
                     Err(report)
                         if unmigratable == Unmigratable::Restarts
@@ -255,7 +255,7 @@ impl Drain<'_> {
                 }
             }
         }
-        let absent = see_guests_start(self.mover, awaited, progress);
+        let absent = await_guests_on_peer(self.mover, awaited, progress);
         for failure in absent.not_running {
             let (name, report) = (failure.resource.name.clone(), failure.report);
             progress.tell(format!("{}: {}", report.what, report.why));

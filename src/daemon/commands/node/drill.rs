@@ -10,7 +10,7 @@ use replicator::io::clock;
 use replicator::types::NodeId;
 use twinblk_api::{Code, DRILL_DELAY, QUALIFY_RESOURCE, Verb, WhatIfReport, drill_time_is_sane};
 
-use crate::commands::checks::asker_words;
+use crate::commands::checks::describe_asker;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
 use crate::state::daemon::Daemon;
@@ -73,7 +73,10 @@ pub(crate) fn drill_isolate(
         return Err(refused("a drill is already running".to_owned()));
     }
     let text = format!("{name} is cut off from the other nodes for {seconds} s");
-    tracing::warn!("drill: {text}, by order of {}", asker_words(daemon, asker));
+    tracing::warn!(
+        "drill: {text}, by order of {}",
+        describe_asker(daemon, asker)
+    );
     done(true, text)
 }
 
@@ -102,7 +105,10 @@ pub(crate) fn drill_scratch(
         return refused("a drill is already running".to_owned());
     }
     let text = format!("{QUALIFY_RESOURCE} is cut off on {node} for {seconds} s");
-    tracing::warn!("drill: {text}, by order of {}", asker_words(daemon, asker));
+    tracing::warn!(
+        "drill: {text}, by order of {}",
+        describe_asker(daemon, asker)
+    );
     done(true, text)
 }
 

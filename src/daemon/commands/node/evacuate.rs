@@ -19,8 +19,8 @@ use twinblk_api::{Code, ErrorReport, Problem};
 use super::await_resyncs::{await_resync, is_peer_behind};
 use super::drain::Drain;
 use crate::commands::guest::kills::{KillWatch, name_kills};
-use crate::commands::guest::migrate::migrate_or;
-use crate::commands::guest::stop::{ask_guest, time_to_stop};
+use crate::commands::guest::migrate::migrate_or_stop;
+use crate::commands::guest::stop::{request_guest_stop, time_to_stop};
 use crate::commands::power::cluster::await_stop;
 use crate::commands::role::destination::Destination;
 use crate::commands::role::manual_placement::placement_policy;
@@ -53,7 +53,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         );
     }
     // Maintenance and frozen automation both forbid automatic moves.
-    if node.switches.file.now().keeps_places() {
+    if node.switches.file.now().forbids_automatic_moves() {
         let why = "maintenance is on, or automation is frozen";
         return done(false, format!("{name} keeps its guests: {why}"));
     }
@@ -194,7 +194,7 @@ impl Evacuation<'_> {
         let (node, peer) = (self.node, self.node.daemon.peer_name());
         let mut restarts = Vec::new();
         for resource in guests {
-            let stop = migrate_or(node.mover.local(resource), Stop::Asked);
+            let stop = migrate_or_stop(node.mover.local(resource), Stop::Asked);
             if stop != Stop::Migrates && service_of(resource).is_none() {
                 restarts.push(&**resource);
                 continue;
@@ -234,7 +234,10 @@ impl Evacuation<'_> {
         for &resource in guests {
             check_peer_stays_up(self.node, resource)?;
             match mover.prepare(Reason::Evacuation, Stop::Asked, resource, None, progress) {
-                Ok(_) => asked.push((resource, ask_guest(mover.local(resource), Stop::Asked))),
+                Ok(_) => asked.push((
+                    resource,
+                    request_guest_stop(mover.local(resource), Stop::Asked),
+                )),
                 Err(report) => self.record_outcome(Err(report)),
             }
         }

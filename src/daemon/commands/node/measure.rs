@@ -13,7 +13,7 @@ use twinblk_host::config::TimingProfile;
 use twinblk_host::wait::{Answer, Timeout, Unknown, Wait};
 
 use super::bench_net::bench_path;
-use crate::commands::checks::holds_no_data;
+use crate::commands::checks::arbitrator_refusal;
 use crate::commands::query::host::vote_time_max;
 use crate::peer::relay::PeerClient;
 use crate::quorum::handle::QuorumHandle;
@@ -41,7 +41,7 @@ pub(crate) fn measure(
         Measurement::Paths => Ok(Reply::Paths {
             paths: probe_paths(daemon),
         }),
-        Measurement::Link { .. } if !daemon.node().is_data() => Err(holds_no_data(daemon)),
+        Measurement::Link { .. } if !daemon.node().is_data() => Err(arbitrator_refusal(daemon)),
         Measurement::Link { path, time_ms } => {
             let report = bench_path(daemon, peers, path, time_ms, asker, answers)?;
             Ok(Reply::Net(Box::new(report)))

@@ -31,7 +31,7 @@ use crate::commands::local::Local;
 use crate::commands::power::cluster::check_not_stopped;
 use crate::commands::resource::deleted_disk::check_copy_outlasts_close;
 use crate::commands::resource::idle_clients::{forget_idle_clients, idle_clients, idle_passed_on};
-use crate::commands::resource::suspend_io::{Passing, check_not_suspended};
+use crate::commands::resource::suspend_io::{SuspensionGuard, check_not_suspended};
 use crate::commands::role::change_role::client_names;
 use crate::commands::role::majority::votes_seen;
 use crate::commands::volume::add::size_in_force;
@@ -159,7 +159,7 @@ fn check_reexec<'a>(
     daemon: &'a Daemon,
     claims: &'a Claims,
     quorum: &'a QuorumHandle,
-) -> Result<Vec<Passing<'a>>, ErrorReport> {
+) -> Result<Vec<SuspensionGuard<'a>>, ErrorReport> {
     let resources = daemon.resources().all();
     // A restart would end a write suspension, on which an operator's snapshots depend. `false` means without force.
     let passings = resources

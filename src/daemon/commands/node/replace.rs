@@ -8,7 +8,7 @@
 use replicator::types::NodeId;
 use twinblk_api::{Code, Job, ReplaceStep};
 
-use crate::commands::checks::{asker_words, holds_no_data};
+use crate::commands::checks::{arbitrator_refusal, describe_asker};
 use crate::commands::{Outcome, done};
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
@@ -59,7 +59,7 @@ pub(crate) fn answer_replace(daemon: &Daemon, step: ReplaceStep, asker: Asker) -
             Err(error) => Err(refusal(Code::JoinRefused, error.to_string())),
         },
         ReplaceStep::CheckFree { .. } | ReplaceStep::Replica(_) if !daemon.node().is_data() => {
-            Err(holds_no_data(daemon))
+            Err(arbitrator_refusal(daemon))
         }
         ReplaceStep::CheckFree { paths } => {
             match paths.iter().find(|it| it.symlink_metadata().is_ok()) {
@@ -72,7 +72,7 @@ pub(crate) fn answer_replace(daemon: &Daemon, step: ReplaceStep, asker: Asker) -
         }
         ReplaceStep::Replica(order) => {
             if !order.dry_run {
-                let by = asker_words(daemon, asker);
+                let by = describe_asker(daemon, asker);
                 tracing::info!(
                     resource = order.resource,
                     "creating a new replica, requested by {by}"

@@ -45,7 +45,7 @@ pub(super) fn end_stop(
     withdraw_stop(power, resource);
     let mut wait = Wait::new(timeout.unwrap_or(Timeout::Commit.get())).slow();
     let is_safe = |board: &BoardState| {
-        (!board.power.has_unheard_start(name) || !may_peer_take_over(daemon, board, id))
+        (!board.power.has_start_unknown_to_peer(name) || !may_peer_take_over(daemon, board, id))
             .then_some(())
     };
     while let Err(error) = exchange(power) {

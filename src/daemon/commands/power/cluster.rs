@@ -39,11 +39,11 @@ pub(crate) fn check_not_stopped(
 }
 
 /// Whether the resource's workload may be on this host.
-pub(crate) fn is_on_here(board: &BoardState, resource: &ResourceConfig) -> bool {
+pub(crate) fn may_run_here(board: &BoardState, resource: &ResourceConfig) -> bool {
     let shown = board.known(resource.id()).guest.shown.as_ref();
     // It may be here if the hypervisor has not been probed yet, its process is being created, or it has a process that
     // was not confirmed as stopped.
-    shown.is_some_and(|it| !it.looked || it.is_made || it.here && it.stopped.is_none())
+    shown.is_some_and(|it| !it.looked || it.is_being_created || it.here && it.stopped.is_none())
 }
 
 /// Whether the resource's workload may be running on either host.
@@ -51,7 +51,7 @@ pub(crate) fn is_on(daemon: &Daemon, board: &BoardState, resource: &ResourceConf
     let mut theirs = board.power.peer.workloads.iter();
     let is_there =
         theirs.any(|it| it.resource == resource.name && it.state != GuestPhase::Off.word());
-    is_on_here(board, resource) || is_there && is_peer_seen(daemon, board)
+    may_run_here(board, resource) || is_there && is_peer_seen(daemon, board)
 }
 
 /// Carries out `cluster stop`. `within` is the time allowed; after `resume_after` a cluster that still has power starts

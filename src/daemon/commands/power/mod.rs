@@ -18,7 +18,7 @@ use std::time::Duration;
 use twinblk_api::{ErrorReport, PowerRequest, Reply, Request, Verb};
 
 use self::workload::Workload;
-use super::checks::{find_resource, holds_no_data};
+use super::checks::{arbitrator_refusal, find_resource};
 use crate::commands::checks::note_command;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
@@ -115,7 +115,7 @@ pub(crate) fn answer(
         }
     };
     match *request {
-        _ if !daemon.node().is_data() => Err(holds_no_data(daemon)),
+        _ if !daemon.node().is_data() => Err(arbitrator_refusal(daemon)),
         PowerRequest::Report => Ok(exchange::report(power)),
         PowerRequest::Refresh => exchange::refresh(power),
         PowerRequest::Workload {

@@ -29,11 +29,11 @@ use crate::commands::guest::halted::check_not_halted;
 use crate::commands::guest::kills::name_kill;
 use crate::commands::guest::renamed::Renamed;
 use crate::commands::guest::stop::{
-    ask_guest, has_guest, not_asked_report, stop_grace, time_to_exit, time_to_shut_down,
-    time_to_stop,
+    has_guest, libvirt_stop_failure, request_guest_stop, stop_grace, time_to_exit,
+    time_to_shut_down, time_to_stop,
 };
 use crate::commands::local::Local;
-use crate::commands::role::change_role::clients_leave;
+use crate::commands::role::change_role::await_clients_gone;
 use crate::commands::{Outcome, done};
 use crate::report::errors::{directory_refusal, guest_fault};
 use crate::report::progress::{Progress, SPEAKS_EVERY};
@@ -204,7 +204,7 @@ impl<'a> Workload<'a> {
             .astray
             .as_ref()
             .map(guest_fault)
-            .filter(|_| shown.is_past_mirror() && self.action == PowerAction::Stop)
+            .filter(|_| shown.writes_to_overlay() && self.action == PowerAction::Stop)
         {
             message += &format!("\nwarning: only `virsh start` on {node} starts it again: {why}");
         }
@@ -237,7 +237,7 @@ impl<'a> Workload<'a> {
         }
         // The value `true` means that the earlier command is waiting for the workload to shut down.
         if self.force && daemon.read(|board| board.power.commands.get(&id) == Some(&true)) {
-            let request = ask_guest(self.local, Stop::Forced);
+            let request = request_guest_stop(self.local, Stop::Forced);
             request.is_off_within(Timeout::Commit.get());
             self.kill.set(request.kill());
         }
@@ -361,10 +361,13 @@ impl<'a> Workload<'a> {
         }
         // If the workload has a process or is starting, the volume's NBD client is the workload itself. Otherwise other
         // clients must leave first.
-        if shown.here || shown.is_made || GuestPhase::of_word(shown.word) == GuestPhase::Starting {
+        if shown.here
+            || shown.is_being_created
+            || GuestPhase::of_word(shown.word) == GuestPhase::Starting
+        {
             return Ok(());
         }
-        clients_leave(self.local, Command::Secondary, false, Timeout::Commit.get()).map_err(
+        await_clients_gone(self.local, Command::Secondary, false, Timeout::Commit.get()).map_err(
             |report| {
                 self.refusal(
                     Code::ClientsAttached,
@@ -447,7 +450,7 @@ impl<'a> Workload<'a> {
             None => asked_until,
         };
         daemon.workloads().send(id, WorkloadRequest::HoldOff);
-        let request = ask_guest(self.local, stop);
+        let request = request_guest_stop(self.local, stop);
         // While the hypervisor hangs, the supervisor sees neither a new process nor the end of one. A forced stop
         // therefore looks for the process itself: `is_gone` kills it if it exists, and returns true if there is none.
         let asks_kernel = self.force && self.guest.service.is_none() && self.local.is_primary();
@@ -462,7 +465,7 @@ impl<'a> Workload<'a> {
             matches!(found, Ok(false))
         };
         // The hypervisor is still creating the guest's process: kill it at once.
-        if self.shown().is_made {
+        if self.shown().is_being_created {
             is_gone();
         }
         let pause = |progress: &Progress<'_>| match asks_kernel {
@@ -473,7 +476,7 @@ impl<'a> Workload<'a> {
             && !is_gone()
         {
             if request.is_over()
-                && let Some(report) = not_asked_report(self.local, domain, &self.failure_text())
+                && let Some(report) = libvirt_stop_failure(self.local, domain, &self.failure_text())
             {
                 return Err(report);
             }
@@ -485,7 +488,7 @@ impl<'a> Workload<'a> {
                 ));
                 continue;
             }
-            if !daemon.read(|board| has_guest(board, id)) && !self.shown().is_made {
+            if !daemon.read(|board| has_guest(board, id)) && !self.shown().is_being_created {
                 // Only the hypervisor's confirmation is missing.
                 break;
             }
@@ -528,7 +531,8 @@ impl<'a> Workload<'a> {
         let began = clock::now();
         loop {
             // Freeing or preallocating a large memory takes minutes.
-            let is_busy = self.shown().is_made || self.condition() == Some(Condition::Exiting);
+            let is_busy =
+                self.shown().is_being_created || self.condition() == Some(Condition::Exiting);
             let usual = if is_busy {
                 scaled(START_TIME_MAX)
             } else {

@@ -26,7 +26,7 @@ use twinblk_quorum::controller::{Blocker, Command, Fate};
 
 /// The node that has to answer `what-if`, if it is not this one: a data node that would survive. `None` if this
 /// node can answer.
-pub(crate) fn left_by(daemon: &Daemon, dead: NodeId) -> Option<NodeId> {
+pub(crate) fn node_to_answer_what_if(daemon: &Daemon, dead: NodeId) -> Option<NodeId> {
     // A data node can answer about its peer and about the arbitrator. About a data node its peer answers.
     let can = daemon.node().is_data() && dead != daemon.node();
     let left = if dead.is_data() {

@@ -192,7 +192,7 @@ impl Told<'_> {
             None => NodeRelation::Proposing,
             Some(Blocker::PeerActive { .. }) => NodeRelation::Secondary,
             Some(_) if self.why.awaits_order() => NodeRelation::AwaitsOrder,
-            Some(blocker) if blocker.may_pass() => NodeRelation::Waiting,
+            Some(blocker) if blocker.may_clear_by_waiting() => NodeRelation::Waiting,
             Some(_) => NodeRelation::Blocked,
         }
     }
@@ -367,7 +367,7 @@ impl Told<'_> {
             .into_iter()
             .find(|it| view.in_sync.contains(*it))
             .map_or("", |it| self.config.node_name(it));
-        let more = match self.is_left_unwhole() {
+        let more = match self.is_outdated_and_inconsistent() {
             true => format!(
                 "more than the newest writes: the replica on {node} is incomplete (a resync into it did not end, or \
                  its disk failed), so it may be part old and part new, and files on it may be damaged; and "
@@ -384,7 +384,7 @@ impl Told<'_> {
     /// Whether the replica here is both out of sync in the view and inconsistent: a mix of old and new blocks that the
     /// volume never held at any one time. A replica that is merely outdated holds an earlier state of the volume
     /// (promise 8).
-    pub(crate) fn is_left_unwhole(&self) -> bool {
+    pub(crate) fn is_outdated_and_inconsistent(&self) -> bool {
         let left_out = self.why.force_loss(self.node) == ForceLoss::LeftOut;
         let disk = self.engine.map(|it| it.disk);
         left_out && disk == Some(DiskState::Inconsistent)

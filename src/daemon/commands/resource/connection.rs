@@ -9,7 +9,7 @@ use replicator::types::ConnectionState;
 use twinblk_api::Code;
 
 use crate::commands::checks::check_running;
-use crate::commands::disk::attach::{check_disk_is_here, check_no_guests_live_here};
+use crate::commands::disk::attach::{check_not_serving_from_peer, check_peer_does_not_need_disk};
 use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::report::status;
@@ -34,8 +34,8 @@ pub(crate) fn set_connected(
         return done(false, format!("{name} is {word} {peer} already"));
     }
     if !connect {
-        check_disk_is_here(local)?;
-        check_no_guests_live_here(local, "connected", "disconnect")?;
+        check_not_serving_from_peer(local)?;
+        check_peer_does_not_need_disk(local, "connected", "disconnect")?;
     }
     shards.admin(local.resource, request);
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());

@@ -43,7 +43,7 @@ pub(crate) fn idle_clients(local: Local<'_>) -> Vec<NbdClient> {
 /// Like [`idle_clients`], but only those that this node, a Secondary, passes on to the Primary. Others have
 /// nothing to lose here.
 pub(crate) fn idle_passed_on(local: Local<'_>) -> Vec<NbdClient> {
-    let passed_on = shard::pids_passed_on(&local.nbd_socket());
+    let passed_on = shard::forwarded_pids(&local.nbd_socket());
     let mut idle = idle_clients(local);
     idle.retain(|it| it.pid.is_some_and(|pid| passed_on.contains(&pid)));
     idle

@@ -14,7 +14,7 @@ use twinblk_api::{
     Reply,
 };
 
-use crate::commands::checks::asker_words;
+use crate::commands::checks::describe_asker;
 use crate::commands::query::why::controller_silent;
 use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::status::in_sync_names;
@@ -70,7 +70,7 @@ pub(crate) fn make_node_part(
     tracing::info!(
         resource = order.resource,
         "{step}, requested by {}",
-        asker_words(daemon, asker)
+        describe_asker(daemon, asker)
     );
     let Some(Answer::Why(why)) = quorum.ask(Question::Why(ResourceId::of_name(&order.resource)))
     else {
@@ -106,7 +106,7 @@ pub(crate) fn provide_disks(
         tracing::info!(
             resource = order.resource,
             "creating or extending disks, requested by {}",
-            asker_words(daemon, asker)
+            describe_asker(daemon, asker)
         );
     }
     worker::run(daemon, &Job::Disks(order.clone()), answers)

@@ -14,7 +14,7 @@ use replicator::types::{NodeId, ResourceId};
 use twinblk_api::{Code, ErrorReport, GuestPart, Job, RemoveStep, Reply};
 
 use super::up_down::Claim;
-use crate::commands::checks::{asker_words, find_resource};
+use crate::commands::checks::{describe_asker, find_resource};
 use crate::commands::disk::former_paths;
 use crate::commands::local::Local;
 use crate::commands::query::why::controller_silent;
@@ -59,7 +59,7 @@ impl RemovePart<'_> {
         if let Err(report) = check_ended(self.daemon, self.quorum, name) {
             return answers.send(&Reply::Error(report));
         }
-        let by = asker_words(self.daemon, asker);
+        let by = describe_asker(self.daemon, asker);
         let word = match step {
             RemoveStep::Erase => "erase",
             RemoveStep::Forget => "forget",
@@ -110,7 +110,7 @@ pub(crate) fn guest_part(
         tracing::info!(
             resource,
             "deleting its guest and its disks, requested by {}",
-            asker_words(daemon, asker)
+            describe_asker(daemon, asker)
         );
     }
     let answer = worker::start(daemon, &Job::Guest { resource, part }).and_then(worker::answer_of);

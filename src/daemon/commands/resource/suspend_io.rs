@@ -3,7 +3,7 @@
 //! Two kinds of command exclude each other on a resource: those that suspend writes (`Way::Suspending`), and those that
 //! end a suspension or give up the Primary role (`Way::Leaving`). Otherwise writes could continue, here or on the next
 //! Primary, just after an administrator was told that they are suspended. `Claims` counts the running commands of each
-//! kind in the resource's passage, and a `Passing` is one command's entry in that count.
+//! kind in the resource's passage, and a `SuspensionGuard` is one command's entry in that count.
 //!
 //! The replication engine holds the writes; `Snapshot` here is a copy of its status. A suspension proves something only
 //! while this node has a lease, the peer's time-limited promise not to take over.
@@ -14,7 +14,7 @@ use replicator::engine::{AdminRequest, Snapshot, Suspension};
 use replicator::types::{DiskState, ResourceId, Role};
 use twinblk_api::{Code, ErrorReport};
 
-use crate::commands::checks::{asker_words, check_running};
+use crate::commands::checks::{check_running, describe_asker};
 use crate::commands::local::Local;
 use crate::commands::role::change_role::{has_lease, without_lease};
 use crate::commands::{Outcome, done};
@@ -29,13 +29,13 @@ use twinblk_net::request::Asker;
 use twinblk_policy::preconditions;
 
 /// While it exists, commands of the opposite `Way` cannot begin on the resource.
-pub(crate) struct Passing<'a> {
+pub(crate) struct SuspensionGuard<'a> {
     claims: &'a Claims,
     resource: ResourceId,
     way: Way,
 }
 
-impl Drop for Passing<'_> {
+impl Drop for SuspensionGuard<'_> {
     fn drop(&mut self) {
         self.claims.passage(self.resource, |it| it.end(self.way));
     }
@@ -142,7 +142,7 @@ pub(crate) fn resume_io(
     }
     // Register by force (`true`), so that no concurrent `suspend-io` reports the ending suspension as its own.
     let _passing = pass(claims, local.resource, Way::Leaving, true);
-    let by = asker_words(local.daemon, asker);
+    let by = describe_asker(local.daemon, asker);
     claims.note_resumed_by(local.id(), Some(by));
     shards.admin(local.resource, AdminRequest::ResumeIo);
     // The engine counts a resume only once it has a lease. Without one, the peer may have taken over and accepted
@@ -191,11 +191,11 @@ pub(crate) fn pass<'a>(
     resource: &ResourceConfig,
     way: Way,
     force: bool,
-) -> Option<Passing<'a>> {
+) -> Option<SuspensionGuard<'a>> {
     let id = resource.id();
     let is_begun = claims.passage(id, |it| it.begin(way, force));
     // Create the guard only after a successful registration, since dropping it decrements the count.
-    is_begun.then(|| Passing {
+    is_begun.then(|| SuspensionGuard {
         claims,
         resource: id,
         way,
@@ -208,7 +208,7 @@ pub(crate) fn check_not_suspended<'a>(
     local: Local<'_>,
     claims: &'a Claims,
     force: bool,
-) -> Result<Passing<'a>, ErrorReport> {
+) -> Result<SuspensionGuard<'a>, ErrorReport> {
     let passing = pass(claims, local.resource, Way::Leaving, force);
     if let Some(passing) = passing
         // Without an engine there is no suspension: the resource may be halfway up or down.
@@ -223,11 +223,11 @@ pub(crate) fn check_not_suspended<'a>(
 }
 
 /// Like [`check_not_suspended`] without force, but waits for a snapshot, which suspends writes only for a moment.
-pub(crate) fn pass_after_snapshot<'a>(
+pub(crate) fn check_not_suspended_after_snapshot<'a>(
     local: Local<'_>,
     claims: &'a Claims,
     progress: &mut Progress<'_>,
-) -> Result<Passing<'a>, ErrorReport> {
+) -> Result<SuspensionGuard<'a>, ErrorReport> {
     let is_taking = |board: &BoardState| board.known(local.id()).snapshots.is_taking;
     let check = || check_not_suspended(local, claims, false);
     // A snapshot freezes the guest, takes its copies, and thaws the guest.

@@ -24,13 +24,15 @@ use super::final_flush::await_flushes;
 use super::idle_clients::idle_clients;
 use super::suspend_io::check_not_suspended;
 use crate::commands::checks::{check_running, no_such_resource, order_result};
-use crate::commands::disk::attach::{check_no_guests_live_here, counts_on_only, make_whole};
+use crate::commands::disk::attach::{
+    check_peer_does_not_need_disk, is_only_one_in_sync, reattach_and_reconnect,
+};
 use crate::commands::disk::former_paths;
 use crate::commands::guest::kills::name_kill;
 use crate::commands::guest::stop::{has_guest, stop_guest};
 use crate::commands::local::Local;
-use crate::commands::resync::control::resyncs_take_turns;
-use crate::commands::role::change_role::{clients_leave, tools_leave};
+use crate::commands::resync::control::resyncs_need_scheduling;
+use crate::commands::role::change_role::{await_clients_gone, await_other_clients_gone};
 use crate::commands::role::majority::check_majority;
 use crate::commands::snapshot::lock;
 use crate::commands::{Outcome, done};
@@ -59,7 +61,7 @@ fn hand_over_timeout(board: &BoardState, resource: ResourceId) -> Duration {
     let is_held_off = board
         .controller_state(resource)
         .is_some_and(|it| it.hold_off.is_some());
-    match is_held_off || board.hooks.may_ask() {
+    match is_held_off || board.hooks.peer_may_have_pre_promote() {
         // The peer must first rejoin the in-sync replicas, or run its hook `pre-promote`. The wait is worth it: without an
         // arbitrator, the peer cannot take over once this daemon is gone.
         true => fixed::PRE_PROMOTE_HOOK + Timeout::Peer,
@@ -85,7 +87,7 @@ impl<'a> Claim<'a> {
         resource: &ResourceConfig,
         timeout: Duration,
     ) -> Result<Self, ErrorReport> {
-        let claim = Self::take_unknown(claims, resource, timeout)?;
+        let claim = Self::take_unchecked(claims, resource, timeout)?;
         match daemon.resources().with_id(resource.id()) {
             Some(known) if resource.with_live_values_of(&known).is_none() => Ok(claim),
             Some(_) => {
@@ -98,7 +100,7 @@ impl<'a> Claim<'a> {
     }
 
     /// Like [`Self::take`], for a resource that need not be configured.
-    pub(crate) fn take_unknown(
+    pub(crate) fn take_unchecked(
         claims: &'a Claims,
         resource: &ResourceConfig,
         timeout: Duration,
@@ -111,7 +113,7 @@ impl<'a> Claim<'a> {
         Err(Code::OrderUnderWay.error(what, why))
     }
 
-    /// Takes over a claim that is already set, as by [`claim_what_was_up`].
+    /// Takes over a claim that is already set, as by [`claim_if_previously_up`].
     fn inherited(claims: &'a Claims, resource: &ResourceConfig) -> Self {
         Self {
             claims,
@@ -142,20 +144,20 @@ pub(crate) fn down(
     let _claim = Claim::take(local.daemon, claims, local.resource, timeout)?;
     let _passing = check_not_suspended(local, claims, force)?;
     if !force {
-        check_no_guests_live_here(local, "up", "down")?;
+        check_peer_does_not_need_disk(local, "up", "down")?;
         super::deleted_disk::check_copy_outlasts_close(
             local,
             &format!("{} stays up", local.name()),
         )?;
     }
     check_majority(local, Command::Down)?;
-    tools_leave(local, Command::Down, force, timeout)?;
+    await_other_clients_gone(local, Command::Down, force, timeout)?;
     let stopped = stop_guest(local, Stop::ordered(force), &mut progress)?;
     let kill = stopped.kill();
-    clients_leave(local, Command::Down, force, timeout)?;
+    await_clients_gone(local, Command::Down, force, timeout)?;
     let was_there = local.presence() != Presence::Away;
     let outcome = quorum.order(local.resource, Command::Down, timeout, || {
-        progress.remind(|| errors::waits_for_demotion(local.resource));
+        progress.remind(|| errors::demotion_progress_line(local.resource));
         !progress.is_unheard()
     });
     let ended = order_result(local, Command::Down, timeout, outcome)?;
@@ -202,7 +204,7 @@ pub(crate) fn up(
             return Err(report);
         }
     } else {
-        changed = make_whole(local, shards, timeout)?;
+        changed = reattach_and_reconnect(local, shards, timeout)?;
     }
     let held_by = held_by(&local.daemon.board, local.resource);
     let outcome = quorum.order(local.resource, Command::Up, timeout, || !asker.is_gone());
@@ -228,7 +230,7 @@ pub(crate) fn up(
 fn describe_hold(local: Local<'_>, holder: NodeId) -> String {
     let name = local.name();
     // The holder served from its peer's disk, so its own replica is stale, and only a Primary can resync it.
-    if counts_on_only(local, holder.peer()) {
+    if is_only_one_in_sync(local, holder.peer()) {
         let peer = local.daemon.node_name(holder.peer());
         return format!(
             ", but an operator holds it, and only {peer} has the data; to serve it: twinadm primary {name} --node \
@@ -267,7 +269,7 @@ fn is_lifted(local: Local<'_>) -> bool {
 
 /// Marks a resource that was up as running and claimed, before the control socket appears: an early order then
 /// waits for [`up_again`] and is not refused because the resource is down. Returns whether it was up.
-pub(crate) fn claim_what_was_up(
+pub(crate) fn claim_if_previously_up(
     board: &Board,
     claims: &Claims,
     shards: &Shards,
@@ -282,7 +284,7 @@ pub(crate) fn claim_what_was_up(
     was_up
 }
 
-/// Undoes [`claim_what_was_up`], because nothing brings the resource up: orders would wait for that in vain.
+/// Undoes [`claim_if_previously_up`], because nothing brings the resource up: orders would wait for that in vain.
 pub(crate) fn leave_down(claims: &Claims, shards: &Shards, resource: &ResourceConfig) {
     let _claim = Claim::inherited(claims, resource);
     shards.attachments.stop_expecting(resource.id());
@@ -305,7 +307,7 @@ pub(crate) fn up_again(
     };
     let (name, what, why) = (&resource.name, &failure.what, &failure.why);
     tracing::error!(id = failure.id.code(), resource = name, "{what} ({why})");
-    if may_be_there_later(local) {
+    if is_attach_worth_retrying(local) {
         shards.attachments.begin_retries(resource.id());
     }
 }
@@ -321,7 +323,7 @@ pub(crate) fn add_and_attach(local: Local<'_>, shards: &Shards) -> Result<(), Er
 }
 
 /// Whether the newest attempt failed for a reason that may pass, and not for what the metadata says.
-pub(crate) fn may_be_there_later(local: Local<'_>) -> bool {
+pub(crate) fn is_attach_worth_retrying(local: Local<'_>) -> bool {
     local.read(|known| {
         let failure = known.shard.as_ref().and_then(|it| it.attach_error.as_ref());
         match (known.presence, failure) {
@@ -331,7 +333,7 @@ pub(crate) fn may_be_there_later(local: Local<'_>) -> bool {
                 is_retryable_attach_error(error)
             }
             // An open error that only an operator can fix is not retried.
-            (Presence::Running, Some(AttachFailure::Open(error))) => !error.is_for_people(),
+            (Presence::Running, Some(AttachFailure::Open(error))) => !error.needs_administrator(),
             (Presence::Running, None) => true,
         }
     })
@@ -368,7 +370,7 @@ fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
         local.resource,
         AdminRequest::SnapshotFirst(snapshot == ResyncSnapshot::Lvm),
     );
-    let waits = ResyncOrder::Wait(resyncs_take_turns(local.daemon));
+    let waits = ResyncOrder::Wait(resyncs_need_scheduling(local.daemon));
     shards.admin(local.resource, AdminRequest::Resync(waits));
     let added = local.daemon.wait(Timeout::Cluster, |board| {
         let known = board.known(id);
@@ -470,7 +472,7 @@ pub(crate) fn attach_disk(
                     AttachFailure::Engine(AttachError::Foreign | AttachError::DeviceTooSmall)
                 );
                 let may_be_left_over =
-                    local.read(|known| has_other_volumes && known.had_ended_replica);
+                    local.read(|known| has_other_volumes && known.has_replica_of_removed_resource);
                 let name = local.name();
                 return Err(match may_be_left_over {
                     true => report.next(format!(

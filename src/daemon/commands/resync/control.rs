@@ -125,7 +125,7 @@ fn order_resync(
 
 /// Whether there are more resources than resyncs may run in parallel. A resync into this node then waits for the
 /// scheduler before it begins, so that its replica stays consistent while it is queued.
-pub(crate) fn resyncs_take_turns(daemon: &Daemon) -> bool {
+pub(crate) fn resyncs_need_scheduling(daemon: &Daemon) -> bool {
     let parallel = usize::try_from(daemon.resync().parallel).unwrap_or(usize::MAX);
     daemon.resources().all().len() > parallel
 }

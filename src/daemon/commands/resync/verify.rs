@@ -69,7 +69,7 @@ fn check_good_copy(
     );
     match keep {
         Some(_) => require(local.daemon, name, preconditions::repair(keep, own)),
-        None if found_by_peer(peers, local.resource) => {
+        None if peer_may_know_differences(peers, local.resource) => {
             let why = format!(
                 "{peer} may know of differences from when it was Primary, and {own}'s blocks would now be \
                  written over {peer}'s"
@@ -85,7 +85,7 @@ fn check_good_copy(
 
 /// Whether the other node knows of differences that nobody has repaired. `true` if it does not answer, or has
 /// lost its record.
-pub(crate) fn found_by_peer(peers: &PeerClient, resource: &ResourceConfig) -> bool {
+pub(crate) fn peer_may_know_differences(peers: &PeerClient, resource: &ResourceConfig) -> bool {
     let differs = peers.view(Some(&resource.name)).fact(|status| {
         let has_unrepaired = |last: &LastVerify| last.unrepaired_bytes() > 0 || is_lost(last);
         let peers = status.resources.iter().flat_map(|resource| &resource.peers);
@@ -163,7 +163,7 @@ fn start_verify(
 
 /// Adds to `report` the steps that bring both replicas up to date. A diskless replica never gets there without an
 /// operator.
-pub(crate) fn until_in_sync(
+pub(crate) fn with_steps_to_sync(
     daemon: &Daemon,
     report: ErrorReport,
     resource: &ResourceConfig,

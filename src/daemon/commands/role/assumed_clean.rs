@@ -27,7 +27,7 @@ enum PeerContact {
 
 /// Refuses the first Primary of a resource if only one replica was declared equal, or if both were and they are
 /// not.
-pub(crate) fn check_said_equal(local: Local<'_>) -> Result<(), ErrorReport> {
+pub(crate) fn check_assume_clean_matches(local: Local<'_>) -> Result<(), ErrorReport> {
     let Some(equality) = await_equality(local) else {
         return Ok(());
     };

@@ -11,7 +11,7 @@ use replicator::engine::HeldReason;
 use replicator::types::Role;
 use twinblk_api::{Code, ErrorReport};
 
-use super::assumed_clean::check_said_equal;
+use super::assumed_clean::check_assume_clean_matches;
 use super::majority::check_majority;
 use super::pre_promote::waive_hook;
 use crate::commands::checks::{check_running, order_result};
@@ -48,7 +48,7 @@ pub(crate) fn promote(
     check_not_stopped(&local.daemon.board, || {
         format!("{} is not promoted", local.name())
     })?;
-    check_said_equal(local)?;
+    check_assume_clean_matches(local)?;
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let deadline = Deadline::after(timeout);
     let mut last_message = String::new();
@@ -95,7 +95,7 @@ pub(crate) fn promote(
             let (id, view) = (local.id(), ended.view);
             let missing = local
                 .daemon
-                .read(|board| errors::what_is_missing(board, id));
+                .read(|board| errors::data_loss_warning(board, id));
             let text = format!("{name} is Primary on {node} in view {view}{missing}");
             done(true, text)
         }
@@ -158,11 +158,11 @@ pub(crate) fn demote(
     // The guard `stopped` below lives until this function ends. If the order has failed, dropping it starts the guest
     // again.
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    tools_leave(local, Command::Secondary, force, timeout)?;
+    await_other_clients_gone(local, Command::Secondary, force, timeout)?;
     let stopped = stop_guest(local, Stop::ordered(force), &mut progress)?;
-    clients_leave(local, Command::Secondary, force, timeout)?;
+    await_clients_gone(local, Command::Secondary, force, timeout)?;
     let outcome = quorum.order(local.resource, Command::Secondary, timeout, || {
-        progress.remind(|| errors::waits_for_demotion(local.resource));
+        progress.remind(|| errors::demotion_progress_line(local.resource));
         !progress.is_unheard()
     });
     let ended = order_result(local, Command::Secondary, timeout, outcome)?;
@@ -180,14 +180,14 @@ pub(crate) fn demote(
 
 /// Waits for clients other than the guest to leave, before the guest is stopped. If they stay, the order is
 /// refused while the guest still runs, and not after it was stopped for nothing.
-pub(crate) fn tools_leave(
+pub(crate) fn await_other_clients_gone(
     local: Local<'_>,
     order: Command,
     force: bool,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
     match local.has_guest() {
-        true => clients_leave(local, order, force, timeout),
+        true => await_clients_gone(local, order, force, timeout),
         false => Ok(()),
     }
 }
@@ -195,7 +195,7 @@ pub(crate) fn tools_leave(
 /// Waits a while for NBD clients to leave that the order would cut off: those of a Primary, and for `down` also
 /// those that a Secondary forwards. Refuses, naming them, if they stay. The same applies to processes that will
 /// connect again. A running guest does not count, since the order stops it.
-pub(crate) fn clients_leave(
+pub(crate) fn await_clients_gone(
     local: Local<'_>,
     order: Command,
     force: bool,

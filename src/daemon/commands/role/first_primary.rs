@@ -29,7 +29,7 @@ use crate::state::shards::Shards;
 use twinblk_datapath::offline_metadata::change_superblock;
 use twinblk_host::config::{MetaPlace, ResourceConfig, size_text};
 use twinblk_host::disk_owner::{
-    Content, content_of, is_blank, is_still_zero, likeness_of, superblock_in,
+    Content, content_of, is_blank, is_still_zero, sample_checksum, superblock_in,
 };
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{Timeout, Wait};
@@ -257,7 +257,7 @@ fn examine_new_disks(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
         NewDisk {
             disk: disk.display().to_string(),
             content: content.map(str::to_owned),
-            likeness: likeness_of(disk, end).ok().filter(|_| is_comparable),
+            likeness: sample_checksum(disk, end).ok().filter(|_| is_comparable),
             // Counts as written to only if a block is certainly not zero: the attach has examined the disk, too.
             still_zeroes: zero_proven.then(|| is_still_zero(disk, end).unwrap_or(true)),
             volume_bytes: volume_len(&own, DiskIndex(index)).0,
@@ -420,7 +420,7 @@ mod tests {
             volume: VolumeId(0),
             node: NodeId::B,
             replica: ReplicaId(9),
-            size: row.end_with(BlockCount(0)),
+            size: row.end_with_growing_size(BlockCount(0)),
             options: MetaOptions::with_slots(67),
             zero_proven: true,
         });

@@ -37,9 +37,9 @@ fn is_stuck(why: &Why) -> bool {
 /// Whether the order without force would fail, or wait for voters that may never come.
 fn needs_force(why: &Why) -> bool {
     let is_lasting = |blocker: &Blocker| {
-        let in_vain = blocker.awaits_force() || matches!(blocker, Blocker::NoQuorum { .. });
+        let in_vain = blocker.may_need_force() || matches!(blocker, Blocker::NoQuorum { .. });
         // With `--force` the hook is not asked, and no data need to be given up for that.
-        in_vain || (!blocker.may_pass() && *blocker != Blocker::HookRefused)
+        in_vain || (!blocker.may_clear_by_waiting() && *blocker != Blocker::HookRefused)
     };
     why.view.is_some() && (is_stuck(why) || why.order_blockers.iter().any(is_lasting))
 }
@@ -213,7 +213,7 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
     };
     // An interrupted resync has left this replica inconsistent, and the snapshot from before that resync can still
     // restore a consistent copy.
-    if told.is_left_unwhole() && resync_snapshot.is_some_and(|it| it.is_way_back()) {
+    if told.is_outdated_and_inconsistent() && resync_snapshot.is_some_and(|it| it.is_way_back()) {
         report = report.next(format!(
             "if {peer} is lost permanently, first go back to the complete copy from before the resync, on {node}: \
              twinadm undo-resync {name}"

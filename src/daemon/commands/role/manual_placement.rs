@@ -19,7 +19,7 @@ use replicator::types::{Failback, Failover};
 use twinblk_api::{PlacementStatus, Reply, Verb};
 
 use crate::commands::Outcome;
-use crate::commands::checks::asker_words;
+use crate::commands::checks::describe_asker;
 use crate::commands::local::Local;
 use crate::commands::node::adjust::configured_now;
 use crate::report::errors::directory_refusal;
@@ -67,7 +67,7 @@ pub(crate) fn begin_choice(
     let mark = Mark {
         chosen,
         unix_seconds: clock::unix_millis() / 1000,
-        by: asker_words(daemon, asker),
+        by: describe_asker(daemon, asker),
     };
     let before = placement_file.mark(name);
     placement_file.begin(name, mark);
@@ -194,7 +194,7 @@ pub(crate) fn place_of(
     let mark = placement_file.mark(local.name());
     // The times of the latest automatic moves away from this node. Too many of them pause failback.
     let went = placement_file.went(name);
-    Some(placement::tell(&placement::Told {
+    Some(placement::tell(&placement::PlacementDescription {
         names: local.names(),
         is_preferred: prefer == local.daemon.node(),
         mark: mark.as_ref(),

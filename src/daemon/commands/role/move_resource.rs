@@ -28,10 +28,10 @@ use super::assumed_clean::check_compared;
 use super::catch_up::{Hurried, let_peer_catch_up};
 use super::change_role::client_names;
 use crate::commands::checks::{check_running, find_node, find_resource, order_result};
-use crate::commands::guest::arrival::{await_guest, see_guests_start};
+use crate::commands::guest::arrival::{await_guest, await_guests_on_peer};
 use crate::commands::guest::halted::check_not_halted;
 use crate::commands::guest::kills::{KillWatch, name_kill};
-use crate::commands::guest::migrate::{await_old_process, migrate, migrate_or};
+use crate::commands::guest::migrate::{await_old_process, migrate, migrate_or_stop};
 use crate::commands::guest::probe::notice_start;
 use crate::commands::guest::readiness::check_nothing_stays_behind;
 use crate::commands::guest::state::Transfer;
@@ -42,7 +42,7 @@ use crate::commands::power::Power;
 use crate::commands::power::cluster::check_not_stopped;
 use crate::commands::query::why::controller_silent;
 use crate::commands::resource::idle_clients::idle_clients;
-use crate::commands::resource::suspend_io::{Passing, pass_after_snapshot};
+use crate::commands::resource::suspend_io::{SuspensionGuard, check_not_suspended_after_snapshot};
 use crate::commands::resource::up_down::held_by;
 use crate::commands::role::destination::Destination;
 use crate::commands::volume::map::check_not_mapped;
@@ -102,7 +102,7 @@ pub(crate) struct Prepared<'a> {
     /// The guest was off and not about to start, so nothing was checked for it.
     was_off: bool,
     _hurried: Option<Hurried<'a>>,
-    _passing: Passing<'a>,
+    _passing: SuspensionGuard<'a>,
 }
 
 impl Mover {
@@ -160,7 +160,7 @@ impl Mover {
             && *changed
         {
             let domain = awaited.domain().to_owned();
-            let mut absent = see_guests_start(self, vec![awaited], progress);
+            let mut absent = await_guests_on_peer(self, vec![awaited], progress);
             if let Some(not_running) = absent.not_running.pop() {
                 return name_kill(Err(not_running.report), resource, kill);
             }
@@ -198,7 +198,7 @@ impl Mover {
                 );
             }
             if let Some(guest) = &guest {
-                *message += &starts_by_hand(slice::from_ref(guest), to);
+                *message += &manual_start_advice(slice::from_ref(guest), to);
             }
         }
         if let (Err(report), Some(guest)) = (&mut outcome, &guest)
@@ -209,7 +209,7 @@ impl Mover {
                 true => self.daemon.name(),
                 false => to,
             };
-            report.why += &starts_by_hand(slice::from_ref(guest), node);
+            report.why += &manual_start_advice(slice::from_ref(guest), node);
         }
         outcome
     }
@@ -240,7 +240,7 @@ impl Mover {
         let mut destination = Destination::new(self, reason, resource);
         // Before the waits, so that a drain of the peer during them is noticed.
         destination.check(Load::Volume)?;
-        let passing = pass_after_snapshot(local, &self.claims, progress)?;
+        let passing = check_not_suspended_after_snapshot(local, &self.claims, progress)?;
         wait_until_thawed(daemon, name)?;
         await_old_process(local, peers, progress);
         let timeout = timeout.unwrap_or(Timeout::Commit.get());
@@ -308,7 +308,7 @@ impl Mover {
         forwarded.on_peer(&self.peers, Some(name), &refused(), progress)?;
         // The guest may have powered off during these checks. It then moves without a migration, but is never killed.
         let stop = match stop {
-            Stop::Migrates => migrate_or(local, Stop::Graceful),
+            Stop::Migrates => migrate_or_stop(local, Stop::Graceful),
             stop => stop,
         };
         if stop == Stop::Migrates {
@@ -326,7 +326,7 @@ impl Mover {
         send_state(prepared.transfer.as_ref(), stop, progress)?;
         final_check()?;
         let handed = hand_over(self, local, timeout, progress)?;
-        see_successor_serve(local, &handed)
+        await_successor_serving(local, &handed)
     }
 }
 
@@ -365,7 +365,7 @@ pub(crate) fn as_promotion(daemon: &Daemon, request: Request, asker: Asker) -> R
 }
 
 /// The node that has to carry out this move, if it is the other one. `None` if this node answers.
-pub(crate) fn node_that_moves(
+pub(crate) fn node_to_forward_move_to(
     daemon: &Daemon,
     name: &str,
     to: &str,
@@ -466,7 +466,7 @@ fn check_movable(
     let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(local.id())) else {
         return Err(controller_silent(local.daemon));
     };
-    let is_lasting = |blocker: &Blocker| !blocker.may_pass();
+    let is_lasting = |blocker: &Blocker| !blocker.may_clear_by_waiting();
     if why.active.is_none() {
         return Ok(());
     }
@@ -586,7 +586,7 @@ pub(crate) fn hand_over(
 }
 
 /// Waits until the other node serves what it was handed.
-pub(crate) fn see_successor_serve(local: Local<'_>, handed: &HandedOver) -> Outcome {
+pub(crate) fn await_successor_serving(local: Local<'_>, handed: &HandedOver) -> Outcome {
     let (name, to) = (local.name(), local.peer_name());
     let HandedOver { ended, differs } = handed;
     let (from, view) = (local.node_name(), ended.view);
@@ -620,7 +620,7 @@ pub(crate) fn see_successor_serve(local: Local<'_>, handed: &HandedOver) -> Outc
 
 /// The end of a message about a move: that these guests were shut down for it, and are off. Their volumes are served on
 /// `node`.
-pub(crate) fn starts_by_hand(guests: &[GuestConfig], node: &str) -> String {
+pub(crate) fn manual_start_advice(guests: &[GuestConfig], node: &str) -> String {
     let names: Vec<_> = guests.iter().map(|it| it.domain.as_str()).collect();
     let steps: Vec<_> = guests.iter().map(GuestConfig::start_command).collect();
     format!(

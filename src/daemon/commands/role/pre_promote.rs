@@ -82,7 +82,7 @@ impl PrePromoteCalls {
     fn note_refusal(&self, id: ResourceId, words: &str) -> bool {
         self.0.publish(|step| {
             let is_changed = step.known(id).hook_refusal() != Some(words);
-            words.clone_into(step.hook_said(id));
+            words.clone_into(step.pre_promote_output(id));
             is_changed
         })
     }
@@ -205,8 +205,8 @@ pub(super) fn ask_peer_hook(
     progress: &mut Progress<'_>,
 ) -> Result<(), RpcError> {
     // Sites without the hook send no message for this.
-    let may_ask = |board: &BoardState| board.hooks.may_ask();
-    if !local.daemon.read(may_ask) || !local.is_primary() {
+    let peer_may_have_pre_promote = |board: &BoardState| board.hooks.peer_may_have_pre_promote();
+    if !local.daemon.read(peer_may_have_pre_promote) || !local.is_primary() {
         return Ok(());
     }
     let (name, to) = (local.name(), local.peer_name());
@@ -234,7 +234,7 @@ pub(crate) fn waive_hook(local: Local<'_>, quorum: &QuorumHandle) {
 /// Adds the hook's own words to a text which says that it refuses: the controller does not know them.
 pub(crate) fn quote_hook(local: Local<'_>, text: &str) -> String {
     let plain = local.names().why(Blocker::HookRefused);
-    let said = local.read(|known| known.hook_said.clone());
+    let said = local.read(|known| known.pre_promote_output.clone());
     text.replacen(&plain, &format!("{plain}: {said}"), 1)
 }
 

@@ -50,7 +50,7 @@ pub(super) fn while_frozen(
     let taken = match guest.freeze(timeout) {
         Ok(()) => take(),
         // A thaw could spoil the snapshot of whoever has frozen it.
-        Err(FreezeError::Refused(error)) if !debt.was_owed() => {
+        Err(FreezeError::Refused(error)) if !debt.was_already_pending() => {
             debt.settle();
             return Err(refusal(cause(&error.into())));
         }

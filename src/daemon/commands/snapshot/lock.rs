@@ -69,13 +69,13 @@ fn arguments(command: &str) -> Vec<String> {
 /// Takes over the file `replacement` of a resource that the shard has just been given.
 pub(crate) fn import_file(local: Local<'_>, shards: &Shards) {
     let records = Records::new(local.daemon, local.name());
-    let Some(found) = records.released_replacement().transpose() else {
+    let Some(found) = records.legacy_replacement().transpose() else {
         return;
     };
     let operation = operation(local.resource, found.as_ref().ok().map(|it| &it.origin));
     match tasks::import(local.daemon, shards, operation) {
         // If it stays, the next start finds no marker, and unlocks the resource.
-        Ok(()) => drop(records.remove_released_replacement()),
+        Ok(()) => drop(records.remove_legacy_replacement()),
         Err(report) => {
             tracing::error!(
                 resource = local.name(),

@@ -171,7 +171,7 @@ impl<'a> Subject<'a> {
         let shown = self
             .local()
             .guest_shown()
-            .filter(|shown| shown.is_past_mirror());
+            .filter(|shown| shown.writes_to_overlay());
         let overlay = shown.and_then(|shown| shown.astray.as_ref().map(guest_fault));
         overlay.map_or(Ok(()), |why| {
             Err(Code::GuestStays

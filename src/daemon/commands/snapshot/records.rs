@@ -140,11 +140,11 @@ impl Records {
         self.write(GENERATIONS, generations)
     }
 
-    pub(super) fn released_replacement(&self) -> Result<Option<Replacement>, ErrorReport> {
+    pub(super) fn legacy_replacement(&self) -> Result<Option<Replacement>, ErrorReport> {
         self.read(REPLACEMENT)
     }
 
-    pub(super) fn remove_released_replacement(&self) -> Result<(), ErrorReport> {
+    pub(super) fn remove_legacy_replacement(&self) -> Result<(), ErrorReport> {
         self.write(REPLACEMENT, None::<&()>)
     }
 

@@ -11,7 +11,7 @@ use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::{Subject, step_done};
 use crate::commands::Outcome;
-use crate::commands::guest::stop::{ask_guest, has_guest, stop_guest};
+use crate::commands::guest::stop::{has_guest, request_guest_stop, stop_guest};
 use crate::commands::resource::idle_clients::check_none_idle;
 use crate::report::progress::{Nobody, Progress};
 use crate::state::board::BoardState;
@@ -84,7 +84,7 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
         return Err(refusal(context, Code::NotReplaced, "its guest is starting")
             .next("run the command again"));
     }
-    let guest = ask_guest(context.local(), Stop::KeptOff);
+    let guest = request_guest_stop(context.local(), Stop::KeptOff);
     if !guest.is_off_within(Timeout::Commit.get()) {
         let why = "its guest is starting, or the hypervisor does not answer";
         return Err(refusal(context, Code::NotReplaced, why));

@@ -22,7 +22,7 @@ use twinblk_api::{ChangeEffect, Code, ErrorReport, RoomReport};
 use twinblk_policy::evidence::Fact;
 
 use super::resize::{
-    Growing, Replicas, await_growth, check_may_resize, growing, grown_outcome, snapshot_of,
+    Growing, Replicas, await_growth, check_may_resize, growing, growth_outcome, snapshot_of,
 };
 use crate::commands::checks::{check_running, find_resource};
 use crate::commands::local::Local;
@@ -90,7 +90,7 @@ pub(crate) fn add_volume(
     }
     // If the daemon was started since, its volumes are those of the files, and were never compared with the
     // view.
-    check_ends(board, resource, resource)?;
+    check_volume_boundaries(board, resource, resource)?;
     check_may_resize(local, &engine, &what)?;
     // All waiting volumes join together, since there are no gaps between volumes.
     let growing = growing(resource, resource.volumes.last().map(|it| it.id.0))?;
@@ -103,7 +103,7 @@ pub(crate) fn add_volume(
     } else {
         check_both_nodes_ready(replicas, &growing, force.then_some(volume))?;
         let listed = growing.volume.size.map(|it| it.0);
-        let Ok(wanted) = replicas.size_to_be(&growing, listed, 0)? else {
+        let Ok(wanted) = replicas.checked_target_size(&growing, listed, 0)? else {
             return done(false, format!("{label} already belongs to {name}"));
         };
         let to = growing.total(wanted);
@@ -119,7 +119,7 @@ pub(crate) fn add_volume(
         .end
         .is_some_and(|end| end != replicator::engine::GrowEnd::Done)
     {
-        return grown_outcome(daemon, &growing, &report, 0);
+        return growth_outcome(daemon, &growing, &report, 0);
     }
     let joined: Vec<_> = row
         .waiting(total)
@@ -136,12 +136,12 @@ pub(crate) fn add_volume(
 
 /// Opens the disks of the volumes that `new` has beyond `old`. Refuses if they would not begin where the
 /// resource ends.
-pub(crate) fn open_further(
+pub(crate) fn open_added_disks(
     daemon: &Daemon,
     old: &ResourceConfig,
     new: &ResourceConfig,
 ) -> Result<Vec<Disk>, ErrorReport> {
-    check_ends(&daemon.board, old, new)?;
+    check_volume_boundaries(&daemon.board, old, new)?;
     let is_further = |it: &&VolumeConfig| old.volumes.iter().all(|known| known.id != it.id);
     (new.volumes.iter().filter(is_further))
         .map(|volume| open_volume(daemon, new, volume))
@@ -157,7 +157,7 @@ pub(crate) fn with_volumes_of(
     if old.layout.is_some() || new.layout.is_some() {
         return with_layout_of(old, new);
     }
-    let further = old.with_further_volumes_of(new);
+    let further = old.with_appended_volumes_of(new);
     further.or_else(|| without_waiting_volumes(board, old, new))
 }
 
@@ -182,7 +182,7 @@ pub(crate) fn effect_on_volumes(
     if old.layout != new.layout {
         return None;
     }
-    let further = old.with_further_volumes_of(new);
+    let further = old.with_appended_volumes_of(new);
     let further = further.map(|_| ChangeEffect::Waits);
     further.or_else(|| {
         let fewer = without_waiting_volumes(board, old, new);
@@ -197,7 +197,7 @@ pub(crate) fn size_in_force(board: &Board, resource: &ResourceConfig) -> Option<
 }
 
 /// Refuses a further volume that would not begin where the last one ends, which only the view knows.
-pub(super) fn check_ends(
+pub(super) fn check_volume_boundaries(
     board: &Board,
     old: &ResourceConfig,
     new: &ResourceConfig,
@@ -209,7 +209,7 @@ pub(super) fn check_ends(
     // The new configuration must describe the existing blocks exactly as the old one does, and continue right at their
     // end.
     let is_less = row.up_to(total) != wanted.up_to(total);
-    if !is_less && wanted.goes_on_at(total) {
+    if !is_less && wanted.next_segment_starts_at(total) {
         return Ok(());
     }
     if old.layout != new.layout || !wanted.has_disks_for(total) {
@@ -256,7 +256,7 @@ fn open_volume(
 }
 
 /// Informs the event loop of the volumes, and gives it the disks of further ones.
-pub(crate) fn take_volumes(
+pub(crate) fn send_volumes_to_shard(
     shards: &Shards,
     new: &ResourceConfig,
     disks: Vec<Disk>,
@@ -313,7 +313,7 @@ fn check_both_nodes_ready(
 ) -> Result<(), ErrorReport> {
     let daemon = replicas.local.daemon;
     replicas.ask_peer(rpc::adjust(Some(&growing.resource.name), false))?;
-    let [here, there] = replicas.rooms(None)?;
+    let [here, there] = replicas.measure_both_nodes(None)?;
     check_same_volumes(daemon, growing, &here, &there)?;
     let mut volumes = growing.resource.volumes.iter();
     let forced = volumes.find(|it| forced == Some(it.id.0));

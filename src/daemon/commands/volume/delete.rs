@@ -28,7 +28,7 @@ use crate::commands::guest::libvirt_hook::libvirt_domain;
 use crate::commands::local::Local;
 use crate::commands::node::adjust::{Adjuster, adjust, read_files};
 use crate::commands::resource::up_down::Claim;
-use crate::commands::resync::verify::until_in_sync;
+use crate::commands::resync::verify::with_steps_to_sync;
 use crate::commands::snapshot::{Subject, generations};
 use crate::commands::{Outcome, done};
 use crate::quorum::handle::QuorumHandle;
@@ -159,7 +159,7 @@ fn tombstone_request(
         return Err(Code::VolumesDiffer.error(leaving.not_removed_text(), why));
     }
     let size = Some(VolumeRow::TOMBSTONE.bytes().0);
-    replicas.rooms(size)?;
+    replicas.measure_both_nodes(size)?;
     Ok(AdminRequest::Grow {
         to: BlockCount(block.0 + VolumeRow::TOMBSTONE.0),
         joins: row.check(resource.id()),
@@ -294,7 +294,7 @@ fn check_may_leave(
         );
         let report = Code::NotUpToDate.error(leaving.not_removed_text(), why);
         if !view.held {
-            return Err(until_in_sync(local.daemon, report, resource, &engine));
+            return Err(with_steps_to_sync(local.daemon, report, resource, &engine));
         }
         let node = local.daemon.node_name(source_of(view));
         return Err(report

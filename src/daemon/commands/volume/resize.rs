@@ -101,7 +101,7 @@ pub(crate) fn growing(
             true => format!("{name}/{}", last.id.0),
             false => name.clone(),
         },
-        before: row.beside_growing().bytes().0,
+        before: row.blocks_beside_growing_volume().bytes().0,
     })
 }
 
@@ -146,7 +146,7 @@ impl Replicas<'_> {
         let before = engine.grow.map_or(0, |report| report.number);
         let wanted = match running {
             Some(report) => growing.own(report.to_blocks),
-            None => match self.size_to_be(&growing, size, current_bytes)? {
+            None => match self.checked_target_size(&growing, size, current_bytes)? {
                 Ok(wanted) => wanted,
                 Err(already) => return done(false, already),
             },
@@ -176,11 +176,14 @@ impl Replicas<'_> {
             let report = Code::OrderUnderWay.error(what, why);
             return Err(report.next("run the command again if it should be larger still"));
         }
-        grown_outcome(self.local.daemon, &growing, &report, current_bytes)
+        growth_outcome(self.local.daemon, &growing, &report, current_bytes)
     }
 
     /// Measures the devices of this node, then those of its peer. See [`room_here`] for `size`.
-    pub(super) fn rooms(&self, size: Option<u64>) -> Result<[RoomReport; 2], ErrorReport> {
+    pub(super) fn measure_both_nodes(
+        &self,
+        size: Option<u64>,
+    ) -> Result<[RoomReport; 2], ErrorReport> {
         let here = room_here(self.local, self.shards, size)?;
         Ok([
             here,
@@ -200,21 +203,21 @@ impl Replicas<'_> {
         let (resource, row) = (growing.resource, growing.resource.row());
         match row.waiting(total).count() {
             0 => return Ok(0),
-            1 => add::check_ends(&self.local.daemon.board, resource, resource)?,
+            1 => add::check_volume_boundaries(&self.local.daemon.board, resource, resource)?,
             _ => {
                 let what = format!("{} stays as large as it is", growing.name);
                 let why = "its files have other changes of its volumes that are not finished";
                 return Err(Code::VolumesDiffer.error(what, why));
             }
         }
-        let [here, there] = self.rooms(None)?;
+        let [here, there] = self.measure_both_nodes(None)?;
         add::check_same_volumes(self.local.daemon, growing, &here, &there)?;
         Ok(here.volumes)
     }
 
     /// The size in bytes that the volume will get, after a check that both nodes have room for it. If it has that size
     /// already: an answer that says so.
-    pub(crate) fn size_to_be(
+    pub(crate) fn checked_target_size(
         &self,
         growing: &Growing<'_>,
         size: Option<u64>,
@@ -222,7 +225,7 @@ impl Replicas<'_> {
     ) -> Result<Result<u64, String>, ErrorReport> {
         let name = &growing.name;
         let peer = self.local.peer_name();
-        let [here, there] = self.rooms(None)?;
+        let [here, there] = self.measure_both_nodes(None)?;
         let both = here.disk_bytes.min(there.disk_bytes);
         let listed = growing.volume.size;
         if let Some(listed) = listed.filter(|listed| size.is_none() && both > listed.0) {
@@ -273,7 +276,7 @@ impl Replicas<'_> {
                 ));
             }
         }
-        let [here, there] = self.rooms(Some(wanted))?;
+        let [here, there] = self.measure_both_nodes(Some(wanted))?;
         for (node, room) in [(self.local.node_name(), &here), (peer, &there)] {
             let needed = room.meta_needed_bytes.unwrap_or(u64::MAX);
             if room.meta_bytes < needed {
@@ -359,7 +362,7 @@ pub(crate) fn room_here(
     check_running(local)?;
     let mut room = measure(local, shards)?;
     let row = local.resource.row();
-    let before = row.beside_growing().bytes().0;
+    let before = row.blocks_beside_growing_volume().bytes().0;
     // The metadata size for the enlarged resource. `u64::MAX` means that no metadata layout can describe it.
     let needed = size.map(|size| {
         let blocks = BlockCount::whole_blocks_in(ByteLen(before.saturating_add(size)));
@@ -494,7 +497,7 @@ fn pace(done: u64, time: Duration, left: u64) -> String {
 
 /// Words how a growth has ended. `current_bytes` is the volume's size before it, and 0 for a volume that was being
 /// added.
-pub(crate) fn grown_outcome(
+pub(crate) fn growth_outcome(
     daemon: &Daemon,
     growing: &Growing<'_>,
     report: &GrowReport,

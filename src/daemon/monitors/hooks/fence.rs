@@ -81,8 +81,8 @@ pub(super) struct Fencer {
 
 impl Fencer {
     /// Starts a thread that runs the hook or queries the peer, if guests are waiting and an attempt is due.
-    pub(super) fn look_at_fence(self: &Arc<Self>, status: &Arc<Status>) {
-        self.fences.end_void_debts();
+    pub(super) fn start_fence_attempt_if_due(self: &Arc<Self>, status: &Arc<Status>) {
+        self.fences.cancel_needless_fences();
         let (peer, now) = (self.node.daemon.peer(), clock::now());
         let (method, waiting) = match self.node.daemon.read(|board| board.next_step(peer, now)) {
             None | Some((Step::Wait, _)) => return,

@@ -255,7 +255,7 @@ impl HookWatcher {
                 let status = Arc::new(node.reporter.status(None));
                 self.pre_promote.ask_pre_promote(&status);
                 if clock::now() >= fences_from {
-                    self.fencer.look_at_fence(&status);
+                    self.fencer.start_fence_attempt_if_due(&status);
                 }
                 let status = Arc::new(without_scratch(
                     &node.daemon.board,

@@ -2,7 +2,7 @@
 //!
 //! The placement monitor calls this once a second. A guest is given up when its supervisor has stopped retrying the
 //! start. Each pass records how the guest fares in its [`Trial`](twinblk_policy::guests::Trial), which is stored in the
-//! placement file and so survives a restart of the daemon. For a guest that was given up, the pure [`WayBack`] decides
+//! placement file and so survives a restart of the daemon. For a guest that was given up, the pure [`MoveBackFacts`] decides
 //! whether to move back, from this node's facts and the peer's answer. The move is an ordinary one, with all its
 //! checks.
 //!
@@ -22,12 +22,14 @@ use crate::peer::view::PeerView;
 use crate::report::decisions::note_local;
 use crate::report::errors::names_of;
 use crate::report::refusals::Names;
-use crate::state::board::{BoardState, WayBackShown};
+use crate::state::board::{BoardState, MoveBackStatus};
 use crate::state::replicas::serves;
 use twinblk_datapath::snapshot::ShardSnapshot;
 use twinblk_host::config::{GuestConfig, ResourceConfig, service_of};
 use twinblk_os::log::message_ids;
-use twinblk_policy::guests::{Attempt, MoveBackBlocker, PeerSays, SETTLED, Stop, Trial, WayBack};
+use twinblk_policy::guests::{
+    Attempt, MoveBackAnswer, MoveBackBlocker, MoveBackFacts, SETTLED, Stop, Trial,
+};
 use twinblk_policy::reception::Reason;
 use twinblk_quorum::controller::placement::{Facts, Placement, PlacementPolicy};
 
@@ -57,12 +59,12 @@ struct GuestHistory {
     /// How many checks in a row found a client although the guest was given up.
     used: u32,
     /// When the peer was last asked whether it takes the guest back, and its answer.
-    peer_answer: Option<(Instant, PeerSays)>,
+    peer_answer: Option<(Instant, MoveBackAnswer)>,
 }
 
 impl Placer<'_> {
     /// Remembers which guests run here and which could not be started, and moves a resource back if it is time.
-    pub(super) fn look_at_guests(&self, placement: &mut Placement, trials: &mut Trials) {
+    pub(super) fn check_failed_starts(&self, placement: &mut Placement, trials: &mut Trials) {
         for resource in self.daemon.resources().all() {
             let starts = |it: &GuestConfig| it.start_on_failover;
             if !resource.guest.as_ref().is_some_and(starts) {
@@ -98,7 +100,7 @@ impl Placer<'_> {
             "going back to {peer}: its {noun} {domain} does not start on {here}: {why}"
         );
         // Somebody may have fixed the cause, and be starting the guest right now.
-        let outcome = self.move_over(
+        let outcome = self.move_to_peer(
             Reason::FailedStart,
             Stop::KeptOff,
             resource,
@@ -131,7 +133,7 @@ impl Placer<'_> {
             let shown = board.known(id).guest.shown.as_ref();
             (
                 attempt(board, resource, seen, now),
-                shown.is_some_and(|it| it.is_past_mirror()),
+                shown.is_some_and(|it| it.writes_to_overlay()),
                 is_used(board, resource),
             )
         });
@@ -176,7 +178,7 @@ impl Placer<'_> {
                 .map(|(_, peer_answer)| peer_answer.clone())
         };
         let way = self.way_back(resource, placement, false);
-        let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
+        let is_due = |(at, _): &(Instant, MoveBackAnswer)| clock::now().since(*at) >= ASK_EVERY;
         if way.obstacle().is_none() && seen.peer_answer.as_ref().is_none_or(is_due) {
             let says = says(
                 &self.peers.view(Some(&resource.name)),
@@ -185,13 +187,18 @@ impl Placer<'_> {
             );
             seen.peer_answer = Some((clock::now(), says));
         }
-        let peer = peer_answer(seen).unwrap_or(PeerSays::Nothing);
-        WayBack { peer, ..way }.obstacle()
+        let peer = peer_answer(seen).unwrap_or(MoveBackAnswer::Nothing);
+        MoveBackFacts { peer, ..way }.obstacle()
     }
 
     /// The facts for deciding on a move back, assuming that the peer agrees. With `own`, the caller is that move
     /// itself, whose stop request is then no obstacle.
-    fn way_back(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> WayBack {
+    fn way_back(
+        &self,
+        resource: &ResourceConfig,
+        placement: &Placement,
+        own: bool,
+    ) -> MoveBackFacts {
         let policy = placement_policy(self.daemon, resource);
         let (facts, is_used) = self
             .daemon
@@ -207,15 +214,15 @@ impl Placer<'_> {
             manual: false,
             ..policy
         };
-        WayBack {
+        MoveBackFacts {
             came: (self.placement_file.trial(&resource.name))
                 .may_leave(service_of(resource).is_some()),
             manual: policy.manual,
             still: facts.maintenance,
             lossy: facts.lossy,
-            peer_ready: facts.peer_well_since.is_some() && facts.blocker.is_none(),
+            peer_ready: facts.peer_ready_since.is_some() && facts.blocker.is_none(),
             paused: is_used || !placement.may_return(resource.id(), &always, &moves, now),
-            peer: PeerSays::Takes,
+            peer: MoveBackAnswer::Takes,
         }
     }
 
@@ -229,7 +236,7 @@ impl Placer<'_> {
     }
 
     /// Puts the way back on the board, if it is news.
-    fn show_way_back(&self, resource: &ResourceConfig, fresh: Option<WayBackShown>) {
+    fn show_way_back(&self, resource: &ResourceConfig, fresh: Option<MoveBackStatus>) {
         let id = resource.id();
         self.publisher.set(|step| step.way_back(id), fresh);
     }
@@ -254,7 +261,7 @@ fn attempt(
     let shown = shown.filter(|it| it.activation == activation.number);
     let look = GuestCheck {
         runs: shown.is_some_and(|it| it.runs),
-        past_mirror: shown.is_some_and(|it| it.is_past_mirror()),
+        past_mirror: shown.is_some_and(|it| it.writes_to_overlay()),
         off_by_hand: shown.is_some_and(|it| it.off_by_hand),
         given_up: shown.and_then(|it| it.given_up.clone()),
     };
@@ -300,42 +307,42 @@ impl GuestHistory {
 }
 
 /// Whether a client other than the guest can write to the volume. The caller knows that the guest is off, so only a
-/// QEMU that libvirt is creating (`is_made`) has to be excluded.
+/// QEMU that libvirt is creating (`is_being_created`) has to be excluded.
 fn is_used(board: &BoardState, resource: &ResourceConfig) -> bool {
     let shard = board.shard_state(resource.id());
     let guest = board.known(resource.id()).guest.shown.as_ref();
     let uses = |it: &ShardSnapshot| it.nbd_clients.iter().any(|client| !client.only_reads);
-    shard.is_some_and(uses) && !guest.is_some_and(|it| it.is_made)
+    shard.is_some_and(uses) && !guest.is_some_and(|it| it.is_being_created)
 }
 
 /// The answer of the other node, named `peer`, according to its status of this one resource.
-fn says(view: &PeerView, resource: &str, peer: &str) -> PeerSays {
+fn says(view: &PeerView, resource: &str, peer: &str) -> MoveBackAnswer {
     let Ok(status) = view.status() else {
-        return PeerSays::Nothing;
+        return MoveBackAnswer::Nothing;
     };
     let Some(guest) = view.guest(resource) else {
-        return PeerSays::Declines(format!(
+        return MoveBackAnswer::Declines(format!(
             "{peer} has no [guest] or [service] for it in its files"
         ));
     };
     let cluster = &status.cluster;
     let why = match guest.takes_back {
-        None => return PeerSays::Nothing,
-        Some(true) => return PeerSays::Takes,
+        None => return MoveBackAnswer::Nothing,
+        Some(true) => return MoveBackAnswer::Takes,
         Some(false) => match &guest.failed {
-            Some(why) => return PeerSays::CouldNot(why.clone()),
+            Some(why) => return MoveBackAnswer::CouldNot(why.clone()),
             None if cluster.standby => format!("{peer} is in standby"),
             None if cluster.maintenance => format!("maintenance is on at {peer}"),
             None if cluster.frozen => format!("automation is frozen at {peer}"),
             None if guest.can_start != Some(true) => {
                 let why = guest.why.clone();
                 let silent = || "libvirt does not know it, or does not answer".to_owned();
-                return PeerSays::CouldNot(why.unwrap_or_else(silent));
+                return MoveBackAnswer::CouldNot(why.unwrap_or_else(silent));
             }
             None => format!("its guest was off when {peer} last served it"),
         },
     };
-    PeerSays::Declines(why)
+    MoveBackAnswer::Declines(why)
 }
 
 /// Describes what happens to a guest that was given up here. `None` if its resource did not come from the other
@@ -343,7 +350,7 @@ fn says(view: &PeerView, resource: &str, peer: &str) -> PeerSays {
 fn describe_way_back(
     obstacle: Option<&MoveBackBlocker>,
     names: &Names<'_>,
-) -> Option<WayBackShown> {
+) -> Option<MoveBackStatus> {
     let Names { resource, peer, .. } = names;
     let by_hand = format!("to move it there: twinadm move {resource} {peer}");
     let stays =
@@ -353,7 +360,7 @@ fn describe_way_back(
         Some(MoveBackBlocker::Unasked) => {
             format!("it goes back to {peer} once {peer} reports that it accepts it")
         }
-        Some(MoveBackBlocker::AtHome) => return None,
+        Some(MoveBackBlocker::NotCausedByMove) => return None,
         Some(MoveBackBlocker::Manual) => stays("its failover is manual"),
         Some(MoveBackBlocker::Still) => stays("maintenance is on here, or automation is frozen"),
         Some(MoveBackBlocker::Lossy) => stays("acknowledged writes may be missing"),
@@ -366,7 +373,7 @@ fn describe_way_back(
         }
         Some(MoveBackBlocker::Paused) => format!("it goes back to {peer} after a pause; {by_hand}"),
     };
-    Some(WayBackShown {
+    Some(MoveBackStatus {
         goes: obstacle.is_none_or(MoveBackBlocker::passes),
         text,
     })

@@ -22,7 +22,7 @@ use twinblk_api::{Code, Reply};
 
 use super::scheduler::{Monitor, Node};
 use crate::commands::Outcome;
-use crate::commands::guest::migrate::migrate_or;
+use crate::commands::guest::migrate::migrate_or_stop;
 use crate::commands::local::Local;
 use crate::commands::resource::idle_clients::idle_clients;
 use crate::commands::role::destination::Destination;
@@ -110,8 +110,8 @@ impl Monitor for PlacementMonitor {
             history: &node.history,
             placement_file: &node.placement_file,
         };
-        placer.look_at_guests(&mut self.placement, &mut self.trials);
-        placer.look_at_network(&mut self.placement, &mut self.loss);
+        placer.check_failed_starts(&mut self.placement, &mut self.trials);
+        placer.check_network_loss(&mut self.placement, &mut self.loss);
         let next = placer.find_due_failback(&mut self.placement);
         // A failback waits for its guest to shut down, which may take minutes. Guests that are off already, and
         // only have to start on the other node, must not wait for that.
@@ -162,8 +162,8 @@ impl Placer<'_> {
             "going back to {peer}, the preferred node"
         );
         // No operator ordered this, so a guest that cannot migrate is asked to shut down, and never killed.
-        let stop = migrate_or(Local::new(self.daemon, resource), Stop::Graceful);
-        let outcome = self.move_over(Reason::Failback, stop, resource, placement, |placement| {
+        let stop = migrate_or_stop(Local::new(self.daemon, resource), Stop::Graceful);
+        let outcome = self.move_to_peer(Reason::Failback, stop, resource, placement, |placement| {
             self.obstacle_to_failback(name, placement)
         });
         let text = match &outcome {
@@ -182,7 +182,7 @@ impl Placer<'_> {
 
     /// Moves the resource to the other node, as an operator would; `stop` says how its guest is stopped. `obstacle` is
     /// asked right before the step that cannot be undone. From then on the move counts, whatever its result.
-    fn move_over(
+    fn move_to_peer(
         &self,
         reason: Reason,
         stop: Stop,
@@ -210,7 +210,8 @@ impl Placer<'_> {
                 // Record the move for the limit on flapping. It is forgotten below if nothing has moved after all.
                 counted = placement.begin(id, clocks);
                 if counted {
-                    self.placement_file.note_went(name, clocks.unix_seconds);
+                    self.placement_file
+                        .record_failback(name, clocks.unix_seconds);
                 }
                 Ok(())
             });
@@ -229,10 +230,11 @@ impl Placer<'_> {
         let clocks = clocks();
         placement.end(id, ended, clocks);
         if ended == (Ended::Asked { counts: true }) {
-            self.placement_file.note_went(name, clocks.unix_seconds);
+            self.placement_file
+                .record_failback(name, clocks.unix_seconds);
         }
         if counted && ended == Ended::Idle {
-            self.placement_file.forget_newest(name);
+            self.placement_file.forget_last_failback(name);
         }
         outcome
     }
@@ -249,13 +251,13 @@ impl Placer<'_> {
             self.end_mark(resource);
             let clocks = clocks();
             correct_move_times(self.placement_file, resource, placement, clocks);
-            let (serves, went_late) = self
+            let (serves, has_shut_down_late) = self
                 .daemon
-                .read(|board| (serves(board, resource), went_late(board, resource)));
+                .read(|board| (serves(board, resource), has_shut_down_late(board, resource)));
             if !serves {
                 placement.note_gone(resource.id());
             }
-            placement.note_late(resource.id(), went_late, clocks.now);
+            placement.note_late(resource.id(), has_shut_down_late, clocks.now);
             let state = self.state_of(resource, placement, clocks, false);
             if state == PlacementState::Due {
                 due.push((resource.id(), resource.priority));
@@ -383,9 +385,9 @@ fn is_pinned_here(placement_file: &PlacementFile, resource: &ResourceConfig) -> 
 }
 
 /// Whether the guest shut down only after the order that had asked it to had given up.
-fn went_late(board: &BoardState, resource: &ResourceConfig) -> bool {
+fn has_shut_down_late(board: &BoardState, resource: &ResourceConfig) -> bool {
     let shown = board.known(resource.id()).guest.shown.as_ref();
-    shown.is_some_and(|it| it.went_late)
+    shown.is_some_and(|it| it.has_shut_down_late)
 }
 
 /// Whether the kernel is ending the guest's process. The board does not show that, since libvirt answers nothing about a
@@ -423,9 +425,9 @@ fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool
     Facts {
         serves: serves(board, resource),
         by_hand,
-        maintenance: board.automation.keeps_places(),
+        maintenance: board.automation.forbids_automatic_moves(),
         lossy: known.unaccepted_loss().is_some(),
-        peer_well_since: controller.and_then(|it| it.peer_well_since),
+        peer_ready_since: controller.and_then(|it| it.peer_ready_since),
         blocker: controller.and_then(|it| it.move_blocker),
         busy: match engine.and_then(|engine| busy(known, engine, own)) {
             busy if busy.is_none_or(Busy::may_be_interrupted)
@@ -442,7 +444,7 @@ fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool
                 // does while libvirt here does not answer, since it could not be asked to shut down.
                 let asked = |it: &GuestShown| it.can_start || !configured.start_on_failover;
                 let follows = follows_failback(configured, known.guest.condition);
-                !guest.is_some_and(|it| (it.runs || follows || it.went_late) && asked(it))
+                !guest.is_some_and(|it| (it.runs || follows || it.has_shut_down_late) && asked(it))
             }),
     }
 }
@@ -456,7 +458,7 @@ fn busy(known: &ResourceBoard, engine: &Snapshot, own: bool) -> Option<Busy> {
     // Another command is at work: `up` or `down` (`claimed`), a stop request other than the caller's own, a role change
     // or `suspend-io` (`passage`), an invalidation, or a resize.
     let ordered = known.claimed
-        || known.guest.stoppers > usize::from(own)
+        || known.guest.stop_request_count > usize::from(own)
         || !(own || known.passage.is_free())
         || engine.invalidate_pending
         || grows;

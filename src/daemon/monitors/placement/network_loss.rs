@@ -1,7 +1,7 @@
 //! Evacuates resources from a host that has lost its guests' network, while the peer still has it.
 //!
 //! Both hosts ping the addresses of `[quorum] ping`. An address is lost if it has answered before, and no longer does.
-//! The placement monitor calls `look_at_network` once a second. While an address is lost, each resource goes through
+//! The placement monitor calls `check_network_loss` once a second. While an address is lost, each resource goes through
 //! these steps:
 //! 1. [`Placement::may_leave`] says that it may move automatically now, and the peer's status shows that the peer
 //!    reaches more addresses and can receive it.
@@ -27,7 +27,7 @@ use replicator::types::{Instant, ResourceId};
 use twinblk_api::{Code, ErrorReport, Reply};
 
 use super::{CHANGED, Placer, clocks};
-use crate::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
+use crate::commands::guest::stop::{GuestStopped, request_guest_stop, time_to_stop};
 use crate::commands::local::Local;
 use crate::commands::role::destination::Destination;
 use crate::commands::role::manual_placement::{lost_addresses, placement_policy, reached};
@@ -90,7 +90,7 @@ struct Evacuation {
 impl Placer<'_> {
     /// One pass: cancels the evacuations that cannot go on, begins new ones, and moves the resources whose guests are
     /// off.
-    pub(super) fn look_at_network(&self, placement: &mut Placement, loss: &mut NetworkLoss) {
+    pub(super) fn check_network_loss(&self, placement: &mut Placement, loss: &mut NetworkLoss) {
         let is_lost = || reached(&self.daemon.board).iter().any(lost);
         if !is_lost() {
             loss.evacuated.clear();
@@ -190,7 +190,7 @@ impl Placer<'_> {
         );
         // Nobody reaches the guest here, so it has nothing to lose: it is stopped as by an operator's order.
         let evacuation = Evacuation {
-            stopped: ask_guest(Local::new(self.daemon, resource), Stop::Asked),
+            stopped: request_guest_stop(Local::new(self.daemon, resource), Stop::Asked),
             deadline: clock::now().plus(time_to_stop(resource)),
         };
         loss.evacuations.insert(id, evacuation);
@@ -212,7 +212,7 @@ impl Placer<'_> {
             loss.evacuations.remove(&resource.id()),
             loss.reason(resource.id()),
         );
-        let outcome = self.move_over(reason, Stop::Asked, resource, placement, |placement| {
+        let outcome = self.move_to_peer(reason, Stop::Asked, resource, placement, |placement| {
             // This runs just before the handover. The move has its own stop request by now, which keeps the guest off.
             drop(evacuation);
             let current = self.daemon.resources().named(&resource.name);
@@ -313,7 +313,7 @@ mod tests {
             by_hand: false,
             maintenance: false,
             lossy: false,
-            peer_well_since: Some(Instant::ZERO),
+            peer_ready_since: Some(Instant::ZERO),
             blocker: None,
             busy: None,
             guest_idle: false,

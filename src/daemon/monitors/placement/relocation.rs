@@ -17,7 +17,7 @@ use replicator::types::{Failback, Instant, ResourceId, Role};
 use twinblk_api::Reply;
 
 use super::{CHANGED, Placer, clocks, facts};
-use crate::commands::guest::migrate::migrate_or;
+use crate::commands::guest::migrate::migrate_or_stop;
 use crate::commands::guest::stop::has_guest;
 use crate::commands::local::Local;
 use crate::commands::role::destination::Destination;
@@ -68,7 +68,7 @@ impl Placer<'_> {
             self.end_departure(resource, &partners, is_return_period_over);
             let since = self
                 .daemon
-                .read(|it| it.controller_state(id)?.peer_well_since);
+                .read(|it| it.controller_state(id)?.peer_ready_since);
             let shares_host_with_partner =
                 self.runs_here(resource) && partners.iter().any(|it| self.runs_here(it));
             let separation = shares_host_with_partner.then(|| {
@@ -223,9 +223,11 @@ impl Placer<'_> {
         reason: Reason,
     ) {
         let (name, peer) = (&resource.name, self.daemon.peer_name());
-        let stop = migrate_or(Local::new(self.daemon, resource), Stop::Graceful);
-        let outcome = self.move_over(reason, stop, resource, placement, |_| {
-            let stays = self.daemon.read(|board| board.automation.keeps_places());
+        let stop = migrate_or_stop(Local::new(self.daemon, resource), Stop::Graceful);
+        let outcome = self.move_to_peer(reason, stop, resource, placement, |_| {
+            let stays = self
+                .daemon
+                .read(|board| board.automation.forbids_automatic_moves());
             stays.then(|| CHANGED.to_owned())
         });
         let reason = match reason {

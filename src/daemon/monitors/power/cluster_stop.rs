@@ -19,7 +19,7 @@ use twinblk_api::{StopLeftovers, StopPhase, TaskKind};
 use super::workloads::Shutdowns;
 use crate::commands::guest::state::Transfer;
 use crate::commands::local::Local;
-use crate::commands::power::cluster::is_on_here;
+use crate::commands::power::cluster::may_run_here;
 use crate::commands::resource::idle_clients::idle_clients;
 use crate::monitors::scheduler::{IDLE, Monitor, Node};
 use crate::report::progress::{Nobody, Progress};
@@ -161,7 +161,7 @@ impl ClusterStopMonitor {
             let peer_is_resyncing = view.in_sync != InSync::BOTH
                 && shard.engine.connection == ConnectionState::Connected
                 && shard.engine.peer_disk != DiskState::Diskless;
-            if is_on_here(board, resource) {
+            if may_run_here(board, resource) {
                 Some(ParkBlocker::Workload)
             } else if has_idle || shard.nbd_clients.iter().any(|it| !it.only_reads) {
                 Some(ParkBlocker::Clients)

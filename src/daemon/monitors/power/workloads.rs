@@ -11,9 +11,9 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::ResourceId;
 
-use crate::commands::guest::stop::{GuestStopped, ask_guest, time_to_shut_down};
+use crate::commands::guest::stop::{GuestStopped, request_guest_stop, time_to_shut_down};
 use crate::commands::local::Local;
-use crate::commands::power::cluster::{is_on, is_on_here};
+use crate::commands::power::cluster::{is_on, may_run_here};
 use crate::state::daemon::Daemon;
 use twinblk_host::config::{GuestConfig, Rank, ResourceConfig, Workloads};
 use twinblk_policy::cluster_stop::ClusterStop;
@@ -50,7 +50,7 @@ impl Shutdowns {
         let mut are_off = true;
         for (rank, resource, guest) in ranked {
             let id = resource.id();
-            let is_on = daemon.read(|board| is_on_here(board, resource));
+            let is_on = daemon.read(|board| may_run_here(board, resource));
             // With `on-demote = "destroy"`, too: the administrator needs to know which guests will recover as from a crash.
             if self
                 .requests
@@ -65,7 +65,7 @@ impl Shutdowns {
             }
             are_off = false;
             if due.is_some_and(|due| rank >= due) {
-                let ask = |how| ask_guest(Local::new(daemon, resource), how);
+                let ask = |how| request_guest_stop(Local::new(daemon, resource), how);
                 let new = || Request {
                     asked: ask(request_for(guest)),
                     forced: None,

@@ -136,7 +136,7 @@ impl KnownDifferences {
     }
 
     /// Records that the other node has answered.
-    pub(super) fn note_told(&mut self, id: ResourceId) {
+    pub(super) fn note_peer_answered(&mut self, id: ResourceId) {
         if let Some(served) = self.served.get_mut(&id) {
             served.ask_at = None;
         }

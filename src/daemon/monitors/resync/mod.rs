@@ -32,8 +32,8 @@ use self::routine::{Occasion, Pair, Records, Routine};
 use self::verify_schedule::{Rounds, VerifyCandidate};
 use super::scheduler::{Monitor, Node};
 use crate::commands::local::Local;
-use crate::commands::resync::control::{ResyncPriorities, resyncs_take_turns};
-use crate::commands::resync::verify::{Compare, found_by_peer, verify};
+use crate::commands::resync::control::{ResyncPriorities, resyncs_need_scheduling};
+use crate::commands::resync::verify::{Compare, peer_may_know_differences, verify};
 use crate::report::status::{Moment, last_verify};
 use crate::state::board::{Board, BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
@@ -184,7 +184,7 @@ fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns
     let running: Vec<_> = running.collect();
     let parallel = usize::try_from(node.daemon.resync().parallel).unwrap_or(usize::MAX);
     let waiting = turns.waiting(&running, parallel, clock::now());
-    let take_turns = resyncs_take_turns(&node.daemon);
+    let take_turns = resyncs_need_scheduling(&node.daemon);
     for (resource, engine) in each() {
         let Some((engine, first)) = engine else {
             continue;
@@ -273,7 +273,7 @@ fn look_at_finding<'s>(
     if found.should_ask_for_findings((id, name), &engine, now)
         && let Some(said) = ask()
     {
-        found.note_told(id);
+        found.note_peer_answered(id);
         if let Some(there) = found_there(said, name) {
             found.note(name, Some(there));
             peer_found_at = Some(now);
@@ -350,7 +350,7 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVe
     // Nor may a repair overwrite the copy that guests used when the other node found the difference.
     let repair = node.daemon.verify().repair_from_primary
         && !assumed
-        && !found_by_peer(&node.peers, resource);
+        && !peer_may_know_differences(&node.peers, resource);
     let name = &resource.name;
     let work = match repair {
         // The configuration asks for that, whichever node is Primary.
@@ -438,7 +438,7 @@ fn look_at_routine(
         Occasion::UncleanEnd => ("a replica was not closed in order", false),
         Occasion::Interval => (
             "that is due every four weeks",
-            config.repair_from_primary && !found_by_peer(&node.peers, resource),
+            config.repair_from_primary && !peer_may_know_differences(&node.peers, resource),
         ),
     };
     tracing::info!(resource = name, "the replicas are compared, because {why}");

@@ -22,7 +22,7 @@ use crate::state::guest_disks::halt_of;
 use crate::tasks::{store, undo, worker};
 use twinblk_host::program::NO_TIMEOUT;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
-use twinblk_policy::tasks::exclusion::{is_half_done, lock_of, obstacle};
+use twinblk_policy::tasks::exclusion::{incomplete_volumes_record, is_half_done, obstacle};
 use twinblk_policy::tasks::lifecycle::awaits_goal;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -126,7 +126,7 @@ impl TaskRecovery {
             return Some(Remedy::RecoverGuest);
         }
         // Volumes are recovered only for the task that holds the resource's lock, and only on the Primary.
-        lock_of(all, &record.resource).filter(|it| it.id == record.id)?;
+        incomplete_volumes_record(all, &record.resource).filter(|it| it.id == record.id)?;
         node.daemon.read(|board| {
             let engine = &board
                 .shard_state(ResourceId::of_name(&record.resource))?

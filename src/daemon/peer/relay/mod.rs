@@ -261,8 +261,9 @@ impl PeerClient {
     /// Records from a status of the peer whether it has the hook `pre-promote`, which a move then has to ask.
     fn note_hooks_of(&self, other: NodeId, status: &Status) {
         let asks = status.cluster.veto_hooks.iter().any(|it| it == PRE_PROMOTE);
-        if other.is_data() && self.daemon.read(|board| board.hooks.peer_asks) != asks {
-            self.publisher.publish(|step| *step.peer_asks() = asks);
+        if other.is_data() && self.daemon.read(|board| board.hooks.peer_has_pre_promote) != asks {
+            self.publisher
+                .publish(|step| *step.peer_has_pre_promote() = asks);
         }
     }
 

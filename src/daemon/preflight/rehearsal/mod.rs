@@ -59,7 +59,7 @@ impl Predecessor {
         let nbd = nbd.filter(|it| !lacking.contains(&Need::NbdAddress(*it)));
         let own = prepare::own_addresses(config, node);
         // It does not know the addresses of the arbitrator's other clusters, which it may share.
-        let knows_all = !daemon.is_further_cluster();
+        let knows_all = !daemon.is_additional_cluster();
         Self {
             tcp: knows_all.then(|| own.iter().copied().chain(metrics).chain(nbd).collect()),
             udp: knows_all.then(|| own.to_vec()),
@@ -118,7 +118,7 @@ pub(crate) fn rehearse_restart(daemon: &Daemon, config: &Config) -> Vec<Setback>
     let site = Site {
         run_dir: daemon.run_dir(),
         state_dir: daemon.state_dir(),
-        serves_metrics: !daemon.is_further_cluster(),
+        serves_metrics: !daemon.is_additional_cluster(),
     };
     let node = config.node_id(daemon.name()).unwrap_or(daemon.node());
     rehearse(site, config.clone(), node, &Predecessor::of(daemon))

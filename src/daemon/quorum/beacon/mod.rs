@@ -410,7 +410,10 @@ impl Beacon {
         if self.handles.daemon.node().is_data() {
             return false;
         }
-        let since = self.handles.daemon.read(|board| board.votes_since);
+        let since = self
+            .handles
+            .daemon
+            .read(|board| board.store_write_started_at);
         let hangs = since.is_some_and(|since| clock::now().since(since) >= STORE_TIMEOUT);
         if hangs {
             self.handles.shutdown.fatal(&format!(
@@ -462,7 +465,7 @@ impl Beacon {
                 Some(Err(_)) | None => {}
             }
             let from = named_sender(bytes).filter(|from| *from != node);
-            if from.is_some_and(|from| mismatches.may_look(clock::now(), from)) {
+            if from.is_some_and(|from| mismatches.may_examine_mismatch(clock::now(), from)) {
                 refused_datagrams.extend(Mismatch::of(bytes, keys, cluster, node));
             }
         });
@@ -488,12 +491,13 @@ impl Beacon {
         }
         let shown = &mut self.mismatch[from.index()];
         let is_better_known = |(then, known): &(Instant, Mismatch)| {
-            now.since(*then) < MISMATCH_SHOWN && known.certainty() > what.certainty()
+            now.since(*then) < MISMATCH_SHOWN
+                && known.forgery_difficulty() > what.forgery_difficulty()
         };
         if !shown.as_ref().is_some_and(is_better_known) {
             *shown = Some((now, what));
         }
-        if self.mismatches.may_tell(now, from, what) {
+        if self.mismatches.may_log_mismatch(now, from, what) {
             let words = what.words(self.handles.daemon.node_name(from));
             match what {
                 Mismatch::Version(_) => {
@@ -560,7 +564,7 @@ impl Beacon {
     /// Guardians must know when leases end before any datagram leaves that lets the peer rely on it.
     fn tell_guardians(&self) {
         let resources = self.handles.daemon.resources();
-        let mut news = self.handles.warden.take_missed();
+        let mut news = self.handles.warden.take_needs_resend();
         for (resource, guards) in resources.guards_among(self.controller.concerned()) {
             news |= guards.set_until(self.controller.serves_until(resource));
         }

@@ -14,7 +14,7 @@ use super::*;
 use crate::commands::Outcome;
 use crate::commands::disk::attach::detach;
 use crate::commands::resource::suspend_io::suspend_io;
-use crate::commands::resource::up_down::{self, Claim, claim_what_was_up, leave_down};
+use crate::commands::resource::up_down::{self, Claim, claim_if_previously_up, leave_down};
 use crate::quorum::store;
 use crate::report::current::board_status;
 use crate::report::progress::Nobody;
@@ -320,7 +320,7 @@ fn an_arbitrator_whose_disk_hangs_ends_and_no_data_node_does() {
     for node in &lab.nodes {
         node.daemon
             .board
-            .update(|board| board.votes_since = Some(Instant::ZERO));
+            .update(|board| board.store_write_started_at = Some(Instant::ZERO));
     }
     let why = lab.nodes[2]
         .daemon
@@ -386,7 +386,7 @@ fn what_the_start_does_not_bring_up_is_left_to_orders() {
     node.daemon
         .board
         .update(|board| board.resource(resource.id()).was_up = true);
-    assert!(claim_what_was_up(
+    assert!(claim_if_previously_up(
         &node.daemon.board,
         &node.claims,
         &node.shards,

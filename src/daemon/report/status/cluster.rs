@@ -53,7 +53,10 @@ pub(super) fn cluster_status(
             .chain(resources().flat_map(|known| &known.guest.state_copy.problem))
             .chain(&board.paused_guests)
             .chain(&board.guest_risks)
-            .chain((board.operations.problems.iter()).filter(|it| !locks_left_over(board, it)))
+            .chain(
+                (board.operations.problems.iter())
+                    .filter(|it| !is_about_removed_resource(board, it)),
+            )
             .chain(&board.operations.stalled_commands)
             .chain(&board.notify_failures)
             .chain(board.probed.iter().flat_map(|it| &it.notify_failures))
@@ -133,12 +136,12 @@ fn alarms_of_peer(board: &BoardState) -> impl Iterator<Item = &Problem> {
 
 /// Whether `problem` reports half-written volumes of a resource that has been removed. It is hidden, since its advice
 /// is wrong there: no resync or restore ends it, only the removal of the replica.
-fn locks_left_over(board: &BoardState, problem: &Problem) -> bool {
+fn is_about_removed_resource(board: &BoardState, problem: &Problem) -> bool {
     let id = problem.resource.as_deref().map(ResourceId::of_name);
     let known = id.and_then(|it| board.resources.get(&it));
     problem.id == Code::BeingReplaced
         // The voters have removed the resource, and the replica here still belongs to it.
-        && known.is_some_and(|it| it.had_ended_replica || it.has_ended && it.is_left_over())
+        && known.is_some_and(|it| it.has_replica_of_removed_resource || it.has_ended && it.is_left_over())
 }
 
 /// What this node knows of each other node, from heartbeats and TCP probes.

@@ -18,7 +18,7 @@ use twinblk_datapath::snapshot::VolumeSnapshot;
 
 /// The first differences that a verify found. If `own` is one of several volumes: only those on it, relative to its
 /// start.
-pub(super) fn own_ranges(
+pub(super) fn differences_on_volume(
     report: &VerifyReport,
     row: &VolumeRow,
     own: Option<&VolumeSnapshot>,
@@ -40,7 +40,10 @@ pub(super) fn last_verify_of_one(
     row: &VolumeRow,
     own: Option<&VolumeSnapshot>,
 ) -> LastVerify {
-    let ranges = own_ranges(report, row, own).iter().map(span).collect();
+    let ranges = differences_on_volume(report, row, own)
+        .iter()
+        .map(span)
+        .collect();
     let sums = match nr {
         0 => all,
         _ => LastVerify {
@@ -86,7 +89,7 @@ pub(super) fn last_resync(
     let refuted = verify.is_some_and(|(at, why)| why == VerifyEnd::Refuted && at <= progress.began);
     let why = match progress.rule {
         Some(Rule::NoLineage) if refuted => Some(VERIFY_REFUTED),
-        rule => rule.and_then(why_words),
+        rule => rule.and_then(resync_reason_words),
     };
     LastResync {
         copied_bytes: bytes(progress.copied_blocks),
@@ -145,7 +148,7 @@ pub(crate) fn last_verify(
 }
 
 /// Why a resync was needed.
-pub(crate) fn why_words(rule: Rule) -> Option<&'static str> {
+pub(crate) fn resync_reason_words(rule: Rule) -> Option<&'static str> {
     Some(match rule {
         Rule::BothInSyncMarked => {
             "both are in sync, but blocks may differ after a crash or a disconnection"

@@ -90,7 +90,9 @@ pub(super) fn guest_status(
         why,
         obstacle,
         unmirrored_disk: match shown.and_then(|shown| shown.astray.as_ref()) {
-            Some(Fault::PastMirror { target, file }) => Some(format!("{target} is {file}")),
+            Some(Fault::BypassesReplication { target, file }) => {
+                Some(format!("{target} is {file}"))
+            }
             _ => None,
         },
         freezer: shown.and_then(|it| it.freezer).map(str::to_owned),
@@ -199,6 +201,6 @@ fn takes_back(guest: &GuestConfig, known: &GuestBoard, automation: Automation) -
     let starts = guest.start_on_failover && shown.can_start && trial.failed.is_none();
     // A guest that was off when it left is not wanted back. A service is never off on purpose.
     let is_wanted = trial.ran || guest.service.is_some();
-    // Maintenance and frozen automation (`keeps_places`) forbid automatic moves.
-    Some(starts && is_wanted && !drained && !automation.keeps_places())
+    // Maintenance and frozen automation (`forbids_automatic_moves`) forbid automatic moves.
+    Some(starts && is_wanted && !drained && !automation.forbids_automatic_moves())
 }

@@ -38,7 +38,8 @@ use twinblk_api::{
 
 use self::cluster::cluster_status;
 use self::compared::{
-    is_assumed_equal, is_clean, last_resync, last_verify_of_one, own_ranges, verify_status,
+    differences_on_volume, is_assumed_equal, is_clean, last_resync, last_verify_of_one,
+    verify_status,
 };
 use self::guest::guest_status;
 use self::votes::{nodes_without_vote, too_few_votes};
@@ -52,7 +53,7 @@ use twinblk_host::config::{
 };
 use twinblk_net::route::paired_address;
 
-pub(crate) use self::compared::{last_verify, why_words};
+pub(crate) use self::compared::{last_verify, resync_reason_words};
 
 /// The node and the configuration that a status is about.
 #[derive(Clone, Copy, Debug)]
@@ -608,9 +609,9 @@ fn peer_volume_status(
     let own = volumes.get(nr).filter(|_| engine.is_some());
     // Resyncs and verifies belong to the resource, and are shown once.
     let resync = engine.and_then(|it| it.resync);
-    let running = resync.filter(|it| it.ended.is_none() && nr == resynced_now(volumes));
+    let running = resync.filter(|it| it.ended.is_none() && nr == volume_being_resynced(volumes));
     let verify = engine.and_then(|it| it.verify.as_ref());
-    let differs = |it: &VerifyReport| !own_ranges(it, row, own).is_empty();
+    let differs = |it: &VerifyReport| !differences_on_volume(it, row, own).is_empty();
     let verify = verify.filter(|it| nr == 0 || differs(it));
     // The peer has reported, after this verify, that the copies are equal or were repaired.
     let settled = verify
@@ -628,7 +629,7 @@ fn peer_volume_status(
         volume: volume.id.0,
         disk: engine.map_or(DiskState::DUnknown, |it| match peer_disk(it, known, peer) {
             DiskState::UpToDate if waits_to_join(own) => DiskState::Attaching,
-            DiskState::Outdated if it.role == Role::Secondary && leaves_primary_out(known) => {
+            DiskState::Outdated if it.role == Role::Secondary && serves_from_peer_disk(known) => {
                 DiskState::Diskless
             }
             disk => disk,
@@ -638,7 +639,7 @@ fn peer_volume_status(
         out_of_sync_bytes: engine
             .filter(|it| it.disk != DiskState::Diskless)
             // If the Primary's own disk has failed, it serves from the peer's, so the peer lacks nothing.
-            .filter(|it| it.disk != DiskState::Failed || !leaves_primary_out(known))
+            .filter(|it| it.disk != DiskState::Failed || !serves_from_peer_disk(known))
             .map(|it| bytes(own.map_or(it.out_of_sync_blocks, |own| own.marked_blocks))),
         // All volumes share one stream to the peer, so its lag is shown once.
         lag_bytes: engine.filter(|_| nr == 0).map_or(0, lag_bytes),
@@ -697,7 +698,7 @@ fn peer_disk(engine: &Snapshot, known: &ResourceBoard, peer: NodeId) -> DiskStat
 
 /// Whether the view leaves out its own Primary, whose disk failed or was detached: guests are served from the other
 /// node's.
-fn leaves_primary_out(known: &ResourceBoard) -> bool {
+fn serves_from_peer_disk(known: &ResourceBoard) -> bool {
     let view = known.controller.as_ref().and_then(|it| it.view.as_ref());
     view.is_some_and(|it| !it.in_sync.contains(it.primary))
 }
@@ -715,7 +716,7 @@ pub(crate) fn replication(engine: &Snapshot) -> ReplicationState {
 }
 
 /// Index of the volume that the running resync has reached: it goes from the first block to the last.
-fn resynced_now(volumes: &[VolumeSnapshot]) -> usize {
+fn volume_being_resynced(volumes: &[VolumeSnapshot]) -> usize {
     let marked = volumes.iter().position(|volume| volume.marked_blocks > 0);
     marked.unwrap_or(volumes.len().saturating_sub(1))
 }

@@ -102,7 +102,7 @@ pub(crate) fn known_to_the_controller(up: bool) -> controller::ResourceSnapshot 
         peer: None,
         peer_disk: None,
         hold_off: None,
-        peer_well_since: None,
+        peer_ready_since: None,
         forgot: [false; 3],
         move_blocker: None,
         votes_seen: 3,

@@ -28,7 +28,7 @@ pub(crate) struct GuestBoard {
     /// What the orders under way want: whether and how the guest must stop.
     pub(crate) stop: Stop,
     /// Number of orders under way that want the guest stopped.
-    pub(crate) stoppers: usize,
+    pub(crate) stop_request_count: usize,
     /// Serial number of the stop request. It grows whenever `stop` changes from none to some.
     pub(crate) stop_request_id: u64,
     /// The guest was on this node, or about to start here, when one of these orders began.
@@ -38,7 +38,7 @@ pub(crate) struct GuestBoard {
     /// What this node remembers of earlier attempts to run the guest; `None` before the first look.
     pub(crate) trial: Option<Trial>,
     /// Set if the guest does not start here: whether the resource goes back to the peer for that reason.
-    pub(crate) way_back: Option<WayBackShown>,
+    pub(crate) way_back: Option<MoveBackStatus>,
     /// Number of orders that moved the resource away and wait until its guest runs there.
     pub(crate) awaited: usize,
     /// The live migration to this node, while there is one.
@@ -89,7 +89,7 @@ pub(crate) struct Received {
 
 /// What happens to a resource whose guest this node has given up starting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct WayBackShown {
+pub(crate) struct MoveBackStatus {
     /// The resource goes back to the peer, now or later, without an order.
     pub(crate) goes: bool,
     /// Why the resource goes back to the peer, or what prevents that.
@@ -115,8 +115,8 @@ pub(crate) struct ActivationBoard {
 impl GuestShown {
     /// Whether the guest writes to a local overlay file instead of the replicated volume, as after an external
     /// snapshot.
-    pub(crate) fn is_past_mirror(&self) -> bool {
-        matches!(self.astray, Some(Fault::PastMirror { .. }))
+    pub(crate) fn writes_to_overlay(&self) -> bool {
+        matches!(self.astray, Some(Fault::BypassesReplication { .. }))
     }
 
     pub(crate) fn phase(&self) -> GuestPhase {
@@ -160,10 +160,10 @@ pub(crate) struct GuestShown {
     /// It would be started if the other host were known to be off.
     pub(crate) awaits_fence: bool,
     /// libvirt is starting it, and has its disks open.
-    pub(crate) is_made: bool,
+    pub(crate) is_being_created: bool,
     /// The guest shut down as an order had asked, but only after the order had given up, and is about to be started
     /// again.
-    pub(crate) went_late: bool,
+    pub(crate) has_shut_down_late: bool,
     /// Its memory, processors and network cards.
     pub(crate) build: Build,
     /// The guest could be started here.
@@ -188,7 +188,7 @@ impl GuestBoard {
         // The overlay of a guest that is off may be older than the volume, unless the guest has run here since the
         // resource came to this node.
         let ran = self.trial.as_ref().is_some_and(|it| it.ran);
-        let wrote = shown.here || shown.went_late || shown.is_past_mirror() && ran;
+        let wrote = shown.here || shown.has_shut_down_late || shown.writes_to_overlay() && ran;
         shown.astray.as_ref().filter(|_| wrote)
     }
 
@@ -200,7 +200,7 @@ impl GuestBoard {
             GuestPhase::WaitingForDisk,
         ];
         let shown = self.shown.as_ref();
-        shown.is_some_and(|it| it.here || it.went_late || starts.contains(&it.phase()))
+        shown.is_some_and(|it| it.here || it.has_shut_down_late || starts.contains(&it.phase()))
     }
 
     /// Records that this node was activated.
@@ -271,7 +271,7 @@ mod tests {
             let shown = GuestShown {
                 here,
                 astray: Some(match past_mirror {
-                    true => Fault::PastMirror {
+                    true => Fault::BypassesReplication {
                         target: "vda".to_owned(),
                         file: "/images/web.b".to_owned(),
                     },

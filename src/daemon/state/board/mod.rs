@@ -48,7 +48,7 @@ use std::time::Duration;
 use replicator::engine::Snapshot;
 use replicator::types::ResourceId;
 
-pub(crate) use self::guest::{GuestBoard, GuestShown, Incoming, Received, WayBackShown};
+pub(crate) use self::guest::{GuestBoard, GuestShown, Incoming, MoveBackStatus, Received};
 pub(crate) use self::publisher::{Publisher, Step};
 pub(crate) use self::rate::RateMeter;
 pub(crate) use self::state::{BoardState, PlacementShown, Presence, Probed, ResourceBoard};

@@ -58,9 +58,9 @@ pub(crate) struct BoardState {
     /// Why the voter store has no room for another resource; `None`: it has.
     pub(crate) store_full: Option<String>,
     /// How long the voter store last needed to write all records; `None` before its first test.
-    pub(crate) vote_took: Option<Duration>,
+    pub(crate) store_write_duration: Option<Duration>,
     /// When the current write to the voter store began; `None` if none is in flight.
-    pub(crate) votes_since: Option<Instant>,
+    pub(crate) store_write_started_at: Option<Instant>,
     /// Which automatic decisions an operator has switched off on this node.
     pub(crate) automation: Automation,
     /// Which nodes send datagrams that are refused because their keys or their `[net] tls` differ, in words.
@@ -151,7 +151,7 @@ pub(crate) struct ResourceBoard {
     /// until it is attached, or a command detaches it or takes it down.
     pub(crate) retried: bool,
     /// The last failure of its disk is expected to have cost no acknowledged write.
-    pub(crate) failed_intact: bool,
+    pub(crate) is_failed_disk_intact: bool,
     /// What has come of the attempts to attach it again.
     pub(crate) returns: Returns,
     /// A command is bringing it up or down, attaching or detaching it. This is a copy for readers; `Claims` has the
@@ -176,7 +176,7 @@ pub(crate) struct ResourceBoard {
     pub(crate) has_ended: bool,
     /// The view that removed the resource names the replica that was last attached here. So that replica is a leftover,
     /// and not one of a new resource with the same name.
-    pub(crate) had_ended_replica: bool,
+    pub(crate) has_replica_of_removed_resource: bool,
     /// By order, its resync into this node comes before those of other resources, until it ends.
     pub(crate) sync_first: bool,
     /// The engine answered the last `Quiesce` of this process: everything acknowledged is durable.
@@ -209,7 +209,7 @@ pub(crate) struct ResourceBoard {
     /// The block devices of its mapped volumes.
     pub(crate) mapped: BTreeMap<VolumeId, MappedDevice>,
     /// What the hook `pre-promote` said when it last refused.
-    pub(crate) hook_said: String,
+    pub(crate) pre_promote_output: String,
     /// Counters that last as long as this process.
     pub(crate) tally: Tally,
     /// Whether its preferred node serves it, and if not, why; `None` before the first look.
@@ -252,13 +252,13 @@ impl BoardState {
 }
 
 impl ResourceBoard {
-    /// Copies `marks`, `has_ended` and `had_ended_replica` from the record in the voter store of `node`.
+    /// Copies `marks`, `has_ended` and `has_replica_of_removed_resource` from the record in the voter store of `node`.
     pub(crate) fn note_record(&mut self, node: NodeId, record: &controller::VoterRecord) {
         self.marks = StoredMarks::of(node, record);
         let end = record.newest().filter(|it| it.is_end());
         let named = end.and_then(|it| *it.replicas.get(node.index())?);
         self.has_ended = end.is_some();
-        self.had_ended_replica = named.is_some() && named == record.replica;
+        self.has_replica_of_removed_resource = named.is_some() && named == record.replica;
     }
 
     /// Whether the replica here belongs to a removed resource. Such a replica may fail to attach, since its metadata
@@ -266,7 +266,7 @@ impl ResourceBoard {
     pub(crate) fn is_left_over(&self) -> bool {
         let has_failed = (self.shard.as_ref()).is_some_and(|it| it.attach_error.is_some());
         self.controller.as_ref().is_some_and(|it| it.removed)
-            || self.had_ended_replica && has_failed
+            || self.has_replica_of_removed_resource && has_failed
     }
 
     /// The newest view, if it is lossy, and no operator has accepted that in it or earlier in the present activation.

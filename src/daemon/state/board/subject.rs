@@ -16,8 +16,8 @@ use twinblk_api::{
 };
 
 use super::{
-    Board, GuestShown, Incoming, PlacementShown, Presence, Probed, Publisher, Received, Step,
-    WayBackShown,
+    Board, GuestShown, Incoming, MoveBackStatus, PlacementShown, Presence, Probed, Publisher,
+    Received, Step,
 };
 use crate::state::attachments::Returns;
 use crate::state::counters::Tally;
@@ -108,14 +108,14 @@ subjects! {
     voter_store: VoterStore {
         node store_error: Option<String> = store_error;
         node store_full: Option<String> = store_full;
-        node vote_took: Option<Duration> = vote_took;
-        node votes_since: Option<Instant> = votes_since;
+        node store_write_duration: Option<Duration> = store_write_duration;
+        node store_write_started_at: Option<Instant> = store_write_started_at;
         each was_up: bool = was_up;
     }
     /// How far each resource is with being added to the shard, attached or removed.
     attachments: Attachments {
         each presence: Presence = presence;
-        each failed_intact: bool = failed_intact;
+        each is_failed_disk_intact: bool = is_failed_disk_intact;
         each retried: bool = retried;
         each add_failed: Option<String> = add_failed;
         each attach: Option<Result<ReplicaId, AttachFailure>> = attach;
@@ -176,11 +176,11 @@ subjects! {
     /// The calls of the hook `pre-promote`.
     pre_promote: PrePromote {
         node asked: BTreeSet<ResourceId> = hooks.asked;
-        each hook_said: String = hook_said;
+        each pre_promote_output: String = pre_promote_output;
     }
     /// The hooks of the peer.
     peer_hooks: PeerHooks {
-        node peer_asks: bool = hooks.peer_asks;
+        node peer_has_pre_promote: bool = hooks.peer_has_pre_promote;
     }
     /// The records of long changes.
     operations: Operations {
@@ -258,7 +258,7 @@ subjects! {
     placement: Placement {
         node moves: Option<ResourceId> = moves;
         each placement: Option<PlacementShown> = placement;
-        each way_back: Option<WayBackShown> = guest.way_back;
+        each way_back: Option<MoveBackStatus> = guest.way_back;
         each separation: Option<Separation> = guest.rules.separation;
     }
     /// Owned by `StartOrderMonitor`.
@@ -337,7 +337,7 @@ impl Step<'_, Controller> {
 }
 
 impl Step<'_, VoterStore> {
-    /// Sets `marks`, `has_ended` and `had_ended_replica`.
+    /// Sets `marks`, `has_ended` and `has_replica_of_removed_resource`.
     pub(crate) fn note_record(&mut self, resource: ResourceId, node: NodeId, record: &VoterRecord) {
         self.state.resource(resource).note_record(node, record);
     }
@@ -350,7 +350,7 @@ impl Step<'_, Engines> {
     }
 }
 
-/// These set `stop`, `stoppers`, `stop_request_id` and `ran` of the guest.
+/// These set `stop`, `stop_request_count`, `stop_request_id` and `ran` of the guest.
 impl Step<'_, WorkloadRequests> {
     /// Adds one command's request to keep the guest stopped.
     pub(crate) fn begin_stop(&mut self, resource: ResourceId, stops: &mut Stops, stop: Stop) {
@@ -388,8 +388,8 @@ impl Step<'_, Fences> {
     }
 
     /// Ends the wait for a fence of guests that already run here, and of all guests if there is no fence hook.
-    pub(crate) fn end_void_debts(&mut self) {
-        self.state.end_void_debts();
+    pub(crate) fn cancel_needless_fences(&mut self) {
+        self.state.cancel_needless_fences();
     }
 
     /// Records the result of fencing for a guest that still waits for it. Returns whether that changed anything.

@@ -2,7 +2,7 @@
 //!
 //! A service consists of mounts, IP addresses and systemd units. Its *keeper* process sets them up, and lists them in a
 //! [`Record`] file. Killing the keeper would leave all of them in place, so this module removes them by the record. It
-//! runs in the daemon ([`Halter`]) and in the *guardian* ([`ServiceFence`]), the process that enforces the lease if the
+//! runs in the daemon ([`ServiceHalter`]) and in the *guardian* ([`ServiceFence`]), the process that enforces the lease if the
 //! daemon hangs. It never touches the service's filesystems, and the part with a deadline ([`halt`]) starts no program.
 //!
 //! Invariant: twinblk kills a keeper only after the addresses are gone and the units are frozen. So the keeper's end
@@ -117,12 +117,12 @@ impl ServiceFence {
 }
 
 /// Halts a service on a separate thread, since the supervisor of all guests must not wait for a kernel lock.
-pub(in crate::workloads) struct Halter {
+pub(in crate::workloads) struct ServiceHalter {
     pub(in crate::workloads) file: RecordFile,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Halter {
+impl ServiceHalter {
     pub(in crate::workloads) fn new(file: RecordFile) -> Self {
         Self { file, thread: None }
     }

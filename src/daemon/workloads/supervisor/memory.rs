@@ -93,9 +93,13 @@ impl Measurement {
     }
 
     /// Has `room` share out the memory by this measurement.
-    pub(super) fn share_out(&self, room: &mut Room, watched: &mut BTreeMap<ResourceId, Watched>) {
+    pub(super) fn distribute_memory(
+        &self,
+        room: &mut Room,
+        watched: &mut BTreeMap<ResourceId, Watched>,
+    ) {
         room.set_available(self.available_bytes);
-        room.share_out(&mut tenants(watched));
+        room.distribute_memory(&mut tenants(watched));
     }
 }
 

@@ -235,7 +235,7 @@ impl Guests {
             self.follow_configuration(Since::Adjust);
             self.replace_dead_warden();
             (self.measurement).update(&self.daemon, &mut self.watched);
-            (self.measurement).share_out(&mut self.room.lock(), &mut self.watched);
+            (self.measurement).distribute_memory(&mut self.room.lock(), &mut self.watched);
             self.apply_start_priorities();
             let all: Vec<_> = self.watched.keys().copied().collect();
             for resource in &all {
@@ -251,7 +251,10 @@ impl Guests {
     /// Tells each guest whether it has to wait for others before it is started.
     fn apply_start_priorities(&mut self) {
         // A guest waits while one of higher priority (a lower value) is due for its first start in this activation.
-        let starting = self.watched.values().filter(|it| it.guest.goes_first());
+        let starting = self
+            .watched
+            .values()
+            .filter(|it| it.guest.is_first_start_pending());
         let first = starting.map(|it| it.priority).min();
         // Right after the daemon has started, it is not known yet which guests use the memory.
         let is_unknown = |it: &Watched| it.guest.state() == State::Unknown;
@@ -259,7 +262,7 @@ impl Guests {
             guest_memory(&self.daemon).is_some() && self.watched.values().any(is_unknown);
         for one in self.watched.values_mut() {
             let waits = awaits_memory_use || first.is_some_and(|first| one.priority > first);
-            one.guest.set_waits(waits);
+            one.guest.set_waits_for_priority(waits);
         }
     }
 
@@ -407,12 +410,12 @@ impl Guests {
             one.guest.set_cluster_stop_overdue(is_overdue);
             // Pass on what may keep the guest from starting: frozen automation, standby, its `after` dependencies, an
             // operator's stop, and an automatic move in progress.
-            one.guest.set_still(board.automation.frozen);
+            one.guest.set_automation_frozen(board.automation.frozen);
             one.guest.set_standby(board.automation.standby);
             one.guest
-                .set_held(is_held(board, resource, config.as_deref()));
+                .set_waits_for_dependencies(is_held(board, resource, config.as_deref()));
             one.guest.set_hold(hold);
-            one.guest.set_moves(board.moves.is_some());
+            one.guest.set_moving_resources(board.moves.is_some());
             if let Some(known) = board.resources.get(&one.resource) {
                 one.guest.set_fence(&known.guest.fence);
                 let received = known.guest.received;
@@ -458,7 +461,7 @@ impl Guests {
             one.may_be_frozen = false;
             thaw_guests(&self.daemon, &one.name);
         }
-        one.guest.set_elsewhere(elsewhere);
+        one.guest.set_peer_is_primary(elsewhere);
         let pid = one.guest.process().map(|it| it.pid);
         let has_reconnected = (pid.zip(clients.as_ref()))
             .is_some_and(|(pid, clients)| one.volume_clients.may_have_reconnected(pid, clients));
@@ -466,7 +469,7 @@ impl Guests {
         let used = clients.is_some_and(|it| one.volume_clients.look(pid.is_some(), &it));
         // That keeps a guest off until an operator starts it. A service has no such manual start, so its start just
         // fails while the other client has the volume.
-        one.guest.set_used(used && one.service.is_none());
+        one.guest.set_volume_in_use(used && one.service.is_none());
         one.look(clock::now(), role, (stop, stop_request_id), arrival);
         // Start requests come after the role: a new activation would withdraw a request that the machine already has.
         if requests.start {
@@ -571,7 +574,7 @@ impl Guests {
         let needed = one.build.memory_bytes.filter(|_| one.guest.can_start());
         let shortage = needed.and_then(|needed| planned.shortage(resource, needed));
         // A blocked guest may still be retried periodically. If so, say when.
-        let retry_hint = match one.guest.is_tried_on() {
+        let retry_hint = match one.guest.is_retried_while_blocked() {
             true if one.guest.lacks_room() => "; it starts as soon as there is room".to_owned(),
             true => format!(
                 "; twinblk tries again every few minutes, until: twinadm stop {}",
@@ -638,8 +641,8 @@ impl Guests {
             ),
             awaits_incoming: one.guest.awaits_incoming(),
             awaits_fence: one.guest.awaits_fence(),
-            is_made: one.guest.is_made(),
-            went_late: one.guest.went_late(),
+            is_being_created: one.guest.is_being_created(),
+            has_shut_down_late: one.guest.has_shut_down_late(),
             build: one.build.clone(),
             can_start: one.guest.can_start() && shortage.is_none(),
             shortage,

@@ -46,7 +46,7 @@ use crate::workloads::hypervisor::virsh::Virsh;
 use crate::workloads::kill_note::KillNote;
 use crate::workloads::memo::MemoFile;
 use crate::workloads::process::Mark;
-use crate::workloads::service::fence::Halter;
+use crate::workloads::service::fence::ServiceHalter;
 use crate::workloads::service::{Failure, RecordFile, Service};
 use crate::workloads::stopped::Stopped;
 use crate::workloads::volume_clients::VolumeClients;
@@ -89,7 +89,7 @@ pub(super) struct Watched {
     pub(super) may_be_frozen: bool,
     /// Ends a service by force: a SIGKILL alone would leave its IP addresses and units behind. `None` for a virtual
     /// machine.
-    pub(super) service: Option<Halter>,
+    pub(super) service: Option<ServiceHalter>,
     /// Why the service's last keeper has given up.
     pub(super) failure: Option<Failure>,
     /// The stop request that the state machine was last given.
@@ -238,7 +238,7 @@ impl Watched {
             freezer: None,
             freeze: FreezeWatch::default(),
             may_be_frozen: service.is_none() && since != Since::Adjust,
-            service: service.map(Halter::new),
+            service: service.map(ServiceHalter::new),
             failure: None,
             stop: Stop::No,
             stop_request_id: 0,
@@ -268,7 +268,7 @@ impl Watched {
         let arrives = arrival(board, self.resource) != Arrival::None;
         let starts = self.process.is_some() && self.guest.state() == State::Starting;
         let remains = self.service.as_ref().is_some_and(|it| it.file.exists());
-        has_stop_request || arrives || starts || remains || self.guest.is_made()
+        has_stop_request || arrives || starts || remains || self.guest.is_being_created()
     }
 
     /// The process of a virtual machine that a command is stopping or starting, unless it is known to be exiting. The

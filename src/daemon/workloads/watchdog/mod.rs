@@ -87,7 +87,7 @@ pub(crate) struct Warden {
 
 /// Stops the watchdog of a warden that was killed together with its daemon: nobody feeds it, and the host would be
 /// reset within seconds. Guests that need a watchdog get another warden. `None`: there was nothing to stop.
-pub(crate) fn stop_orphan(run_dir: &Path) -> Option<io::Result<()>> {
+pub(crate) fn stop_orphaned_watchdog(run_dir: &Path) -> Option<io::Result<()>> {
     stop_orphan_in(&run_dir.join(GUARDIANS))
 }
 
@@ -179,7 +179,7 @@ impl Warden {
 
     /// Whether all leases have to be sent again although they have not changed, because a message was lost: *for ever*
     /// is sent only once.
-    pub(crate) fn take_missed(&self) -> bool {
+    pub(crate) fn take_needs_resend(&self) -> bool {
         self.missed.swap(false, Ordering::AcqRel)
     }
 
@@ -468,14 +468,14 @@ mod tests {
         let lease = vec![(ResourceId(1), Instant(5))];
         warden.tell(&lease);
         assert_eq!(hears(&first), Word::Until(lease.clone()));
-        assert!(!warden.take_missed());
+        assert!(!warden.take_needs_resend());
         drop(first);
         warden.tell(&lease);
         let second = listen();
-        assert!(warden.take_missed(), "it is told again");
+        assert!(warden.take_needs_resend(), "it is told again");
         warden.tell(&lease);
         assert_eq!(hears(&second), Word::Until(lease));
-        assert!(!warden.take_missed());
+        assert!(!warden.take_needs_resend());
     }
 
     /// A regular file takes the place of the device: it accepts no ioctl, but shows what is written.

@@ -38,7 +38,7 @@ use crate::workloads::{process, tracer};
 use twinblk_host::lock::{LockError, PrivilegedLock};
 use twinblk_os::polling::poll_until;
 use twinblk_os::subprocess::name_process;
-use twinblk_policy::guests::{Feeder, Step, Stillness};
+use twinblk_policy::guests::{CpuIdleDetector, Feeder, Step};
 
 /// How long the warden stays without a guest, so that one that is started again finds it.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -162,14 +162,14 @@ fn watch(
     Ok(())
 }
 
-/// A registered guest. A `Stillness` watches its CPU time to tell whether it has stopped running.
+/// A registered guest. A `CpuIdleDetector` watches its CPU time to tell whether it has stopped running.
 struct Held {
     registration: Registration,
     process: PidFd,
     /// Set once this process has killed the guest: shows whether it still runs.
-    killed: Option<Stillness>,
+    killed: Option<CpuIdleDetector>,
     /// Set once its guardian was found to have frozen it: shows whether it still runs.
-    frozen: Option<Stillness>,
+    frozen: Option<CpuIdleDetector>,
     /// It runs no more, even if its process still exists. For a frozen guest, that lasts until its next lease.
     has_stopped: bool,
 }
@@ -194,7 +194,7 @@ impl Held {
             return false;
         };
         self.has_stopped = still
-            .get_or_insert(Stillness::new(now, ticks))
+            .get_or_insert(CpuIdleDetector::new(now, ticks))
             .look(now, ticks);
         let has_time = bound.dead_by().since(now) > bound.kill_after / 2;
         self.frozen = still.filter(|_| self.has_stopped || has_time);
@@ -284,7 +284,7 @@ impl Warden {
             None => {
                 // The lease seems expired, but may have been renewed while this process started. Leave the guest to its
                 // guardian.
-                if !registration.bound.can_be_taken_over(clock::now()) {
+                if !registration.bound.may_warden_adopt(clock::now()) {
                     return;
                 }
                 // A guest that has ended needs no warden.
@@ -359,11 +359,11 @@ impl Warden {
                 // Never kill a service's keeper here: its end must prove that the guardian or the daemon has removed
                 // the service's addresses. Only watch it.
                 (None, ticks) if is_keeper(process) => {
-                    held.killed = ticks.ok().map(|ticks| Stillness::new(now, ticks));
+                    held.killed = ticks.ok().map(|ticks| CpuIdleDetector::new(now, ticks));
                 }
                 (None, ticks) => match held.process.signal(Signal::SIGKILL) {
                     Ok(()) | Err(Errno::ESRCH) => {
-                        held.killed = ticks.ok().map(|ticks| Stillness::new(now, ticks));
+                        held.killed = ticks.ok().map(|ticks| CpuIdleDetector::new(now, ticks));
                         complain(&format!(
                             "{}: guest killed, because its lease is over",
                             held.registration.name
@@ -518,7 +518,7 @@ mod tests {
         }
         assert!(!held.is_spared(bound.dead_by()), "too late to measure");
         assert!(held.is_spared(bound.kill_at()) && !held.has_stopped);
-        assert!(held.is_spared(bound.kill_at().plus(Stillness::LASTS)) && held.has_stopped);
+        assert!(held.is_spared(bound.kill_at().plus(CpuIdleDetector::LASTS)) && held.has_stopped);
         held.renew(bound.until);
         assert!(held.has_stopped, "that lease has expired");
         held.renew(Instant::NEVER);

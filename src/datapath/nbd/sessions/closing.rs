@@ -65,7 +65,7 @@ impl Sessions {
 
     /// Answers every option of TCP clients with ERR_SHUTDOWN from now on. Those on a resource's own socket are told when
     /// that resource is removed.
-    pub(crate) fn tell_of_stop(&mut self, clients: &Clients) {
+    pub(crate) fn announce_shutdown(&mut self, clients: &Clients) {
         self.is_closing = true;
         for key in clients.in_handshake(None) {
             if let Some(client) = self.clients.get_mut(key) {
@@ -76,7 +76,7 @@ impl Sessions {
 
     /// Called when an answer could not be sent. A client that has gone wants no more answers, but may have sent
     /// requests that were not read yet: they are still carried out, up to its DISC or the end of its stream.
-    pub(super) fn end_answers(&mut self, cx: &mut Context<'_>, key: Key) {
+    pub(super) fn on_send_failed(&mut self, cx: &mut Context<'_>, key: Key) {
         let Some(client) = self.clients.get_mut(key) else {
             return;
         };
@@ -84,7 +84,7 @@ impl Sessions {
         let is_served = matches!(phase, Phase::Transmission(_) | Phase::Draining(_));
         // Only an attached client that has really disconnected is read to its end. One that stays connected and
         // rejects its replies would be served for ever.
-        if !is_served || client.is_on_its_way() || !client.is_gone() {
+        if !is_served || client.is_attach_deferred() || !client.is_gone() {
             return self.drop_client(cx, key);
         }
         // A successor has overtaken this client, so its unread requests would overwrite newer data.
@@ -94,17 +94,17 @@ impl Sessions {
         client.is_deaf = true;
         client.queue = SendQueue::default();
         if let Some(tls) = &mut client.tls {
-            tls.forget_waiting();
+            tls.discard_unsent();
         }
         let paused = client.session.pause().is_some();
-        self.skip_answers(cx, key);
+        self.discard_replies(cx, key);
         if paused {
             self.pump(cx, key);
         }
     }
 
     /// Drops the answers to a client that has gone, and counts them as sent.
-    pub(super) fn skip_answers(&mut self, cx: &mut Context<'_>, key: Key) {
+    pub(super) fn discard_replies(&mut self, cx: &mut Context<'_>, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
             client.note_sent(client.session.unsent_bytes(), cx.buffers);
         }
@@ -115,7 +115,7 @@ impl Sessions {
     /// TLS behind a DISC) is received first, and it closes before this side does.
     pub(super) fn linger(&mut self, cx: &mut Context<'_>, key: Key) {
         // Requests of a client that broke the protocol may still be held.
-        self.forget_requests_of(cx, key);
+        self.abandon_requests_of(cx, key);
         let deadline = cx.io.now().plus(LINGER_TIMEOUT);
         let Some(client) = self
             .clients
@@ -129,7 +129,7 @@ impl Sessions {
             return self.drop_client(cx, key);
         }
         client.lingering = Some(lingering.one_more());
-        client.leave_by = Some(deadline);
+        client.close_deadline = Some(deadline);
         client.socket.end_sending();
         cx.io.set_timer(deadline, NbdTimer::Client(key));
         self.note_stage(cx, key);
@@ -163,17 +163,17 @@ impl Sessions {
         let Some(client) = self.clients.get_mut(key) else {
             return;
         };
-        let Some(deadline) = client.leave_by else {
+        let Some(deadline) = client.close_deadline else {
             // The handshake has timed out. A client with an `entry` is exempt: it waits for the requests of
             // disconnected clients, which has its own timeout.
-            if client.is_shaking_hands() && client.entry.is_none() {
+            if client.is_in_handshake() && client.entry.is_none() {
                 self.drop_client(cx, key);
             }
             return;
         };
         // Otherwise this is an older timer, such as that of its handshake.
         if deadline <= cx.io.now() {
-            match client.has_taken_more() && client.lingering.is_none() {
+            match client.has_send_progress() && client.lingering.is_none() {
                 true => self.await_last_answers(cx, key),
                 false => self.drop_client(cx, key),
             }
@@ -184,13 +184,13 @@ impl Sessions {
     pub(super) fn await_last_answers(&mut self, cx: &mut Context<'_>, key: Key) {
         let deadline = cx.io.now().plus(LAST_ANSWERS_TIMEOUT);
         if let Some(client) = self.clients.get_mut(key) {
-            client.leave_by = Some(deadline);
+            client.close_deadline = Some(deadline);
             cx.io.set_timer(deadline, NbdTimer::Client(key));
         }
     }
 
     /// Has the engine drop the requests of a client that sends no more, unless it has begun them.
-    pub(super) fn forget_requests_of(&self, cx: &mut Context<'_>, key: Key) {
+    pub(super) fn abandon_requests_of(&self, cx: &mut Context<'_>, key: Key) {
         if let Some(client) = self.clients.get(key)
             && let Some(volume) = client.volume
         {
@@ -200,7 +200,7 @@ impl Sessions {
 
     /// Cuts a client off. Its requests in flight get no answer.
     pub(super) fn drop_client(&mut self, cx: &mut Context<'_>, key: Key) {
-        self.forget_requests_of(cx, key);
+        self.abandon_requests_of(cx, key);
         if let Some((mut client, _)) = self.take_client(cx, key) {
             // End the requests here, since the engine never answers them once this node stops being Primary (R9).
             for request in client.requests() {
@@ -237,7 +237,11 @@ impl Sessions {
     pub(crate) fn remove_resource(&mut self, cx: &mut Context<'_>, resource: Key) {
         let greeting: Vec<Key> = cx.clients.in_handshake(Some(resource)).collect();
         for key in greeting {
-            if let Some(client) = self.clients.get_mut(key).filter(|it| !it.is_on_its_way()) {
+            if let Some(client) = self
+                .clients
+                .get_mut(key)
+                .filter(|it| !it.is_attach_deferred())
+            {
                 client.session.note_shutdown();
                 client.choice = Vec::new();
                 cx.clients.reassign(cx.resources, key, None);
@@ -250,7 +254,7 @@ impl Sessions {
     /// leaves by itself. Returns `false` for any other client: that has to be cut off.
     fn refuse_all(&mut self, key: Key) -> bool {
         let client = self.clients.get_mut(key);
-        let in_handshake = client.filter(|it| it.is_shaking_hands() && !it.is_on_its_way());
+        let in_handshake = client.filter(|it| it.is_in_handshake() && !it.is_attach_deferred());
         let Some(client) = in_handshake else {
             return false;
         };
@@ -325,7 +329,7 @@ impl Sessions {
     }
 
     /// Cuts off clients that hold memory without making progress, if another one still waits for it.
-    pub(crate) fn end_stalls(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn disconnect_stalled_clients(&mut self, cx: &mut Context<'_>) {
         if !self
             .memory_waiters
             .on_timer(cx.io, cx.buffers, &self.clients)
@@ -338,7 +342,7 @@ impl Sessions {
         }
         if let Some(key) = self
             .memory_waiters
-            .deaf_reader(now, cx.buffers, &self.clients)
+            .largest_non_reader(now, cx.buffers, &self.clients)
         {
             self.disconnect_stalled(cx, key, "takes no answers");
         }

@@ -125,7 +125,7 @@ impl Sessions {
         let (mut session, choice) = if self.tls.is_some() {
             (Session::new_awaiting_tls(&mut self.outbox), Vec::new())
         } else {
-            let (exports, choice) = self.catalog.choice_of(cx, &Who::local(&socket));
+            let (exports, choice) = self.catalog.exports_for_client(cx, &Who::local(&socket));
             (Session::new(exports, &mut self.outbox), choice)
         };
         if self.is_closing {
@@ -179,9 +179,9 @@ impl Sessions {
     }
 
     /// After the TLS handshake: identifies the client by its certificate, and offers it what it may open.
-    pub(super) fn greet_secured(&mut self, cx: &Context<'_>, key: Key) {
+    pub(super) fn offer_exports_after_tls(&mut self, cx: &Context<'_>, key: Key) {
         if let Some(client) = self.clients.get_mut(key) {
-            let (exports, choice) = self.catalog.choice_of(cx, &Who::of(client));
+            let (exports, choice) = self.catalog.exports_for_client(cx, &Who::of(client));
             client.choice = choice;
             client.session.note_secured(exports, &mut self.outbox);
         }
@@ -193,7 +193,7 @@ impl Sessions {
         self.catalog.set_access(access);
         for key in cx.clients.in_handshake(None) {
             if let Some(client) = self.clients.get_mut(key) {
-                let refused = self.catalog.refused_now(cx, client);
+                let refused = self.catalog.newly_refused_exports(cx, client);
                 client.session.refuse(refused);
             }
         }
@@ -213,7 +213,7 @@ impl Sessions {
 
     /// Logs the refusal of an export that a client has requested, in two cases: for a guest, whose user sees only an
     /// I/O error, and for a TCP client that the configuration does not admit.
-    pub(super) fn tell_refusal(&mut self, cx: &Context<'_>, key: Key) {
+    pub(super) fn log_export_refusal(&mut self, cx: &Context<'_>, key: Key) {
         let refusal = self
             .clients
             .get_mut(key)
@@ -335,7 +335,7 @@ impl Sessions {
         client.starved = false;
         // Charge the client's buffer memory to this shard.
         cx.buffers
-            .welcome(&mut client.account, client.session.awaited_len());
+            .adopt_account(&mut client.account, client.session.awaited_len());
         let key = cx.clients.add(cx.io, Frontend::Nbd, None, identity, None);
         let chosen = client.opened().map(|(_, choice)| choice.resource);
         if let Some(resource) = chosen.filter(|it| cx.clients.attached(*it).len() > 0) {
@@ -350,7 +350,7 @@ impl Sessions {
     }
 
     /// Called in each iteration of the event loop: attaches the clients that no longer wait for disconnected ones.
-    pub(crate) fn let_in(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn admit_waiting(&mut self, cx: &mut Context<'_>) {
         for key in self.successors.take() {
             let Some(progress) = self.successors.poll(cx, &mut self.clients, key) else {
                 continue;
@@ -391,11 +391,11 @@ fn handshake_to_drop<'a>(
     let mut sites: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (key, client, info) in handshakes {
         let site = sites.entry(site_of(&info.identity)).or_default();
-        site.push((key, client, info.born));
+        site.push((key, client, info.connection_seq));
     }
     let oldest = |site: &[(Key, &Client, u64)]| core::cmp::Reverse(site[0].2);
     let busiest = sites.values().max_by_key(|it| (it.len(), oldest(it)))?;
     let older = busiest.iter().take(busiest.len().div_ceil(2));
-    let least = older.min_by_key(|(_, it, _)| (it.is_on_its_way(), it.has_asked()));
+    let least = older.min_by_key(|(_, it, _)| (it.is_attach_deferred(), it.has_sent_option()));
     least.map(|(key, ..)| *key)
 }

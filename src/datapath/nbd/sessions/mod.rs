@@ -142,7 +142,7 @@ impl Sessions {
         };
         match output {
             Output::Send(_) | Output::SendPayload(..) if client.is_deaf => {
-                return self.skip_answers(cx, key);
+                return self.discard_replies(cx, key);
             }
             Output::Send(bytes) => client.push(bytes.as_ref()),
             Output::SendPayload(payload, range) => {
@@ -166,7 +166,7 @@ impl Sessions {
                 }
                 client.close();
                 if let (CloseReason::Disconnected, Some(volume)) = (reason, client.volume) {
-                    cx.note_goodbye(key, volume);
+                    cx.note_orderly_disconnect(key, volume);
                 }
                 self.await_last_answers(cx, key);
                 self.note_stage(cx, key);
@@ -378,7 +378,7 @@ impl Sessions {
         client.queue.end_send(batch);
         client.sends_since = None;
         if count != Ok(len) {
-            return self.end_answers(cx, key);
+            return self.on_send_failed(cx, key);
         }
         client.delivery.note_taken(len);
         // The session counts plain bytes. With TLS, that count is known once all encrypted bytes are sent.

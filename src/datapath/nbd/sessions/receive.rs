@@ -68,7 +68,7 @@ impl Sessions {
             Incoming::Receiving | Incoming::Here { .. } => {
                 let end = count.unwrap_or(0);
                 client.was_full = end == buf.len();
-                client.sends_much |= client.was_full;
+                client.needs_larger_buffer |= client.was_full;
                 client.incoming = Incoming::Here {
                     buffer: buf,
                     start: 0,
@@ -84,7 +84,7 @@ impl Sessions {
             cx.buffers
                 .note_awaited(&mut client.account, client.session.awaited_len());
             self.note_stage(cx, key);
-            self.forget_requests_of(cx, key);
+            self.abandon_requests_of(cx, key);
             self.take_outputs(cx, key);
         }
     }
@@ -98,7 +98,11 @@ impl Sessions {
             Some(Reading::CutOff) => return self.cut_off(cx, key),
             Some(Reading::HeldBack) | None => return,
         }
-        let Some(client) = self.clients.get_mut(key).filter(|it| !it.is_on_its_way()) else {
+        let Some(client) = self
+            .clients
+            .get_mut(key)
+            .filter(|it| !it.is_attach_deferred())
+        else {
             return;
         };
         if client.tls.is_some() {
@@ -140,7 +144,7 @@ impl Sessions {
             self.successors.note_unread(volume.resource(), key);
         }
         if before == Phase::Handshake {
-            self.tell_refusal(cx, key);
+            self.log_export_refusal(cx, key);
             if phase != Phase::Handshake && !self.end_handshake(cx, key) {
                 return;
             }
@@ -218,7 +222,7 @@ impl Sessions {
     /// One round of [`Self::pump_secured`]. Returns whether there may be another.
     fn pump_round(&mut self, cx: &mut Context<'_>, key: Key, inside: &mut Vec<u8>) -> bool {
         let client = self.clients.get_mut(key);
-        let Some(client) = client.filter(|it| !it.is_on_its_way()) else {
+        let Some(client) = client.filter(|it| !it.is_attach_deferred()) else {
             return false;
         };
         let (Some(tls), Incoming::Here { buffer, start, end }) =
@@ -236,9 +240,14 @@ impl Sessions {
             };
             match opened {
                 Err(wait_until) => {
-                    let born = cx.clients.get(key).map_or(0, |it| it.born);
-                    cx.io
-                        .set_timer(wait_until, NbdTimer::Handshake { born, client: key });
+                    let connection_seq = cx.clients.get(key).map_or(0, |it| it.connection_seq);
+                    cx.io.set_timer(
+                        wait_until,
+                        NbdTimer::Handshake {
+                            connection_seq,
+                            client: key,
+                        },
+                    );
                     return false;
                 }
                 Ok(Ok(taken)) => *start += taken,
@@ -248,7 +257,7 @@ impl Sessions {
                 }
             }
             if handshaking && !tls.is_handshaking() {
-                self.greet_secured(cx, key);
+                self.offer_exports_after_tls(cx, key);
             }
         }
         self.feed_plaintext(cx, key, inside)
@@ -275,7 +284,7 @@ impl Sessions {
             let taken = client
                 .session
                 .handle_bytes(tls.kept(), &mut pool, &mut self.outbox);
-            tls.drop_kept(taken);
+            tls.consume_unread_plaintext(taken);
         }
         drop(pool);
         let (all_given, has_ended) = (tls.kept().is_empty(), tls.has_ended());
@@ -288,7 +297,7 @@ impl Sessions {
         };
         if has_ended && all_given && client.session.can_receive() {
             client.session.handle_eof(&mut self.outbox);
-            self.forget_requests_of(cx, key);
+            self.abandon_requests_of(cx, key);
         }
         self.mark_dirty(key);
         self.end_pump(cx, key, before, all_given && all_decrypted);
@@ -302,13 +311,13 @@ impl Sessions {
         if let Some(client) = self.clients.get_mut(key) {
             client.session.handle_eof(&mut self.outbox);
         }
-        self.forget_requests_of(cx, key);
+        self.abandon_requests_of(cx, key);
         self.take_outputs(cx, key);
         self.mark_dirty(key);
         false
     }
 
-    pub(crate) fn has_starved(&self) -> bool {
+    pub(crate) fn has_memory_waiters(&self) -> bool {
         !self.memory_waiters.is_empty()
     }
 

@@ -9,7 +9,7 @@ use super::needs::{Need, Platform};
 use roxmltree::Node;
 
 use super::xml::{Tree, XmlError, child, is, read, target_of};
-use super::{Source, VHOST_USER, build_of};
+use super::{Source, VHOST_USER, virtual_hardware_of};
 
 /// The disks, host requirements and host-bound devices of a guest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Inventory {
     /// If it cannot be parsed.
     pub fn of(domain: &str) -> Result<Self, XmlError> {
         let mut inventory = read(domain, Self::of_tree)?;
-        let memory = build_of(domain).memory_bytes;
+        let memory = virtual_hardware_of(domain).memory_bytes;
         inventory.require(memory.map(|bytes| Need::Memory { bytes }));
         Ok(inventory)
     }

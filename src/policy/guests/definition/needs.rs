@@ -16,7 +16,7 @@ use roxmltree::Node;
 
 use self::rules::{Kind, rules_of};
 use super::xml::{XmlError, child, is, read, target_of, value_in};
-use super::{Inventory, Source, VhostUse, build_of, place_in};
+use super::{Inventory, Source, VhostUse, place_in, virtual_hardware_of};
 
 mod arguments;
 pub mod cpu;
@@ -233,7 +233,7 @@ impl Footprint {
         let features = hyperv::required(domain);
         let platform = kvm.filter(|_| !features.is_empty());
         footprint.need(platform.map(|platform| Need::HyperV { platform, features }));
-        let memory_bytes = build_of(domain).memory_bytes.unwrap_or(0);
+        let memory_bytes = virtual_hardware_of(domain).memory_bytes.unwrap_or(0);
         read(domain, |tree| {
             footprint.is_active =
                 child(tree.top, "domain").is_some_and(|root| root.has_attribute("id"));

@@ -332,7 +332,7 @@ impl Downtime {
         if self.switched_off {
             Some(State::OffByHand)
         } else if self.under_repair {
-            Some(State::Blocked(Blocked::InHand))
+            Some(State::Blocked(Blocked::UnderRepair))
         } else {
             (automation_frozen && self.ended).then_some(State::Ended)
         }

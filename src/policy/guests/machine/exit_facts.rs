@@ -78,7 +78,7 @@ impl Guest {
         let needs_operator = match (&self.process, self.downtime.manual_start_state(frozen)) {
             (Some(_), _) => self.is_preserved_after_crash(),
             (None, Some(state)) => matches!(state, State::OffByHand | State::Ended),
-            (None, None) => !self.is_started_here(),
+            (None, None) => !self.is_start_enabled(),
         };
         let is_held_by_command = !matches!(self.conditions.hold, Hold::None | Hold::SwitchedOff);
         let is_ours = self.authority.is_primary() && !is_held_by_command;

@@ -22,7 +22,7 @@ impl Guest {
     /// Notes that the hypervisor has started the guest, so that one that was started by hand is guarded at once. Takes
     /// effect with the next [`Guest::handle_role`].
     pub fn note_started(&mut self) {
-        if self.process.is_none() && !self.is_made() {
+        if self.process.is_none() && !self.is_being_created() {
             self.probe.note_started();
         }
     }
@@ -108,7 +108,7 @@ impl Guest {
                     Condition::ShuttingDown if self.stopping.stop() == Stop::No => Condition::Deaf,
                     condition => condition,
                 }),
-            None => (self.probe.has_probed() && !self.is_made()).then_some(Condition::Off),
+            None => (self.probe.has_probed() && !self.is_being_created()).then_some(Condition::Off),
         }
     }
 
@@ -174,7 +174,7 @@ impl Guest {
     }
 
     /// Sets whether it has to wait for guests that it depends on. Takes effect with the next [`Guest::handle_role`].
-    pub fn set_held(&mut self, waits_for_dependencies: bool) {
+    pub fn set_waits_for_dependencies(&mut self, waits_for_dependencies: bool) {
         self.conditions.waits_for_dependencies = waits_for_dependencies;
     }
 }

@@ -23,7 +23,7 @@ pub struct Memo {
     pub was_away: bool,
     /// The guest is being created, or was created paused and has not run yet. Nobody has paused it on purpose, so it
     /// may be resumed.
-    pub is_made: bool,
+    pub is_being_created: bool,
     /// A process of the guest on this host is the target of a live migration, and the source has not confirmed that it
     /// may run. The next daemon process kills it.
     pub is_incoming: bool,

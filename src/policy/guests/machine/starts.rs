@@ -215,5 +215,8 @@ fn is_permanent(fault: &Fault) -> bool {
 /// Whether the guest could boot from stale data, because some of its writes bypassed replication. Only an operator
 /// knows which copy is the right one.
 fn risks_stale_data(fault: &Fault) -> bool {
-    matches!(fault, Fault::PastMirror { .. } | Fault::NewerThere(_))
+    matches!(
+        fault,
+        Fault::BypassesReplication { .. } | Fault::NewerThere(_)
+    )
 }

@@ -50,7 +50,9 @@ impl Guest {
             self.orders.is_idle().then(|| self.probe.next_at()),
             self.starts.retry().map(|(at, _)| *at),
             self.downtime.late_restart_at(),
-            self.conditions.waits_for_priority.then(|| self.turn_at()),
+            self.conditions
+                .waits_for_priority
+                .then(|| self.priority_wait_end()),
         ];
         own.into_iter()
             .chain(self.authority.deadlines())
@@ -73,11 +75,11 @@ impl Guest {
             return State::Off;
         }
         match self.conditions.hold {
-            Hold::SwitchedOff if !self.is_made() => {
+            Hold::SwitchedOff if !self.is_being_created() => {
                 return self.state_without_newer_data(State::OffByHand);
             }
-            Hold::Stopped if !self.is_made() => return State::OffByHand,
-            Hold::Temporary if !self.is_made() => return State::Off,
+            Hold::Stopped if !self.is_being_created() => return State::OffByHand,
+            Hold::Temporary if !self.is_being_created() => return State::Off,
             _ => {}
         }
         if let Some(blocked) = self.starts.blocked() {
@@ -90,7 +92,7 @@ impl Guest {
             return state;
         }
         let until = self.authority.start_delay_end();
-        match (self.starts.retry(), self.is_started_here()) {
+        match (self.starts.retry(), self.is_start_enabled()) {
             (_, false) => self.state_without_newer_data(State::Left),
             // This takes precedence over a retry, which would hide that the start waits for fencing.
             _ if self.authority.awaits_fence_agent() => self.authority.fence_agent_state(),
@@ -155,7 +157,7 @@ impl Guest {
     pub fn memo(&self) -> Memo {
         let is_fresh = self.process.as_ref().is_some_and(Process::is_fresh);
         Memo {
-            is_made: is_fresh || self.is_made() || self.starts.may_appear_late(),
+            is_being_created: is_fresh || self.is_being_created() || self.starts.may_appear_late(),
             is_incoming: self.may_have_incoming(),
             departs: self.migration.departs(),
             ..self.downtime.memo()
@@ -176,7 +178,7 @@ impl Guest {
             .is_some_and(|process| !process.is_foreign() && !process.has_departed());
         // A probe from before the stop request does not count: somebody may have started the guest since.
         let probed = self.probe.has_probed() && !self.stopping.awaits_probe();
-        probed && !self.is_made() && !ours
+        probed && !self.is_being_created() && !ours
     }
 
     /// Whether the guest could be started here, according to the last probe: it is configured to start, the hypervisor
@@ -240,7 +242,7 @@ impl Guest {
 
     /// Whether the guest shut down as requested, but after the command had timed out, and is about to be restarted.
     /// Until then, the resource can still move to the peer.
-    pub fn went_late(&self) -> bool {
+    pub fn has_shut_down_late(&self) -> bool {
         let is_off = self.process.is_none() && self.settings.starts;
         // If a tool uses the volume, or an operator keeps the guest off, the resource must stay here.
         let is_free = !self.downtime.is_used() && !self.needs_manual_start();
@@ -276,10 +278,10 @@ impl Guest {
             return MemoryNeed::Now;
         }
         let is_ours = self.authority.is_primary();
-        let is_wanted = is_ours && self.is_started_here() && !self.needs_manual_start();
+        let is_wanted = is_ours && self.is_start_enabled() && !self.needs_manual_start();
         let is_due = self.starts.blocked().is_none()
-            || self.is_tried_on() && !self.starts.is_backing_off(self.now);
-        match self.is_made() || is_wanted && is_due {
+            || self.is_retried_while_blocked() && !self.starts.is_backing_off(self.now);
+        match self.is_being_created() || is_wanted && is_due {
             true => MemoryNeed::Soon,
             false => MemoryNeed::None,
         }
@@ -291,24 +293,27 @@ impl Guest {
     }
 
     /// Whether it would be started if there were memory for it.
-    pub(in crate::guests) fn waits_for_room(&self) -> bool {
+    pub(in crate::guests) fn is_waiting_for_memory(&self) -> bool {
         let is_ours = self.authority.is_primary() && self.stopping.stop() == Stop::No;
         // Free memory ends the backoff only if the last start failed for lack of memory.
         let was_refused = matches!(self.starts.retry(), Some((_, Fault::NoRoom(_))));
-        is_ours && was_refused && self.is_tried_on() && self.starts.is_backing_off(self.now)
+        is_ours
+            && was_refused
+            && self.is_retried_while_blocked()
+            && self.starts.is_backing_off(self.now)
     }
 
     /// Whether its first start in this activation is due or in progress, so that guests with a lower priority may have
     /// to wait.
-    pub fn goes_first(&self) -> bool {
-        let is_made = self.is_made();
+    pub fn is_first_start_pending(&self) -> bool {
+        let is_being_created = self.is_being_created();
         let is_primary_here = self.authority.is_primary();
         let is_wanted =
             self.settings.starts && !self.needs_manual_start() && self.stopping.stop() == Stop::No;
         let is_due =
             is_primary_here && is_wanted && self.process.is_none() && self.starts.tries() == 0;
-        is_due && !self.conditions.waits_for_dependencies && self.now < self.turn_at()
-            || (is_made || self.is_created_early()) && self.starts.tries() == 1
+        is_due && !self.conditions.waits_for_dependencies && self.now < self.priority_wait_end()
+            || (is_being_created || self.is_created_early()) && self.starts.tries() == 1
     }
 
     /// Whether it is a service that was created paused in this activation, and waits for the start delay or for guests
@@ -318,27 +323,27 @@ impl Guest {
             process.started_in() == Some(self.authority.newest_activation())
                 && process.state(self.now, None) == State::Starting
         };
-        let waits = self.now < self.authority.start_delay_end() || !self.is_its_turn();
+        let waits = self.now < self.authority.start_delay_end() || !self.is_priority_wait_over();
         self.conditions.is_service && waits && self.process.as_ref().is_some_and(is_ready)
     }
 
     /// Whether the guest need not wait for guests with a higher priority any longer.
-    pub(super) fn is_its_turn(&self) -> bool {
-        !self.conditions.waits_for_priority || self.now >= self.turn_at()
+    pub(super) fn is_priority_wait_over(&self) -> bool {
+        !self.conditions.waits_for_priority || self.now >= self.priority_wait_end()
     }
 
     /// Whether libvirt is creating it. QEMU has its disks open then, even if the start fails later.
-    pub fn is_made(&self) -> bool {
+    pub fn is_being_created(&self) -> bool {
         self.orders.is_creating()
     }
 
     /// When the guest stops waiting for guests with a higher priority.
-    pub(super) fn turn_at(&self) -> Instant {
+    pub(super) fn priority_wait_end(&self) -> Instant {
         self.authority.start_delay_end().plus(PRIORITY_WAIT_MAX)
     }
 
     /// Whether the guest is blocked, but its start is still retried periodically.
-    pub fn is_tried_on(&self) -> bool {
+    pub fn is_retried_while_blocked(&self) -> bool {
         self.starts.may_recover()
             && !self.conditions.automation_frozen
             && !self.downtime.is_under_repair()
@@ -354,7 +359,7 @@ impl Guest {
     }
 
     /// Whether twinblk starts the guest, by its configuration or on an operator's command.
-    pub(super) fn is_started_here(&self) -> bool {
+    pub(super) fn is_start_enabled(&self) -> bool {
         self.settings.starts || self.starts.is_requested()
     }
 

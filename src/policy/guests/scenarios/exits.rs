@@ -81,7 +81,7 @@ fn only_an_operator_or_the_peer_ends_the_warning() {
             host.wait(SECOND);
             host.guest.set_hold(Hold::None);
         },
-        |host| host.guest.set_elsewhere(true),
+        |host| host.guest.set_peer_is_primary(true),
     ];
     for end in ends {
         let mut host = Host::running();
@@ -267,7 +267,7 @@ fn restart_always_starts_a_guest_after_any_exit_but_not_for_ever() {
 fn restart_always_yields_to_operators_and_to_a_host_that_shuts_down() {
     let holds: [fn(&mut Guest); 3] = [
         |guest| guest.set_hold(Hold::Stopped),
-        |guest| guest.set_still(true),
+        |guest| guest.set_automation_frozen(true),
         |guest| guest.set_standby(true),
     ];
     for hold in holds {

@@ -50,7 +50,10 @@ fn a_guest_is_not_started_while_the_fence_agent_fails() {
     assert_eq!(host.guest.state(), State::Unfenced("no route".to_owned()));
     assert!(host.guest.awaits_fence() && host.asked.is_none());
     assert_eq!(host.guest.given_up(), None, "the volume stays here");
-    assert!(host.guest.goes_first(), "its turn is still to come");
+    assert!(
+        host.guest.is_first_start_pending(),
+        "its turn is still to come"
+    );
     learns(&mut host, &Fence::Bound);
     host.starts();
 }
@@ -135,15 +138,15 @@ fn a_service_that_waits_for_the_start_delay_is_killed_when_its_volume_is_taken()
 #[test]
 fn a_service_that_was_created_early_keeps_its_place_in_the_order() {
     let mut host = created_service();
-    assert!(host.guest.goes_first());
-    host.guest.set_waits(true);
+    assert!(host.guest.is_first_start_pending());
+    host.guest.set_waits_for_priority(true);
     host.wait(2 * SECOND);
     host.answers(GuestAction::Look);
     assert_eq!(host.asked, None);
-    assert!(host.guest.goes_first());
-    host.guest.set_waits(false);
+    assert!(host.guest.is_first_start_pending());
+    host.guest.set_waits_for_priority(false);
     host.wait(Duration::ZERO);
-    assert!(!host.guest.goes_first());
+    assert!(!host.guest.is_first_start_pending());
     host.answers(GuestAction::Resume);
 }
 

@@ -216,7 +216,7 @@ fn handed_over() -> Host {
     let mut host = departed();
     host.becomes(INACTIVE);
     host.wait(SECOND);
-    host.guest.set_elsewhere(true);
+    host.guest.set_peer_is_primary(true);
     host.becomes(SUPERSEDED);
     host.is_to(Stop::No);
     host
@@ -243,7 +243,7 @@ fn a_source_that_is_slow_to_exit_is_off_but_keeps_its_memory() {
 #[test]
 fn a_guest_whose_volume_is_here_again_boots_when_its_old_process_has_gone() {
     let (mut taken_back, mut kept) = (handed_over(), departed());
-    taken_back.guest.set_elsewhere(false);
+    taken_back.guest.set_peer_is_primary(false);
     taken_back.becomes(activation(2, PrimaryChange::Unplanned, None));
     kept.is_to(Stop::No);
     for mut host in [taken_back, kept] {

@@ -62,7 +62,7 @@ fn how_a_guest_ended_before_its_volume_was_elsewhere_does_not_keep_it_off() {
             host.becomes(INACTIVE);
             host.becomes(activation(2, PrimaryChange::Unplanned, None));
         } else {
-            host.guest.set_elsewhere(true);
+            host.guest.set_peer_is_primary(true);
             host.becomes(SUPERSEDED);
         }
         // The hypervisor still reports that shutdown.
@@ -79,7 +79,7 @@ fn how_a_guest_ended_before_its_volume_was_elsewhere_does_not_keep_it_off() {
 fn a_guest_that_is_being_repaired_stays_off_when_the_daemon_starts_again() {
     let mut host = Host::primary(PrimaryChange::Planned);
     fails(&mut host, &Fault::Said("no such file".to_owned()));
-    host.guest.set_used(true);
+    host.guest.set_volume_in_use(true);
     host.wait(SECOND);
     host.wait(3 * SECOND);
     host.domain = DomainState::Off(Ended::Crashed);
@@ -88,7 +88,7 @@ fn a_guest_that_is_being_repaired_stays_off_when_the_daemon_starts_again() {
     host.becomes(activation(1, PrimaryChange::None, None));
     host.wait(20 * SECOND);
     host.answers(GuestAction::Look);
-    let blocked = State::Blocked(Blocked::InHand);
+    let blocked = State::Blocked(Blocked::UnderRepair);
     assert_eq!((host.guest.state(), host.asked), (blocked, None));
 }
 
@@ -142,7 +142,7 @@ fn a_guest_that_was_asked_to_go_by_the_previous_daemon_starts_again() {
             host.ends(Ended::ByHand);
             host.answers(GuestAction::Look);
         }
-        assert_eq!(host.guest.went_late(), starts);
+        assert_eq!(host.guest.has_shut_down_late(), starts);
         let waited = seconds_until_made(&mut host, 60);
         assert_eq!(waited.is_some(), starts, "{ended_before:?}");
         assert!(

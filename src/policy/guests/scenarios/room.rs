@@ -55,7 +55,7 @@ impl Crowd {
     /// Returns the guests' states.
     fn settle(&mut self) -> Vec<&'static str> {
         for _ in 0..10 {
-            self.room.share_out(&mut tenants(&mut self.hosts));
+            self.room.distribute_memory(&mut tenants(&mut self.hosts));
             for (nr, host) in self.hosts.iter_mut().enumerate() {
                 host.wait(Duration::ZERO);
                 let Some((_, order)) = host.asked else {
@@ -96,7 +96,7 @@ fn a_guest_that_crashes_keeps_its_room() {
 fn a_frozen_node_gives_free_room_to_nobody() {
     let mut crowd = Crowd::new();
     for host in &mut crowd.hosts {
-        host.guest.set_still(true);
+        host.guest.set_automation_frozen(true);
     }
     crowd.hosts[0].ends(Ended::ByHand);
     assert_eq!(crowd.settle(), ["off", "blocked", "blocked"]);
@@ -108,7 +108,7 @@ fn a_guest_that_gets_room_and_fails_for_another_reason_leaves_it_to_the_next() {
     let mut crowd = Crowd::new();
     crowd.hosts[0].ends(Ended::ByHand);
     crowd.hosts[0].answers(GuestAction::Look);
-    crowd.room.share_out(&mut tenants(&mut crowd.hosts));
+    crowd.room.distribute_memory(&mut tenants(&mut crowd.hosts));
     crowd.hosts[1].wait(Duration::ZERO);
     let fault = Fault::Said("no such bridge".to_owned());
     crowd.hosts[1].answers_with(GuestAction::Create, Err(fault));
@@ -120,7 +120,7 @@ fn room_does_not_hurry_a_guest_whose_hypervisor_is_away() {
     let mut crowd = Crowd::new();
     crowd.hosts[0].ends(Ended::ByHand);
     crowd.hosts[0].answers(GuestAction::Look);
-    crowd.room.share_out(&mut tenants(&mut crowd.hosts));
+    crowd.room.distribute_memory(&mut tenants(&mut crowd.hosts));
     let host = &mut crowd.hosts[1];
     host.wait(Duration::ZERO);
     let Some((order, GuestAction::Create)) = host.asked.take() else {
@@ -132,7 +132,7 @@ fn room_does_not_hurry_a_guest_whose_hypervisor_is_away() {
         ..host.seen()
     };
     host.tell(|guest, now, out| guest.handle_done(now, order, Err(away), seen, out));
-    assert!(!host.guest.waits_for_room());
+    assert!(!host.guest.is_waiting_for_memory());
 }
 
 /// A drain moves the next resource before the guest of the previous one has started.
@@ -175,7 +175,7 @@ fn a_guest_that_last_ran_here_always_starts_and_goes_before_those_that_arrive() 
     for available_bytes in [0, EACH] {
         let mut room = Room::new(None);
         room.set_available(Some(available_bytes));
-        room.share_out(&mut tenants);
+        room.distribute_memory(&mut tenants);
         assert!(room.claim(arriving, EACH).is_err());
         assert_eq!(room.claim(own, EACH), Ok(()));
     }

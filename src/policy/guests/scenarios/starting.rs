@@ -54,7 +54,7 @@ fn a_guest_that_does_not_start_is_told_of_and_tried_on() {
     let blocked = State::Blocked(Blocked::StartFailed(fault.clone()));
     let mut host = Host::primary(PrimaryChange::Planned);
     fails(&mut host, &fault);
-    assert!(host.guest.is_tried_on());
+    assert!(host.guest.is_retried_while_blocked());
     assert!(tries(&mut host, 60, &fault) >= 1);
     // All night long, but less and less often.
     assert!((10..=14).contains(&tries(&mut host, 3600, &fault)));
@@ -68,9 +68,9 @@ fn a_guest_that_does_not_start_is_told_of_and_tried_on() {
     assert_eq!(tries(&mut host, 3600, &Fault::NoDomain), 0);
     host.becomes(activation(2, PrimaryChange::Planned, None));
     fails(&mut host, &fault);
-    host.guest.set_still(true);
+    host.guest.set_automation_frozen(true);
     assert_eq!(tries(&mut host, 3600, &fault), 0);
-    host.guest.set_still(false);
+    host.guest.set_automation_frozen(false);
     awaits_try(&mut host);
     host.starts();
 }
@@ -82,7 +82,8 @@ fn a_guest_waits_a_while_for_those_that_go_first() {
     let mut first = Host::primary(PrimaryChange::Unplanned);
     let mut last = Host::new(true);
     last.answers(GuestAction::Look);
-    last.guest.set_waits(first.guest.goes_first());
+    last.guest
+        .set_waits_for_priority(first.guest.is_first_start_pending());
     last.becomes(activation(1, PrimaryChange::Unplanned, None));
     for host in [&mut first, &mut last] {
         host.wait(SECOND);
@@ -90,17 +91,17 @@ fn a_guest_waits_a_while_for_those_that_go_first() {
         host.wait(SECOND / 10);
     }
     assert!(matches!(first.asked, Some((_, GuestAction::Create))));
-    assert!(first.guest.goes_first());
+    assert!(first.guest.is_first_start_pending());
     assert_eq!(last.asked, None);
     first.starts();
-    assert!(!first.guest.goes_first());
-    last.guest.set_waits(false);
+    assert!(!first.guest.is_first_start_pending());
+    last.guest.set_waits_for_priority(false);
     awaits_try(&mut last);
 
     // libvirt hangs with the first one.
     let mut last = Host::new(true);
     last.answers(GuestAction::Look);
-    last.guest.set_waits(true);
+    last.guest.set_waits_for_priority(true);
     last.becomes(activation(1, PrimaryChange::Planned, None));
     let begin = last.now;
     awaits_try(&mut last);
@@ -115,15 +116,15 @@ fn a_guest_is_not_tried_on_once_somebody_has_its_volume_in_hand() {
     let mut host = Host::primary(PrimaryChange::Planned);
     fails(&mut host, &fault);
     // A connection that a failed try leaves for a moment does not count.
-    host.guest.set_used(true);
+    host.guest.set_volume_in_use(true);
     host.wait(SECOND);
-    host.guest.set_used(false);
+    host.guest.set_volume_in_use(false);
     assert!(tries(&mut host, 60, &fault) >= 1);
-    host.guest.set_used(true);
+    host.guest.set_volume_in_use(true);
     assert_eq!(tries(&mut host, 600, &fault), 0);
-    host.guest.set_used(false);
+    host.guest.set_volume_in_use(false);
     assert_eq!(tries(&mut host, 3600, &fault), 0);
-    assert!(!host.guest.is_tried_on());
+    assert!(!host.guest.is_retried_while_blocked());
     host.becomes(activation(2, PrimaryChange::Planned, None));
     host.starts();
 }

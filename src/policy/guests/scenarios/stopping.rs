@@ -1,7 +1,7 @@
 //! Tests how the state machine of a guest (a virtual machine) stops it before its *volume* (replicated disk) moves to
 //! the other host, and whether the guest is restarted if the move fails or the shutdown comes late. `Stop::Asked` is an
 //! operator's command and may use force; `Stop::Graceful` is an automatic move and may not. On a *frozen* node
-//! (`set_still`), an operator has turned automatic restarts off.
+//! (`set_automation_frozen`), an operator has turned automatic restarts off.
 //!
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
@@ -71,7 +71,7 @@ fn a_wish_that_was_not_passed_on_is_preceded_by_another_look() {
         matches!(asked[..], [(_, GuestAction::Inspect)]),
         "{asked:?}"
     );
-    host.astray = Some(Fault::PastMirror {
+    host.astray = Some(Fault::BypassesReplication {
         target: "vda".to_owned(),
         file: "/images/web.b".to_owned(),
     });
@@ -112,14 +112,14 @@ fn a_guest_that_shuts_down_too_late_for_an_order_starts_again() {
         (10, shut, true, Some(State::Ended)),
     ] {
         let mut host = asked_in_vain();
-        host.guest.set_still(still);
+        host.guest.set_automation_frozen(still);
         host.wait(seconds * SECOND);
         if host.asked.is_some() {
             host.answers(GuestAction::Look);
         }
         host.ends(how);
         host.answers(GuestAction::Look);
-        assert_eq!(host.guest.went_late(), left_off.is_none());
+        assert_eq!(host.guest.has_shut_down_late(), left_off.is_none());
         // A move that had asked it has a moment to go on.
         assert_eq!(host.asked, None);
         host.wait(20 * SECOND);
@@ -136,7 +136,7 @@ fn a_guest_that_went_late_is_not_started_under_whoever_has_its_volume() {
     let mut host = asked_in_vain();
     host.ends(Ended::ByHand);
     host.answers(GuestAction::Look);
-    host.guest.set_used(true);
+    host.guest.set_volume_in_use(true);
     for _ in 0..60 {
         host.wait(SECOND);
         if host.asked.is_some() {
@@ -144,10 +144,10 @@ fn a_guest_that_went_late_is_not_started_under_whoever_has_its_volume() {
         }
     }
     // He checks the result, and continues later.
-    host.guest.set_used(false);
+    host.guest.set_volume_in_use(false);
     host.wait(60 * SECOND);
     host.answers(GuestAction::Look);
-    let blocked = State::Blocked(Blocked::InHand);
+    let blocked = State::Blocked(Blocked::UnderRepair);
     assert_eq!(host.guest.state(), blocked, "and people are told");
     assert_eq!((host.asked, host.made), (None, 1));
 }
@@ -170,10 +170,10 @@ fn a_guest_that_went_late_waits_for_its_turn() {
     let mut host = asked_in_vain();
     host.ends(Ended::ByHand);
     host.answers(GuestAction::Look);
-    host.guest.set_moves(true);
+    host.guest.set_moving_resources(true);
     assert_eq!(seconds_until_made(&mut host, 100), None);
-    assert!(host.guest.went_late());
-    host.guest.set_moves(false);
+    assert!(host.guest.has_shut_down_late());
+    host.guest.set_moving_resources(false);
     let waited = seconds_until_made(&mut host, 60).unwrap();
     assert!((15..=21).contains(&waited), "{waited}");
 
@@ -181,7 +181,7 @@ fn a_guest_that_went_late_waits_for_its_turn() {
     let mut host = asked_in_vain();
     host.ends(Ended::ByHand);
     host.answers(GuestAction::Look);
-    host.guest.set_moves(true);
+    host.guest.set_moving_resources(true);
     let waited = seconds_until_made(&mut host, 600).unwrap();
     assert!((295..=301).contains(&waited), "{waited}");
 }
@@ -221,7 +221,7 @@ fn a_guest_that_was_not_ordered_away_is_asked_and_never_ended() {
     host.answers(GuestAction::Look);
     host.ends(Ended::ByHand);
     host.answers(GuestAction::Look);
-    assert!(host.guest.went_late());
+    assert!(host.guest.has_shut_down_late());
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Graceful, out));
     host.answers(GuestAction::Look);
     assert!(host.guest.is_stopped());
@@ -281,7 +281,7 @@ fn a_guest_that_is_stopped_twice_in_a_row_is_not_created_in_between() {
 fn a_guest_that_was_stopped_for_a_failed_move_starts_on_a_frozen_node_too() {
     for ended_before in [false, true] {
         let mut host = Host::running();
-        host.guest.set_still(true);
+        host.guest.set_automation_frozen(true);
         if ended_before {
             host.ends(Ended::Crashed);
             host.answers(GuestAction::Look);
@@ -305,7 +305,7 @@ fn a_guest_that_was_stopped_for_a_failed_move_starts_on_a_frozen_node_too() {
 #[test]
 fn a_guest_that_was_stopped_by_secondary_starts_with_primary_on_a_frozen_node_too() {
     let mut host = Host::running();
-    host.guest.set_still(true);
+    host.guest.set_automation_frozen(true);
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
     host.answers(GuestAction::Shutdown);
     host.ends(Ended::ByHand);
@@ -334,7 +334,7 @@ fn a_guest_that_is_switched_off_just_before_its_node_serves_again_stays_off() {
 #[test]
 fn a_guest_that_ran_through_a_new_activation_starts_again_after_a_refused_move() {
     let mut host = Host::running();
-    host.guest.set_still(true);
+    host.guest.set_automation_frozen(true);
     host.becomes(INACTIVE);
     host.becomes(activation(2, PrimaryChange::None, None));
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
@@ -354,7 +354,7 @@ fn a_guest_that_was_given_up_is_not_started_by_a_failed_move_of_a_frozen_node() 
     let fault = Fault::NewerThere("kvm-b".to_owned());
     host.answers_with(GuestAction::Create, Err(fault));
     assert!(matches!(host.guest.state(), State::Blocked(_)));
-    host.guest.set_still(true);
+    host.guest.set_automation_frozen(true);
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
     host.answers(GuestAction::Look);
     assert!(host.guest.is_stopped());

@@ -42,10 +42,10 @@ pub(crate) const BACK_OFF_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 /// Longest back-off before a guest on a host without network is asked again to shut down for a move. It is a
 /// compromise: a flapping cable may shut the guest down at each loss, but after a permanent loss the guest is
 /// unreachable for this long.
-pub(crate) const UNREACHED_MAX: Duration = Duration::from_secs(30 * 60);
+pub(crate) const NETWORK_LOSS_BACK_OFF_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// A guest that shuts down later than this after a request did not do so because of it.
-pub(crate) const ASKED_FOR: Duration = Duration::from_secs(35 * 60);
+pub(crate) const LATE_SHUTDOWN_MAX: Duration = Duration::from_secs(35 * 60);
 
 /// Time after which a preferred node that refused a resource is asked again, twice as long after each refusal, up to
 /// [`ASK_AGAIN_MAX`].
@@ -80,7 +80,7 @@ pub struct Facts {
     /// Acknowledged writes may be missing: a person should look first.
     pub lossy: bool,
     /// Since when the peer could have taken it over at any moment.
-    pub peer_well_since: Option<Instant>,
+    pub peer_ready_since: Option<Instant>,
     /// The first reason why a move would be refused now, if any.
     pub blocker: Option<Blocker>,
     /// Work that a move would interrupt.
@@ -416,7 +416,7 @@ impl Placement {
         // and a resync from the peer to a new disk here. While the peer is stale, there is a `blocker`.
         facts.serves
             && !(policy.manual || facts.lossy || facts.maintenance || facts.guest_idle)
-            && facts.peer_well_since.is_some_and(has_been_ready)
+            && facts.peer_ready_since.is_some_and(has_been_ready)
             && facts.blocker.is_none()
             && facts.busy.is_none_or(Busy::may_be_interrupted)
             && back_off_end.is_none_or(|until| now >= until)
@@ -497,7 +497,7 @@ impl Placement {
                 let doublings = history.failures.min(16);
                 history.failures = history.failures.saturating_add(1);
                 let longest = match ended {
-                    Ended::Asked { counts: false } => UNREACHED_MAX,
+                    Ended::Asked { counts: false } => NETWORK_LOSS_BACK_OFF_MAX,
                     _ => BACK_OFF_MAX,
                 };
                 let pause = (BACK_OFF_MIN * (1 << doublings)).min(longest);
@@ -508,12 +508,12 @@ impl Placement {
 
     /// Notes whether the guest has just shut down after the time given for it. If a move had asked it to, that move
     /// can go on now, and was counted when it asked.
-    pub fn note_late(&mut self, id: ResourceId, went_late: bool, now: Instant) {
+    pub fn note_late(&mut self, id: ResourceId, has_shut_down_late: bool, now: Instant) {
         if let Some(history) = self.histories.get_mut(&id) {
             let asked = history
                 .asked
-                .is_some_and(|(at, _)| now.since(at) < ASKED_FOR);
-            history.late = asked && went_late;
+                .is_some_and(|(at, _)| now.since(at) < LATE_SHUTDOWN_MAX);
+            history.late = asked && has_shut_down_late;
         }
     }
 
@@ -593,7 +593,7 @@ fn stay(
     if facts.lossy {
         return Some(Stay::Lossy);
     }
-    let Some(since) = facts.peer_well_since else {
+    let Some(since) = facts.peer_ready_since else {
         return Some(Stay::PeerNotWell);
     };
     if let Some(left) = history.and_then(|history| history.flap_limit(unix_seconds)) {

@@ -35,7 +35,7 @@ fn ready() -> Facts {
         by_hand: false,
         maintenance: false,
         lossy: false,
-        peer_well_since: Some(at(0).now),
+        peer_ready_since: Some(at(0).now),
         blocker: None,
         busy: None,
         guest_idle: false,
@@ -66,7 +66,7 @@ fn it_goes_back_once_the_preferred_node_was_well_for_the_hold_down() {
         PlacementState::Due
     );
     let lost = Facts {
-        peer_well_since: None,
+        peer_ready_since: None,
         ..ready()
     };
     let stays = state(&placement, &policy(), &lost, at(900));
@@ -358,7 +358,7 @@ fn it_is_due_exactly_when_nothing_speaks_against_it() {
     for bits in 0..64_u32 {
         let bit = |nr: u32| bits >> nr & 1 == 1;
         for failback in failbacks {
-            for peer_well_since in well {
+            for peer_ready_since in well {
                 for went in went {
                     for retry_at in retry {
                         for refusal in refusals {
@@ -371,7 +371,7 @@ fn it_is_due_exactly_when_nothing_speaks_against_it() {
                                 by_hand: bit(1),
                                 maintenance: bit(2),
                                 lossy: bit(3),
-                                peer_well_since,
+                                peer_ready_since,
                                 blocker: bit(4).then_some(Blocker::Undecided),
                                 busy: bit(5).then_some(Busy::Verify),
                                 ..ready()
@@ -423,8 +423,8 @@ fn speaks_against(
     add(facts.by_hand, "by-hand");
     add(facts.maintenance, "maintenance");
     add(facts.lossy, "lossy");
-    add(facts.peer_well_since.is_none(), "not-ready");
-    let waited = facts.peer_well_since.map(|since| clocks.now.since(since));
+    add(facts.peer_ready_since.is_none(), "not-ready");
+    let waited = facts.peer_ready_since.map(|since| clocks.now.since(since));
     add(waited.is_some_and(|it| it < policy.hold_down), "hold-down");
     let shut = matches!(policy.failback, Failback::Window(window)
         if window.opens_in(clocks.unix_seconds) > Duration::ZERO);
@@ -462,7 +462,7 @@ proptest! {
         let mut now = 0;
         let facts = |well: Option<u64>, serves| Facts {
             serves,
-            peer_well_since: well.map(|second| at(second).now),
+            peer_ready_since: well.map(|second| at(second).now),
             ..ready()
         };
         let one_turn = |placement: &mut Placement, well: &[Option<u64>; 2], here: &mut [bool; 2],
@@ -542,8 +542,8 @@ fn a_resource_leaves_a_host_without_its_network_unless_people_or_the_data_say_ot
         |it| it.maintenance = true,
         |it| it.lossy = true,
         |it| it.guest_idle = true,
-        |it| it.peer_well_since = None,
-        |it| it.peer_well_since = Some(at(5).now),
+        |it| it.peer_ready_since = None,
+        |it| it.peer_ready_since = Some(at(5).now),
         |it| it.busy = Some(Busy::Held),
         |it| it.busy = Some(Busy::Uncompared),
         |it| it.busy = Some(Busy::Differs),
@@ -638,7 +638,7 @@ fn a_guest_that_nobody_reaches_is_soon_asked_again_however_often_it_was() {
         let PlacementState::Stays(Stay::BackOff { left }) = stays else {
             panic!("{stays:?}");
         };
-        assert!(left <= UNREACHED_MAX, "{left:?}");
+        assert!(left <= NETWORK_LOSS_BACK_OFF_MAX, "{left:?}");
         now += left.as_secs();
     }
 }

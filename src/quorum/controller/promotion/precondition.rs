@@ -373,7 +373,7 @@ impl Situation<'_> {
 
     /// Whether only the hook's consent is missing. Without an operator's command, a node that has no quorum does not
     /// run the hook: it may take something, such as a licence, from a healthy Primary.
-    pub(crate) fn is_time_to_ask(&self) -> bool {
+    pub(crate) fn lacks_only_consent(&self) -> bool {
         let counts = |precondition: &Precondition| {
             *precondition != Precondition::Consented
                 && (precondition.blocks_proposal() || !self.ordered)

@@ -167,7 +167,7 @@ impl Resource {
             return None;
         }
         let ordered = self.commands.wants_primary();
-        let is_due = self.situation(cx, ordered).is_time_to_ask();
+        let is_due = self.situation(cx, ordered).lacks_only_consent();
         self.occasion(cx, ordered).filter(|_| is_due)
     }
 

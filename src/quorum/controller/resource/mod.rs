@@ -210,7 +210,7 @@ impl Resource {
             EngineReport::Detached => self.leave_without_replica(cx),
             // The report may have been in flight while another view was committed, so compare with the first view of
             // this activation.
-            EngineReport::NotActivated { view } if self.role.began_with(view) => {
+            EngineReport::NotActivated { view } if self.role.activation_began_in(view) => {
                 replicator::rare!("a Primary steps down, since its engine has no fit replica");
                 self.step_down(cx, StepDownReason::NoReplica);
             }

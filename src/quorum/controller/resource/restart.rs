@@ -151,7 +151,7 @@ impl Resource {
     }
 
     /// Whether beacons ask for a grant although this node does not serve.
-    pub(crate) fn is_resuming(&self) -> bool {
+    pub(crate) fn resumes_after_restart(&self) -> bool {
         self.own_restart.is_some() && !self.role.is_active()
     }
 
@@ -164,7 +164,8 @@ impl Resource {
     /// none.
     pub(crate) fn awaits_receipt(&self, me: &Me) -> bool {
         let lacks = |restart: OwnRestart| matches!(restart.phase, Phase::Leaving { has_receipt, .. } if !has_receipt);
-        self.own_restart.is_some_and(lacks) && (self.is_resuming() || !self.serves_alone(me))
+        self.own_restart.is_some_and(lacks)
+            && (self.resumes_after_restart() || !self.serves_alone(me))
     }
 
     /// The peer granted the beacon sent at `sent`. As for any lease, only a peer with a vote counts (R11).

@@ -53,7 +53,7 @@ impl Role {
         self.active.map_or(Instant::ZERO, |active| active.since)
     }
 
-    pub(super) fn began_with(&self, view: ViewNumber) -> bool {
+    pub(super) fn activation_began_in(&self, view: ViewNumber) -> bool {
         self.active.is_some_and(|active| active.began == view)
     }
 
@@ -240,7 +240,7 @@ impl Resource {
         if !self.is_news(&view) {
             return;
         }
-        self.expect_primary(cx, &view);
+        self.postpone_takeover_for_new_primary(cx, &view);
         // This write need not be durable before the node goes on: a majority of the voters already holds the view.
         self.store.change(|record| record.committed = Some(view));
         self.proposer.forget_abort();

@@ -43,7 +43,7 @@ impl Resource {
             kept_wait_end: self.peer.kept_wait_end(self.takes_part_since, cx.me),
             peer_may_have_kept: self.peer_may_have_kept(cx.me),
             peer_holds_data: self.peer.holds_data(),
-            awaits_peer: self.awaits_peer_replica(cx),
+            awaits_peer: self.awaits_peer_disk_report(cx),
             peer_left: self.peer.left(),
             fenced: self.peer.fenced(),
             grant_until: self.grant.until(),
@@ -56,7 +56,7 @@ impl Resource {
             {
                 // A takeover that may lose writes needs a person, unless the configuration allows it beforehand.
                 Failover::Auto if self.answers_ahead() => Failover::Manual,
-                Failover::Bounded if self.may_lack_anything() => Failover::Manual,
+                Failover::Bounded if self.has_unbounded_loss() => Failover::Manual,
                 configured => configured,
             },
             automation: cx.me.automation,
@@ -71,7 +71,7 @@ impl Resource {
 
     /// Whether this replica has lost its write cache while guests' flushes were not replicated to it. Then its loss is
     /// unbounded, and its content may not be a prefix of the guests' writes.
-    fn may_lack_anything(&self) -> bool {
+    fn has_unbounded_loss(&self) -> bool {
         let is_flushed = self
             .configured
             .is_none_or(|configured| configured.flush_sync);
@@ -82,7 +82,7 @@ impl Resource {
     /// here (R16). A node chooses its proposal from the newest view that its own voter has heard of. That view may list
     /// the peer as stale without ever having been committed, while `current`, which the register holds, lists it as in
     /// sync.
-    pub(super) fn overlooks_peer(
+    pub(super) fn would_drop_peers_writes(
         &self,
         cx: &Context<'_>,
         change: &Change,
@@ -119,7 +119,7 @@ impl Resource {
     }
 
     /// Whether the peer may soon report which replica it has.
-    fn awaits_peer_replica(&self, cx: &Context<'_>) -> bool {
+    fn awaits_peer_disk_report(&self, cx: &Context<'_>) -> bool {
         match self.peer.fresh(cx) {
             None => cx.now < self.takes_part_since.plus(cx.me.timing.suspicion),
             Some(claim) => {

@@ -91,7 +91,7 @@ impl Resource {
             }),
             peer_disk: self.peer_disk(cx),
             hold_off: self.hold_off_left(cx.now, cx.me),
-            peer_well_since: self.session.ready_since(),
+            peer_ready_since: self.session.ready_since(),
             forgot: NodeId::ALL.map(|node| self.store_was_replaced(cx, node)),
             votes_seen: self.votes_seen(cx, None),
             move_blocker: self
@@ -128,7 +128,7 @@ impl Resource {
                 boot_wait: self.grant.until() == self.takes_part_since.plus(cx.me.at_start().grant),
                 seal: self.grant.seal(),
             },
-            votes_lost: self.votes_are_lost(cx),
+            votes_lost: self.has_lost_majority_for_good(cx),
             failover: situation.failover,
             order: self.commands.kind(),
             proposal: self.proposer.proposal_kind(),

@@ -70,7 +70,7 @@ impl Resource {
         match result {
             VoteResult::Agreed => {
                 if is_news {
-                    self.expect_primary(cx, view);
+                    self.postpone_takeover_for_new_primary(cx, view);
                 }
                 let part = Part::Accepted {
                     resource: self.id,
@@ -111,7 +111,7 @@ impl Resource {
 
     /// Postpones any takeover, so that the peer has time to begin serving in `view` if that names it Primary. Not if
     /// the peer is silent: then the view is old, and the peer may be dead.
-    pub(super) fn expect_primary(&mut self, cx: &Context<'_>, view: &View) {
+    pub(super) fn postpone_takeover_for_new_primary(&mut self, cx: &Context<'_>, view: &View) {
         let is_theirs = cx.me.node.is_data() && view.primary == cx.me.node.peer() && !view.held;
         if is_theirs && cx.hears_peer() {
             self.grant.expect_beacon(cx.now, &cx.me.timing);
@@ -144,7 +144,7 @@ impl Resource {
     pub(super) fn votes_seen(&self, cx: &Context<'_>, dead: Option<NodeId>) -> usize {
         let voters = self.record().newest().map(|view| view.voters);
         let votes = |node: &NodeId| {
-            let present_id = cx.voter_there(*node).filter(|_| Some(*node) != dead);
+            let present_id = cx.answering_store_id(*node).filter(|_| Some(*node) != dead);
             present_id.is_some_and(|id| voters.is_none_or(|voters| voters.recognises(*node, id)))
         };
         NodeId::ALL.iter().filter(|node| votes(node)).count()
@@ -156,13 +156,13 @@ impl Resource {
             .record()
             .newest()
             .and_then(|view| view.voters.0[voter.index()]);
-        let present_id = cx.voter_there(voter);
+        let present_id = cx.answering_store_id(voter);
         present_id.is_some() && recorded.is_some() && present_id != recorded
     }
 
     /// Whether too few of the voters that the newest view records are left to change it, because others answer with new
     /// stores. A voter that is only silent may return.
-    pub(super) fn votes_are_lost(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn has_lost_majority_for_good(&self, cx: &Context<'_>) -> bool {
         self.record().newest().is_some_and(|view| {
             let is_left = |node: &NodeId| {
                 view.voters.0[node.index()].is_some() && !self.store_was_replaced(cx, *node)

@@ -45,7 +45,7 @@ impl Controller {
                 }
                 let mut entry = resource.beacon_entry(&self.me, peer_is_silent);
                 // A restarted Primary asks for leases for its guests before it serves again.
-                entry.active |= resource.is_resuming() && !peer_is_silent;
+                entry.active |= resource.resumes_after_restart() && !peer_is_silent;
                 match node.is_data() && resource.announces_restart() {
                     true => announced.push(entry),
                     false => entries.push(entry),

@@ -252,7 +252,7 @@ impl Peer {
     }
 
     /// Whether the node has answered within `window`, but from an older copy, see [`Freshness::OldCopy`].
-    pub(crate) fn is_from_copy(&self, now: Instant, window: Duration) -> bool {
+    pub(crate) fn runs_from_old_copy(&self, now: Instant, window: Duration) -> bool {
         self.from_copy.is_some_and(|at| now < at.plus(window))
     }
 
@@ -548,7 +548,7 @@ mod tests {
             if freshness == Freshness::New {
                 peer.note_answer(at(now), at(sent));
             }
-            (freshness, peer.is_from_copy(at(now), window))
+            (freshness, peer.runs_from_old_copy(at(now), window))
         };
         assert_eq!(hear(11, 500, 10), (Freshness::New, false));
         assert_eq!(hear(12, 500, 10), (Freshness::Stale, false));

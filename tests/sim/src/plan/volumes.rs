@@ -86,7 +86,9 @@ pub(super) fn draw_joining(seed: u64, options: &mut Options, growths: &mut Vec<F
     options.joined = VolumeRow::from_starts(volumes);
     if let Some(row) = draw_segment(seed, &options.row, BlockIndex(start)) {
         if row.growing().is_none() {
-            options.device_blocks = options.device_blocks.max(row.end_with(BlockCount(0)).0 + 1);
+            options.device_blocks = options
+                .device_blocks
+                .max(row.end_with_growing_size(BlockCount(0)).0 + 1);
         }
         options.joined = Some(row);
         // These clients speak to the row, and an NBD session would need its requests routed.

@@ -216,7 +216,7 @@ fn facts(controller: &ResourceSnapshot, engine: &Snapshot, places: &Places) -> F
         by_hand: places.chosen,
         maintenance: places.automation.maintenance,
         lossy: controller.view.as_ref().is_some_and(lossy),
-        peer_well_since: controller.peer_well_since,
+        peer_ready_since: controller.peer_ready_since,
         blocker: controller.move_blocker,
         busy,
         guest_idle: false,

@@ -42,7 +42,7 @@ impl World {
         let size = BlockCount(self.newest_size());
         let joined = self.plan.options.joined.clone();
         let is_new = |row: &VolumeRow| !self.names(node, row);
-        if let Some(row) = joined.filter(|row| row.goes_on_at(size) && is_new(row)) {
+        if let Some(row) = joined.filter(|row| row.next_segment_starts_at(size) && is_new(row)) {
             self.take_row(node, row);
         }
     }
@@ -129,7 +129,7 @@ impl World {
             let size = self.newest_size();
             let crosses = self.joins_at().is_some_and(|at| size <= at && at < to);
             let known = row != self.plan.options.row;
-            if crosses && !(known && row.goes_on_at(BlockCount(size))) {
+            if crosses && !(known && row.next_segment_starts_at(BlockCount(size))) {
                 continue;
             }
             let joins = if crosses { row.check(self.resource) } else { 0 };

@@ -116,7 +116,7 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
             await_peer(context, name)?;
         }
     }
-    if let Some(target) = disk_beside(context, selected) {
+    if let Some(target) = scratch_file_beside(context, selected) {
         for job in &JOBS {
             context.tell(&format!("the disk: {job}"));
             let measured = target.run(job, arguments.time);
@@ -126,8 +126,8 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
     }
     let link = link_of(context, &peer);
     let saved = saved_bytes(context, name).saturating_sub(saved_before);
-    let verdict = match have_writes_shrunk(&cases, saved) {
-        true => shrunk_verdict(link),
+    let verdict = match were_writes_compressed(&cases, saved) {
+        true => compressed_verdict(link),
         false => verdict(&cases, link),
     };
     let target = format!(
@@ -194,7 +194,7 @@ fn plan(name: &str, peer: &str) -> Vec<String> {
 
 /// A new file on the filesystem of the volume's backing file. `None` if the volume is on a device, where
 /// nothing else may be written, or if the file cannot be made.
-fn disk_beside(context: &Context, volume: &VolumeStatus) -> Option<Target> {
+fn scratch_file_beside(context: &Context, volume: &VolumeStatus) -> Option<Target> {
     let disk = Path::new(volume.disk_path.as_deref()?);
     let report_skipped = |why: &str| {
         context.tell(&format!(
@@ -246,7 +246,7 @@ fn saved_bytes(context: &Context, name: &str) -> u64 {
 }
 
 /// Whether `saved` bytes are enough of the replicated writes to distort their rate. Any filesystem has some zeroes.
-fn have_writes_shrunk(cases: &[Case], saved: u64) -> bool {
+fn were_writes_compressed(cases: &[Case], saved: u64) -> bool {
     let written = JOBS.iter().filter(|job| job.writes()).filter_map(|job| {
         let name = Leg::Replicated.case(job.name);
         let case = cases.iter().find(|case| case.name == name)?;
@@ -257,7 +257,7 @@ fn have_writes_shrunk(cases: &[Case], saved: u64) -> bool {
 
 /// The verdict if zero detection or compression has saved much traffic, as on a new volume. The rate then says nothing
 /// about the link.
-fn shrunk_verdict(link: Option<f64>) -> String {
+fn compressed_verdict(link: Option<f64>) -> String {
     let limit = link.map_or_else(String::new, |rate| {
         format!(", and cannot exceed {}/s", super::net::bytes(rate))
     });
@@ -404,9 +404,9 @@ mod tests {
     #[test]
     fn writes_that_did_not_all_cross_the_link_are_not_compared_with_it() {
         let cases = cases(2e9, 7e8);
-        let shrunk = [0, 1 << 20, 50 << 20].map(|saved| have_writes_shrunk(&cases, saved));
+        let shrunk = [0, 1 << 20, 50 << 20].map(|saved| were_writes_compressed(&cases, saved));
         assert_eq!(shrunk, [false, false, true]);
-        let verdict = shrunk_verdict(Some(f64::from(112 << 20)));
+        let verdict = compressed_verdict(Some(f64::from(112 << 20)));
         assert!(verdict.ends_with("cannot exceed 112 MiB/s"), "{verdict}");
     }
 

@@ -19,12 +19,13 @@ use crate::client::local;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::tasks::guest::defined::defined_with_export;
-use crate::tasks::guest::disk::{DomainWords, LibvirtDisk};
+use crate::tasks::guest::disk::{LibvirtDisk, RelatedCommands};
 use crate::tasks::guest::format::{NewSource, format_of};
 use crate::tasks::guest::{Endpoint, QemuVersions, backing_of_path, driver, vhost_user};
 use crate::tasks::migrate::check_no_partial_copy;
 use crate::tasks::migrate::fitness::{
-    check_export_unused, check_heir, check_no_other_guest, check_path_unused, must_be_free,
+    check_bind_target, check_export_unused, check_may_leave_resource, check_no_other_guest,
+    check_path_unused,
 };
 use crate::tasks::replica::create_md::{check_no_writer, failed as path_failed};
 
@@ -42,9 +43,9 @@ pub(crate) fn bind(
     let (name, export) = (named.resource, &named.export());
     let resource = local::resource(&config, name)?;
     let found = LibvirtDisk::here(context, &config, &arguments.disk)?;
-    found.must_be_off(&DomainWords::of(&found, &arguments.resource).migrate_in)?;
+    found.check_guest_off(&RelatedCommands::of(&found, &arguments.resource).migrate_in)?;
     let node = local::data_node(&config, &local::node_name(context, "guest")?)?;
-    check_heir(context, (resource, node), &found)?;
+    check_bind_target(context, (resource, node), &found)?;
     let other = defined_with_export(config.node(node), name, &arguments.disk.domain)?;
     check_no_other_guest(context, &found, name, other)?;
     check_export_unused(&found, named)?;
@@ -97,8 +98,8 @@ pub(crate) fn unbind(context: &Context, arguments: &ToPath) -> Result<u8, Failur
     let config = context.load_config()?.config;
     let found = LibvirtDisk::here(context, &config, &arguments.disk)?;
     let path = arguments.path.display().to_string();
-    found.must_be_off(&DomainWords::of(&found, &path).migrate_out)?;
-    must_be_free(context, &config, &found, &arguments.path)?;
+    found.check_guest_off(&RelatedCommands::of(&found, &path).migrate_out)?;
+    check_may_leave_resource(context, &config, &found, &arguments.path)?;
     check_path_unused(&found, &arguments.path)?;
     check_no_partial_copy(context, &TaskKind::Release, &arguments.disk)?;
     let node = local::data_node(&config, &local::node_name(context, "guest")?)?;

@@ -57,7 +57,7 @@ struct Disk {
 /// Prints the guests of this host, or of the one that `--node` names.
 pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
     // libvirt can only be asked locally, so for another node its daemon runs this command there.
-    if background::is_elsewhere(context) {
+    if background::names_other_node(context) {
         return background::start(context, &["guest", "list"].map(str::to_owned));
     }
     let node = local::node_name(context, "guest list")?;

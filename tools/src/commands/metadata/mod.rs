@@ -122,7 +122,7 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
         let replica = seen.contents.as_ref().map(|it| it.superblock.replica);
         let retry_command = format!("twinadm wipe-md {name} --yes");
         let yes_lose = arguments.yes_lose.as_deref();
-        standing.check_may_go((name, node), replica, yes_lose, &retry_command)?;
+        standing.check_may_discard((name, node), replica, yes_lose, &retry_command)?;
         if context.dry_run {
             let step = format!("{label} on {node}: erase {shown}; lost: {}", plan.lost);
             return put_plan(context, &[step]);
@@ -175,7 +175,8 @@ pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<
                 if arguments.yes_same_data.as_ref() != Some(&word) {
                     return Err(same_data::ask(wanted, lost).into());
                 }
-                same_data::take_back(&lock, &new.superblock, lost).map_err(failed)?;
+                same_data::restore_replica_identity(&lock, &new.superblock, lost)
+                    .map_err(failed)?;
             }
             _ if steps.is_empty() => {
                 context.tell(&format!("{label} on {node}: nothing to repair"));

@@ -8,7 +8,7 @@
 use twinblk_api::{Code, Verb, exit};
 
 use crate::cli;
-use crate::client::orders::{self, give_one};
+use crate::client::orders::{self, send_order};
 use crate::context::{Context, Failure};
 
 /// Forces one resource after the other; the first failure decides the exit code. `--yes` does not answer this
@@ -19,12 +19,12 @@ use crate::context::{Context, Failure};
 pub(crate) fn primary(context: &Context, arguments: &cli::PrimaryArgs) -> Result<u8, Failure> {
     let mut code = exit::OK;
     for name in orders::names(context, &arguments.resources)? {
-        let this = match give_one(context, &name, force(&name, arguments.yes_lose.clone())) {
+        let this = match send_order(context, &name, force(&name, arguments.yes_lose.clone())) {
             Err(Failure::Report(report)) => {
                 context.tell_error(&report);
                 let would_lose = report.id == Code::WouldLose;
                 match would_lose.then(|| ask(context, &name)).flatten() {
-                    Some(typed) => give_one(context, &name, force(&name, Some(typed))),
+                    Some(typed) => send_order(context, &name, force(&name, Some(typed))),
                     None => Ok(report.exit),
                 }
             }

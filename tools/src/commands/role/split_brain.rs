@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use twinblk_api::{Code, DiskFault, ErrorCause, ErrorReport, ResourceStatus, Verb, exit};
 
 use crate::cli;
-use crate::client::orders::{give_one, only_resource, snapshot};
+use crate::client::orders::{only_resource, send_order, snapshot};
 use crate::context::{Context, Failure};
 use twinblk_api::text::size;
 
@@ -221,8 +221,8 @@ pub(crate) fn resolve(context: &Context, arguments: &cli::Resolve) -> Result<u8,
         from: keep.clone(),
         yes_discard: arguments.yes_discard,
     };
-    let code =
-        give_one(&there, name, invalidate).map_err(|failure| in_own_words(failure, name, keep))?;
+    let code = send_order(&there, name, invalidate)
+        .map_err(|failure| in_own_words(failure, name, keep))?;
     if code == exit::OK {
         // Both nodes stopped connecting after they had refused each other.
         for node in [&other.node, keep] {
@@ -231,7 +231,7 @@ pub(crate) fn resolve(context: &Context, arguments: &cli::Resolve) -> Result<u8,
                 resource: name.to_owned(),
                 peer: None,
             };
-            give_one(&there, name, connect)?;
+            send_order(&there, name, connect)?;
         }
     }
     Ok(code)

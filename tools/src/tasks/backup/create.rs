@@ -277,7 +277,7 @@ impl Backup<'_> {
 
     fn execute(self, task: &Task, dir: Option<&Directory>) -> Outcome {
         let (mut verifier, mut written) = (dir.map(Verifier::new), None);
-        let may_be_frozen = pull::undo_inherited(self.context, task, &self.status.node)?;
+        let may_be_frozen = pull::undo_interrupted_backup(self.context, task, &self.status.node)?;
         let mut steps = self.plan(dir)?;
         // If an interrupted backup may have left the guest frozen, only `Write` retries the thaw, so it must not wait
         // hours for a verification. `Drop` verifies what it needs by itself.

@@ -34,7 +34,7 @@ pub(crate) fn apply(context: &Context, arguments: &ApplyArgs) -> Result<u8, Fail
         // A dry run first, so that no file is applied if the restart would be refused.
         let preview = ask(context, resource, true, arguments.force)?;
         if preview.nodes.iter().any(waits_for_restart) {
-            rolling::check_may_begin(context)?;
+            rolling::check_restart_may_begin(context)?;
         }
     }
     let report = ask(context, resource, context.dry_run, arguments.force)?;
@@ -65,7 +65,7 @@ impl Outcome {
     }
 
     /// Prints edits of the local files that were not applied: those of a dry run or of `--no-apply`.
-    pub(super) fn show_unapplied(
+    pub(super) fn print_unapplied_edits(
         context: &Context,
         edited: Vec<FileChange>,
     ) -> Result<u8, Failure> {
@@ -95,7 +95,7 @@ impl Outcome {
             (true, true) => self.restarted = rolling::restart(context, is_wanted)?,
             (true, false) => match nodes
                 .iter()
-                .try_for_each(|it| rolling::check_rollable(&it.changes))
+                .try_for_each(|it| rolling::check_rolling_restart_possible(&it.changes))
             {
                 Ok(()) => context.tell(
                     "to restart the daemons one by one, while guests run: twinadm apply --restart",

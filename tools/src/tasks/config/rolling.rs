@@ -206,7 +206,7 @@ fn watch_time(all: &[Status], left: &[&str]) -> Duration {
 }
 
 /// Refuses what [`restart`] would refuse before its first restart, with the files that each node has now.
-pub(super) fn check_may_begin(context: &Context) -> Result<(), ErrorReport> {
+pub(super) fn check_restart_may_begin(context: &Context) -> Result<(), ErrorReport> {
     survey(context).map(drop)
 }
 
@@ -245,14 +245,14 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
                     .next("if only the new version can read the files, add --yes"));
             }
         };
-        check_rollable(&changes)?;
+        check_rolling_restart_possible(&changes)?;
     }
     wait_until_unblocked(context, &nodes, Timeout::Disk.get(), find_blocker).map_err(refused)?;
     Ok(nodes)
 }
 
 /// Refuses changes for which all daemons have to stop together.
-pub(super) fn check_rollable(changes: &[ConfigChange]) -> Result<(), ErrorReport> {
+pub(super) fn check_rolling_restart_possible(changes: &[ConfigChange]) -> Result<(), ErrorReport> {
     let Some(ConfigChange { key, .. }) = changes.iter().find(|it| splits_cluster(it)) else {
         return Ok(());
     };

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use replicator::types::NodeId;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, exit};
-use twinblk_host::config::{Config, is_no_domain_name};
+use twinblk_host::config::{Config, is_ambiguous_domain_name};
 use twinblk_host::libvirt::{Domain, Libvirt, Xml};
 use twinblk_policy::guests::condition::{Action, Condition};
 use twinblk_policy::guests::definition::{
@@ -147,7 +147,7 @@ impl<'a> LibvirtDisk<'a> {
     }
 
     /// Refuses a guest that is off. `otherwise` is printed as the alternative to starting it.
-    pub(crate) fn must_run(&self, otherwise: &str) -> Result<(), ErrorReport> {
+    pub(crate) fn check_guest_running(&self, otherwise: &str) -> Result<(), ErrorReport> {
         if self.running.is_some() {
             return Ok(());
         }
@@ -163,9 +163,9 @@ impl<'a> LibvirtDisk<'a> {
     }
 
     /// Refuses a guest that runs or has saved memory. `otherwise` is the advice for a running guest.
-    pub(crate) fn must_be_off(&self, otherwise: &str) -> Result<(), ErrorReport> {
+    pub(crate) fn check_guest_off(&self, otherwise: &str) -> Result<(), ErrorReport> {
         if self.running.is_none() {
-            return self.must_start_anew();
+            return self.check_no_managed_save();
         }
         let what = format!("{} stays as it is", self.name());
         let why =
@@ -175,7 +175,7 @@ impl<'a> LibvirtDisk<'a> {
 
     /// Refuses a guest whose memory was saved: the memory belongs to the old disk, and libvirt restores both
     /// together.
-    pub(crate) fn must_start_anew(&self) -> Result<(), ErrorReport> {
+    pub(crate) fn check_no_managed_save(&self) -> Result<(), ErrorReport> {
         if !self.domain().has_managed_save()? {
             return Ok(());
         }
@@ -222,7 +222,7 @@ impl<'a> LibvirtDisk<'a> {
     /// disk.
     pub(crate) fn define(&self, context: &Context, backing: &Backing) -> Result<(), ErrorReport> {
         let new = existing(with_storage(&self.definition, &self.disk.target, backing))?;
-        self.define_fitted(context, &new)
+        self.define_with_queue_size(context, &new)
     }
 
     /// Like [`Self::define`], after [`Self::copy_to`].
@@ -235,12 +235,12 @@ impl<'a> LibvirtDisk<'a> {
         // it.
         let definition = self.domain().xml(Xml::Editable)?;
         let new = with_copy(&definition, &self.disk.target, backing)?;
-        self.define_fitted(context, &new)
+        self.define_with_queue_size(context, &new)
     }
 
     /// Defines the XML `new`. If the disk is a volume now, it first gets the queue size that suits the speed of the
     /// replication link.
-    fn define_fitted(&self, context: &Context, new: &str) -> Result<(), ErrorReport> {
+    fn define_with_queue_size(&self, context: &Context, new: &str) -> Result<(), ErrorReport> {
         let target = &self.disk.target;
         let is_volume = matches!(behind(new, target), Some(Behind::Export(..)));
         let policy = QueuePolicy::new(&self.config, QueueChoice::Auto);
@@ -266,14 +266,14 @@ impl<'a> LibvirtDisk<'a> {
 }
 
 /// The related commands for the same disk, as they are typed.
-pub(crate) struct DomainWords {
+pub(crate) struct RelatedCommands {
     pub(crate) bind: String,
     pub(crate) unbind: String,
     pub(crate) migrate_in: String,
     pub(crate) migrate_out: String,
 }
 
-impl DomainWords {
+impl RelatedCommands {
     /// `place` is the destination as it is typed: a volume or a path.
     pub(crate) fn of(found: &LibvirtDisk<'_>, place: &str) -> Self {
         let GuestDisk { domain, target } = found.disk;
@@ -301,7 +301,7 @@ pub(crate) fn existing<T>(xml: Option<T>) -> Result<T, ErrorReport> {
 
 /// Refuses a name that virsh would take for a domain's id or UUID.
 pub(crate) fn check_name(domain: &str) -> Result<(), ErrorReport> {
-    if is_no_domain_name(domain) {
+    if is_ambiguous_domain_name(domain) {
         let what = format!("{domain} is not accepted as the name of a domain");
         let why = "virsh looks for a domain with that id or UUID first";
         return Err(unfit(&what, why));

@@ -25,7 +25,7 @@ use crate::cli::{CopyTo, GuestDisk};
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::tasks::advice::shell_path;
-use crate::tasks::guest::disk::{DomainWords, LibvirtDisk, unfit};
+use crate::tasks::guest::disk::{LibvirtDisk, RelatedCommands, unfit};
 use crate::tasks::guest::is_blank;
 use crate::tasks::replica::create_md::{
     check_no_writer, failed as path_failed, first_byte, is_device, is_same,
@@ -59,7 +59,7 @@ pub(crate) fn starter(
 ///
 /// Refuses if twinblk starts this guest with a resource, since a failover would bring the old data back. Also refuses a
 /// `path` that is configured as a disk of a resource, which nothing else may write to.
-pub(crate) fn must_be_free(
+pub(crate) fn check_may_leave_resource(
     context: &Context,
     config: &Config,
     found: &LibvirtDisk<'_>,
@@ -234,7 +234,7 @@ fn bypass_error(
     let peer = resource.peers.first().map_or("NODE", |it| &it.node);
     unfit(what, &why)
         .next("shut the guest down at once")
-        .next(format!("then: {}", DomainWords::of(found, export).bind))
+        .next(format!("then: {}", RelatedCommands::of(found, export).bind))
         .next(format!(
             "and copy everything to the other node: twinadm invalidate-remote {name} --peer {peer}"
         ))
@@ -271,7 +271,7 @@ fn size_mismatch_error(
 /// Checks that a guest's disk may be bound to `resource` without a copy. Refuses a resource that is configured for
 /// another guest. Also refuses if the guest writes to an overlay on top of the resource's disk, whose data the resource
 /// lacks.
-pub(crate) fn check_heir(
+pub(crate) fn check_bind_target(
     context: &Context,
     (resource, node): (&ResourceConfig, NodeId),
     found: &LibvirtDisk<'_>,
@@ -309,7 +309,7 @@ pub(crate) fn check_heir(
 
 /// Accepts a free device or file that is blank and as long as the disk, or a path where a file can be made. Data are
 /// accepted only with `--yes-overwrite`.
-pub(super) fn look_at_place(
+pub(super) fn inspect_destination(
     config: &Config,
     found: &LibvirtDisk<'_>,
     order: &CopyTo,
@@ -343,7 +343,7 @@ pub(super) fn look_at_place(
     }
     let GuestDisk { domain, target } = &order.to.disk;
     let typable = shell_path(path);
-    let again = DomainWords::of(found, &path.to_string_lossy()).migrate_out;
+    let again = RelatedCommands::of(found, &path.to_string_lossy()).migrate_out;
     let owner = NewOwner {
         config,
         node: found.node,

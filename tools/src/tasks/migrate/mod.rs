@@ -19,8 +19,8 @@ use twinblk_host::files::{make_private, sync_parent};
 use twinblk_policy::guests::definition::Backing;
 
 use self::fitness::{
-    check_export_unused, check_no_other_guest, check_path_unused, check_resource, look_at_place,
-    must_be_free, starter,
+    check_export_unused, check_may_leave_resource, check_no_other_guest, check_path_unused,
+    check_resource, inspect_destination, starter,
 };
 use self::plan::{Destination, Step, plan};
 use crate::cli::selector::VolumeName;
@@ -30,7 +30,7 @@ use crate::context::{Context, Failure};
 use crate::tasks::clear_text::{cipher_of_disk, replicas_of};
 use crate::tasks::exposure::{Location, check_stays_encrypted};
 use crate::tasks::guest::defined::{defined_with_export, is_export_of, local_export};
-use crate::tasks::guest::disk::{DomainWords, LibvirtDisk, unfit};
+use crate::tasks::guest::disk::{LibvirtDisk, RelatedCommands, unfit};
 use crate::tasks::guest::{
     EXPORT_TUNING, Endpoint, TUNING, backing_of_path, driver, socket_of, vhost_user,
 };
@@ -117,8 +117,8 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
         }
         return Ok(code);
     }
-    let DomainWords { bind, .. } = DomainWords::of(&found, &arguments.resource);
-    found.must_run(&format!(
+    let RelatedCommands { bind, .. } = RelatedCommands::of(&found, &arguments.resource);
+    found.check_guest_running(&format!(
         "or, without a copy, only if {export} has its newest data: {bind}"
     ))?;
     // Refuse a resource for which twinblk starts a guest at a failover.
@@ -238,19 +238,19 @@ fn copy_out(
     if task.previous().is_some() && found.path().is_some_and(|it| is_same(&it, &arguments.path)) {
         return finish_after_pivot(context, task, &found, backing, &path);
     }
-    let words = DomainWords::of(&found, &path);
-    found.must_run(&format!(
+    let words = RelatedCommands::of(&found, &path);
+    found.check_guest_running(&format!(
         "or, without a copy, only if its newest data is there: {}",
         words.unbind
     ))?;
-    must_be_free(context, config, &found, &arguments.path)?;
+    check_may_leave_resource(context, config, &found, &arguments.path)?;
     check_path_unused(&found, &arguments.path)?;
     if !order.decrypt.yes_decrypt {
         let hosts = &Hosts::of(context, config.clone(), found.node);
         check_encryption(hosts, &found, [Location::here(&arguments.path)])?;
     }
     let len = found.len()?;
-    let destination = look_at_place(config, &found, order, len)?;
+    let destination = inspect_destination(config, &found, order, len)?;
     let carry_out = |step| {
         match step {
         Step::CreateFile => {

@@ -29,7 +29,7 @@ use crate::tasks::guest::{
     EXPORT_TUNING, Endpoint, libvirt_table, settle, target_after, with_storage,
 };
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::{Addition, add_volume, lines_of, put_done, without_result};
+use crate::tasks::provision::{Addition, add_volume, lines_of, print_result, substep_context};
 use crate::tasks::task::{self, Intent, Task};
 
 /// How many names are tried for the disk: `vda` to `vdaz`.
@@ -135,7 +135,7 @@ fn run(
         };
         steps.push((step, text));
     }
-    let inner = without_result(context);
+    let inner = substep_context(context);
     task.perform(&steps, |step| {
         let done = match step {
             Step::AddVolume => return add_volume(&inner, &addition).map(drop),
@@ -165,7 +165,7 @@ fn run(
         let next = format!("{volume} exists; to continue: twinadm volume add {volume} --attach");
         Ok(done.map_err(|it| it.next(next))?)
     })?;
-    put_done(
+    print_result(
         context,
         name,
         is_new || changes,

@@ -54,7 +54,7 @@ use crate::tasks::guest::queue::{QueuePolicy, removal_note};
 use crate::tasks::hosts::Hosts;
 use crate::tasks::provision::lines_of;
 use crate::tasks::task::Task;
-use crate::tasks::transport::like_other_disks;
+use crate::tasks::transport::with_transport_of_other_disks;
 
 /// `guest protect`.
 ///
@@ -75,7 +75,7 @@ fn run_protect(
     arguments: &Protect,
 ) -> Result<u8, Failure> {
     let (context, name) = (hosts.context, &arguments.domain);
-    survey::for_intake(hosts, &mut facts)?;
+    survey::for_added_disks(hosts, &mut facts)?;
     let mut preparation = Preparation::survey(hosts, name)?;
     let (protect_facts, no_migration) = survey::for_protect(
         hosts,
@@ -100,7 +100,7 @@ fn run_protect(
     let targets = Vec::from_iter(disks.map(|disk| disk.target.clone()));
     // Only at the first run, before twinblk manages the guest.
     if !facts.is_managed_by(resource) {
-        tell_of_other_tools(hosts, name, resource);
+        warn_of_unsupported_tools(hosts, name, resource);
     }
     if context.dry_run {
         let queues = policy.lines(&policy.fit("", &facts.domain.definition, &targets));
@@ -165,7 +165,7 @@ fn fit_disks(
     let copied = Vec::from_iter(copied.map(|disk| disk.target.clone()));
     let fitted = policy.fit(
         "",
-        &like_other_disks(hosts, resource, &defined, &copied)?,
+        &with_transport_of_other_disks(hosts, resource, &defined, &copied)?,
         targets,
     );
     policy.tell(hosts.context, &fitted);
@@ -251,7 +251,7 @@ fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
 
 /// Lists the tools that stop working on a protected guest. This is printed before the first change, since a nightly
 /// backup job may go on reporting success without the disks.
-fn tell_of_other_tools(hosts: &Hosts<'_>, name: &str, resource: &str) {
+fn warn_of_unsupported_tools(hosts: &Hosts<'_>, name: &str, resource: &str) {
     let peer = &hosts.peer;
     hosts.context.tell_result(&format!(
         "{name}: these tools do not work on a protected guest; use these verbs instead:\n  \

@@ -233,7 +233,7 @@ impl<'a> Mover<'a> {
         if pauses {
             self.checkpoint.hold = Some(Hold::Paused);
         }
-        self.note_in_use(targets)?;
+        self.record_volumes_in_use(targets)?;
         let before_resume = self.handoff.map(Handoff::command).unwrap_or_default();
         let lock = self.task.lock_handle();
         Ok(self.guest().pivot(targets, pauses, lock, &before_resume)?)
@@ -271,7 +271,7 @@ impl<'a> Mover<'a> {
         if !is_unused(&now) || Image::of(&now, target).as_ref() != Some(image) {
             return Err(changed());
         }
-        self.note_in_use(std::slice::from_ref(target))?;
+        self.record_volumes_in_use(std::slice::from_ref(target))?;
         self.define(&now, [transfer])?;
         // libvirt has no conditional define, so the guest may have opened the image between the check and the change.
         if !transfer.is_done(&Domain::read(self.libvirt, self.uuid)?) {
@@ -283,7 +283,7 @@ impl<'a> Mover<'a> {
 
     /// Records that the volumes of these disks must no longer be overwritten: from here on they may have the only copy
     /// of a write.
-    fn note_in_use(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
+    fn record_volumes_in_use(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
         for added in &mut self.checkpoint.added {
             added.is_scratch &= !targets.contains(&added.target);
         }

@@ -250,7 +250,7 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
         checkpoint.added = added_disks(facts, &checkpoint, resource);
     }
     // An external snapshot has put an overlay file in front of a volume, so the guest's writes bypass replication.
-    if let Err(Fault::PastMirror { target, .. }) =
+    if let Err(Fault::BypassesReplication { target, .. }) =
         check_disk(&domain.live_definition, &facts.socket(&name))
     {
         return Err(ProtectRefusal::Overlay(target));

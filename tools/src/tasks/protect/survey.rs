@@ -115,7 +115,7 @@ fn size_of_export(hosts: &Hosts<'_>, export: &str) -> Result<u64, ErrorReport> {
 
 /// If the guest has gained disks since its resource was created, adds what is needed to choose volumes for them: the
 /// next volume number, and which volumes of an interrupted run are still all zeroes.
-pub(super) fn for_intake(hosts: &Hosts<'_>, facts: &mut Facts) -> Result<(), Failure> {
+pub(super) fn for_added_disks(hosts: &Hosts<'_>, facts: &mut Facts) -> Result<(), Failure> {
     let Some(nr) = own_index(facts).filter(|nr| facts.resources[*nr].is_primary) else {
         return Ok(());
     };

@@ -11,7 +11,7 @@ use replicator::types::{NodeId, VolumeId};
 use twinblk_api::{Code, DiskOrder, ErrorReport, NodePath, PartStep, TaskKind, Verb, exit};
 use twinblk_host::config::size_text;
 
-use super::mirrored::{Mirrored, VOLUME_KEY, put_done};
+use super::mirrored::{Mirrored, VOLUME_KEY, print_result};
 use super::new_volumes::read;
 use super::pool::{self, Place};
 use super::volume_plan::{self, AddStep};
@@ -64,7 +64,7 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
             true => format!("{label} already belongs to {name}"),
             false => format!("{label} was added: empty, in sync, and exported under this name"),
         };
-        put_done(context, name, !addition.has_joined, &message)
+        print_result(context, name, !addition.has_joined, &message)
     })
 }
 
@@ -166,8 +166,8 @@ impl Addition {
         described(volume_plan::add(self.has_joined), |step| match step {
             AddStep::CreateDisks => {
                 // No other change of the volumes may be pending in the files. `false`: this change is not a removal.
-                mirrored.check_none_waits(Some((self.volume, false)))?;
-                mirrored.order_disks(self.orders.clone(), PartStep::Look)
+                mirrored.check_no_pending_segment(Some((self.volume, false)))?;
+                mirrored.send_disk_orders(self.orders.clone(), PartStep::Look)
             }
             AddStep::WriteFiles => {
                 apply::check_resource(context, name)?;
@@ -202,7 +202,11 @@ impl Addition {
 
     fn carry_out(&self, step: AddStep) -> Result<(), ErrorReport> {
         let mirrored = &self.mirrored;
-        let disks = |step| mirrored.order_disks(self.orders.clone(), step).map(drop);
+        let disks = |step| {
+            mirrored
+                .send_disk_orders(self.orders.clone(), step)
+                .map(drop)
+        };
         match step {
             AddStep::CreateDisks => disks(PartStep::Make),
             AddStep::WriteFiles => mirrored.apply(self.file()?),

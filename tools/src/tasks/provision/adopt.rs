@@ -16,10 +16,10 @@ use twinblk_api::{
 use twinblk_host::config::Config;
 use twinblk_host::lvm;
 
-use super::part::has_history;
+use super::part::served_before_error;
 use super::parts::NodeOrders;
 use super::plan::{self, COPY, Progress, Step};
-use super::{answering, ask_part, check_apart, is_soon, known};
+use super::{answering, check_distinct_disks, known, reaches_goal_soon, request_part};
 use crate::cli;
 use crate::client::local;
 use crate::client::wait::Goal;
@@ -72,7 +72,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
     data.size = Some(match progress {
         Progress::New => {
             let order = Box::new(data.clone());
-            ask_part(context, &source, Verb::Part { order })?.size_bytes
+            request_part(context, &source, Verb::Part { order })?.size_bytes
         }
         Progress::Served(size) | Progress::Both(size) => size,
     });
@@ -112,7 +112,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
         context.tell_result(&format!(
             "{name}: both nodes have it already. Their data was not compared; to do that: twinadm verify {name}"
         ));
-    } else if !is_soon(context, &source, name, Goal::InSync) {
+    } else if !reaches_goal_soon(context, &source, name, Goal::InSync) {
         context.tell_result(&format!(
             "{name}: everything is being copied to {peer}, and there is only one copy until that ends: \
              twinadm wait-sync {name}"
@@ -175,7 +175,7 @@ fn progress(
                 )),
             )
         }
-        _ => Err(has_history(name, view)),
+        _ => Err(served_before_error(name, view)),
     }
 }
 
@@ -195,7 +195,7 @@ fn disks(
         path: path.display().to_string(),
     };
     let mut disks = [disk(nodes[0], source), disk(nodes[1], &peer)];
-    check_apart(config, &disks, |_, _| {
+    check_distinct_disks(config, &disks, |_, _| {
         "name another disk for the copy: --peer-disk".to_owned()
     })?;
     // Both nodes write their files from this list, so its order must be the same.

@@ -11,14 +11,14 @@ use twinblk_api::text::quoted;
 use twinblk_api::{
     Code, DiskOrigin, ErrorReport, PartOrder, PartStep, ResourceStatus, TaskKind, exit,
 };
-use twinblk_host::config::{Config, is_no_domain_name, size_text};
+use twinblk_host::config::{Config, is_ambiguous_domain_name, size_text};
 use twinblk_host::lvm;
 
-use super::part::{has_history, meta_len};
+use super::part::{meta_len, served_before_error};
 use super::parts::NodeOrders;
 use super::plan::{self, Step};
 use super::pool::{self, Place};
-use super::{answering, first_disk, is_soon, known};
+use super::{answering, first_disk, known, reaches_goal_soon};
 use crate::cli;
 use crate::cli::{Pool, Transport};
 use crate::client::local;
@@ -46,11 +46,11 @@ pub(crate) fn create(context: &Context, order: &cli::CreateArgs) -> Result<u8, F
             Err(failure) => Err(failure),
         }
     })?;
-    if creation.is_made {
+    if creation.already_exists {
         context.tell_result(&format!("{name}: it exists already: twinadm status {name}"));
         return Ok(exit::OK);
     }
-    if !is_soon(context, &creation.parts.serving, name, Goal::InSync) {
+    if !reaches_goal_soon(context, &creation.parts.serving, name, Goal::InSync) {
         context.tell_result(&format!(
             "{name}: it is being copied to the other node, and there is only one copy until that ends: twinadm \
              wait-sync {name}"
@@ -72,7 +72,7 @@ pub(super) struct Creation {
     /// The order for each data node, and the node that serves first.
     pub(super) parts: NodeOrders,
     /// Both nodes have it up on the disks of this order.
-    pub(super) is_made: bool,
+    pub(super) already_exists: bool,
 }
 
 impl Creation {
@@ -94,8 +94,8 @@ impl Creation {
             known(context, name, nodes[1])?,
         ];
         check_no_left_over(name, &found, nodes)?;
-        let is_made = is_made(&found, &order);
-        if !is_made {
+        let already_exists = already_exists(&found, &order);
+        if !already_exists {
             check_never_served(&found, nodes)?;
         }
         let first = nodes.into_iter().find(|node| *node == here);
@@ -118,13 +118,13 @@ impl Creation {
             config,
             here,
             places,
-            is_made,
+            already_exists,
         })
     }
 
     /// Lets both nodes check the steps that are left, and returns them with their text.
     pub(super) fn plan(&self) -> Result<Vec<(Step, String)>, ErrorReport> {
-        described(plan::create(self.is_made), |step| match *step {
+        described(plan::create(self.already_exists), |step| match *step {
             Step::Make(part) => self.check_replica(part),
             step => self.parts.check(step),
         })
@@ -146,7 +146,7 @@ impl Creation {
         if step == Step::Serve {
             // Wait briefly for the nodes to connect. If one served alone first, even its blank disk would need a full
             // resync.
-            is_soon(context, &self.parts.serving, name, Goal::Connected);
+            reaches_goal_soon(context, &self.parts.serving, name, Goal::Connected);
         }
         self.parts.carry_out(step)
     }
@@ -205,7 +205,7 @@ fn tell_how_to_use(context: &Context, creation: &Creation, transport: Option<Tra
         .unwrap_or_else(|| Endpoint::nbd(&socket, name))
         .virt_install();
     let domain = match name.strip_prefix("vm-").unwrap_or(name) {
-        short if short.starts_with(char::is_alphanumeric) && !is_no_domain_name(short) => {
+        short if short.starts_with(char::is_alphanumeric) && !is_ambiguous_domain_name(short) => {
             short.to_owned()
         }
         short => format!("vm-{short}"),
@@ -245,7 +245,7 @@ fn already_exists_error(known: &ResourceStatus, away: Option<&str>) -> ErrorRepo
             .next(format!("on {away}: twinadm up {name}"));
     }
     if !known.up {
-        return has_history(name, known.view.unwrap_or(0));
+        return served_before_error(name, known.view.unwrap_or(0));
     }
     let (disk, size) = first_disk(known);
     let size = size.map(size_text);
@@ -262,7 +262,7 @@ fn already_exists_error(known: &ResourceStatus, away: Option<&str>) -> ErrorRepo
 }
 
 /// Whether both nodes have the resource up, served before, and on the disks of this order.
-fn is_made(found: &[Option<ResourceStatus>; 2], order: &PartOrder) -> bool {
+fn already_exists(found: &[Option<ResourceStatus>; 2], order: &PartOrder) -> bool {
     let mut halves = found.iter().zip(&order.disks);
     halves.all(|(known, disk)| {
         let served = known.as_ref().filter(|own| own.up && own.view.is_some());

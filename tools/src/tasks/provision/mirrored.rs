@@ -20,7 +20,7 @@ use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{rpc, wait};
 
-use super::pool::{Place, places_beside};
+use super::pool::{Place, places_or_existing};
 use super::{disk_order, request_disks};
 use crate::cli::Pool;
 use crate::cli::selector::Selector;
@@ -81,7 +81,7 @@ impl Mirrored {
 
     /// Where each data node creates new disks: in `pools`, or else beside the resource's first disk.
     pub(super) fn places(&self, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
-        places_beside(&self.config, pools, Some(&self.resource))
+        places_or_existing(&self.config, pools, Some(&self.resource))
     }
 
     pub(crate) fn refuse(&self, id: Code, why: impl Into<String>) -> ErrorReport {
@@ -190,7 +190,7 @@ impl Mirrored {
 
     /// Refuses if the files have an unfinished change: a segment that the view does not include yet. `own` exempts this
     /// command's segment, given as its volume and whether it is a tombstone.
-    pub(crate) fn check_none_waits(
+    pub(crate) fn check_no_pending_segment(
         &self,
         own: Option<(VolumeId, bool)>,
     ) -> Result<(), ErrorReport> {
@@ -262,11 +262,11 @@ impl Mirrored {
     ) -> Result<String, ErrorReport> {
         let mut order = disk_order(self.name(), self.total_with(more)?);
         order.extend = volume;
-        self.order_disks([order.clone(), order], step)
+        self.send_disk_orders([order.clone(), order], step)
     }
 
     /// Lets both nodes carry out a step of their orders, and returns what they do or would do.
-    pub(crate) fn order_disks(
+    pub(crate) fn send_disk_orders(
         &self,
         orders: [DiskOrder; 2],
         step: PartStep,
@@ -378,7 +378,7 @@ fn is_first_volume_mirrored(status: &ResourceStatus) -> bool {
 }
 
 /// Prints the result in the form that a daemon's answer gets.
-pub(crate) fn put_done(
+pub(crate) fn print_result(
     context: &Context,
     name: &str,
     changed: bool,

@@ -53,10 +53,10 @@ pub(crate) use add_volume::{Addition, add_volume};
 pub(crate) use adopt::adopt;
 pub(crate) use create::create;
 pub(crate) use disks::run_disks_part;
-pub(crate) use mirrored::put_done;
+pub(crate) use mirrored::print_result;
 pub(crate) use new_resource::{NewResource, check_thin_resource, ensure_thin_resource};
 pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volume};
-pub(crate) use part::{answer, part_report, run_part, said_of};
+pub(crate) use part::{answer, attribute_to_node, part_report, run_part};
 pub(crate) use pool::{disks_of_volume, first_disk_in, pool_of};
 
 /// Long enough for two healthy nodes to connect, and to find that their zeroed disks need no resync.
@@ -78,7 +78,7 @@ fn metas(order: &PartOrder, size: u64) -> [PathBuf; 2] {
 }
 
 /// Refuses to use one disk for two nodes on the same machine.
-fn check_apart(
+fn check_distinct_disks(
     config: &Config,
     disks: &[NodePath; 2],
     next: impl FnOnce(&str, &str) -> String,
@@ -124,7 +124,7 @@ fn request_disks(
 }
 
 /// Sends a request for a node's part, and prints the messages that come meanwhile.
-pub(crate) fn ask_part(
+pub(crate) fn request_part(
     context: &Context,
     node: &str,
     verb: Verb,
@@ -155,7 +155,7 @@ pub(crate) fn lines_of<S>(plan: &[(S, String)]) -> Vec<String> {
 }
 
 /// Whether the resource reaches `goal` within [`SOON`], as `node` sees it.
-fn is_soon(context: &Context, node: &str, resource: &str, goal: Goal) -> bool {
+fn reaches_goal_soon(context: &Context, node: &str, resource: &str, goal: Goal) -> bool {
     let soon = Context {
         timeout: Some(SOON),
         quiet: true,
@@ -170,7 +170,7 @@ pub(crate) fn answering(context: &Context) -> Result<String, ErrorReport> {
 }
 
 /// The context for a command that runs as a step of another one, and so prints no result of its own.
-pub(crate) fn without_result(context: &Context) -> Context {
+pub(crate) fn substep_context(context: &Context) -> Context {
     Context {
         dry_run: false,
         quiet: context.quiet || context.output == Output::Json,

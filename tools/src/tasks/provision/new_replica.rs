@@ -27,7 +27,7 @@ use crate::tasks::replica::create_md::{self, Forget, KnownContent};
 use crate::tasks::replica::metadata::worth;
 
 /// The order for a replica of the volumes in `status`.
-pub(crate) fn order_like(status: &ResourceStatus) -> ReplicaOrder {
+pub(crate) fn replica_order_for(status: &ResourceStatus) -> ReplicaOrder {
     let mut order = ReplicaOrder::default();
     order.resource.clone_from(&status.name);
     order.sizes = status

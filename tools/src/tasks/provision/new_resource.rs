@@ -53,7 +53,7 @@ pub(crate) fn ensure_thin_resource(
     new: &NewResource,
     data_bytes: &[u64],
 ) -> Result<(), Failure> {
-    let context = &super::without_result(context);
+    let context = &super::substep_context(context);
     // Plan quietly, since `check_thin_resource` has printed the warnings already.
     let quiet = Context {
         quiet: true,
@@ -61,7 +61,7 @@ pub(crate) fn ensure_thin_resource(
     };
     let (mut creation, _) = plan_resource(&quiet, new, data_bytes)?;
     creation.parts.context = context.clone();
-    for step in plan::create(creation.is_made) {
+    for step in plan::create(creation.already_exists) {
         creation.carry_out(step)?;
     }
     let name = &new.name;
@@ -102,7 +102,7 @@ fn plan_resource(
         pools: new.pools.clone(),
     };
     let creation = Creation::new(context, &first)?;
-    let (joined, mut steps) = match creation.is_made {
+    let (joined, mut steps) = match creation.already_exists {
         true => (joined(context, new, &creation)?, Vec::new()),
         false => (0, lines_of(&creation.plan()?)),
     };

@@ -52,7 +52,7 @@ pub(crate) fn check_volumes(
     let Some(first) = missing.first() else {
         return Ok(Vec::new());
     };
-    mirrored.check_none_waits(Some((VolumeId(first.number), false)))?;
+    mirrored.check_no_pending_segment(Some((VolumeId(first.number), false)))?;
     let joined = mirrored
         .resource
         .volumes

@@ -30,7 +30,7 @@ use super::space::check_room;
 use super::target::{DiskTarget, TargetState};
 use super::{first_disk, known, metas};
 use crate::client::local;
-use crate::client::orders::give_one;
+use crate::client::orders::send_order;
 use crate::context::{Context, Failure, Output};
 use crate::tasks::advice::shell_path;
 use crate::tasks::config::adjust::apply_files;
@@ -66,7 +66,7 @@ pub(crate) fn part_report(size_bytes: u64, steps: Vec<String>) -> PartReport {
 }
 
 /// Names the node in each sentence: on the other one, the same path may be the disk with the data.
-pub(crate) fn said_of(node: &str, report: ErrorReport) -> ErrorReport {
+pub(crate) fn attribute_to_node(node: &str, report: ErrorReport) -> ErrorReport {
     let next = report.next.iter().map(|step| format!("on {node}: {step}"));
     ErrorReport {
         what: format!("{node}: {}", report.what),
@@ -217,7 +217,7 @@ impl LocalResourceOrder<'_> {
         ) {
             (None, _) => Ok(()),
             (Some((_, [only])), Some(source)) if only == source => Ok(()),
-            (Some((number, _)), _) => Err(has_history(&self.order.resource, number)),
+            (Some((number, _)), _) => Err(served_before_error(&self.order.resource, number)),
         }
     }
 
@@ -321,7 +321,7 @@ impl LocalResourceOrder<'_> {
     }
 
     fn send_to_daemon(&self, verb: Verb) -> Result<u8, ErrorReport> {
-        give_one(self.context, &self.order.resource, verb).map_err(failure_report)
+        send_order(self.context, &self.order.resource, verb).map_err(failure_report)
     }
 
     /// Refuses if another program has the disk open. It may have opened it between the first check and the
@@ -427,7 +427,7 @@ fn check_names(config: &Config, order: &PartOrder) -> Result<(), ErrorReport> {
 }
 
 /// The error for a resource that the voters remember from an earlier use, with the view number `view`.
-pub(super) fn has_history(name: &str, view: u64) -> ErrorReport {
+pub(super) fn served_before_error(name: &str, view: u64) -> ErrorReport {
     let what = format!("{name} was served before, and is not created again");
     let why =
         format!("the nodes have a record of its view {view}, and of the disks that belong to it");

@@ -6,8 +6,8 @@
 use twinblk_api::{ErrorReport, PartOrder, PartStep, TaskKind, TaskRequest, Verb};
 
 use super::plan::Step;
-use super::{ask_part, steps_of};
-use crate::client::orders::give_one;
+use super::{request_part, steps_of};
+use crate::client::orders::send_order;
 use crate::context::{Context, Failure};
 use crate::tasks::task::{self, Task};
 
@@ -54,7 +54,7 @@ impl NodeOrders {
                     force: false,
                     yes_lose: None,
                 };
-                give_one(&self.context.at(&self.serving), self.name(), primary)?;
+                send_order(&self.context.at(&self.serving), self.name(), primary)?;
             }
             Step::Commit(part) => _ = self.ask(part, PartStep::Finish)?,
         }
@@ -64,7 +64,8 @@ impl NodeOrders {
     fn ask(&self, part: usize, step: PartStep) -> Result<Vec<String>, ErrorReport> {
         let (node, order) = self.orders[part].clone();
         let order = Box::new(PartOrder { step, ..order });
-        ask_part(&self.context, &node, Verb::Part { order }).map(|report| steps_of(&node, &report))
+        request_part(&self.context, &node, Verb::Part { order })
+            .map(|report| steps_of(&node, &report))
     }
 }
 

@@ -23,11 +23,11 @@ pub(super) enum Step {
     Commit(usize),
 }
 
-/// `is_made`: both nodes have the resource up, and it has been served.
-pub(super) fn create(is_made: bool) -> Vec<Step> {
+/// `already_exists`: both nodes have the resource up, and it has been served.
+pub(super) fn create(already_exists: bool) -> Vec<Step> {
     let making = [AbandonRivals, Make(0), Make(1), Serve]
         .into_iter()
-        .filter(|_| !is_made);
+        .filter(|_| !already_exists);
     making.chain([Commit(0), Commit(1)]).collect()
 }
 

@@ -10,7 +10,7 @@ use twinblk_api::{Allocation, Code, DiskOrder, ErrorReport, NodePath, SizedDisk}
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::lvm::Volume;
 
-use super::{check_apart, disk_order};
+use super::{check_distinct_disks, disk_order};
 use crate::cli::Pool;
 use crate::client::local;
 use crate::tasks::replica::create_md::is_device;
@@ -98,7 +98,7 @@ impl Place {
 
 /// The places of both data nodes. `--pool NODE:PLACE` takes precedence over `--pool PLACE`.
 pub(super) fn places(config: &Config, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
-    places_beside(config, pools, None)
+    places_or_existing(config, pools, None)
 }
 
 /// The path of the first disk of a new `resource` in `pool`.
@@ -117,7 +117,7 @@ pub(crate) fn pool_of(config: &Config, resource: &str, node: &str) -> Option<Str
 }
 
 /// Like [`places`], but a node without a pool uses the place of the first disk of `resource`.
-pub(super) fn places_beside(
+pub(super) fn places_or_existing(
     config: &Config,
     pools: &[Pool],
     resource: Option<&ResourceConfig>,
@@ -163,7 +163,7 @@ pub(crate) fn disks_of_volume(
         })),
         None => disks(
             config,
-            &places_beside(config, pools, configured)?,
+            &places_or_existing(config, pools, configured)?,
             resource,
             volume,
         ),
@@ -181,7 +181,7 @@ pub(super) fn disks(
         node: place.node.clone(),
         path: place.disk(resource, volume),
     });
-    check_apart(config, &disks, |a, b| {
+    check_distinct_disks(config, &disks, |a, b| {
         format!("--pool {a}:PLACE --pool {b}:ANOTHER")
     })?;
     Ok(disks)

@@ -24,9 +24,9 @@ use super::hosts::ClusterUnderTest;
 use super::probe::Probe;
 use super::scratch::{self, BYTES, NAME, Presence};
 use crate::cli::Pool;
-use crate::client::orders::give_one;
+use crate::client::orders::send_order;
 use crate::context::{Context, Failure, liveness};
-use crate::tasks::provision::{NewResource, ask_part, ensure_thin_resource, known};
+use crate::tasks::provision::{NewResource, ensure_thin_resource, known, request_part};
 use crate::tasks::snapshot;
 use crate::tasks::task::{self, Intent, Task};
 
@@ -49,11 +49,11 @@ pub(super) fn scratch_resource(hosts: &ClusterUnderTest, pools: &[String; 2]) ->
 
 /// Records the undo, so that the daemon cleans up if this process dies. The undo also suppresses hooks and
 /// notifications for the scratch resource.
-pub(super) fn owe(task: &Task) -> Result<(), ErrorReport> {
+pub(super) fn record_undo(task: &Task) -> Result<(), ErrorReport> {
     task.set_undo(&[Undo::new(UndoAction::Recover, NAME)])
 }
 
-/// Claims the disks on both hosts, and creates the scratch resource. The caller has called [`owe`] before.
+/// Claims the disks on both hosts, and creates the scratch resource. The caller has called [`record_undo`] before.
 pub(super) fn create(
     hosts: &ClusterUnderTest,
     task: &Task,
@@ -108,7 +108,7 @@ fn try_to_remove(hosts: &ClusterUnderTest, task: &Task) -> Result<(), Failure> {
     end_resource(hosts, &claimed)?;
     for node in &claimed {
         let (resource, step) = (NAME.to_owned(), RemoveStep::Forget);
-        ask_part(&hosts.on(node), node, Verb::RemovePart { resource, step })?;
+        request_part(&hosts.on(node), node, Verb::RemovePart { resource, step })?;
     }
     // The sweep deletes a host's domain, disks and claim. It runs on both hosts before any error is returned.
     let sweep = |node: &&str| hosts.ask::<()>(node, Probe::Scratch(scratch::Probe::Sweep));
@@ -143,7 +143,7 @@ fn send_verb(
     node: &str,
     verb: impl FnOnce(String) -> Verb,
 ) -> Result<(), Failure> {
-    give_one(&hosts.on(node), NAME, verb(NAME.to_owned())).map(drop)
+    send_order(&hosts.on(node), NAME, verb(NAME.to_owned())).map(drop)
 }
 
 /// Makes `node` Secondary if it is Primary, which kills the test guest.

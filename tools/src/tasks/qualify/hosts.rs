@@ -60,7 +60,7 @@ impl ClusterUnderTest {
     }
 
     /// Refuses a `--node` that names another node.
-    pub(super) fn check_meant(&self, context: &Context) -> Result<(), ErrorReport> {
+    pub(super) fn check_node_option(&self, context: &Context) -> Result<(), ErrorReport> {
         let Some(other) = context.node.as_ref().filter(|it| **it != self.node) else {
             return Ok(());
         };

@@ -51,7 +51,7 @@ use crate::tasks::task::{self, Intent};
 pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8, Failure> {
     let hosts = ClusterUnderTest::of(context)?;
     if !arguments.last {
-        hosts.check_meant(context)?;
+        hosts.check_node_option(context)?;
     }
     let context = &context.here();
     let path = arguments.report.as_deref().filter(|_| !context.dry_run);

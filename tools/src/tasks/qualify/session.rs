@@ -115,7 +115,7 @@ impl<'a> Session<'a> {
     fn remove_remains(&mut self) {
         self.owes_cleanup |=
             matches!(self.run.plan.site, Site::Found { has_remains, .. } if has_remains);
-        if self.owes_cleanup && self.is_peer_usable && cleanup::owe(self.run.task).is_ok() {
+        if self.owes_cleanup && self.is_peer_usable && cleanup::record_undo(self.run.task).is_ok() {
             self.run.step("removing what an earlier run has left");
             let timeout = budget(StageName::Cleanup);
             self.owes_cleanup = cleanup::remove(&self.run, self.run.task, timeout).is_err();
@@ -176,7 +176,7 @@ impl<'a> Session<'a> {
         if self.scratch == Scratch::NotYet {
             self.run.step(&format!("creating {NAME}"));
             self.owes_cleanup = true;
-            cleanup::owe(self.run.task)?;
+            cleanup::record_undo(self.run.task)?;
             cleanup::create(&self.run, self.run.task, pools)?;
             self.scratch = Scratch::Created;
         }

@@ -18,16 +18,16 @@ use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::definition::Inventory;
 
 use super::belongings::{Item, writes_to};
-use super::{NodeAnswer, Survey, end, newest, not_taken_over, statuses};
+use super::{NodeAnswer, Survey, end, newest, not_loaded_error, statuses};
 use crate::cli::{GuestDelete, SnapshotName};
-use crate::client::orders::{give_one, missing, put_plan};
+use crate::client::orders::{missing, put_plan, send_order};
 use crate::context::{Context, Failure};
 use crate::tasks::advice::amend;
 use crate::tasks::config::apply::{apply_resource, check_resource};
 use crate::tasks::config::guest_rules;
 use crate::tasks::guest::disk::check_name;
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::{ask_part, known, lines_of, without_result};
+use crate::tasks::provision::{known, lines_of, request_part, substep_context};
 use crate::tasks::resource::is_primary;
 use crate::tasks::task::{self, Intent, Task};
 use crate::tasks::{disk_guard, snapshot};
@@ -120,7 +120,7 @@ pub(crate) fn delete_guest(context: &Context, arguments: &GuestDelete) -> Result
             found.extend(status.map(|status| (node.as_str(), NodeAnswer::Known(Box::new(status)))));
         }
         if found.is_empty() && hosts.config.resource(name).is_some() {
-            return Err(not_taken_over(name, &hosts.here).into());
+            return Err(not_loaded_error(name, &hosts.here).into());
         }
         let deletion = Deletion {
             hosts,
@@ -243,7 +243,7 @@ impl<'a> Deletion<'a> {
                     resource: name.to_owned(),
                     name: snapshot,
                 };
-                snapshot::check_none_unfinished(task::unfinished(hosts.context), &snapshot)?;
+                snapshot::check_no_unfinished_clone(task::unfinished(hosts.context), &snapshot)?;
                 steps.push((Step::RemoveSnapshot(snapshot), text));
             }
         }
@@ -343,15 +343,15 @@ impl<'a> Deletion<'a> {
     fn carry_out(&self, step: &Step<'_>, kept: &mut Vec<String>) -> Result<(), Failure> {
         let quiet = &Context {
             quiet: true,
-            ..without_result(self.hosts.context)
+            ..substep_context(self.hosts.context)
         };
         let (name, resource, force) = (self.name, self.name.to_owned(), false);
         match *step {
             Step::Demote(node) => {
-                _ = give_one(&quiet.at(node), name, Verb::Secondary { resource, force })?
+                _ = send_order(&quiet.at(node), name, Verb::Secondary { resource, force })?
             }
             Step::RemoveSnapshot(ref named) => {
-                snapshot::check_none_unfinished(task::unfinished(quiet), named)?;
+                snapshot::check_no_unfinished_clone(task::unfinished(quiet), named)?;
                 // `snapshot remove` would spare the newer of two with this name.
                 for (node, copy) in snapshot::list(quiet, name)?.copies {
                     if copy.name == named.name {
@@ -365,19 +365,19 @@ impl<'a> Deletion<'a> {
             }
             Step::End => {
                 for (node, _) in self.found {
-                    snapshot::check_none(quiet, node, name)?;
+                    snapshot::check_no_snapshots(quiet, node, name)?;
                 }
                 end(quiet, name, self.found)?;
             }
             Step::Delete(node, _) => {
-                give_one(&quiet.at(node), name, Verb::Down { resource, force })?;
+                send_order(&quiet.at(node), name, Verb::Down { resource, force })?;
                 for item in self.delete_on(node, false)? {
                     self.hosts.context.tell(&item.line(node));
                     kept.extend(item.kept.map(|_| format!("{node}: {}", item.what)));
                 }
             }
             Step::Remove(node, step) => {
-                _ = ask_part(quiet, node, Verb::RemovePart { resource, step })?
+                _ = request_part(quiet, node, Verb::RemovePart { resource, step })?
             }
         }
         Ok(())

@@ -33,14 +33,14 @@ pub(crate) use self::guest::delete_guest;
 use self::plan::{Step, plan};
 use crate::cli;
 use crate::client::local::{self, no_such_resource};
-use crate::client::orders::give_one;
+use crate::client::orders::send_order;
 use crate::context::{Context, Failure};
 use crate::tasks::advice::shell_path;
 use crate::tasks::config::adjust::apply_files;
 use crate::tasks::config::edit::take_out;
 use crate::tasks::config::guest_rules;
 use crate::tasks::guest::defined::defined_with_export;
-use crate::tasks::provision::{answer, answering, ask_part, known, part_report};
+use crate::tasks::provision::{answer, answering, known, part_report, request_part};
 use crate::tasks::replica::create_md::is_device;
 use crate::tasks::replica::metadata::erase_replica;
 use crate::tasks::resource::replica_paths;
@@ -103,7 +103,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
     }
     if statuses(&found).next().is_none() {
         return match config.resource(name) {
-            Some(_) => Err(not_taken_over(name, &here).into()),
+            Some(_) => Err(not_loaded_error(name, &here).into()),
             None if task.data(HAS_ENDED)? == Some(true) => {
                 context.tell_result(&format!("{name}: removed; its name can be used again"));
                 Ok(exit::OK)
@@ -121,7 +121,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
         .filter(|(_, it)| !matches!(it, NodeAnswer::Away));
     let nodes: Vec<&str> = there.map(|(node, _)| *node).collect();
     for node in &nodes {
-        crate::tasks::snapshot::check_none(context, node, name)?;
+        crate::tasks::snapshot::check_no_snapshots(context, node, name)?;
     }
     if !context.dry_run && !arguments.left_over {
         ask_for_yes(context, name, &found, arguments.yes_lose.as_deref())?;
@@ -133,7 +133,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
         Step::End => end(context, name, &found),
         Step::OnNode(node, step) => {
             let resource = name.clone();
-            let report = ask_part(context, node, Verb::RemovePart { resource, step })?;
+            let report = request_part(context, node, Verb::RemovePart { resource, step })?;
             may_be_newest |= report.may_be_newest;
             for did in report.steps {
                 context.tell_result(&format!("{node}: {did}"));
@@ -205,7 +205,7 @@ fn look(context: &Context, name: &str, node: &str) -> Result<NodeAnswer, ErrorRe
 }
 
 /// The error for a resource that is in the local files, but that no daemon has loaded.
-fn not_taken_over(name: &str, here: &str) -> ErrorReport {
+fn not_loaded_error(name: &str, here: &str) -> ErrorReport {
     let what = format!("the daemons do not know {name} yet");
     let why = format!("it is in the files of {here}, but these were not applied yet");
     Code::NoSuchResource
@@ -419,7 +419,7 @@ fn end(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), Failure>
 
 fn end_on(context: &Context, node: &str, name: &str) -> Result<(), Failure> {
     let resource = name.to_owned();
-    give_one(&context.at(node), name, Verb::End { resource }).map(drop)
+    send_order(&context.at(node), name, Verb::End { resource }).map(drop)
 }
 
 /// The commands that would delete the disks, for people: `remove` never runs `lvremove` or `rm` itself.
@@ -484,7 +484,7 @@ fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
             resource: name.to_owned(),
             force: false,
         };
-        give_one(context, name, down)?;
+        send_order(context, name, down)?;
         steps.push(format!("{name} is down"));
     }
     let config = context.load_config()?.config;

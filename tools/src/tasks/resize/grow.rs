@@ -14,7 +14,7 @@ use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply;
 use crate::tasks::config::edit::{ConfigFile, Table};
-use crate::tasks::provision::mirrored::{Mirrored, VOLUME_KEY, put_done};
+use crate::tasks::provision::mirrored::{Mirrored, VOLUME_KEY, print_result};
 use crate::tasks::provision::volume_plan::{self, GrowStep};
 use crate::tasks::task::{self, Intent, described};
 
@@ -72,7 +72,7 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
             _ => String::new(),
         };
         let message = format!("{label} is {} {now}{visibility}", size_text(size));
-        put_done(
+        print_result(
             context,
             name,
             growth.has_to_grow() || is_guest_notified,
@@ -173,7 +173,7 @@ impl<'a> Growth<'a> {
         let (volume, size) = (self.volume.0, size_text(self.to));
         // The files must have no unfinished change of the volumes, except this growth from an interrupted run.
         self.mirrored
-            .check_none_waits(self.has_to_grow().then_some((self.volume, false)))?;
+            .check_no_pending_segment(self.has_to_grow().then_some((self.volume, false)))?;
         described(self.steps.clone(), |step| {
             Ok(match step {
                 GrowStep::ExtendDisks => self.extend(PartStep::Look)?,

@@ -14,7 +14,7 @@ use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply;
 use crate::tasks::config::edit::{ConfigFile, Table};
-use crate::tasks::provision::mirrored::{Mirrored, VOLUME_KEY, put_done};
+use crate::tasks::provision::mirrored::{Mirrored, VOLUME_KEY, print_result};
 use crate::tasks::provision::volume_plan::{self, DeleteStep};
 use crate::tasks::task::{self, Intent, Task};
 
@@ -136,7 +136,7 @@ fn remove_by_tombstone(
     }
     let message =
         format!("{label} is gone: both nodes have released its disks, which keep their data");
-    put_done(context, name, is_named, &message)
+    print_result(context, name, is_named, &message)
 }
 
 fn removal_request(resource: String, volume: u16) -> Verb {
@@ -154,7 +154,7 @@ fn needs_tombstone(resource: &ResourceConfig, volume: VolumeId) -> bool {
 /// Checks that the volume can be removed, and returns the description of the metadata extension that its tombstone
 /// needs.
 fn check_removal(mirrored: &Mirrored, volume: VolumeId) -> Result<String, ErrorReport> {
-    mirrored.check_none_waits(Some((volume, true)))?;
+    mirrored.check_no_pending_segment(Some((volume, true)))?;
     let steps = mirrored.extend(None, VolumeRow::TOMBSTONE.bytes().0, PartStep::Look)?;
     // Look for users of the volume. The Primary checks this again, but a refusal now leaves the files unchanged.
     for node in mirrored.nodes() {

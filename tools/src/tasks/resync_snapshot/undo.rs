@@ -26,7 +26,7 @@ use crate::client::orders::{give, snapshot};
 use crate::context::progress::CopyProgress;
 use crate::context::{Context, Failure};
 use crate::tasks::replica::create_md::check_no_writer;
-use crate::tasks::replica::metadata::{Undo, goes_back};
+use crate::tasks::replica::metadata::{Undo, has_restore_begun};
 use crate::tasks::task::{self, Intent, Task};
 
 /// Restores the replica.
@@ -87,7 +87,7 @@ impl<'a> Replica<'a> {
         check_disks(known, &disks)?;
         let volumes = volumes_of(&disks).map_err(ErrorReport::from)?;
         if let Some(since) = &since {
-            let has_begun_restore = goes_back(&config, name, &here)?;
+            let has_begun_restore = has_restore_begun(&config, name, &here)?;
             for volume in &volumes {
                 if !merge::is_possible(volume, has_begun_restore).map_err(ErrorReport::from)? {
                     return Err(not_restored_error(

@@ -136,7 +136,7 @@ pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result
 }
 
 /// Refuses to remove a snapshot from which a clone has begun to make its resource: nothing else could finish that.
-pub(crate) fn check_none_unfinished(
+pub(crate) fn check_no_unfinished_clone(
     unfinished: Result<Vec<TaskRecord>, ErrorReport>,
     snapshot: &SnapshotName,
 ) -> Result<(), ErrorReport> {
@@ -520,7 +520,7 @@ mod tests {
                 vec![clone]
             });
             let silence = Code::TimedOut.error("", "");
-            check_none_unfinished(tasks.ok_or(silence), &snapshot).is_ok()
+            check_no_unfinished_clone(tasks.ok_or(silence), &snapshot).is_ok()
         });
     }
 }

@@ -30,7 +30,7 @@ use twinblk_api::{
     ResourceIdentity, SnapshotReport, SnapshotStep, Verb, snapshot_order,
 };
 
-pub(crate) use self::clone::check_none_unfinished;
+pub(crate) use self::clone::check_no_unfinished_clone;
 pub(crate) use self::create::create;
 pub(crate) use self::listing::Listing;
 use self::nodes::ReplicaPair;
@@ -137,7 +137,11 @@ pub(crate) fn guest_state(
 }
 
 /// Refuses to remove a resource that has snapshots on this node: afterwards no command would find them.
-pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Result<(), ErrorReport> {
+pub(crate) fn check_no_snapshots(
+    context: &Context,
+    node: &str,
+    resource: &str,
+) -> Result<(), ErrorReport> {
     let report = match ask(context, Some(node), resource, rpc::list_snapshots(resource)) {
         Ok(report) => report,
         // A denied permission is ignored, since any user may run `remove --dry-run`.

@@ -14,7 +14,7 @@ use twinblk_host::wait::Timeout;
 use super::source::unreadable;
 use crate::client::nbd::Nbd;
 use crate::context::{Context, Failure};
-use crate::tasks::provision::said_of;
+use crate::tasks::provision::attribute_to_node;
 
 /// Carries out the request, and prints the reply in the form of the control socket.
 pub(crate) fn run(context: &Context, request: StorageOrder) -> Result<u8, Failure> {
@@ -23,7 +23,7 @@ pub(crate) fn run(context: &Context, request: StorageOrder) -> Result<u8, Failur
             snapshots,
             ..SnapshotReport::default()
         })),
-        Err(error) => Reply::Error(said_of(&context.local_node(), error.into())),
+        Err(error) => Reply::Error(attribute_to_node(&context.local_node(), error.into())),
     };
     context.put_json(&reply, true)?;
     Ok(exit::OK)

@@ -7,7 +7,7 @@
 use serde_json::json;
 use twinblk_api::{Code, ErrorReport, NewSnapshot, SnapshotHosts, TaskKind, exit, rfc3339_seconds};
 
-use super::clone::{check_none_unfinished, clone};
+use super::clone::{check_no_unfinished_clone, clone};
 use super::rollback::rollback;
 use super::{Coverage, Listing, ReplicaPair, list, list_own, remove_on};
 use crate::cli::{self, SnapshotName, SnapshotVerb};
@@ -192,7 +192,7 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
         resource: resource.clone(),
         name: name.clone(),
     };
-    check_none_unfinished(task::unfinished(context), &snapshot)?;
+    check_no_unfinished_clone(task::unfinished(context), &snapshot)?;
     task.perform(&steps, |node| Ok(remove_on(context, resource, name, node)?))?;
     if let Some(node) = spared_node {
         let what = format!("only the unusable one of two snapshots called {name} is removed");

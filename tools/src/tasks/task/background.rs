@@ -62,7 +62,7 @@ pub(crate) fn start(context: &Context, words: &[String]) -> Result<u8, Failure> 
 }
 
 /// Whether `--node` names another node than that of the daemon here.
-pub(crate) fn is_elsewhere(context: &Context) -> bool {
+pub(crate) fn names_other_node(context: &Context) -> bool {
     let here = context.here();
     context.node.as_ref().is_some_and(|named| {
         let answer = client::query_within(&here, Duration::ZERO, rpc::version());
@@ -153,7 +153,7 @@ pub(super) fn take_id() -> Option<String> {
 }
 
 /// Undoes [`take_id`] for an operation that has left no record.
-pub(super) fn give_back_id() {
+pub(super) fn release_task_id() {
     IS_ID_TAKEN.store(false, Ordering::SeqCst);
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnO
                     return;
                 }
             }
-            background::give_back_id();
+            background::release_task_id();
         }
     };
     let thread = thread::Builder::new().name("preamble".to_owned());

@@ -8,7 +8,7 @@ mod definition;
 use serde_json::json;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, ResourceStatus, TaskKind, exit};
-use twinblk_host::config::{ResourceConfig, is_no_domain_name};
+use twinblk_host::config::{ResourceConfig, is_ambiguous_domain_name};
 use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::definition::{VhostUse, is_same_definition};
 
@@ -50,7 +50,7 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
     let hosts = &Hosts::find(context, "guest")?;
     let (config, domain) = (&hosts.config, arguments.domain.as_str());
     let refusal = |why| unfit(&format!("{domain} stays as it is"), why);
-    if is_no_domain_name(domain) {
+    if is_ambiguous_domain_name(domain) {
         return Err(refusal("that is an id or UUID, and no name").into());
     }
     let defined = hosts.libvirt.domain(domain).xml(Xml::Editable)?;
@@ -91,7 +91,7 @@ fn has_no_vhost_sockets(status: &ResourceStatus) -> bool {
 
 /// `definition` with vhost-user for the new volumes `targets`, if the guest's other disks use that. QEMU can copy a disk
 /// only to NBD.
-pub(super) fn like_other_disks(
+pub(super) fn with_transport_of_other_disks(
     hosts: &Hosts<'_>,
     name: &str,
     definition: &str,

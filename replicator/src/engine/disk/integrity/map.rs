@@ -344,7 +344,7 @@ impl IntegrityMap {
 
     /// If three quarters of the cache have unwritten checksums: the median time of their changes. Closing the pages
     /// that changed before it makes room.
-    pub(super) fn crowded_until(&self) -> Option<Instant> {
+    pub(super) fn eviction_cutoff(&self) -> Option<Instant> {
         if self.changed * 4 < self.pages_max * 3 {
             return None;
         }

@@ -47,14 +47,14 @@ impl Load {
 
 /// The guests' writes in one window.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Felt {
+pub(crate) struct WindowWrites {
     begun: Instant,
     /// Copying rests: hardly anything is copied in this window.
     pub(super) rests: bool,
     load: Load,
 }
 
-impl Felt {
+impl WindowWrites {
     /// Time after which copying that was requested before a rest has ended. Only writes that begin later are measured.
     const SETTLED: Duration = Duration::from_millis(60);
 
@@ -139,7 +139,7 @@ impl Rests {
     }
 
     /// A rest has ended. Returns the purpose of the next window.
-    pub(super) fn note_rest(&mut self, felt: Felt, now: Instant) -> Next {
+    pub(super) fn note_rest(&mut self, felt: WindowWrites, now: Instant) -> Next {
         self.baseline = Some(felt.end(now)).filter(|load| load.writes >= Load::FEW);
         self.since = 0;
         self.rest_count = (self.rest_count + 1) % Self::UNTIL_FREE;
@@ -150,7 +150,7 @@ impl Rests {
     }
 
     /// A window with copying has ended. Returns what it cost guests, and the purpose of the next window.
-    pub(super) fn note_copied(&mut self, felt: Felt, now: Instant) -> (Loss, Next) {
+    pub(super) fn note_copied(&mut self, felt: WindowWrites, now: Instant) -> (Loss, Next) {
         let load = felt.end(now);
         self.since = self.since.saturating_add(1);
         if self.since > 2 * Self::EVERY {
@@ -187,6 +187,6 @@ impl Rests {
 }
 
 const _: () = assert!(
-    Felt::SETTLED.as_millis() * 4 < Engine::THROTTLE_WINDOW.as_millis(),
+    WindowWrites::SETTLED.as_millis() * 4 < Engine::THROTTLE_WINDOW.as_millis(),
     "most of a rest counts"
 );

@@ -270,7 +270,9 @@ fn what_nobody_feels_holds_nothing_back() {
     for _ in 0..12 {
         model.now = model.now.plus(Engine::THROTTLE_WINDOW);
         model.moved += model.rate() / 4 / BLOCK_LEN;
-        model.throttle.turn_unfelt(model.now, model.moved);
+        model
+            .throttle
+            .end_window_without_guests(model.now, model.moved);
     }
     assert_eq!(model.throttle.advice.pace, None);
 }

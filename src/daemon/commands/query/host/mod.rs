@@ -31,7 +31,7 @@ use twinblk_host::disk_users::Holders;
 use twinblk_host::interfaces::interface_with;
 use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::GuestTiming;
-use twinblk_policy::guests::definition::build_of;
+use twinblk_policy::guests::definition::virtual_hardware_of;
 use twinblk_quorum::controller::Timing;
 
 /// Where the kernel describes devices.
@@ -96,7 +96,7 @@ pub(crate) fn describe_host(daemon: &Daemon, reporter: &Reporter) -> Outcome {
         ]
         .concat(),
         votes: daemon
-            .read(|board| board.vote_took)
+            .read(|board| board.store_write_duration)
             .map(|took| VotesReport {
                 seconds: took.as_secs_f64(),
                 seconds_max: vote_time_max(&timing(daemon.config().quorum.timing)).as_secs_f64(),
@@ -172,7 +172,7 @@ fn guests_to_start(daemon: &Daemon, definitions: &BTreeMap<String, String>) -> V
     let resources = daemon.resources().all();
     let builds: BTreeMap<_, _> = definitions
         .iter()
-        .map(|(name, it)| (name, build_of(it)))
+        .map(|(name, it)| (name, virtual_hardware_of(it)))
         .collect();
     daemon.read(|board| {
         let guests = resources.iter().filter_map(|resource| {

@@ -137,8 +137,8 @@ fn cannot_start(
         return report(why.unwrap_or("its log says why")).next(format!("fix that on {there}"));
     }
     let why = why.unwrap_or("libvirt there does not know it, or does not answer");
-    // `step_to_room` is the advice for a peer that lacks only free memory.
-    let report = if let Some(step) = theirs.step_to_room(there) {
+    // `step_to_free_memory` is the advice for a peer that lacks only free memory.
+    let report = if let Some(step) = theirs.step_to_free_memory(there) {
         report(why).next(step)
     } else if let Some(qemu) = &guest.qemu {
         let program = qemu.program.display();

@@ -417,7 +417,7 @@ mod advice {
             qemu: Some(qemu),
             ..web.clone()
         };
-        let said = starts_by_hand(&[web, db], "kvm-b");
+        let said = manual_start_advice(&[web, db], "kvm-b");
         let steps = ": web, db; on kvm-b: twinadm start web; twinadm start db";
         assert!(said.ends_with(steps), "{said}");
     }

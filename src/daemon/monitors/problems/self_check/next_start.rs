@@ -55,7 +55,7 @@ struct Loaded {
 impl NextStart {
     pub(super) fn new(daemon: &Daemon) -> Self {
         // What concerns the whole process is checked for the first cluster of an arbitrator only.
-        let is_first = !daemon.is_further_cluster();
+        let is_first = !daemon.is_additional_cluster();
         let service = Service::of_this_process().filter(|_| is_first);
         Self {
             host_name: HostName::of_this_process(service.is_some()).filter(|_| is_first),

@@ -13,7 +13,7 @@ use replicator::io::clock;
 use replicator::types::Instant;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem, Severity};
-use twinblk_host::disk_users::{guest_or_loop, how_to_end};
+use twinblk_host::disk_users::{guest_or_loop, release_advice};
 use twinblk_host::storage_hazards::{Hazard, Inspection};
 
 use super::direct_writes::DirectWrites;
@@ -180,7 +180,7 @@ impl Storage {
         Some(Problem::new(Code::StorageUnsafe, what)
             .about(name)
             .why("its writes are not replicated, so the replicas may differ although both are UpToDate")
-            .steps([format!("on {node}: {}", how_to_end(&writer)), format!("then: twinadm verify {name}")]))
+            .steps([format!("on {node}: {}", release_advice(&writer)), format!("then: twinadm verify {name}")]))
     }
 
     fn problem(&self, resource: &str, path: &Path, hazard: Hazard) -> Problem {

@@ -277,7 +277,7 @@ impl GuestState {
     }
 
     /// Whether `state` is what the last installation has left and recorded.
-    pub(crate) fn is_as_installed(&self, state: &Parts) -> bool {
+    pub(crate) fn matches_last_install(&self, state: &Parts) -> bool {
         let is_whole = matches!(self.store.pending(), Ok(None)) && self.store.record().is_some();
         is_whole && (self.store.receipt()).is_some_and(|it| it.installed == digests(state))
     }
@@ -398,9 +398,10 @@ impl GuestState {
             };
             // Back up the recorded and the local state, if their generation ends or they have changes that the sender
             // lacks.
-            let of_record = recorder.keep_replaced(&recorder.read().state, &new, Fact::Yes)?;
+            let of_record =
+                recorder.back_up_before_overwrite(&recorder.read().state, &new, Fact::Yes)?;
             backup = recorder
-                .keep_replaced(&old, &new, (!plan.backs_up()).into())?
+                .back_up_before_overwrite(&old, &new, (!plan.backs_up()).into())?
                 .or(of_record);
             self.store.set_pending(Some(&pending))?;
             let is_defined = plan.definition == Step::Keep;
@@ -542,7 +543,7 @@ impl GuestState {
             nvram: state.nvram.or(record.state.nvram),
             tpm: state.tpm.or(record.state.tpm),
         };
-        recorder.keep_replaced(&recorder.read().state, &record.state, Fact::Yes)?;
+        recorder.back_up_before_overwrite(&recorder.read().state, &record.state, Fact::Yes)?;
         recorder
             .write(&record)
             .or_else(|_| self.store.set_record(None))

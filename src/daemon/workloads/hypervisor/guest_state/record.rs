@@ -141,13 +141,13 @@ impl Recorder<'_> {
         if old.lost.is_empty() && !new.lost.is_empty() {
             self.0.copies().keep(&old.state, CopyKind::Generation)?;
         }
-        self.keep_replaced(&old.state, &new.state, Fact::Yes)?;
+        self.back_up_before_overwrite(&old.state, &new.state, Fact::Yes)?;
         self.0.store.set_record(Some(new))
     }
 
     /// Backs up `old` before `new` overwrites it, if its generation ends or it has changes of its own. `is_shared`: the
     /// author of `new` had all of `old`. Returns the backup's directory, unless the backup is only a precaution.
-    pub(super) fn keep_replaced(
+    pub(super) fn back_up_before_overwrite(
         &self,
         old: &Parts,
         new: &Parts,

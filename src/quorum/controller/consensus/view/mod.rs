@@ -328,7 +328,7 @@ impl Change {
 
     /// Whether the proposer would serve in place of its peer. Then it must first have on its disk what it acknowledged
     /// to the peer (R13). After a held view, too: the old Primary may have died with such writes on their way.
-    pub fn succeeds_peer(&self) -> bool {
+    pub fn takes_over_from_peer(&self) -> bool {
         matches!(
             self,
             Self::Takeover { .. } | Self::Claim { .. } | Self::Force { .. }

@@ -129,9 +129,9 @@ impl Resource {
         // before refusing because the resource is down on the peer.
         let since = self.commands.since().unwrap_or(cx.now);
         let heard = self.peer.is_heard_since(since);
-        let is_permanent = blockers
-            .iter()
-            .any(|blocker| !blocker.may_pass() && (heard || *blocker != Blocker::PeerNotUp));
+        let is_permanent = blockers.iter().any(|blocker| {
+            !blocker.may_clear_by_waiting() && (heard || *blocker != Blocker::PeerNotUp)
+        });
         // The peer fell silent just before the command: no beacon will come.
         let silent = !heard && cx.now >= since.plus(cx.me.timing.suspicion) && !blockers.is_empty();
         if quiescing && !blockers.is_empty() {

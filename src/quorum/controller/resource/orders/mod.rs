@@ -298,7 +298,7 @@ impl Resource {
             Command::HandOver => {
                 // Hand over only if the peer is in sync or about to be, and neither maintenance nor a freeze is on.
                 let follows = self.role.peer_is_in_sync(cx.me) || (active && self.may_rejoin(cx));
-                let moves = follows && !cx.me.automation.keeps_places();
+                let moves = follows && !cx.me.automation.forbids_automatic_moves();
                 moves.then_some(Stage::AwaitingQuorum)
             }
             Command::Move => (!self.peer_serves(cx)).then_some(Stage::AwaitingQuorum),
@@ -383,7 +383,9 @@ impl Resource {
             }
             // Without any usable replica, the flush would never end. Acknowledged writes stay where they are, as after
             // a crash of this process.
-            Stage::Quiescing if command.kind != Command::HandOver && self.has_no_copy(cx) => {
+            Stage::Quiescing
+                if command.kind != Command::HandOver && self.has_no_usable_replica(cx) =>
+            {
                 self.step_down(cx, StepDownReason::Ordered);
                 self.commands.set_stage(cx, Stage::Holding);
             }
@@ -455,7 +457,11 @@ impl Resource {
         let has_old_data = blockers.contains(&Blocker::LeftOver { here: false });
         let claim_may_be_stale =
             !heard && (has_old_data || is_in_sync && blockers.iter().any(serves));
-        if !claim_may_be_stale && blockers.iter().any(|blocker| !blocker.may_pass()) {
+        if !claim_may_be_stale
+            && blockers
+                .iter()
+                .any(|blocker| !blocker.may_clear_by_waiting())
+        {
             self.fail_command(cx, blockers);
         }
     }

@@ -15,7 +15,7 @@
 //! Invariant: after the first of these views nothing is decided without at least one of the two voters that accepted
 //! it.
 //!
-//! `voter_there` is the id of the store with which a voter answers now, or `None` if it is silent. `replaced` is set
+//! `answering_store_id` is the id of the store with which a voter answers now, or `None` if it is silent. `replaced` is set
 //! for `voter replace`, which revokes a vote even if no successor answers yet, and clear for `voter readmit`.
 
 use replicator::types::{NodeId, View, ViewCause, VoterId, VoterSet};
@@ -34,7 +34,7 @@ impl Resource {
         if let Some((voter, replaced)) = requested
             && let Some(id) = voters.0[voter.index()]
         {
-            let there = cx.voter_there(voter);
+            let there = cx.answering_store_id(voter);
             // The recorded store is lost if another one answers in its place, or if the operator replaces a silent
             // voter.
             let lost = there.map_or(replaced, |there| there != id);
@@ -63,7 +63,7 @@ impl Resource {
         let recorded = self
             .committed()
             .and_then(|view| view.voters.0[voter.index()]);
-        match (recorded, cx.voter_there(voter)) {
+        match (recorded, cx.answering_store_id(voter)) {
             (None, None) => replaced,
             (recorded, there) => recorded.is_some() && recorded == there,
         }
@@ -75,7 +75,7 @@ impl Resource {
             Command::ReadmitVoter(voter) => self.is_voter_changed(cx, voter, false),
             // A voter that is there and votes does not fulfil the command: it should end that vote.
             Command::ReplaceVoter(voter) => {
-                cx.voter_there(voter).is_none() && self.is_voter_changed(cx, voter, true)
+                cx.answering_store_id(voter).is_none() && self.is_voter_changed(cx, voter, true)
             }
             _ => false,
         }
@@ -96,7 +96,11 @@ impl Resource {
         // Do not refuse while a proposed dismissal is undecided, since it could still take effect afterwards.
         let dismisses = |view: View| view.cause == ViewCause::VoterDismissed;
         let is_dismissal_undecided = self.proposer.undecided_view().is_some_and(dismisses);
-        if !is_dismissal_undecided && blockers.iter().any(|blocker| !blocker.may_pass()) {
+        if !is_dismissal_undecided
+            && blockers
+                .iter()
+                .any(|blocker| !blocker.may_clear_by_waiting())
+        {
             self.fail_command(cx, blockers);
         }
     }
@@ -112,7 +116,7 @@ impl Resource {
     /// Whether the voter whose vote the command should revoke still answers with the same store. Then it was not dead,
     /// whatever else was decided since.
     fn keeps_its_vote(&self, cx: &Context<'_>, voter: NodeId) -> bool {
-        let there = cx.voter_there(voter);
+        let there = cx.answering_store_id(voter);
         there.is_some() && there == self.commands.running.and_then(|command| command.vote)
     }
 
@@ -131,12 +135,15 @@ impl Resource {
             // If nothing prevents it, this node will soon serve, and can change the votes then. `false` checks an
             // automatic promotion, not one by command.
             let mut blockers = self.situation(cx, false).blockers();
-            if blockers.iter().any(|blocker| !blocker.may_pass()) {
+            if blockers
+                .iter()
+                .any(|blocker| !blocker.may_clear_by_waiting())
+            {
                 blockers.insert(0, Blocker::NobodyServes);
             }
             return blockers;
         }
-        let there = cx.voter_there(voter);
+        let there = cx.answering_store_id(voter);
         let recorded = view.voters.0[voter.index()];
         if there == recorded && self.keeps_its_vote(cx, voter) {
             return vec![Blocker::VoterAlive];
@@ -146,7 +153,7 @@ impl Resource {
             blockers.push(Blocker::VoterSilent);
         }
         let can_vote = |node: &NodeId| {
-            let id = cx.voter_there(*node);
+            let id = cx.answering_store_id(*node);
             *node != voter && id.is_some_and(|id| view.voters.recognises(*node, id))
         };
         if NodeId::ALL.iter().filter(|node| can_vote(node)).count() < VoterSet::MAJORITY {
@@ -165,7 +172,7 @@ fn unrecorded_voter(cx: &Context<'_>, voters: &VoterSet) -> Option<Change> {
     let all = cx.others().chain([cx.me.node]);
     all.filter(|voter| voters.0[voter.index()].is_none())
         .find_map(|voter| {
-            let id = cx.voter_there(voter)?;
+            let id = cx.answering_store_id(voter)?;
             Some(Change::AddVoter { voter, id })
         })
 }

@@ -132,7 +132,7 @@ impl Resource {
     /// would wait for voters that are gone.
     fn force_is_needed(&self, cx: &Context<'_>) -> bool {
         let mut unmet = self.situation(cx, true).blockers().into_iter();
-        unmet.any(|blocker| !blocker.may_pass() || blocker.awaits_force())
+        unmet.any(|blocker| !blocker.may_clear_by_waiting() || blocker.may_need_force())
             || self.other_voters_are_gone(cx)
     }
 
@@ -145,7 +145,7 @@ impl Resource {
             return false;
         };
         let counts = |node| {
-            cx.voter_there(node)
+            cx.answering_store_id(node)
                 .is_some_and(|id| view.voters.recognises(node, id))
         };
         let lost_own_vote = !view.voters.recognises(cx.me.node, cx.me.voter);
@@ -156,12 +156,12 @@ impl Resource {
     /// Whether an active node needs a forced promotion to go on: it has no lease, or too few voters are left that could
     /// ever change its view.
     pub(crate) fn is_stuck(&self, cx: &Context<'_>) -> bool {
-        self.role.lease_lapsed() || self.votes_are_lost(cx)
+        self.role.lease_lapsed() || self.has_lost_majority_for_good(cx)
     }
 
     /// Whether this active node has no usable replica. Its own disk has failed or is still a resync target; and the
     /// peer is not in sync, has a failed disk, too, or has been silent for the takeover delay.
-    pub(crate) fn has_no_copy(&self, cx: &Context<'_>) -> bool {
+    pub(crate) fn has_no_usable_replica(&self, cx: &Context<'_>) -> bool {
         let silent = cx.peer().is_suspect(cx.now, cx.me.timing.grant);
         let claim = self.peer.fresh(cx);
         // The claim is the peer's report in its last heartbeat. A replica that is not eligible must not be promoted.
@@ -176,7 +176,7 @@ impl Resource {
         if self.force_requested_since().is_none() || !self.is_stuck(cx) {
             return false;
         }
-        if self.other_voters_are_gone(cx) || self.has_no_copy(cx) {
+        if self.other_voters_are_gone(cx) || self.has_no_usable_replica(cx) {
             self.step_down(cx, StepDownReason::Ordered);
         }
         true
@@ -218,9 +218,9 @@ impl Resource {
             return;
         }
         let promised = attempt.newest_promised();
-        if promised > newest.number && promised > self.proposer.refused_for {
+        if promised > newest.number && promised > self.proposer.force_refused_for_view {
             // The operator has not been shown that view, so refuse once. A repeated command goes ahead.
-            self.proposer.refused_for = promised;
+            self.proposer.force_refused_for_view = promised;
             self.proposer.attempt = None;
             return self.fail_command(cx, vec![Blocker::ViewMoved { view: promised }]);
         }

@@ -63,7 +63,7 @@ pub(super) struct Proposer {
     /// It was reported that no round above `highest_round` is left.
     exhausted: bool,
     /// The newest view that only another voter's promise named, and that made this node refuse a forced promotion.
-    refused_for: ViewNumber,
+    force_refused_for_view: ViewNumber,
     /// The last change that did not apply to the current view, and the reason, for `status`.
     last_abort: Option<(ProposalKind, Abort)>,
     /// The voters may have decided a newer view than this node knows, so a round should read it.
@@ -190,7 +190,7 @@ impl Proposer {
             abandoned_rounds: 0,
             highest_round: promised_round,
             exhausted: false,
-            refused_for: ViewNumber::NONE,
+            force_refused_for_view: ViewNumber::NONE,
             last_abort: None,
             may_be_behind: true,
             others_round_at: now,

@@ -197,7 +197,7 @@ impl Resource {
         }
         let wanted = self
             .next_proposal(cx)
-            .filter(|change| !self.overlooks_peer(cx, change, current.as_ref()));
+            .filter(|change| !self.would_drop_peers_writes(cx, change, current.as_ref()));
         let Some(mut change) = wanted else {
             return self.correct_own_vote(cx, current);
         };
@@ -228,7 +228,7 @@ impl Resource {
             *voters = attempt.round.met();
         }
         match apply(cx.me, change, current.as_ref()) {
-            Ok(view) if change.succeeds_peer() => self.begin_drain(cx, view, change),
+            Ok(view) if change.takes_over_from_peer() => self.begin_drain(cx, view, change),
             Ok(view) => self.accept(cx, view, Some(change)),
             // The change follows from a view that only this node's own voter holds.
             Err(_) if self.holds_newer_than(current.as_ref()) => self.correct_own_vote(cx, current),

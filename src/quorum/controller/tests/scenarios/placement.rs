@@ -29,31 +29,34 @@ fn pair_preferring(seed: u64, node: NodeId) -> World {
 fn a_peer_is_well_from_the_add_on_and_anew_after_each_interruption() {
     let mut world = World::pair(200);
     assert_eq!(
-        world.snapshot(B).peer_well_since,
+        world.snapshot(B).peer_ready_since,
         None,
         "nobody asks a Secondary"
     );
     assert_eq!(world.snapshot(B).move_blocker, None);
-    let first = world.snapshot(A).peer_well_since.expect("both are in sync");
+    let first = world
+        .snapshot(A)
+        .peer_ready_since
+        .expect("both are in sync");
     world.run(ms(2_000));
-    assert_eq!(world.snapshot(A).peer_well_since, Some(first));
+    assert_eq!(world.snapshot(A).peer_ready_since, Some(first));
     assert_eq!(world.snapshot(A).move_blocker, None);
     // Only the data connection is cut, for a moment: the peer is not removed for that.
     world.data_cut = true;
     world.run(ms(100));
-    assert_eq!(world.snapshot(A).peer_well_since, None);
+    assert_eq!(world.snapshot(A).peer_ready_since, None);
     world.heal();
     world.run(ms(1_000));
-    let second = world.snapshot(A).peer_well_since.expect("connected again");
+    let second = world.snapshot(A).peer_ready_since.expect("connected again");
     assert!(second > first);
     world.kill(B);
     world.run(ms(2_000));
-    assert_eq!(world.snapshot(A).peer_well_since, None);
+    assert_eq!(world.snapshot(A).peer_ready_since, None);
     assert!(world.snapshot(A).move_blocker.is_some());
     world.restart(B);
     world.run_until(ms(3_000), |world| world.view(A).in_sync == InSync::BOTH);
     world.run(ms(500));
-    assert!(world.snapshot(A).peer_well_since > Some(second));
+    assert!(world.snapshot(A).peer_ready_since > Some(second));
 }
 
 /// Scenario: the disk of a Primary was detached, and its guests used the peer's. The peer did not count as ready any
@@ -68,7 +71,7 @@ fn a_peer_that_serves_for_a_detached_disk_is_well() {
     world.run_until_only(ms(500), NodeId::B);
     world.report(A, EngineReport::Detached);
     world.run(ms(500));
-    assert!(world.snapshot(A).peer_well_since.is_some());
+    assert!(world.snapshot(A).peer_ready_since.is_some());
     assert_eq!(world.snapshot(A).move_blocker, None);
 }
 

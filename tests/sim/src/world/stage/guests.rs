@@ -250,9 +250,9 @@ impl World {
         let (role, mut out) = (watch.role(node, serves), Vec::new());
         let machine = &mut watch.machine;
         machine.set_freeze_confirmed(is_held);
-        machine.set_still(automation.frozen);
+        machine.set_automation_frozen(automation.frozen);
         machine.set_standby(automation.standby);
-        machine.set_elsewhere(watch.view.is_some_and(|it| it.primary != node));
+        machine.set_peer_is_primary(watch.view.is_some_and(|it| it.primary != node));
         machine.set_fence(&watch.fence);
         machine.handle_arrival(now, watch.arrival, &mut out);
         machine.handle_role(now, role, &mut out);

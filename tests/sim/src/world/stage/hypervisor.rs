@@ -267,7 +267,7 @@ impl World {
         if tenant.newer_there[node.index()] && tenant.domains[node.index()].vm.is_none() {
             return Some(Fault::NewerThere("the other host".into()));
         }
-        (tenant.snapshot_on == Some(node)).then(|| Fault::PastMirror {
+        (tenant.snapshot_on == Some(node)).then(|| Fault::BypassesReplication {
             target: "vda".into(),
             file: "/snapshot".into(),
         })

@@ -8,7 +8,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use core::time::Duration;
 
 use replicator::types::{Failback, Instant, NodeId};
-use twinblk_policy::guests::{Attempt, PeerSays, State, WayBack};
+use twinblk_policy::guests::{Attempt, MoveBackAnswer, MoveBackFacts, State};
 use twinblk_quorum::controller::placement::reach::Target;
 use twinblk_quorum::controller::placement::{
     Clocks, Ended, Facts, Placement, PlacementPolicy, PlacementState, reach,
@@ -120,14 +120,14 @@ impl World {
         let (goes, stays) = if is_given_up {
             let trials = &self.stage.guests[nr].trials;
             let failed = trials[node.peer().index()].failed.clone();
-            let way_back = WayBack {
+            let way_back = MoveBackFacts {
                 came: trials[node.index()].may_leave(self.stage.setup.service),
                 manual: wish.manual,
                 still: facts.maintenance,
                 lossy: facts.lossy,
-                peer_ready: facts.peer_well_since.is_some() && facts.blocker.is_none(),
+                peer_ready: facts.peer_ready_since.is_some() && facts.blocker.is_none(),
                 paused: !placement.may_return(id, &wish, &facts, clocks.now),
-                peer: failed.map_or(PeerSays::Takes, PeerSays::CouldNot),
+                peer: failed.map_or(MoveBackAnswer::Takes, MoveBackAnswer::CouldNot),
             };
             let obstacle = way_back.obstacle();
             (obstacle.is_none(), obstacle.map(word))
@@ -156,9 +156,11 @@ impl World {
         shown.activated.then(|| Facts {
             serves: true,
             by_hand: false,
-            maintenance: self.places[node.index()].automation.keeps_places(),
+            maintenance: self.places[node.index()]
+                .automation
+                .forbids_automatic_moves(),
             lossy: shown.view.is_some_and(|view| view.lossy),
-            peer_well_since: shown.peer_well_since,
+            peer_ready_since: shown.peer_ready_since,
             blocker: shown.move_blocker,
             busy: None,
             guest_idle: false,

@@ -88,7 +88,7 @@ pub(super) fn check_host_name(config: &Config, host: &str) -> Result<(), ErrorRe
     if config.node_id(host).is_some() {
         return Ok(());
     }
-    let own = match config.node_like(host) {
+    let own = match config.node_with_similar_name(host) {
         Some(like) => format!("in this command, write {host}= in place of {like}="),
         None => {
             format!("run it on one of the two hosts; if this is one, write {host}= as its name")

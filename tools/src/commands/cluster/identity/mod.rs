@@ -128,7 +128,7 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     };
     let state_dir = &arguments.state_dir.state_dir;
     if let Some(node) = &arguments.token {
-        return one_token(context, &place, state_dir, node);
+        return issue_one_token(context, &place, state_dir, node);
     }
     let Some(cluster) = &arguments.cluster else {
         let what = "the name of the cluster is missing";
@@ -218,7 +218,7 @@ fn described(context: &Context, text: String) -> Result<(Place, Option<String>),
 }
 
 /// `init --token NODE`: prints one more token, for `node`.
-fn one_token(
+fn issue_one_token(
     context: &Context,
     place: &Place,
     state_dir: &Path,

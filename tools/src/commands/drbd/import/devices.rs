@@ -72,7 +72,7 @@ fn size(volume: &Volume) -> Option<Size> {
 /// Primary here, so `create-md` checks that again.
 fn known(found: &Superblock, size: ByteLen) -> Size {
     match found.state == DataState::UpToDate && !found.out_of_sync {
-        true => Size::Alike(size.0),
+        true => Size::InSync(size.0),
         false => Size::Metadata(size.0),
     }
 }

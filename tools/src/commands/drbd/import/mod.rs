@@ -88,14 +88,14 @@ pub fn import_text(text: &str) -> Result<Option<String>, Mistake> {
     let mut drbd = Drbd::default();
     drbd.take(&drbd::parse(0, text)?)?;
     let import = translate(&drbd, &Facts::default(), "lab");
-    Ok((!import.resources.is_empty()).then(|| import.in_one()))
+    Ok((!import.resources.is_empty()).then(|| import.as_single_file()))
 }
 
 /// Prints the new configuration on stdout instead of writing files.
 fn put(context: &Context, import: &Import) -> Result<u8, Failure> {
     let files = BTreeMap::from_iter(output_files(import));
     let document = json!({ "files": files, "report": import.notes.lines });
-    context.put_as(&document, &import.in_one())
+    context.put_as(&document, &import.as_single_file())
 }
 
 /// The files to write: path below the configuration directory, and contents.
@@ -220,7 +220,7 @@ mod tests {
         let disk = ByteLen(40 << 30);
         let size = drbd::metadata::device_by_formula(disk, 1).unwrap();
         let facts = Facts {
-            sizes: [(("vm-web".to_owned(), 0), Size::Alike(size.0))].into(),
+            sizes: [(("vm-web".to_owned(), 0), Size::InSync(size.0))].into(),
             ..Facts::default()
         };
         let import = translate(&found, &facts, "lab");

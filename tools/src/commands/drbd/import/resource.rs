@@ -181,7 +181,7 @@ impl<'d> Draft<'d> {
         let name = &self.resource.name.text;
         let what = || format!("the size of volume {number}");
         let size = match sizes.get(&(name.clone(), number)) {
-            Some(Size::Typed(size) | Size::Metadata(size) | Size::Alike(size)) => Some(*size),
+            Some(Size::Typed(size) | Size::Metadata(size) | Size::InSync(size)) => Some(*size),
             Some(Size::NoMetadata) => {
                 let why = format!(
                     "its disk does not end with DRBD's metadata. If the disk was enlarged, enlarge DRBD's device, too \
@@ -350,7 +350,7 @@ impl<'d> Draft<'d> {
                     "its size is not known here: create-md says what to write".to_owned()
                 }
                 (None, _) => "as large as the smaller disk".to_owned(),
-                (Some(size), Some(Size::Metadata(_) | Size::Alike(_))) => {
+                (Some(size), Some(Size::Metadata(_) | Size::InSync(_))) => {
                     format!("{}, as DRBD has it", size_text(size))
                 }
                 (Some(size), _) => size_text(size),
@@ -364,7 +364,7 @@ impl<'d> Draft<'d> {
         }
         let is_equal_on_both_nodes = |volume: &Volume| {
             let known = sizes.get(&(name.clone(), volume.number));
-            matches!(known, Some(Size::Alike(_)))
+            matches!(known, Some(Size::InSync(_)))
         };
         if volumes.iter().all(is_equal_on_both_nodes) {
             let to = "nothing has to be copied: create-md --assume-clean, on both nodes, once DRBD is down";

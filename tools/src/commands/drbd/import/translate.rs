@@ -15,7 +15,7 @@ use super::notes::{ImportOutcome, Notes};
 use super::options::{ClusterOptions, Effect, Effects, Options};
 use super::pair::{self, Pair};
 use super::resource::Draft;
-use crate::drbd::model::{Beyond, Drbd, Resource, Setting};
+use crate::drbd::model::{Drbd, Resource, Setting, UnsupportedFeature};
 use crate::drbd::statement::{Spot, Word, short};
 
 /// Most errors of twinblk's configuration that one refusal quotes.
@@ -29,7 +29,7 @@ pub(super) enum Size {
     /// DRBD's own metadata have it.
     Metadata(u64),
     /// DRBD's metadata have it, and say that both nodes hold the same data.
-    Alike(u64),
+    InSync(u64),
     /// Not known: the disk is here, and does not end with the internal metadata that it is configured with.
     NoMetadata,
 }
@@ -111,7 +111,7 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
         .map(|it| &mut it.options)
         .collect();
     import.cluster += &shared_tables(&ClusterOptions::settle(&mut options));
-    import.note_shared(drbd, &drafts, pair.as_ref());
+    import.report_shared_settings(drbd, &drafts, pair.as_ref());
     for (resource, draft) in drbd.resources.iter().zip(drafts) {
         match draft {
             Ok(draft) => import.accept(drbd, draft),
@@ -129,13 +129,13 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
 
 impl Import {
     /// Everything in one file, as `twinblk.toml` may have it.
-    pub(super) fn in_one(&self) -> String {
+    pub(super) fn as_single_file(&self) -> String {
         let resources = self.resources.iter().map(|(_, text)| format!("\n{text}"));
         self.cluster.clone() + &resources.collect::<String>()
     }
 
     /// Reports the settings that belong to no single resource: `global`, `common` and templates.
-    fn note_shared(
+    fn report_shared_settings(
         &mut self,
         drbd: &Drbd,
         drafts: &[Result<Draft<'_>, ImportBlocker>],
@@ -238,15 +238,15 @@ fn supported<'d>(drbd: &'d Drbd, resource: &'d Resource) -> Result<Options<'d>, 
     // `beyond` lists the DRBD features in use that twinblk lacks.
     if let Some((beyond, at)) = resource.beyond.first() {
         let (what, why) = match beyond {
-            Beyond::Floating => (
+            UnsupportedFeature::Floating => (
                 "floating",
                 "twinblk knows nodes by name: write `on NAME` instead, and import it again",
             ),
-            Beyond::Stacked => (
+            UnsupportedFeature::Stacked => (
                 "a stacked resource, or several names after `on`",
                 "twinblk has no third copy; import the resource below it, or write one name",
             ),
-            Beyond::Proxy => (
+            UnsupportedFeature::Proxy => (
                 "proxy",
                 "twinblk has no buffer for long links; protocol A may be enough without it",
             ),
@@ -311,13 +311,13 @@ fn refuse_invalid(cluster: &str, drafts: &mut [Result<Draft<'_>, ImportBlocker>]
     let texts: Vec<_> = drafts.iter().flatten().map(|it| it.text.clone()).collect();
     if !errors(cluster, &texts).is_empty() {
         // Faults of single resources first, since looking for conflicts reads all valid ones again and again.
-        refuse_among(cluster, None, drafts);
-        refuse_among(cluster, Some(&mut Vec::new()), drafts);
+        refuse_invalid_by_bisection(cluster, None, drafts);
+        refuse_invalid_by_bisection(cluster, Some(&mut Vec::new()), drafts);
     }
 }
 
 /// Finds the invalid ones by bisection. With `accepted`, the files that were valid so far are checked along.
-fn refuse_among(
+fn refuse_invalid_by_bisection(
     cluster: &str,
     mut accepted: Option<&mut Vec<String>>,
     drafts: &mut [Result<Draft<'_>, ImportBlocker>],
@@ -335,8 +335,8 @@ fn refuse_among(
         [draft] => refuse(draft, "its values", &found),
         _ => {
             let (first, second) = drafts.split_at_mut(drafts.len() / 2);
-            refuse_among(cluster, accepted.as_deref_mut(), first);
-            refuse_among(cluster, accepted, second);
+            refuse_invalid_by_bisection(cluster, accepted.as_deref_mut(), first);
+            refuse_invalid_by_bisection(cluster, accepted, second);
         }
     }
 }

@@ -32,7 +32,7 @@ const KERNEL_MIN: (u32, u32) = (6, 1);
 pub(super) struct Node {
     pub(super) name: String,
     /// Its report, or why there is none.
-    pub(super) said: Result<Answer, ErrorReport>,
+    pub(super) host_answer: Result<Answer, ErrorReport>,
 }
 
 /// The report of a node, and when it was requested and received by the clock of this machine.
@@ -70,7 +70,7 @@ pub(super) struct Guest {
 
 /// A socket that QEMU's user may not open.
 #[derive(Debug)]
-pub(super) struct Barred {
+pub(super) struct InaccessibleSocket {
     pub(super) path: String,
     pub(super) user: String,
 }
@@ -84,7 +84,7 @@ pub(super) struct Facts {
     /// All nodes, first the one whose daemon answered.
     pub(super) nodes: Vec<Node>,
     pub(super) guests: Option<Guests>,
-    pub(super) barred: Option<Vec<Barred>>,
+    pub(super) barred: Option<Vec<InaccessibleSocket>>,
 }
 
 impl Facts {
@@ -95,7 +95,10 @@ impl Facts {
 
     /// What the reachable nodes have reported.
     pub(super) fn answers(&self) -> Vec<&Answer> {
-        self.nodes.iter().flat_map(|node| &node.said).collect()
+        self.nodes
+            .iter()
+            .flat_map(|node| &node.host_answer)
+            .collect()
     }
 }
 
@@ -188,7 +191,7 @@ pub(super) fn worst(facts: &Facts, checks: &[Check]) -> Severity {
 /// Whether every node has answered, and if not, whether it is unreachable or only its TCP port is blocked.
 fn nodes(facts: &Facts) -> Check {
     let silent = facts.nodes.iter().filter_map(|node| {
-        let report = node.said.as_ref().err()?;
+        let report = node.host_answer.as_ref().err()?;
         let arbitrator = facts.status.cluster.arbitrator.as_ref();
         let is_arbitrator = arbitrator.is_some_and(|it| it.node == node.name);
         let known = facts.status.cluster.other_node(&node.name);
@@ -268,7 +271,7 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
             let next =
                 format!("on {node}: sysctl kernel.io_uring_disabled=0, then: twinadm reexec");
             findings.push(Code::NoRing.error(what, why).next(next));
-        } else if numbers_of(release).is_some_and(|it| it < KERNEL_MIN) {
+        } else if kernel_version(release).is_some_and(|it| it < KERNEL_MIN) {
             let what = format!("the kernel of {node} is {release}");
             let why = "writes cost less from 6.1 on";
             // Only a note: nothing is wrong with this kernel.
@@ -297,7 +300,7 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
 }
 
 /// Major and minor version of a kernel release: `(6, 1)` of `6.1.0-18-amd64`.
-fn numbers_of(release: &str) -> Option<(u32, u32)> {
+fn kernel_version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|it: char| !it.is_ascii_digit());
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
@@ -392,7 +395,7 @@ fn watchdogs(facts: &Facts, hosts: &[&Answer]) -> Option<Check> {
     (!known.is_empty()).then(|| Check::new("watchdog", summary, findings))
 }
 
-fn sockets(barred: &[Barred]) -> Check {
+fn sockets(barred: &[InaccessibleSocket]) -> Check {
     let findings = barred.iter().map(|it| {
         let what = format!("{} may not open {}", it.user, it.path);
         let why = "guests of libvirt run as that user";
@@ -404,7 +407,7 @@ fn sockets(barred: &[Barred]) -> Check {
 /// Whether each guest survives a restart of the daemon, and is not started by libvirt at boot.
 fn guests(all: &Guests) -> Check {
     let guests = &all.checked;
-    let not_waiting = guests.iter().filter_map(does_not_wait);
+    let not_waiting = guests.iter().filter_map(reconnect_finding);
     let started = guests.iter().filter(|it| it.autostart).map(|guest| {
         let domain = &guest.domain;
         let what = format!("libvirt starts {domain} when this host boots");
@@ -430,7 +433,7 @@ fn guests(all: &Guests) -> Check {
 
 /// A finding if the guest's I/O would fail or hang when the daemon restarts. It survives if QEMU reconnects. If libvirt
 /// is too old to configure that, it survives if disk errors pause it, since the daemon then resumes it.
-fn does_not_wait(guest: &Guest) -> Option<ErrorReport> {
+fn reconnect_finding(guest: &Guest) -> Option<ErrorReport> {
     let Guest {
         domain, resource, ..
     } = guest;

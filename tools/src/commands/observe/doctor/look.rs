@@ -11,7 +11,7 @@ use twinblk_api::Status;
 use twinblk_host::libvirt::{Libvirt, LibvirtError, Xml};
 use twinblk_policy::guests::definition::{ConnectionKind, connections};
 
-use super::judge::{Barred, Guest, Guests};
+use super::judge::{Guest, Guests, InaccessibleSocket};
 use crate::client::local::node_name;
 use crate::context::Context;
 
@@ -104,7 +104,7 @@ fn disk_settings(xml: &str, resource: &str) -> Option<DiskSettings> {
 
 /// NBD sockets of this host that QEMU may not open, whether a guest uses them yet or not. `None` if this host has no
 /// user for QEMU, or nothing is up.
-pub(super) fn barred(context: &Context, status: &Status) -> Option<Vec<Barred>> {
+pub(super) fn barred(context: &Context, status: &Status) -> Option<Vec<InaccessibleSocket>> {
     let sockets = status.resources.iter().filter_map(|resource| {
         let export = resource.volumes.first()?.export.as_ref()?;
         Some(PathBuf::from(export.split_once("?socket=")?.1))
@@ -118,7 +118,7 @@ pub(super) fn barred(context: &Context, status: &Status) -> Option<Vec<Barred>> 
         .find_map(|name| User::from_name(name).ok().flatten())?;
     let barred = sockets.into_iter().filter_map(|path| {
         let is_barred = may_write(&path, &user) == Some(false);
-        is_barred.then(|| Barred {
+        is_barred.then(|| InaccessibleSocket {
             path: path.display().to_string(),
             user: user.name.clone(),
         })

@@ -32,7 +32,7 @@ use twinblk_host::rpc;
 pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
     let status = client::query(context, rpc::status(None))?;
     let nodes = names_of(&status).into_iter().map(|name| Node {
-        said: ask_host(context, &name),
+        host_answer: ask_host(context, &name),
         name,
     });
     let facts = Facts {

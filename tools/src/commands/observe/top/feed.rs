@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use replicator::types::Role;
 
-use super::Happened;
+use super::LoopEvent;
 use crate::client;
 use crate::context::Context;
 use crate::context::clock::now;
@@ -21,14 +21,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DECISIONS: u32 = 20;
 
 /// Asks until the receiver is gone. `chosen` delivers the name of the resource whose decisions are wanted.
-pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Happened>) {
+pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<LoopEvent>) {
     let mut resource: Option<String> = None;
     let mut due = now();
     loop {
         if now() >= due {
             due = now() + POLL_INTERVAL;
             let said =
-                query_status(context).unwrap_or_else(|error| Happened::Trouble(error.to_string()));
+                query_status(context).unwrap_or_else(|error| LoopEvent::Trouble(error.to_string()));
             if news.send(said).is_err() {
                 return;
             }
@@ -36,7 +36,7 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
         if let Some(resource) = &resource
             && let Ok(report) =
                 client::query_within(context, Duration::ZERO, rpc::history(resource, DECISIONS))
-            && news.send(Happened::History(report)).is_err()
+            && news.send(LoopEvent::History(report)).is_err()
         {
             return;
         }
@@ -52,7 +52,7 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
     }
 }
 
-fn query_status(context: &Context) -> Result<Happened, rpc::RpcError> {
+fn query_status(context: &Context) -> Result<LoopEvent, rpc::RpcError> {
     let report = client::query_within(context, Duration::ZERO, rpc::status(None))?;
     let status = Box::new(report.for_display());
     // Only the node that serves a guest knows how long its writes take.
@@ -62,5 +62,5 @@ fn query_status(context: &Context) -> Result<Happened, rpc::RpcError> {
     let there = there.map(|node| context.at(&node));
     let peer = there
         .and_then(|there| client::query_within(&there, Duration::ZERO, rpc::status(None)).ok());
-    Ok(Happened::Status(status, peer.map(Box::new)))
+    Ok(LoopEvent::Status(status, peer.map(Box::new)))
 }

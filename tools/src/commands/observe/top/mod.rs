@@ -39,7 +39,7 @@ use crate::{cli, client};
 
 /// What the loop waits for.
 #[derive(Debug)]
-enum Happened {
+enum LoopEvent {
     Key(KeyCode),
     /// The window has a new size, or Ctrl-L was pressed.
     Redraw,
@@ -77,7 +77,7 @@ pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure
     let mut model = Model::new(arguments.read_only || context.dry_run, globals(&context));
     let look = Look {
         color: context.color,
-        ascii: arguments.ascii || !speaks_utf8(),
+        ascii: arguments.ascii || !locale_is_utf8(),
     };
     let started = now();
     let mut screen = Screen::take()?;
@@ -85,24 +85,24 @@ pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure
     loop {
         screen.show(&mut model, look)?;
         let before = model.chosen.clone();
-        match happened.recv().unwrap_or(Happened::Over(exit::FAILED)) {
-            Happened::Redraw => {}
-            Happened::Key(key) => match model.press(key) {
+        match happened.recv().unwrap_or(LoopEvent::Over(exit::FAILED)) {
+            LoopEvent::Redraw => {}
+            LoopEvent::Key(key) => match model.press(key) {
                 KeyAction::Nothing => {}
                 KeyAction::Quit => return Ok(exit::OK),
                 KeyAction::Run(arguments) => run_order(arguments, &sender)?,
             },
-            Happened::Status(status, peer) => {
+            LoopEvent::Status(status, peer) => {
                 let at = Moment {
                     since_start: now() - started,
                     unix_millis: unix_millis(),
                 };
                 model.note_status(at, *status, peer.as_deref());
             }
-            Happened::History(report) => model.history = Some(report),
-            Happened::Trouble(why) => model.trouble = Some(why),
-            Happened::Ended(output) => model.note_end(&output),
-            Happened::Over(code) => return Ok(code),
+            LoopEvent::History(report) => model.history = Some(report),
+            LoopEvent::Trouble(why) => model.trouble = Some(why),
+            LoopEvent::Ended(output) => model.note_end(&output),
+            LoopEvent::Over(code) => return Ok(code),
         }
         if model.chosen != before
             && let Some(name) = model.chosen.clone()
@@ -128,7 +128,7 @@ fn require_terminal() -> Result<(), ErrorReport> {
 }
 
 /// Whether the terminal shows characters beyond ASCII.
-fn speaks_utf8() -> bool {
+fn locale_is_utf8() -> bool {
     let set = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
     let locale = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().find_map(set);
     let locale = locale.unwrap_or_default().to_lowercase();
@@ -150,22 +150,22 @@ fn globals(context: &Context) -> Vec<String> {
     words
 }
 
-fn read_keys(sender: &Sender<Happened>) {
+fn read_keys(sender: &Sender<LoopEvent>) {
     loop {
         let next = match event::read() {
             Ok(Event::Key(key)) if key.kind != KeyEventKind::Release => match key.code {
-                code if !key.modifiers.contains(KeyModifiers::CONTROL) => Happened::Key(code),
+                code if !key.modifiers.contains(KeyModifiers::CONTROL) => LoopEvent::Key(code),
                 // In raw mode, Ctrl-C raises no signal.
-                KeyCode::Char('c') => Happened::Over(exit::INTERRUPTED),
-                KeyCode::Char('l') => Happened::Redraw,
+                KeyCode::Char('c') => LoopEvent::Over(exit::INTERRUPTED),
+                KeyCode::Char('l') => LoopEvent::Redraw,
                 KeyCode::Char(_) => continue,
-                code => Happened::Key(code),
+                code => LoopEvent::Key(code),
             },
-            Ok(Event::Resize(..)) => Happened::Redraw,
+            Ok(Event::Resize(..)) => LoopEvent::Redraw,
             Ok(_) => continue,
-            Err(_) => Happened::Over(exit::FAILED),
+            Err(_) => LoopEvent::Over(exit::FAILED),
         };
-        let last = matches!(next, Happened::Over(_));
+        let last = matches!(next, LoopEvent::Over(_));
         if sender.send(next).is_err() || last {
             return;
         }
@@ -173,12 +173,14 @@ fn read_keys(sender: &Sender<Happened>) {
 }
 
 /// Ends the loop at a signal, so that the terminal is restored.
-fn watch_signals(sender: &Sender<Happened>) -> Result<(), Failure> {
+fn watch_signals(sender: &Sender<LoopEvent>) -> Result<(), Failure> {
     let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]);
     signals.thread_block().map_err(std::io::Error::from)?;
     start("signals", sender, move |events| {
         if signals.wait().is_ok() {
-            events.send(Happened::Over(exit::INTERRUPTED)).unwrap_or(());
+            events
+                .send(LoopEvent::Over(exit::INTERRUPTED))
+                .unwrap_or(());
         }
     })
 }
@@ -186,14 +188,14 @@ fn watch_signals(sender: &Sender<Happened>) -> Result<(), Failure> {
 /// Starts a thread whose panic ends the program, instead of leaving a frozen screen.
 fn start(
     name: &str,
-    sender: &Sender<Happened>,
-    run: impl FnOnce(&Sender<Happened>) + Send + 'static,
+    sender: &Sender<LoopEvent>,
+    run: impl FnOnce(&Sender<LoopEvent>) + Send + 'static,
 ) -> Result<(), Failure> {
-    struct PanicGuard(Sender<Happened>);
+    struct PanicGuard(Sender<LoopEvent>);
     impl Drop for PanicGuard {
         fn drop(&mut self) {
             if thread::panicking() {
-                self.0.send(Happened::Over(exit::FAILED)).unwrap_or(());
+                self.0.send(LoopEvent::Over(exit::FAILED)).unwrap_or(());
             }
         }
     }
@@ -205,7 +207,7 @@ fn start(
 }
 
 /// Runs an order by this very program, as if it were typed.
-fn run_order(arguments: Vec<String>, sender: &Sender<Happened>) -> Result<(), Failure> {
+fn run_order(arguments: Vec<String>, sender: &Sender<LoopEvent>) -> Result<(), Failure> {
     start("order", sender, move |events| {
         let program = std::env::current_exe().map_err(Into::into);
         let output = program.and_then(|it| Program::new(it).args(&arguments).run(NO_TIMEOUT));
@@ -214,6 +216,6 @@ fn run_order(arguments: Vec<String>, sender: &Sender<Happened>) -> Result<(), Fa
             Err(error) => error.to_string().into_bytes(),
         };
         let output_text = String::from_utf8_lossy(&output_text).into_owned();
-        events.send(Happened::Ended(output_text)).unwrap_or(());
+        events.send(LoopEvent::Ended(output_text)).unwrap_or(());
     })
 }

@@ -138,7 +138,7 @@ impl Model {
             .keep(|name| serves(&status, name) || peer.is_some_and(|peer| serves(peer, name)));
         self.trouble = None;
         self.status = Some(status);
-        self.keep_choice();
+        self.keep_selection_valid();
     }
 
     pub(super) fn note_event(&mut self, line: String) {
@@ -184,7 +184,7 @@ impl Model {
     }
 
     /// Keeps the cursor on its resource; if that is not listed any more, moves it to the first one.
-    fn keep_choice(&mut self) {
+    fn keep_selection_valid(&mut self) {
         if self.resource().is_none() {
             // The detail page must not switch to another resource.
             if self.page == Page::Detail {
@@ -245,7 +245,7 @@ impl Model {
             KeyCode::Enter => self.line = Line::Keys,
             _ => {}
         }
-        self.keep_choice();
+        self.keep_selection_valid();
     }
 
     /// Handles a key while `order` awaits confirmation.
@@ -300,7 +300,7 @@ impl Model {
             KeyCode::Char(letter @ ('p' | 'm' | 'v' | 'z')) => self.ask(letter),
             _ => {}
         }
-        self.keep_choice();
+        self.keep_selection_valid();
         KeyAction::Nothing
     }
 

@@ -198,7 +198,7 @@ impl<'a> Instance<'a> {
 
     /// Whether the volume has an overlay that still reads from the backup: its qcow2 header names a backing file. An
     /// overlay that cannot be read counts as backed.
-    pub(super) fn is_backed(&self, volume: u16) -> bool {
+    pub(super) fn reads_from_backup(&self, volume: u16) -> bool {
         let mut offset = [0; 8];
         match File::open(self.disk(true, volume))
             .and_then(|it| it.read_exact_at(&mut offset, BACKING_FIELD))
@@ -212,7 +212,7 @@ impl<'a> Instance<'a> {
         record
             .disks
             .iter()
-            .any(|(_, volume)| self.is_backed(*volume))
+            .any(|(_, volume)| self.reads_from_backup(*volume))
     }
 
     /// The command that finds this instance again, for a shell.

@@ -113,7 +113,7 @@ fn start(survey: &Survey<'_>) -> Result<()> {
             .manifest
             .volumes
             .iter()
-            .filter(|it| instance.is_backed(it.volume))
+            .filter(|it| instance.reads_from_backup(it.volume))
         {
             disks::serve(instance, backup, volume, survey.qemu_uid())?;
         }
@@ -150,7 +150,7 @@ fn stop_servers(survey: &Survey<'_>) {
 /// Has the guest's QEMU fill an overlay. The job goes on if this process ends.
 fn pull(context: &Context, survey: &Survey<'_>, target: &str, volume: u16) -> Result<()> {
     let (instance, domain) = (&survey.instance, survey.libvirt.domain(&survey.record.uuid));
-    if domain.block_job(target)?.is_none() && instance.is_backed(volume) {
+    if domain.block_job(target)?.is_none() && instance.reads_from_backup(volume) {
         domain.begin_pull(target)?;
     }
     context.tell(&format!("copying volume {volume} while the guest runs"));
@@ -159,7 +159,7 @@ fn pull(context: &Context, survey: &Survey<'_>, target: &str, volume: u16) -> Re
         progress.show(done, total.max(1));
         true
     })?;
-    if instance.is_backed(volume) {
+    if instance.reads_from_backup(volume) {
         return Err(BootRefusal::PullFailed(target.to_owned()).about(instance));
     }
     // The overlay (`true`) no longer has a backing file, so its data must be durable.

@@ -172,7 +172,7 @@ impl Drop for Job {
 
 /// Ends the job and the freeze that an interrupted backup has left. Once `task` resumes that backup, the daemon no
 /// longer does so, so this must be the first step. Returns whether the guest may still be frozen.
-pub(crate) fn undo_inherited(context: &Context, task: &Task, node: &str) -> Result<bool> {
+pub(crate) fn undo_interrupted_backup(context: &Context, task: &Task, node: &str) -> Result<bool> {
     let left = task
         .previous()
         .filter(|it| it.node == node && !context.dry_run);

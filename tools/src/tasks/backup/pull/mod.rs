@@ -30,7 +30,7 @@ use twinblk_host::{rpc, system_error};
 
 use self::disks::Disks;
 use self::job::Job;
-pub(crate) use self::job::{libvirt_of, recover, undo_inherited};
+pub(crate) use self::job::{libvirt_of, recover, undo_interrupted_backup};
 use self::scratch::Scratch;
 use super::error::{Result, refused};
 use super::files;

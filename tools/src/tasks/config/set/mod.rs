@@ -75,7 +75,7 @@ fn carry_out(
 ) -> Result<u8, Failure> {
     if arguments.no_apply {
         let edited = write(context, assignments)?;
-        return Outcome::show_unapplied(context, edited);
+        return Outcome::print_unapplied_edits(context, edited);
     }
     let context = &local_context(context)?;
     // `vhost-user` may be turned off only for a resource whose guest does not need its sockets.
@@ -94,7 +94,7 @@ fn carry_out(
             (edited, Some(report)) => {
                 Outcome::new(report, edited).finish(context, arguments.restart)
             }
-            (edited, None) => Outcome::show_unapplied(context, edited),
+            (edited, None) => Outcome::print_unapplied_edits(context, edited),
         };
     let before = planned.before.as_ref();
     // With `--restart`, a node that loses all its addresses is renumbered in two phases: add the new ones, then drop
@@ -135,7 +135,7 @@ fn edit_and_apply(
             let is_of_node = assignments.iter().any(|(key, _)| key.starts_with("node."));
             match will_restart && (is_of_node || preview.nodes.iter().any(apply::waits_for_restart))
             {
-                true => rolling::check_may_begin(context),
+                true => rolling::check_restart_may_begin(context),
                 false => Ok(()),
             }
         });

@@ -39,7 +39,7 @@ pub(super) struct Aftermath {
     /// How many of the missing records had only FUA to make them durable.
     pub(super) missing_after_last_flush: Option<u64>,
     /// The cut came while confirmed records had nothing but FUA.
-    pub(super) is_amid_fua: bool,
+    pub(super) was_cut_during_fua: bool,
     /// The newest vote in the host's voter store after the boot, or why that cannot be read.
     pub(super) vote: Result<Option<Vote>, String>,
     /// The scratch resource has been connected since the boot, so a resync may have repaired it.
@@ -173,7 +173,7 @@ pub(super) fn checks(ending: &Ending, places: &Places) -> Vec<Check> {
             );
             let votes = votes_check(&aftermath.votes(), places);
             let is_fua_untested = places.uses_fua
-                && !aftermath.is_amid_fua
+                && !aftermath.was_cut_during_fua
                 && aftermath.records(true) == RecordsFinding::Kept;
             let fua = is_fua_untested.then(|| {
                 Check::warning("fua", "the cut came right after a flush, so it does not show that the disk honours FUA")
@@ -353,7 +353,7 @@ mod tests {
             },
             vote: Ok(Some(vote(9, 7))),
             was_connected: false,
-            is_amid_fua: true,
+            was_cut_during_fua: true,
             missing_after_last_flush: Some(0),
         };
         change(&mut aftermath);
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn a_cut_right_after_a_flush_does_not_vouch_for_fua() {
-        let checks = after(|aftermath| aftermath.is_amid_fua = false);
+        let checks = after(|aftermath| aftermath.was_cut_during_fua = false);
         assert_eq!(
             verdicts(&checks),
             [Passed, Passed, Passed, Verdict::Warning]

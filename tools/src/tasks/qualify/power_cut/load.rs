@@ -39,7 +39,7 @@ pub(super) struct Load<'a> {
     writer: Writer,
     /// All records before this number were acknowledged as durable while the view listed the host as in sync.
     confirmed: u64,
-    has_host: bool,
+    is_host_in_sync: bool,
 }
 
 impl<'a> Load<'a> {
@@ -56,13 +56,13 @@ impl<'a> Load<'a> {
             host,
             writer,
             confirmed: 0,
-            has_host: true,
+            is_host_in_sync: true,
         })
     }
 
     /// Whether every view so far has listed the host as in sync.
-    pub(super) fn has_host(&self) -> bool {
-        self.has_host
+    pub(super) fn is_host_in_sync(&self) -> bool {
+        self.is_host_in_sync
     }
 
     /// The records that the host must have.
@@ -76,7 +76,7 @@ impl<'a> Load<'a> {
     }
 
     /// Forces two votes, by demoting and promoting this host. Each makes every voter store a promise and an acceptance.
-    pub(super) fn take_votes(&self) -> Result<(), Failure> {
+    pub(super) fn force_votes(&self) -> Result<(), Failure> {
         self.run.command(|resource| Verb::Secondary {
             resource,
             force: true,
@@ -91,7 +91,8 @@ impl<'a> Load<'a> {
     /// Writes until the next vote is due, or the host has left the view.
     pub(super) fn write_records(&mut self) -> Result<(), Failure> {
         let Self { run, host, .. } = *self;
-        let (writer, confirmed, has_host) = (&self.writer, &mut self.confirmed, &mut self.has_host);
+        let (writer, confirmed, is_host_in_sync) =
+            (&self.writer, &mut self.confirmed, &mut self.is_host_in_sync);
         let (stop, deadline) = (AtomicBool::new(false), Deadline::after(VOTE_INTERVAL));
         thread::scope(|scope| {
             let writing = scope.spawn(|| writer.write_until(&stop));
@@ -102,11 +103,11 @@ impl<'a> Load<'a> {
                     let durable = writer.durable.load(SeqCst);
                     let ballots = quorum(run)?.resources;
                     let mut ballots = ballots.iter();
-                    *has_host &= ballots.any(|it| it.resource == NAME && lists(it, host));
-                    if *has_host {
+                    *is_host_in_sync &= ballots.any(|it| it.resource == NAME && lists(it, host));
+                    if *is_host_in_sync {
                         *confirmed = durable;
                     }
-                    if is_finished || !*has_host {
+                    if is_finished || !*is_host_in_sync {
                         return Ok(());
                     }
                     run.check_in()?;

@@ -108,21 +108,21 @@ fn load_until_cut(run: &Run, host: &str) -> Result<Ending, Failure> {
         });
         let timeout = run.context.timeout.unwrap_or(fixed::PULL_THE_PLUG);
         let deadline = Deadline::after(timeout);
-        if load.has_host() {
+        if load.is_host_in_sync() {
             let within = duration(timeout.as_secs());
             instruct(
                 run,
                 &format!("pull the plug of {host} now, within {within}; do not shut it down"),
             );
         }
-        while load.has_host() {
+        while load.is_host_in_sync() {
             if deadline.is_over() {
                 return Ok(Ending::NoCut(timeout));
             }
             // Records come first: the flushes of a vote would hide an ignored FUA from a prompt cut.
             load.write_records()?;
-            if load.has_host() {
-                load.take_votes()?;
+            if load.is_host_in_sync() {
+                load.force_votes()?;
                 voted.try_send(()).ok();
             }
         }
@@ -180,7 +180,7 @@ fn examine(
         confirmed_vote,
         replica,
         missing_after_last_flush,
-        is_amid_fua: records.end_amid_fua(),
+        was_cut_during_fua: records.end_amid_fua(),
         vote: store.vote,
         was_connected,
     }))

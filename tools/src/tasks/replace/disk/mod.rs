@@ -29,13 +29,13 @@ use self::switch::Switch;
 use crate::cli;
 use crate::cli::selector::VolumeName;
 use crate::client::local;
-use crate::client::orders::give_one;
+use crate::client::orders::send_order;
 use crate::context::{Context, Failure};
 use crate::tasks::advice::shell_path;
 use crate::tasks::clear_text::{cipher_of_replaced, cipher_of_replica};
 use crate::tasks::exposure::{Location, check_stays_encrypted};
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::new_replica::{NewReplicaDisks, check_sizes, order_like};
+use crate::tasks::provision::new_replica::{NewReplicaDisks, check_sizes, replica_order_for};
 use crate::tasks::replica::create_md;
 use crate::tasks::replica::create_md::Forget;
 use crate::tasks::replica::metadata::{DataSummary, worth};
@@ -115,20 +115,20 @@ impl<'a> Replacement<'a> {
         let (context, config, name) = (self.hosts.context, &self.hosts.config, &self.listed.name);
         let replica = (wanted, self.hosts.node);
         check_files(replica, self.number, new)?;
-        let may_forget = self.check_given_up()?;
+        let may_forget = self.check_may_give_up()?;
         let known = status_of(context, name)?;
-        check_sizes(&self.listed, &order_like(&known))?;
+        check_sizes(&self.listed, &replica_order_for(&known))?;
         self.check_encryption(&known, wanted)?;
         let typed = (self.old.again.as_str(), &self.arguments.yes_overwrite[..]);
         let held = Vec::from_iter(disk_paths(&known).filter(|_| known.up).map(PathBuf::from));
         create_md::judge(context, config, replica, may_forget, &held, typed)?;
         // With `--pool`, the user has confirmed before the disks were created.
         if !context.dry_run && created.is_none() {
-            check_is_meant(&self.hosts, &known, new)?;
+            confirm_working_disk(&self.hosts, &known, new)?;
         }
         // This node may have taken over while the question or a slow node was waited for, and `down` would then stop
         // the guests. The role is read last, because asking the peer can take that long, too.
-        self.check_given_up()?;
+        self.check_may_give_up()?;
         let switch = Switch {
             replacement: self,
             wanted,
@@ -147,7 +147,7 @@ impl<'a> Replacement<'a> {
                 Step::Attach => Verb::Attach { resource, volume },
                 Step::Up => Verb::Up { resource },
             };
-            give_one(context, name, verb).map(drop)
+            send_order(context, name, verb).map(drop)
         })?;
         context.tell_result(&format!(
             "{name}: {} copies everything to the new disk; to wait for that: twinadm wait-sync {name}",
@@ -193,7 +193,7 @@ impl<'a> Replacement<'a> {
 
     /// Refuses unless the old replica may be given up now, according to this node and to the peer. Returns which
     /// existing metadata `create-md` may overwrite.
-    fn check_given_up(&self) -> Result<Forget, ErrorReport> {
+    fn check_may_give_up(&self) -> Result<Forget, ErrorReport> {
         let (Hosts { here, peer, .. }, name) = (&self.hosts, &self.listed.name);
         let known = self.hosts.status_on(here, name)?;
         if known.view.is_none() || known.peers.is_empty() {
@@ -275,7 +275,7 @@ fn is_current(status: &ResourceStatus) -> bool {
 }
 
 /// Refuses if the daemon did not take the new path from the files: it would attach the old disk with the new metadata.
-fn check_taken(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> {
+fn check_new_paths_loaded(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> {
     let is_kept = |it: &&ConfigChange| {
         let waits = [
             ChangeEffect::WaitsForReplaceDisk,
@@ -295,7 +295,7 @@ fn check_taken(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> 
 }
 
 /// Asks for confirmation before a disk that works and is up to date is given up.
-fn check_is_meant(
+fn confirm_working_disk(
     hosts: &Hosts<'_>,
     known: &ResourceStatus,
     disk: &cli::NodeDisk,
@@ -521,7 +521,7 @@ mod tests {
                 to: None,
                 effect,
             };
-            check_taken("vm-web", &[change]).is_ok()
+            check_new_paths_loaded("vm-web", &[change]).is_ok()
         };
         let (disk, meta) = ("vm-web.volume[0].disk", "vm-web.volume[0].meta");
         assert!(check(disk, ChangeEffect::Live) && check(meta, ChangeEffect::Live));

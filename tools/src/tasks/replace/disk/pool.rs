@@ -7,7 +7,7 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, TaskKind};
 
 use super::plan::plan;
-use super::{Old, Replacement, check_is_meant};
+use super::{Old, Replacement, confirm_working_disk};
 use crate::cli::selector::VolumeName;
 use crate::cli::{self, NodeDisk};
 use crate::client::local;
@@ -15,7 +15,7 @@ use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply::check_resource;
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::new_replica::{NewReplicaDisks, order_like};
+use crate::tasks::provision::new_replica::{NewReplicaDisks, replica_order_for};
 use crate::tasks::provision::relocation::{NodePool, file_with_paths, first_free};
 use crate::tasks::replica::create_md::Forget;
 use crate::tasks::resource::{is_primary, status_of};
@@ -47,12 +47,12 @@ fn replace(
     let (hosts, resource, number) = (&replacement.hosts, &replacement.listed, replacement.number);
     let (name, node) = (&resource.name, hosts.node);
     let pool = NodePool::new(&hosts.config, node, target)?;
-    if replacement.check_given_up()? == Forget::Blank {
+    if replacement.check_may_give_up()? == Forget::Blank {
         check_without_view(hosts, name, &replacement.old)?;
     }
     check_resource(context, name)?;
     let known = status_of(context, name)?;
-    let mut order = order_like(&known);
+    let mut order = replica_order_for(&known);
     (order.thin_pool, order.overcommits) = (pool.thin_pool(), context.yes);
     let candidate = |attempt| {
         let new = pool.relocated(resource, number, attempt);
@@ -91,7 +91,7 @@ fn replace(
             &[missing.commands(), vec![release, write, metadata, take]].concat(),
         );
     }
-    check_is_meant(hosts, &known, &on_node(&old_paths[0]))?;
+    confirm_working_disk(hosts, &known, &on_node(&old_paths[0]))?;
     task.set_data(&again, &attempt)?;
     task.execute(&[missing.commands().join("\n")], |text| {
         text.lines().for_each(|line| context.tell(line));

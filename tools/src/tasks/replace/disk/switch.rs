@@ -13,8 +13,8 @@ use twinblk_api::{Code, ErrorReport, ResourceStatus, Verb};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 
-use super::{Replacement, check_taken, disk_paths, is_current};
-use crate::client::orders::give_one;
+use super::{Replacement, check_new_paths_loaded, disk_paths, is_current};
+use crate::client::orders::send_order;
 use crate::context::{Context, Failure};
 use crate::tasks::config::adjust::apply_files;
 use crate::tasks::config::apply::apply_resource;
@@ -55,7 +55,7 @@ impl Switch<'_> {
 
     /// Refuses unless the peer has all data. Returns which existing metadata may be overwritten.
     fn check(&self) -> Result<Forget, ErrorReport> {
-        self.replacement.check_given_up()
+        self.replacement.check_may_give_up()
     }
 
     fn context(&self) -> &Context {
@@ -87,7 +87,7 @@ impl Switch<'_> {
     /// Has the local daemon load the files, and refuses if it keeps the old paths.
     fn adjust(&self) -> Result<(), ErrorReport> {
         let name = &self.wanted.name;
-        check_taken(
+        check_new_paths_loaded(
             name,
             &apply_files(self.context(), Some(name.clone()), false)?,
         )
@@ -122,7 +122,7 @@ impl Switch<'_> {
             resource: name.clone(),
         };
         let may_return = !is_primary(&self.before) && is_current(&self.before) && has_old_paths;
-        if !may_return || give_one(self.context(), name, up).is_err() {
+        if !may_return || send_order(self.context(), name, up).is_err() {
             return self.with_unused_replica_advice(refusal);
         }
         // The advice depends on the role, which may have changed again.

@@ -22,7 +22,7 @@ use crate::context::progress::CopyProgress;
 use crate::tasks::clear_text::cipher_of_replica;
 use crate::tasks::config::apply::is_immediate;
 use crate::tasks::exposure::{Location, check_stays_encrypted};
-use crate::tasks::provision::new_replica::order_like;
+use crate::tasks::provision::new_replica::replica_order_for;
 use crate::tasks::provision::relocation::{NodePool, apply_paths, first_free};
 use crate::tasks::provision::steps_of;
 use crate::tasks::resource::find;
@@ -53,7 +53,7 @@ pub(super) fn provide(
     if !arguments.decrypt.yes_decrypt && !context.dry_run {
         check_encryption(nodes, &source.name, pool)?;
     }
-    let mut order = order_like(source);
+    let mut order = replica_order_for(source);
     (order.overcommits, order.dry_run) = (context.yes, context.dry_run);
     (order.command, order.yes_overwrite) =
         (arguments.command_line(), arguments.yes_overwrite.clone());

@@ -368,7 +368,7 @@ fn check_content(
         // The advice does not offer `up`: metadata that an earlier volume left may describe disks that are gone.
         Content::BeginZeroed => {
             let why = "its beginning was zeroed, as lvcreate does: the rest may describe other disks than these";
-            Err(exists("the rest of older metadata", why).steps(after_begin_zeroed(name)))
+            Err(exists("the rest of older metadata", why).steps(begin_zeroed_advice(name)))
         }
         Content::Rest => Err(exists(
             "the rest of erased metadata",
@@ -389,7 +389,7 @@ fn check_content(
 }
 
 /// What to do about an area whose beginning was zeroed. Only somebody who knows the disks can choose.
-pub(crate) fn after_begin_zeroed(resource: &str) -> [String; 2] {
+pub(crate) fn begin_zeroed_advice(resource: &str) -> [String; 2] {
     [
         format!("if its volumes were created again: twinadm create-md {resource} --force"),
         format!(

@@ -69,7 +69,7 @@ impl<'c> Forgotten<'c> {
         let verdict = KnownStanding::of(context, state_dir, config, (resource, node));
         let again = format!("twinadm create-md {wanted} --force");
         let whose = (resource.name.as_str(), config.node_name(node));
-        verdict.check_may_go(whose, self.replica, arguments.yes_lose.as_deref(), &again)
+        verdict.check_may_discard(whose, self.replica, arguments.yes_lose.as_deref(), &again)
     }
 
     /// What was forgotten, as a message.

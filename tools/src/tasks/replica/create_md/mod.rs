@@ -30,11 +30,11 @@ use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::local;
 use crate::client::orders::{first_failure, put_plan};
-use crate::client::standing::founded_size;
+use crate::client::standing::agreed_size;
 use crate::context::{Context, Failure, Output};
 use twinblk_api::text::size;
 
-pub(crate) use decide::{Forget, after_begin_zeroed};
+pub(crate) use decide::{Forget, begin_zeroed_advice};
 pub(crate) use probe::{data_len, failed, first_byte, lock_area, open_locked};
 pub(crate) use twinblk_host::disk_users::{is_device, is_same};
 pub(crate) use users::{check_no_user, check_no_writer};
@@ -166,7 +166,7 @@ pub(crate) fn judge(
     };
     let facts: Vec<_> = wanted.volumes.iter().map(facts).collect::<Result<_, _>>()?;
     let sizes = sizes(&wanted, &facts)?;
-    check_founded(&wanted, sizes, founded_size(context, &resource.name))?;
+    check_founded(&wanted, sizes, agreed_size(context, &resource.name))?;
     let found = probe::Meta::look(&wanted.place, sizes.meta)?;
     decide(&wanted, sizes, &facts, &found, may_forget)?;
     let to = ReplicaToCreate {

@@ -177,7 +177,7 @@ pub(super) fn holds_data(
 
 /// Refuses internal metadata on a disk with recognized content, such as a filesystem. That may extend to the end of the
 /// disk, even if the end is all zeroes so far.
-pub(super) fn check_new_if_internal(wanted: &Wanted) -> Result<(), ErrorReport> {
+pub(super) fn check_internal_meta_disk_empty(wanted: &Wanted) -> Result<(), ErrorReport> {
     let disk = &wanted.place.path;
     let content = wanted
         .place

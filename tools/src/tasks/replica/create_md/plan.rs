@@ -9,10 +9,10 @@ use twinblk_api::ErrorReport;
 
 use super::decide::{MetaFacts, Recipe, Sizes, check_founded, decide, sizes};
 use super::forgotten::Forgotten;
-use super::overwritten::{Fate, check_disks, check_new_if_internal, holds_data};
+use super::overwritten::{Fate, check_disks, check_internal_meta_disk_empty, holds_data};
 use super::probe::{Disk, Meta};
 use super::{CreateTerms, KnownContent, ReplicaToCreate, same};
-use crate::client::standing::{Standing, founded_size, is_founded, stored_size};
+use crate::client::standing::{Standing, agreed_size, stored_size, was_ever_served};
 use crate::context::Context;
 
 /// The disks of a replica and its metadata area. They stay locked while this exists.
@@ -47,7 +47,7 @@ impl LockedStorage {
             let replica = (to.resource, wanted.node);
             stored_size(&typed.state_dir.state_dir, to.config, replica)
         };
-        let founded = founded_size(context, &to.resource.name).or_else(stored);
+        let founded = agreed_size(context, &to.resource.name).or_else(stored);
         check_founded(wanted, sizes, founded)?;
         let area = meta.facts(sizes.meta)?;
         Ok(Self {
@@ -83,8 +83,8 @@ impl<'c> Plan<'c> {
         // advise erasing the area.
         if let Some(typed) = terms.typed.filter(|_| !area.has_ours()) {
             let replica = (resource, wanted.node);
-            if !is_founded(context, &typed.state_dir.state_dir, config, replica) {
-                check_new_if_internal(wanted)?;
+            if !was_ever_served(context, &typed.state_dir.state_dir, config, replica) {
+                check_internal_meta_disk_empty(wanted)?;
             }
         }
         let mut recipe = decide(wanted, found.sizes, facts, area, terms.may_forget)?;
@@ -135,7 +135,7 @@ fn fate_of(context: &Context, to: &ReplicaToCreate<'_>, terms: CreateTerms<'_>) 
     };
     let (state_dir, replica) = (&typed.state_dir.state_dir, (to.resource, to.wanted.node));
     let alone = Standing::of(context, state_dir, to.config, replica).is_some_and(|it| it.alone);
-    match !alone && is_founded(context, state_dir, to.config, replica) {
+    match !alone && was_ever_served(context, state_dir, to.config, replica) {
         true => Fate::Overwritten,
         false => Fate::Kept,
     }

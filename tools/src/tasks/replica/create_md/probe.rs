@@ -27,7 +27,7 @@ use super::is_device;
 use super::users::{check_no_writer, taken};
 use super::zeroing::make_zero;
 use crate::drbd::metadata;
-use crate::tasks::replica::metadata::{is_rest, read};
+use crate::tasks::replica::metadata::{is_erased_remnant, read};
 
 /// Bytes read at a time.
 const CHUNK_LEN: usize = 1 << 20;
@@ -124,7 +124,9 @@ fn drbd_facts(file: &File, len: ByteLen) -> io::Result<Option<DrbdFacts>> {
     let Some(superblock) = metadata::decode(&page) else {
         return Ok(None);
     };
-    let Some((device, behind_data)) = superblock.device(len).zip(superblock.behind_data) else {
+    let Some((device, metadata_bytes_before)) =
+        superblock.device(len).zip(superblock.metadata_bytes_before)
+    else {
         return Ok(None);
     };
     let mut facts = DrbdFacts {
@@ -136,7 +138,7 @@ fn drbd_facts(file: &File, len: ByteLen) -> io::Result<Option<DrbdFacts>> {
     // DRBD began a new generation when its peer left. If its bitmap is empty, nothing was written since, so the data
     // still equal the peer's generation.
     if let Some(generation) = metadata::bitmap_generation(&page) {
-        let bitmap = at.saturating_sub(behind_data);
+        let bitmap = at.saturating_sub(metadata_bytes_before);
         let end = ByteLen(at.min(bitmap + metadata::bitmap_len(device)));
         if first_byte(file, bitmap, end)?.is_none() {
             (facts.generation, facts.apart) = (generation, None);
@@ -223,7 +225,8 @@ fn meta_facts(area: &MetaArea, needed: ByteLen) -> io::Result<MetaFacts> {
         _ => match first_byte(file, origin, ByteLen(origin + looked_at.0))? {
             None => Content::Zeroes,
             Some(offset)
-                if offset >= origin + ACTIVITY_LOG_OFFSET.0 && is_rest(area, looked_at.0)? =>
+                if offset >= origin + ACTIVITY_LOG_OFFSET.0
+                    && is_erased_remnant(area, looked_at.0)? =>
             {
                 Content::Rest
             }

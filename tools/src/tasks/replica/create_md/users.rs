@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use twinblk_api::{Code, ErrorReport};
-use twinblk_host::disk_users::{how_to_end, reader, why_taken, writer};
+use twinblk_host::disk_users::{explain_busy_disk, reader, release_advice, writer};
 
 /// Refuses a disk that a process has open for writing. `daemon`: the process id for which that is allowed.
 pub(crate) fn check_no_writer(disk: &Path, daemon: Option<i32>) -> Result<(), ErrorReport> {
@@ -25,12 +25,12 @@ pub(crate) fn check_no_user(disk: &Path, daemon: Option<i32>) -> Result<(), Erro
 
 fn in_use(disk: &Path, user: &str, how: &str) -> ErrorReport {
     let why = format!("{user} has it {how}");
-    report(disk, why, vec![how_to_end(user)])
+    report(disk, why, vec![release_advice(user)])
 }
 
 /// The report for a disk that could not be opened or locked, because something else has it for itself.
 pub(super) fn taken(disk: &Path) -> ErrorReport {
-    let (why, steps) = why_taken(disk);
+    let (why, steps) = explain_busy_disk(disk);
     report(disk, why, steps)
 }
 

@@ -19,8 +19,8 @@ use crate::client::local::Replica;
 use crate::tasks::replica::create_md::{failed, lock_area};
 
 pub(crate) use self::area::read;
-pub(crate) use self::undo::{Undo, goes_back};
-pub(crate) use self::wipe::is_rest;
+pub(crate) use self::undo::{Undo, has_restore_begun};
+pub(crate) use self::wipe::is_erased_remnant;
 
 /// Erases the metadata of a replica whose resource was removed, and returns a message about it. Does nothing if the
 /// area is gone, or holds something else by now.

@@ -120,7 +120,7 @@ fn is_put_back(inspection: &Inspection) -> bool {
 /// Raises the superblock's sequence number to the Unix time in milliseconds. The node remembers the highest number that
 /// it wrote, to detect metadata that have gone back in time. It never writes 1000 times a second, so after this the
 /// metadata count as the newest.
-pub(crate) fn count_on(superblock: &mut Superblock) {
+pub(crate) fn raise_sequence(superblock: &mut Superblock) {
     superblock.sequence = superblock.sequence.max(clock::unix_millis());
 }
 
@@ -233,11 +233,11 @@ pub(crate) fn repair(
         file.sync_all()?;
     }
     let mut opened = open(file, inspection)?;
-    if let Some(page) = opened.expect_all_pages(|_| {}) {
+    if let Some(page) = opened.record_all_pages_written(|_| {}) {
         write(file, &page)?;
         file.sync_all()?;
     }
-    let pages: Vec<_> = opened.bitmap.grown_pages().collect();
+    let pages: Vec<_> = opened.bitmap.pages_with_new_marks().collect();
     for page in pages {
         write(file, &opened.bitmap.write_page(page))?;
     }

@@ -16,7 +16,7 @@ use replicator::types::{BlockCount, EXTENT_LEN, ExtentNr, VolumeId};
 use serde::Serialize;
 use twinblk_api::{Code, ErrorReport};
 
-use crate::tasks::replica::create_md::after_begin_zeroed;
+use crate::tasks::replica::create_md::begin_zeroed_advice;
 pub(crate) use crate::tasks::replica::wanted::Wanted;
 
 /// Value of [`Metadata::schema`].
@@ -398,7 +398,7 @@ pub(crate) fn problem(wanted: &Wanted, inspection: &Inspection) -> Option<ErrorR
             let why = refusal_words(inspection, refusal);
             let report = Code::MetadataDamaged.error(what, why);
             let next = match refusal {
-                MetaError::BeginZeroed => after_begin_zeroed(&wanted.resource_name).to_vec(),
+                MetaError::BeginZeroed => begin_zeroed_advice(&wanted.resource_name).to_vec(),
                 _ => Vec::new(),
             };
             Some(report.steps(next))

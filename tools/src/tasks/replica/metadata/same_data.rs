@@ -15,7 +15,7 @@ use replicator::types::BLOCK_LEN;
 use twinblk_api::{Code, ErrorReport, text};
 use twinblk_host::meta_area::MetaArea;
 
-use super::repair::count_on;
+use super::repair::raise_sequence;
 use super::report::Wanted;
 use crate::client::standing::Standing;
 use crate::tasks::replica::create_md::write_over;
@@ -119,9 +119,13 @@ pub(crate) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
 }
 
 /// Writes metadata that make this the replica which `lost` describes. A crash leaves no replica at all, or this one.
-pub(crate) fn take_back(file: &MetaArea, new: &Superblock, lost: &Standing) -> io::Result<()> {
+pub(crate) fn restore_replica_identity(
+    file: &MetaArea,
+    new: &Superblock,
+    lost: &Standing,
+) -> io::Result<()> {
     let mut superblock = rebuilt_superblock(new, lost);
-    count_on(&mut superblock);
+    raise_sequence(&mut superblock);
     let plan = format(&superblock).map_err(io::Error::other)?;
     write_over(file, &plan)
 }

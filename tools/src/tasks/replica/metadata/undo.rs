@@ -46,7 +46,11 @@ enum RestoreState {
 ///
 /// # Errors
 /// If the replica is not the target of a resync, or its metadata cannot be read.
-pub(crate) fn goes_back(config: &Config, resource: &str, node: &str) -> Result<bool, ErrorReport> {
+pub(crate) fn has_restore_begun(
+    config: &Config,
+    resource: &str,
+    node: &str,
+) -> Result<bool, ErrorReport> {
     let wanted = wanted(config, resource, node)?;
     let seen = Area::open(&wanted.place)?.look()?.inspection;
     has_begun(&wanted, &seen)
@@ -101,7 +105,7 @@ impl Undo {
         }
     }
 
-    /// Whether the restore has begun, like [`goes_back`].
+    /// Whether the restore has begun, like [`has_restore_begun`].
     ///
     /// # Errors
     /// If the replica is not the target of a resync any more, or its metadata cannot be read.

@@ -156,7 +156,7 @@ pub(crate) fn has_leftovers(file: &MetaArea, seen: &Inspection) -> io::Result<bo
 ///
 /// # Errors
 /// If the area cannot be read.
-pub(crate) fn is_rest(file: &MetaArea, len: u64) -> io::Result<bool> {
+pub(crate) fn is_erased_remnant(file: &MetaArea, len: u64) -> io::Result<bool> {
     let mut is_ours = false;
     visit(file, len, |page, _| {
         is_ours = is_log_or_bitmap(page);

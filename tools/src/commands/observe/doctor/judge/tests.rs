@@ -75,7 +75,7 @@ fn facts(change: impl FnOnce(&mut HostReport)) -> Facts {
     change(&mut other);
     let node = |host: HostReport| Node {
         name: host.daemon.node.clone(),
-        said: Ok(Answer {
+        host_answer: Ok(Answer {
             host,
             asked_unix_millis: NOW - 3,
             answered_unix_millis: NOW + 3,
@@ -164,7 +164,7 @@ fn with_arbitrator(boot_id: &str) -> Facts {
     arbitrator.boot_id = Some(boot_id.to_owned());
     facts.nodes.push(Node {
         name: "arb".to_owned(),
-        said: Ok(Answer {
+        host_answer: Ok(Answer {
             host: arbitrator,
             asked_unix_millis: NOW,
             answered_unix_millis: NOW,
@@ -180,7 +180,7 @@ fn an_arbitrator_beside_a_data_node_is_found_and_a_trial_on_one_machine_is_not()
     assert_eq!(found(&beside), (vec!["W0214".to_owned()], 12));
     assert_eq!(found(&with_arbitrator("boot of arb")), (Vec::new(), 0));
     let mut trial = with_arbitrator("boot of kvm-b");
-    if let Ok(answer) = &mut trial.nodes[0].said {
+    if let Ok(answer) = &mut trial.nodes[0].host_answer {
         answer.host.boot_id = Some("boot of kvm-b".to_owned());
     }
     assert_eq!(found(&trial), (Vec::new(), 0));
@@ -192,7 +192,7 @@ fn an_arbitrator_that_is_a_guest_of_a_data_node_is_found() {
     let with_cards = |cards: [&str; 3]| {
         let mut facts = with_arbitrator("boot of arb");
         for (node, card) in facts.nodes.iter_mut().zip(cards) {
-            let answer = node.said.as_mut().expect("all answer");
+            let answer = node.host_answer.as_mut().expect("all answer");
             answer.host.cards.push(card.to_owned());
         }
         facts
@@ -375,7 +375,7 @@ fn guests_that_do_not_wait_and_sockets_they_may_not_open_are_named() {
         ],
         is_incomplete: false,
     });
-    facts.barred = Some(vec![Barred {
+    facts.barred = Some(vec![InaccessibleSocket {
         path: "/run/twinblk/nbd/vm-web.sock".to_owned(),
         user: "libvirt-qemu".to_owned(),
     }]);
@@ -400,7 +400,7 @@ fn guests_about_which_libvirt_is_silent_do_not_pass() {
 #[test]
 fn a_guest_that_pauses_needs_no_delay_where_libvirt_has_none() {
     let judged = |pauses| {
-        does_not_wait(&Guest {
+        reconnect_finding(&Guest {
             domain: "my web".to_owned(),
             resource: "vm-web".to_owned(),
             reconnect_delay: None,
@@ -434,10 +434,10 @@ fn an_outage_that_only_the_other_node_knows_decides_the_exit_code() {
 fn a_silent_node_and_what_status_says_are_findings_too() {
     let silent = || Code::NodeUnreachable.error("kvm-b cannot be reached", "timed out");
     let mut facts = facts(|_| {});
-    facts.nodes[1].said = Err(silent());
+    facts.nodes[1].host_answer = Err(silent());
     facts.nodes.push(Node {
         name: "arb".to_owned(),
-        said: Err(silent()),
+        host_answer: Err(silent()),
     });
     facts.status = resyncing();
     let (ids, exit) = found(&facts);
