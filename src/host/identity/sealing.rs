@@ -69,7 +69,7 @@ impl DatagramKeys {
 
 /// How long a node counts as having the next keys after it has used them. An idle arbitrator sends a datagram every
 /// two seconds.
-const NEXT_KEYS_SEEN_TIMEOUT: Duration = Duration::from_secs(10);
+const NEXT_KEYS_SEEN_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The keys of one node for datagrams. While all keys of the cluster are replaced, these are two sets, and both are
 /// accepted.
@@ -126,7 +126,7 @@ impl Seals {
     /// Whether a node has used the next keys lately.
     pub fn has_next(&self, node: NodeId, now: Instant) -> bool {
         let heard = self.next_keys_seen_at[node.index()].load(Ordering::Relaxed);
-        heard != 0 && now.since(Instant(heard)) < NEXT_KEYS_SEEN_TIMEOUT
+        heard != 0 && now.since(Instant(heard)) < NEXT_KEYS_SEEN_LIFETIME
     }
 }
 
