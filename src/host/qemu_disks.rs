@@ -1,4 +1,5 @@
-//! Makes a running QEMU connect its NBD disks again, without the guest's help.
+//! Inspects the NBD disks of a running QEMU, and makes it connect them again without the guest's help. After a volume
+//! has grown, [`smaller_nodes`] finds the disks that still have the old size.
 //!
 //! QEMU notices a closed connection only with a request. Without `reconnect-delay`, which libvirt can set from 9.2 on,
 //! that request fails. So does the next one, which starts to connect in the background. After a restart of the daemon,
@@ -87,7 +88,7 @@ pub fn nbd_nodes(monitor: &impl QemuMonitor) -> Result<Vec<NbdNode>, Fault> {
         .collect())
 }
 
-/// Names of the block nodes that show one of these NBD exports as it is, but with less than `size` bytes.
+/// The names of the block nodes that give the guest one of these NBD `exports` as a raw disk of less than `size` bytes.
 pub fn smaller_nodes(
     monitor: &impl QemuMonitor,
     exports: &[String],

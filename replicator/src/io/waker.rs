@@ -38,8 +38,8 @@ impl Waker {
         if self.shared.pending.swap(true, Ordering::AcqRel) {
             return;
         }
-        // The counter cannot overflow (one write per `clear`) and the descriptor is ours, so the
-        // write cannot fail; if the kernel disagrees, the loop still wakes at its next deadline.
+        // The counter cannot overflow, since `pending` allows only one write until `note_consumed`, and the descriptor
+        // is ours. So the write cannot fail; if it does anyway, the loop still wakes at its next deadline.
         if let Err(errno) = self.shared.event.write(1) {
             tracing::error!(%errno, "waking the event loop failed");
         }

@@ -1,8 +1,9 @@
 //! The state of the rules between guests, and the durable record of why a guest has left this host.
 //!
 //! `after` delays the start of a guest until other guests run. `apart-from` keeps guests on different hosts. Background
-//! monitors evaluate both rules, and publish a [`RulesBoard`] in the daemon's shared state. An *activation* is one
-//! numbered period in which this node is Primary; `after` is evaluated anew for each.
+//! monitors evaluate both rules, and publish one [`RulesBoard`] for each resource on the *board*, the state that the
+//! daemon's threads share ([`BoardState`]). An *activation* is one numbered period in which this node is Primary;
+//! `after` is evaluated anew for each.
 
 use replicator::types::ResourceId;
 
@@ -12,23 +13,26 @@ use twinblk_host::config::ResourceConfig;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 use twinblk_policy::workloads::Separation;
 
-/// Why a guest has left this host, as long as that matters for its place.
+/// Why a guest has left this host. The reason decides whether the guest is moved automatically, and the placement
+/// monitor clears it once it no longer applies, for example when the guest is back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Departure {
-    /// The host shut down, and wants it back.
+    /// The guest was evacuated for a shutdown of this host, which asks the peer to move it back afterwards.
     Shutdown,
     /// An operator has moved it to the host of a guest that `apart-from` names, which overrules that rule.
     ByHand,
 }
 
+/// The current state of both rules for one resource's guest, as published on the board.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RulesBoard {
     /// Number of the newest activation in which `after` lets the guest start.
     pub(crate) released: u64,
-    /// The guests that its start waits for.
+    /// The guests that must run before this guest starts.
     pub(crate) waits_for: Vec<String>,
-    /// Set while it runs here beside a guest that it is to be apart from.
+    /// Set while the guest runs here together with a guest that `apart-from` names. Says whether it will move.
     pub(crate) separation: Option<Separation>,
+    /// The in-memory copy of the stored reason why the guest has left this host.
     pub(crate) departure: Option<Departure>,
 }
 
@@ -45,23 +49,26 @@ fn parse(written: &str) -> Option<Departure> {
         .find(|departure| text(departure) == written)
 }
 
-/// One file for each resource, which older versions ignore.
+/// The state file with the departure reason of `resource`. Older versions ignore these files.
 fn file(daemon: &Daemon, resource: &str) -> StateFile<Departure> {
     let name = format!("departures/{resource}.reason");
     Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Fail)
         .at(daemon.state_dir(), &name)
 }
 
-/// So that it does not apply to a new resource of the same name.
+/// Deletes the stored departure reason of a removed resource, so that a new resource of the same name does not inherit
+/// it.
 pub(crate) fn forget_departure(daemon: &Daemon, resource: &str) {
     file(daemon, resource).remove().ok();
 }
 
-/// An unknown reason counts as an operator's choice, which causes no move.
+/// Reads the stored departure reason. A damaged or unknown one counts as [`Departure::ByHand`], which causes no
+/// automatic move.
 pub(super) fn load_departure(daemon: &Daemon, resource: &str) -> Option<Departure> {
     file(daemon, resource).load(|| Departure::ByHand)
 }
 
+/// Stores the departure reason, or deletes it for `None`. A failure is only logged.
 pub(super) fn store_departure(
     daemon: &Daemon,
     resource: &ResourceConfig,
@@ -72,7 +79,8 @@ pub(super) fn store_departure(
     }
 }
 
-/// Whether `after` keeps the resource's guest from starting. It does until the monitor has seen this activation.
+/// Whether `after` keeps the resource's guest from starting. A guest with that rule is held until the monitor has
+/// released it for the current activation.
 pub(crate) fn is_held(
     board: &BoardState,
     id: ResourceId,

@@ -5,11 +5,11 @@
 //!
 //! A [`Command`] is an operator's command. A *view* is the three voters' numbered record of the Primary (the *Primary
 //! of record*) and the in-sync replicas (`in_sync`). An Add puts a replica into `in_sync`, and a Leave takes out the
-//! Primary's own. A *hold* is a view in which no node promotes itself. A *session* is one replication connection. R19
-//! and the like cite docs/dev/rules.md.
+//! Primary's own. A *hold* is a view in which no node promotes itself. A *session* is one replication connection.
 //!
-//! An *order* is one issued [`Command`]. The *seal* is the highest view number that this node refuses for good, once it
-//! has begun a takeover. Replicas are *equal* if they hold the same data.
+//! An *order* is one issued [`Command`]. Replicas are *equal* if they hold the same data. A node that takes over first
+//! *seals* the old view: it durably records that view's number, the *seal*, and from then on refuses every view up to
+//! it, so that the old Primary cannot continue. R18, R19 and R23 are numbered safety rules in docs/dev/rules.md.
 
 use replicator::types::{
     AddId, Instant, NodeId, OpId, QuiesceId, ReplicaId, ResourceId, ViewNumber,
@@ -150,13 +150,13 @@ pub enum Command {
     /// Remove the resource: no node serves it any more, and its name is free for another one. Refused while a node
     /// serves it or may begin to. Done when its last view is committed.
     End,
-    /// Let the resource end at the block `blocks`, where its last volume begins. Refused while a node
-    /// serves it or may begin to, and if `about` is not the newest view: a guest may have been served since the
-    /// caller checked that view. Done when the shorter view is committed.
+    /// Remove the resource's last volume, by shrinking the resource to `blocks` blocks. Refused while a node serves it
+    /// or may begin to, and if `about` is not the newest view: a guest may have been served since the caller checked
+    /// that view. Done when the view with the smaller size is committed.
     Shorten {
-        /// Blocks of the volumes that stay.
+        /// The total size of the remaining volumes, in blocks.
         blocks: u64,
-        /// The view in which nobody had the last volume.
+        /// The view in which the caller has found the last volume unused.
         about: ViewNumber,
     },
 }
@@ -222,7 +222,8 @@ pub enum EngineReport {
     PeerLostWrites,
     /// The resync is complete: an Add may begin.
     ResyncDone,
-    /// Answer to [`super::EngineCommand::BeginAdd`]: all steps of R19 are done but the decision of the voters.
+    /// Answer to [`super::EngineCommand::BeginAdd`]: every new write waits for the peer, all earlier writes are on both
+    /// disks, no block is dirty, and the peer has recorded the Add. Only the voters' decision is left (R19).
     AddPrepared {
         /// The view for which it is prepared.
         view: ViewNumber,
@@ -249,9 +250,10 @@ pub enum EngineReport {
         /// Size of the larger volume in blocks.
         size_blocks: u64,
     },
-    /// Answer to [`super::EngineCommand::Drain`].
+    /// Answer to [`super::EngineCommand::Drain`]: before a takeover, the engine has closed the session with the old
+    /// Primary, and its disk operations have ended.
     Drained {
-        /// The seal that [`super::EngineCommand::Drain`] named.
+        /// The view that the takeover seals, repeated from [`super::EngineCommand::Drain`].
         seal: ViewNumber,
         /// Whether every acknowledged write is on this disk; `false` vetoes the takeover.
         ok: bool,

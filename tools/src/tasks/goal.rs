@@ -171,7 +171,8 @@ impl Goal<'_> {
 
     /// Whether neither the local files nor the two daemons know the resource any more.
     fn is_removed(&self) -> Holds {
-        // A record without data means that the task had not yet begun to remove the resource from the quorum's voters.
+        // A record without data means that `remove` has erased no replica yet, or that `guest delete` was not
+        // confirmed.
         Ok(self.is_local_task()
             && !self.task.data.is_empty()
             && self.hosts.config.resource(self.name).is_none()

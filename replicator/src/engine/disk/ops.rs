@@ -7,11 +7,10 @@
 //! newer data (R14 in docs/dev/rules.md). So an operation that timed out and was *given up* stays here until it really
 //! ends.
 //!
-//! A *session* is one replication connection to the peer; it begins with a *hello* from each side. An *activation* is a
-//! node's right to serve guests, from a view that it has committed until it steps down or restarts. A *view* is the
-//! numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add* is the view
-//! change that lists a replica as in sync. A *Leave* is the view change that drops the Primary's own replica, so that
-//! it serves from the peer's disk. A *flush round* flushes the local disk and, by a barrier, the peer's.
+//! A *session* is one replication connection to the peer. An *activation* is one period in which this node may serve
+//! guests. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An
+//! *Add* is the view change that lists a replica as in sync. A *flush round* flushes the local disk and, by a barrier,
+//! the peer's.
 
 use super::LocalDisk;
 use super::integrity::Run;
@@ -217,7 +216,7 @@ impl PendingOps {
         self.meta_failures
     }
 
-    /// Registers a write to the voter store, this node's quorum state on the root disk.
+    /// Registers an [`Op::Mark`], the write of a fact about the replica to this node's voter store.
     pub(super) fn begin_mark(&mut self) -> Key {
         self.table.insert(Op::Mark)
     }
@@ -369,7 +368,8 @@ enum Op {
         failures: u64,
         superblock: bool,
     },
-    /// A write to the voter store, this node's quorum state on the root disk.
+    /// A write of a `ReplicaMark`, such as "this disk has failed", to the voter store. That is this node's quorum state
+    /// on the root disk, so the fact survives the loss of the replica's disk. It is unrelated to the dirty bitmap.
     Mark,
 }
 
@@ -390,6 +390,7 @@ impl LocalDisk {
         if let Some(sampler) = &mut self.sampler
             && (what.is_plain_write() || what.writes_durably())
         {
+            // The sampler tracks the content of a few sectors, by which an attach recognizes this disk.
             match result {
                 Ok(_) => sampler.end_write(op, what.writes_durably()),
                 Err(_) => sampler.note_error(),
@@ -465,11 +466,13 @@ pub(crate) enum MetaThen {
     EarlierWrites,
     /// A part of the metadata was read during an attach: pass it to the loader.
     Load,
-    /// Pages that an attach writes before it takes the replica over are durable.
+    /// Pages that an attach must write before it uses the replica are durable: a superblock, or bitmap pages with the
+    /// blocks that recovery has marked dirty. The attach continues.
     LoadedMarks,
     /// The attach is recorded.
     Attached,
-    /// It is recorded that the metadata were put back to an older state, for `repair-md` to ask about.
+    /// The superblock records that the replica was restored from an older backup or snapshot. The attach is now
+    /// refused; an operator can accept the older data with `repair-md`.
     PutBack,
     /// The activation is recorded: guests may be served.
     Activated(ViewNumber),
@@ -485,7 +488,8 @@ pub(crate) enum MetaThen {
     AddBegun(ViewNumber),
     /// "In sync from this view on" is recorded (R19).
     AddRecorded(ViewNumber, SessionId),
-    /// It is recorded that the Primary's replica needs everything when it returns (R18).
+    /// It is recorded that the Primary's replica, which leaves the in-sync set, needs a full resync when it returns
+    /// (R18).
     LeaveRecorded(ViewNumber, SessionId),
     /// This Primary's own replica is recorded as a resync target (`resync/primary_target.rs`).
     OwnTargetRecorded,
@@ -511,13 +515,15 @@ pub(crate) enum MetaThen {
     MapOpened,
     /// Pages of the integrity map have their checksums back.
     MapClosed,
-    /// The sample page is written.
+    /// Both copies of the sample page are written. It describes the content of a few sectors of each data disk, by
+    /// which an attach recognizes the disk (`sampler.rs`).
     Samples,
 }
 
 impl MetaThen {
-    /// Whether this follow-up may be dropped when the disk is given up. Those of the integrity map and the samples may
-    /// not: operations on data wait for them, and would otherwise count as under way for ever (R14).
+    /// Whether this follow-up may be dropped when the disk is given up. Those of the integrity map (the block
+    /// checksums) and of the sample page may not: operations on data wait for them, and would otherwise count as under
+    /// way for ever (R14).
     fn may_be_given_up(self) -> bool {
         !matches!(
             self,

@@ -1,11 +1,13 @@
-//! The commands that switch a node's automatic failover on and off, and `confirm-fenced`.
+//! The commands that switch a node's automatic failover on and off ([`Switches`]), and the command `confirm-fenced`,
+//! which speeds up a failover ([`confirm_fenced`]).
 //!
 //! There are three stored switches, and with each the node takes nothing over automatically. *Standby* is set by `node
-//! drain` and ended by `node resume`. With `maintenance`, it also hands nothing over when it stops. `freeze-automation`
-//! also keeps it from restarting guests. Each change is stored, and told to the quorum controller.
+//! drain` and ended by `node resume`. With `maintenance`, the node also hands nothing over when it stops.
+//! `freeze-automation` also keeps it from restarting guests. Each change is stored, and passed to the quorum
+//! controller.
 //!
-//! With `confirm-fenced` an operator declares the peer dead. This node then need not wait for the end of the *lease*,
-//! the time for which the peer might still serve. That is no substitute for a quorum.
+//! `confirm-fenced` changes no switch. With it an operator declares the peer dead, so that this node need not wait for
+//! the end of the peer's *lease*, the time for which the peer might still serve. A takeover still needs a quorum.
 
 use std::sync::Arc;
 
@@ -48,8 +50,8 @@ impl Switches<'_> {
             is_drained = stored.standby;
         };
         let changed = self.file.change(change, told);
-        // The standby is now a stored one. Clear the special explanation that a host shutdown gives for its temporary
-        // standby.
+        // During a host shutdown, `status` says that the standby ends when the daemon starts again. That is not true of
+        // a stored standby, so remove that message.
         if is_drained && changed.is_ok() {
             self.quorum.explain_standby(None);
         }
@@ -205,10 +207,12 @@ fn check_no_guest_waits_for_quorum(
     Ok(())
 }
 
-/// Why this node cannot follow its peer as Primary, if that is the lack of a majority.
+/// The `NoQuorum` blocker, if this node lacks a majority of the voters to take the resource over from its peer.
 fn lacks_votes_to_take_over(local: Local<'_>) -> Option<Blocker> {
     local.read(|known| {
         let state = known.controller.as_ref().filter(|it| it.up)?;
+        // The view is the voters' record of the Primary. It is `held` if an operator has stopped the resource: then no
+        // node promotes itself, so no takeover waits for votes.
         state
             .view
             .filter(|view| view.primary != local.daemon.node() && !view.held)?;

@@ -113,6 +113,7 @@ pub(crate) fn reexec(
     guest_memory::prepare_for_exec(|| progress_out.remind_after(PROGRESS_INTERVAL, progress));
     // The rehearsal may need most of the client's timeout.
     progress_out.remind_after(WORTH_TELLING, progress);
+    // `passings` holds one guard for each resource, which blocks `suspend-io` until it is dropped.
     let prepared = check_reexec(daemon, claims, quorum).and_then(|passings| {
         let progress = || format!("{} is pausing the guests that need it", daemon.name());
         progress_out.remind_after(WORTH_TELLING, progress);
@@ -161,12 +162,15 @@ fn check_reexec<'a>(
     quorum: &'a QuorumHandle,
 ) -> Result<Vec<SuspensionGuard<'a>>, ErrorReport> {
     let resources = daemon.resources().all();
-    // A restart would end a write suspension, on which an operator's snapshots depend. `false` means without force.
+    // Refuse while `suspend-io` is in force: a restart would end the suspension, on which an operator's snapshots
+    // depend. `false` means without force. `passings` collects the guards that block a new suspension.
     let passings = resources
         .iter()
         .map(|resource| Local::new(daemon, resource))
         .map(|local| check_not_suspended(local, claims, false))
         .collect::<Result<_, _>>()?;
+    // Refuse if the only up-to-date copy is a disk file that was deleted while open: the restart closes it, and its
+    // data would be lost.
     for resource in &resources {
         check_copy_outlasts_close(Local::new(daemon, resource), &not_restarted_text(daemon))?;
     }
@@ -198,7 +202,8 @@ fn check_still_possible(daemon: &Daemon) -> Result<(), ErrorReport> {
     check_no_stop(daemon)
 }
 
-/// Refuses while the next run would start what an operator is stopping.
+/// Refuses during a stop of the cluster, and while a command starts or stops a guest or service: the restarted daemon
+/// could start a guest that an operator is stopping.
 fn check_no_stop(daemon: &Daemon) -> Result<(), ErrorReport> {
     check_not_stopped(&daemon.board, || not_restarted_text(daemon))?;
     if daemon.read(|board| board.power.commands.is_empty()) {
@@ -285,7 +290,7 @@ fn check_changes(daemon: &Daemon) -> Result<(), ErrorReport> {
     Err(report.next("then: twinadm reexec"))
 }
 
-/// What a start with `files` would take away from what runs here.
+/// The ways in which a restart with the configuration `files` would harm the resources that run here.
 pub(crate) fn restart_harms(daemon: &Daemon, files: &Config) -> Vec<Harm> {
     let in_force = daemon.config_in_force();
     if in_force == *files {
@@ -302,7 +307,8 @@ pub(crate) fn restart_harms(daemon: &Daemon, files: &Config) -> Vec<Harm> {
     harms(&in_force, files, daemon.node(), runs, is_in_use)
 }
 
-/// Whether a client has the resource by its own Unix socket, connected or not.
+/// Whether a client on this host uses the resource through its Unix socket. An idle client that is disconnected counts
+/// too.
 fn has_local_clients(local: Local<'_>) -> bool {
     let is_local = |client: &NbdClient| !client.forwarded && client.address.is_none();
     local.clients().iter().any(is_local) || !idle_clients(local).is_empty()
@@ -362,8 +368,9 @@ fn check_clients_served_after_restart(daemon: &Daemon) -> Result<(), ErrorReport
     Ok(())
 }
 
-/// Refuses while clients of this Primary use the peer's disk. Only a node whose own disk counts can begin to serve,
-/// so the peer would take over, and what these clients know about the data would then be outdated.
+/// Refuses while this Primary serves its clients from the peer's disk, because its own is missing, has failed or is
+/// still being resynced. A node can become Primary only with an in-sync disk of its own. So the peer would take over
+/// after the restart, and these clients would lose their disk.
 fn check_own_disk_serves(local: Local<'_>) -> Result<(), ErrorReport> {
     if !needs_peers_disk(local) {
         return Ok(());

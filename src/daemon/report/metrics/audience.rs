@@ -1,7 +1,8 @@
-//! Who may read the status over HTTP.
+//! Decides who may read the status over HTTP.
 //!
-//! The status names guests, disks and paths, and the control socket shows it only to root and the group `twinblk`. A
-//! port that nobody has asked for must not show it to the host's other users.
+//! The status names guests, disks and paths, so the control socket shows it only to root and the group `twinblk`. The
+//! HTTP listener is on by default, on a loopback address that every local user can reach. At that address it therefore
+//! applies the same restriction. An administrator who configures another address opens it to all clients.
 
 use std::net::{SocketAddr, TcpStream};
 
@@ -15,12 +16,13 @@ use twinblk_os::socket_group::OF_READERS;
 pub(crate) enum Audience {
     /// The users who may read the status from the control socket.
     Readers,
-    /// Whoever reaches the address, which an administrator has chosen.
+    /// Every client that reaches the address, which an administrator has chosen.
     Everybody,
 }
 
 impl Audience {
-    /// A file that spells out the default has chosen nothing.
+    /// The audience of a listener at `address`. The default address is restricted even if the configuration names it
+    /// explicitly.
     pub(crate) fn at(address: SocketAddr) -> Self {
         match METRICS_LISTEN_DEFAULT.parse() == Ok(address) {
             true => Self::Readers,
@@ -33,10 +35,12 @@ impl Audience {
     }
 }
 
+/// Whether the client is a local process of root, of the daemon's own user, or of a member of the group `twinblk`.
 fn is_reader(origin: Origin) -> bool {
     let Origin::Here { uid } = origin else {
         return false;
     };
+    // For a local client, `speaks_for_its_node` checks for root or the daemon's user. `OF_READERS` is the group's name.
     origin.speaks_for_its_node() || is_member(uid, OF_READERS)
 }
 

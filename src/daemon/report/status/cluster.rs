@@ -46,6 +46,7 @@ pub(super) fn cluster_status(
         node_problems: Vec::new(),
         other_nodes: other_nodes(context, board),
         self_check: (board.self_check.iter())
+            // Optional features, such as listeners, that this process could not set up.
             .chain(board.lacking.iter().flat_map(|it| &it.problem))
             .chain(&board.evacuation)
             .chain(&board.lost_domains)
@@ -61,6 +62,7 @@ pub(super) fn cluster_status(
             .chain(&board.notify_failures)
             .chain(board.probed.iter().flat_map(|it| &it.notify_failures))
             .chain(resources().flat_map(|it| &it.snapshots.at_risk))
+            // Disks that keep failing, which the daemon therefore no longer reattaches automatically.
             .chain(resources().filter_map(|known| known.returns.left_out.as_deref()))
             .chain(readiness::problems(board))
             .chain(alarms_of_peer(board))
@@ -78,6 +80,7 @@ pub(super) fn cluster_status(
             node: node.name.clone(),
             seen: arbitrator_seen,
             hears_peer: board.witness,
+            // The arbitrator runs from an older copy of its state directory or machine, so it is ignored.
             from_copy: (board.node.as_ref())
                 .is_some_and(|node| node.voters[NodeId::ARBITRATOR.index()].from_copy),
             two_run: board.two_arbitrators,
@@ -158,6 +161,8 @@ fn other_nodes(context: StatusContext<'_>, board: &BoardState) -> Vec<NodeStatus
             addresses: node.addresses.iter().map(ToString::to_string).collect(),
             seen,
             heard: voter.paths_up != 0,
+            // The node runs from an older copy of its state directory or machine. Its heartbeats arrive but are
+            // ignored, so it counts as unseen although UDP is not blocked.
             from_copy: voter.from_copy,
             ignores_this_node: unseen && probed.ignores_this_node,
             udp_blocked: unseen && !voter.from_copy && probed.udp_blocked,

@@ -145,8 +145,8 @@ impl Stack {
         Ok(self.pending.pop_first().map(|(_, entry)| entry))
     }
 
-    /// Reads a whole cluster, and reports damage unless it has the `expected` digest. Bytes beyond the end of the
-    /// volume read as zeroes.
+    /// Reads a whole cluster, and reports damage unless it has the `expected` digest. Bytes beyond the layer's
+    /// `visible` size read as zeroes.
     pub(super) fn read(&mut self, entry: Entry, expected: Option<Digest>) -> Result<&[u8]> {
         let (layer, start) = (&self.layers[entry.depth], entry.cluster * CLUSTER);
         let (offset, len) = match entry.mapping {

@@ -1,4 +1,5 @@
-//! What operations share about libvirt guests: their disks, and the XML that names a volume.
+//! Helpers that twinadm's commands share for libvirt guests: they find a volume's socket, name disks, and write the
+//! disk elements of a domain's XML.
 
 pub(crate) mod block_jobs;
 pub(crate) mod defined;
@@ -33,24 +34,26 @@ use crate::client::local;
 use crate::client::nbd::Nbd;
 use crate::context::Context;
 
-/// Attributes of the driver of a disk that twinblk writes anew.
+/// The attributes of the `<driver>` element for a disk that twinblk points to a file or device.
 pub(crate) const TUNING: &str = " cache='none' discard='unmap'";
 
-/// Like [`TUNING`], for an export. An I/O error pauses the guest instead of reaching it, and the guest goes on once the
-/// volume is served again.
+/// Like [`TUNING`], for an NBD export. An I/O error pauses the guest instead of reaching it, and the guest resumes once
+/// the volume is served again.
 pub(crate) const EXPORT_TUNING: &str =
     " cache='none' discard='unmap' detect_zeroes='unmap' error_policy='stop' rerror_policy='stop'";
 
-/// Whether disks get `<reconnect>`. Without it a guest pauses while the daemon restarts, and the daemon resumes it.
+/// Whether NBD disks get a `<reconnect>` element, which older versions of libvirt do not support. Without it a guest
+/// pauses while the daemon restarts, and the daemon resumes it.
 pub(crate) fn reconnects() -> bool {
     Libvirt::of(None).supports_reconnect().unwrap_or(true)
 }
 
-/// Absolute path of a resource's socket on the selected node: libvirt and QEMU have other working
-/// directories.
+/// The absolute path of a resource's NBD socket on the node that `--node` names, or else on this host. It is absolute
+/// because libvirt and QEMU have other working directories.
 ///
 /// # Errors
-/// If the path depends on the node, and the selected one has no data.
+/// If this host's node name cannot be determined. Also if `[nbd] socket-dir` is set, so that the path may differ
+/// between nodes, and the node is unknown or is the arbitrator, which only votes and serves no volumes.
 pub(crate) fn socket_of(
     context: &Context,
     config: &Config,
@@ -70,7 +73,8 @@ pub(crate) fn socket_of(
     Ok(std::path::absolute(&socket).unwrap_or(socket))
 }
 
-/// The `[guest]` table of a resource, if it names a libvirt domain.
+/// The resource's `[guest]` configuration table, if the guest is a libvirt domain. `None` if the resource has no guest,
+/// or has a plain QEMU process or a service, which use the same type.
 pub(crate) fn libvirt_table(resource: &ResourceConfig) -> Option<&GuestConfig> {
     let table = resource.guest.as_ref();
     table.filter(|table| table.qemu.is_none() && table.service.is_none())
@@ -98,15 +102,19 @@ pub(crate) fn target_after(first: &str, places: usize) -> String {
     }
 }
 
-/// The domain with `backing` behind the disk `target`. libvirt may take no snapshot of a volume: the guest would then write
-/// to a local file. A short queue is removed if it does not suit the new storage.
+/// The XML `domain` with `backing` as the storage of the disk `target`, such as `vda`. `None` if the disk is missing or
+/// cannot be edited.
 pub(crate) fn with_storage(domain: &str, target: &str, backing: &Backing) -> Option<String> {
     let is_volume = matches!(backing.kind, "network" | VHOST_USER);
+    // twinblk shortens a disk's virtio queue to cut flush latency on a slow replication link. That setting is kept only
+    // if the new storage is an NBD export and the disk did not use vhost-user. Otherwise QEMU's default applies again.
     let suits = backing.kind == "network" && !disk_of(domain, target)?.is_vhost_user;
     let domain = match queue_of(domain, target) {
         Some(Queue::Short | Queue::Medium) if !suits => &with_queue(domain, target, Queue::Unset)?,
         _ => domain,
     };
+    // The last argument says whether libvirt may snapshot the disk. A replicated volume gets `snapshot='no'`, since
+    // after an external snapshot the guest would write to a local overlay file, which is not replicated.
     with_snapshots(&with_backing(domain, target, backing)?, target, !is_volume)
 }
 

@@ -356,8 +356,9 @@ fn protect_checkpoint(facts: &Facts, more: &ProtectFacts) -> Result<Checkpoint, 
     })
 }
 
-/// Refuses a guest of which a part would stay behind in a failover: a host device, unsupported state, or a disk that is
-/// neither copied nor a volume already.
+/// Refuses a guest that is transient, has a managed save or has no writable disk. Also refuses one of which a part
+/// would stay behind in a failover: a host device, unsupported state, or a disk that is neither copied nor a volume
+/// already.
 pub(super) fn check_guest(domain: &Domain, checkpoint: &Checkpoint) -> Result<(), ProtectRefusal> {
     refuse_if(!domain.is_persistent, || ProtectRefusal::Transient)?;
     refuse_if(domain.has_saved_state, || ProtectRefusal::SavedState)?;

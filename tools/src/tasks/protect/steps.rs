@@ -316,8 +316,8 @@ impl<'a> Executor<'a> {
         Ok(self.checkpoint.save(self.task)?)
     }
 
-    /// Refuses the resource if it holds data, and then drops the checkpoint. Since the interrupted run, somebody else
-    /// may have created a resource with this name, by hand or with an older version.
+    /// If the resource holds data, drops the checkpoint and refuses. Since the interrupted run, somebody else may have
+    /// created a resource with this name, by hand or with an older version.
     fn check_blank(&self) -> Result<(), ErrorReport> {
         let name = &self.checkpoint.resource;
         let socket = PathBuf::from(self.facts.socket(name));
@@ -376,7 +376,7 @@ impl<'a> Executor<'a> {
         for node in [&self.hosts.peer, &self.hosts.here] {
             self.wait_for_guest(node, |guest| Ok(guest.is_none()))?;
         }
-        // The file exists only for a guest that was switched to the resource while it ran.
+        // `manage` writes this list of QEMU processes. It is missing if that step has not run on this host.
         fs::remove_file(self.pivoted_file()).ok();
         Ok(())
     }

@@ -169,7 +169,8 @@ pub(crate) fn answering(context: &Context) -> Result<String, ErrorReport> {
     Ok(client::send(context, None, rpc::version())?.node)
 }
 
-/// The context for a command that runs as a step of another one, and so prints no result of its own.
+/// The context for a command that runs as a step of another one. It is never a dry run, and prints no JSON result of
+/// its own: if the outer command prints JSON, the step is quiet.
 pub(crate) fn substep_context(context: &Context) -> Context {
     Context {
         dry_run: false,

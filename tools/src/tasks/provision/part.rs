@@ -296,7 +296,8 @@ impl LocalResourceOrder<'_> {
         }
         // Only blank metadata are overwritten below: those that an interrupted command left. Others describe
         // an earlier use of the disk.
-        // `LeftOvers` means that the disk holds nothing of value, so the replicas need no initial resync.
+        // `LeftOvers` lets `create-md` zero the disk, if the device can do that quickly. The initial resync is skipped
+        // only if both replicas are known to be all zeroes.
         let holds = match self.order.origin {
             DiskOrigin::Data => KnownContent::Data,
             // Only if this very command made the disk: one from an interrupted command may have been served

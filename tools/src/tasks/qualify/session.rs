@@ -183,8 +183,8 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Collects the hardware of the hosts, once. It is first called when the scratch resource exists, whose disks are
-    /// the ones to describe.
+    /// Collects the hardware of the hosts, once. It is called as soon as the scratch resource exists, whose disks are
+    /// the ones to describe, and otherwise after the last stage.
     fn describe_hosts(&mut self) {
         if self.hardware.is_empty() {
             let hosts = self.run.both().into_iter();

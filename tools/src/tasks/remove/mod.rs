@@ -46,8 +46,8 @@ use crate::tasks::replica::metadata::erase_replica;
 use crate::tasks::resource::replica_paths;
 use crate::tasks::task::{self, Intent, Task};
 
-/// The key in the task's record that says that the voters have recorded the end. After the last step nothing else shows
-/// that the resource existed.
+/// A key in the task's record, set once the voters have recorded the end and a node has erased its metadata. After the
+/// last step nothing else shows that the resource existed.
 const HAS_ENDED: &str = "ended";
 
 /// What a node reports about the resource.

@@ -176,7 +176,7 @@ impl<'a> Replica<'a> {
             .try_for_each(|it| Ok(merge::prepare(it, has_begun_restore)?))
     }
 
-    /// Waits until LVM has merged all snapshots. It fails only if the merges make no progress.
+    /// Waits until LVM has merged all snapshots. The timeout starts anew whenever the merges make progress.
     fn await_merges(&self) -> Result<(), ErrorReport> {
         let remaining = || -> Result<_, ErrorReport> {
             let each: Result<Vec<_>, _> = self.volumes.iter().map(merge::remaining).collect();

@@ -51,7 +51,7 @@ pub(in crate::tasks::qualify) enum Probe {
     /// Answered by the [`Ledger`] of the journal.
     ReadJournal,
     EmptyJournal,
-    /// Answered by those of the acknowledged records in the ledger that this host's disk lacks, if any.
+    /// Answered by the first number and the count of the ledger's records that this host's disk lacks, if it lacks any.
     Compare(Ledger),
 }
 

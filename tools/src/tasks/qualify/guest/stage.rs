@@ -2,7 +2,8 @@
 //! daemon under it.
 //!
 //! The guest writes numbered records without pause. After each step, an audit looks for every acknowledged record on
-//! both replicas. A start is the slowest step, so the sequence needs only one on each host:
+//! both replicas. The guest's disk is the *scratch resource*, a temporary resource called [`NAME`]. A start is the
+//! slowest step, so the sequence needs only one on each host:
 //!
 //! ```text
 //! other host:  start ─ migrate ─┐                    ┌─ stop ─┐
@@ -60,6 +61,7 @@ pub(in crate::tasks::qualify) fn announcement(
 /// Runs the sequence in the module's diagram, and records each check in `run`.
 pub(in crate::tasks::qualify) fn run(run: &Run<'_>) -> Result<(), Failure> {
     let (platform, findings) = survey(run);
+    // `check_in` signals that this process is not hung, and returns an error after Ctrl-C.
     run.check_in()?;
     run.record_all(findings);
     let Some(platform) = platform else {
@@ -135,6 +137,7 @@ impl<'a> Stage<'a> {
         }
         self.run.step(&format!("starting the guest on {node}"));
         self.running = None;
+        // `park` stops the guest if it runs, and makes `node` the Primary of its volume.
         let started = park(self.run, node).and_then(|()| start(self.run, node));
         let (record, time) = match started {
             Ok(started) => started,
@@ -197,6 +200,7 @@ impl<'a> Stage<'a> {
         }
         run.step(&format!("restoring the backup on {node}"));
         self.running = None;
+        // Stop the guest, and make this host the Primary, so that the restore can overwrite the volume.
         park(run, node)?;
         // Empty the journals of acknowledged records, so that later audits do not count the rolled-back ones as lost.
         for host in run.both() {
@@ -288,8 +292,9 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    /// Records a failed check, unless Ctrl-C is the cause. The verb's own advice would name the scratch resource, which
-    /// is gone by the time that anybody reads it.
+    /// Records a failed check. After Ctrl-C, which is then the likely cause, `check_in` returns an error and nothing is
+    /// recorded. The failed command's own advice is replaced: it would name the scratch resource, which is gone when
+    /// the user reads the report.
     fn fail(&self, id: &str, subject: &str, node: &str, message: String) -> Result<(), Failure> {
         self.run.check_in()?;
         let next = format!(
@@ -342,8 +347,9 @@ impl Effect {
     }
 }
 
-/// The skipped check, if this host's daemon must not be restarted. Meanwhile the guests of its host wait for their disks,
-/// and those of the other host lose their mirror. So any other resource that is up there would notice.
+/// A skipped check with the reason, if this host's daemon must not be restarted. During a restart the guests of this
+/// host wait for their disks, and those of the peer lose their mirror, so every other resource that is up would be
+/// disturbed.
 fn restart_obstacle(here: &Context, may_disturb: bool) -> Result<Option<Check>, Failure> {
     let resources = snapshot(here, None)?.resources;
     let other = resources
@@ -368,8 +374,11 @@ fn restart_obstacle(here: &Context, may_disturb: bool) -> Result<Option<Check>, 
     Ok(pending.map(|message| Check::skipped(RESTART, message).next(next)))
 }
 
-/// The key of a difference between the files and what runs, which a restart would remove.
+/// The key of the first configuration edit that a restart of the daemon would put into force.
 fn pending_edit(changes: &[ConfigChange]) -> Option<&str> {
+    // Both effects mean that the edit applies only to metadata that are created later, so a restart changes nothing.
+    // With `ForNewMetadata`, `twinadm resize` can still change an existing volume; with `OnlyForNewMetadata`, nothing
+    // can.
     use ChangeEffect::{ForNewMetadata, OnlyForNewMetadata};
     let mut all = changes.iter();
     let edit = all.find(|it| !matches!(it.effect, ForNewMetadata | OnlyForNewMetadata))?;

@@ -6,7 +6,8 @@
 //!
 //! Invariant: a replica is brought up only while the remaining host serves the resource from its own disk.
 //!
-//! The *remaining* host is the data host that survives; the *third* node is neither this one nor the new one.
+//! The *remaining* host is a data host that stays: this one, unless it is the new one. The *third* node is neither the
+//! remaining nor the new one.
 
 mod invitation;
 mod nodes;

@@ -128,7 +128,7 @@ impl<'c> Plan<'c> {
 
 /// Whether a resync will overwrite the disks: it does if the resource was served before, unless this replica is
 /// `alone`, the only up-to-date one. Such a replica is refused at attach with new metadata (E0429), so nothing is
-/// copied over it.
+/// copied over it. The result is always `Kept` if another command calls, which checks the disks itself.
 fn fate_of(context: &Context, to: &ReplicaToCreate<'_>, terms: CreateTerms<'_>) -> Fate {
     let Some(typed) = terms.typed else {
         return Fate::Kept;
