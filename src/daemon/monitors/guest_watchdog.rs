@@ -1,7 +1,7 @@
 //! Keeps a guest's emulated `ib700` watchdog from resetting it at the end of a freeze.
 //!
 //! A Primary may run its guest only while it has a lease, the peer's time-limited promise not to take over. When the
-//! lease expires, a separate process, the guardian, freezes QEMU with SIGSTOP until the lease returns.
+//! lease expires, a separate process, the guardian, freezes QEMU with ptrace until the lease returns.
 //!
 //! QEMU's clock runs during a freeze, and its timers fire before it reads any command. Other watchdog models need two
 //! expiries, and the guest feeds them in between. The `ib700` needs only one. So this background monitor disarms it

@@ -1,8 +1,8 @@
 //! A background monitor that resumes the guests that twinblk has paused, once their disks are connected again.
 //!
 //! A guest is paused for a planned interruption such as a restart of the daemon (`reexec`), while its I/O is held, or
-//! at a thaw: the end of a SIGSTOP for an expired lease. Each pause is recorded in the run directory (`Pauses`), so
-//! that a new daemon finds it.
+//! at a thaw: the end of a freeze for an expired lease. Each pause is recorded in the run directory (`Pauses`), so that
+//! a new daemon finds it.
 //!
 //! It is not enough that the volumes are served: without a reconnect delay, QEMU fails the first two requests after any
 //! interruption. So the monitor first has QEMU read from each disk, and checks on the board (the daemon's shared state)

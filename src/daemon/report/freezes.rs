@@ -1,7 +1,7 @@
 //! Puts into words why a guest is frozen, and why one would be killed instead if its host lost the lease.
 //!
 //! A lease is the peer's time-limited promise not to take over. When it expires, the guest must stop running at once,
-//! since the peer may start it too. It is frozen with SIGSTOP if possible, so that it can continue when the lease
+//! since the peer may start it too. It is frozen with ptrace if possible, so that it can continue when the lease
 //! returns. The warden is the process that feeds the hardware watchdog.
 
 use std::time::Duration;

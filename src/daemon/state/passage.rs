@@ -1,8 +1,8 @@
 //! Keeps commands that suspend a resource's writes apart from commands that give up its Primary role.
 //!
-//! For example, `move` shuts the guest down, which cannot finish while `suspend-io` holds the guest's writes. A
-//! [`Passage`] works like a one-lane road: any number of commands (orders) may go the same [`Way`] at once, and the
-//! other way is refused meanwhile.
+//! For example, after a `move` the next Primary would accept writes, although `suspend-io` has just reported them as
+//! suspended. A [`Passage`] works like a one-lane road: any number of commands (orders) may go the same [`Way`] at
+//! once, and the other way is refused meanwhile.
 
 /// Counts the orders under way of two kinds that would undo each other. Without force only one kind runs at a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

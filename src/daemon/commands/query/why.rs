@@ -398,8 +398,8 @@ impl Told<'_> {
             .engine
             .filter(|it| it.disk != DiskState::Diskless && it.out_of_sync_blocks > 0)
             .filter(|_| {
-                // The peer has more data because this node lost cached writes, not because the peer's data is of a
-                // newer generation.
+                // With `Keeper::Newer` this replica may have been restored from a backup. Otherwise it has only lost
+                // cached writes.
                 let lost_cache = matches!(blocker, Blocker::PeerKeptMore { keeper, .. } if *keeper != Keeper::Newer);
                 lost_cache && view.primary == self.node
             })

@@ -62,8 +62,8 @@ fn hand_over_timeout(board: &BoardState, resource: ResourceId) -> Duration {
         .controller_state(resource)
         .is_some_and(|it| it.hold_off.is_some());
     match is_held_off || board.hooks.peer_may_have_pre_promote() {
-        // The peer must first rejoin the in-sync replicas, or run its hook `pre-promote`. The wait is worth it: without an
-        // arbitrator, the peer cannot take over once this daemon is gone.
+        // The peer must first rejoin the in-sync replicas, or run its hook `pre-promote`. The wait is worth it: without
+        // an arbitrator, the peer cannot take over once this daemon is gone.
         true => fixed::PRE_PROMOTE_HOOK + Timeout::Peer,
         false => Timeout::Brief.get(),
     }

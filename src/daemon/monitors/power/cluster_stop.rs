@@ -108,7 +108,7 @@ impl ClusterStopMonitor {
             };
             list.push(resource.name.clone());
         }
-        // Running backups count as unfinished until the backup monitor has ended them.
+        // Running backups count as unfinished until the task monitor has ended them.
         for backup in store::records(&node.daemon.board).iter().filter(|it| {
             it.kind == TaskKind::Backup && it.is_running() && it.node == node.daemon.name()
         }) {

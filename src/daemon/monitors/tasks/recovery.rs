@@ -110,7 +110,7 @@ impl TaskRecovery {
                 } else {
                     (None, None)
                 };
-                // Do not check while the guest's QEMU is stopped by a signal, since it would not answer.
+                // Do not check while the guest is frozen, or paused for held I/O, since its QEMU would not answer.
                 halt_of(board, id)
                     .is_none()
                     .then_some(Remedy::CheckGoal(view, pid))
