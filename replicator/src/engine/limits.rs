@@ -64,7 +64,7 @@ impl Engine {
     pub const EQUALISE_TIME: Duration = Duration::from_secs(3);
 
     /// Idle time after which a flush round retires the last writes. Otherwise their extents would stay in the activity
-    /// log for ever.
+    /// log for ever (interleavings F19).
     pub(crate) const IDLE_ROUND_AFTER: Duration = Duration::from_secs(1);
 
     /// The activity log outlasts this much idle time: longer than the pauses between a guest's writebacks.

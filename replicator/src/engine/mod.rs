@@ -175,8 +175,8 @@ pub struct Engine {
     // disk/
     disk: LocalDisk,
 
-    /// The role, the newest view and the lease.
     // role/
+    /// The role, the newest view and the lease.
     authority: Authority,
     quiesce: Quiesce,
     leave: Leave,

@@ -6,7 +6,7 @@
 //! piece, and fails if any piece does. Most commands have a single piece, and take a fast path.
 //!
 //! Only a failed flush ends at once, with the piece that failed. A disk reports a lost cache just once. If the report
-//! waited for another disk that hangs, and the process died meanwhile, the loss would go unnoticed.
+//! waited for another disk that hangs, and the process died meanwhile, the loss would go unnoticed (promise 6).
 //!
 //! Zeroes are made by the cheapest way that a device accepts: unmapping, `FALLOC_FL_ZERO_RANGE`, or plain writes. For
 //! block status, the queue remembers which ranges of a block device are zero. A *survey* adds the unallocated ranges of

@@ -118,7 +118,7 @@ pub enum SessionRefusal {
     /// record by itself.
     UnknownReplica,
     /// The Secondary's replica is new and was declared equal to the Primary's (`create-md --assume-clean`), but the
-    /// digests of their contents differ.
+    /// digests that `create-md` recorded differ. Or the data on its disk are protected.
     NotAsSaid,
 }
 

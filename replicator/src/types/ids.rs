@@ -147,7 +147,7 @@ impl ViewNumber {
         Some(Self(raw)).filter(|number| *number <= Self::MAX)
     }
 
-    /// View numbers in one *era*. A view that a node forces without a majority jumps to the start of the next era. The
+    /// View numbers in one *era*. A view that a node forces without a majority jumps to the start of a later era. The
     /// voters that it could not reach may have agreed on a few more views meanwhile, and the jump outranks all of them.
     pub const ERA_LEN: u64 = 1_000_000;
 

@@ -103,8 +103,7 @@ pub struct View {
     pub size_blocks: u64,
     /// An operator stopped the resource: no node promotes itself until `primary`, `move` or `up`.
     pub held: bool,
-    /// The data served in this view may lack acknowledged writes, because a replica that may have lost some was
-    /// promoted (R17).
+    /// The data served in this view may lack acknowledged writes (R17). In a held view: the peer's replica may.
     pub lossy: bool,
     /// The data generation began with `--force`, and no replica has been added since: a replica of the old
     /// generation may exist and hold data that this one lacks.

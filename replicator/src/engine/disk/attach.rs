@@ -78,8 +78,8 @@ impl Engine {
     pub(crate) fn attach(&mut self, request: AttachRequest, out: &mut Outbox) {
         let evidence = self.disk.evidence.take();
         if request.filled {
-            // Others may have written to the disk, so the list of writes that it missed is incomplete. It is dropped even
-            // if this attach is refused, since the next request may not have `filled` set.
+            // Others may have written to the disk, so the list of writes that it missed is incomplete. It is dropped
+            // even if this attach is refused, since the next request may not have `filled` set.
             self.missed.forget();
         }
         if matches!(
@@ -94,7 +94,6 @@ impl Engine {
         // This Primary's view still lists the failed replica as in sync, or an Add of it is under way. The new disk
         // must not be mistaken for that replica.
         if self.authority.own_in_sync() || self.authority.is_adding_own_replica() {
-            // The view counts on the replica that failed, or may soon: this one must not be taken for it.
             out.push(Action::Event(Event::Attached(Err(AttachError::Serving))));
             return;
         }

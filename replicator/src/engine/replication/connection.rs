@@ -268,7 +268,6 @@ impl Engine {
         // The peer is a diskless Primary with a newer view, without which its volumes cannot be compared with those
         // here. Close instead of refusing: the nodes then reconnect by themselves, while a refusal needs an operator.
         if awaits_view_of(&self.config, own, peer) {
-            // A refusal would last until an operator connects the nodes. They greet again by themselves.
             return self.end_session(CloseReason::RoleChanged, out);
         }
         let (mut decision, mut rule) = match means_same_volumes(&self.config, own, peer) {
@@ -278,7 +277,6 @@ impl Engine {
         // A diskless Primary's hello has no lineage. But its view shows whether this replica was promoted by force
         // since, which is a split brain.
         if decision == SyncDecision::ForwardTarget && was_forced_apart_from(&self.disk, peer) {
-            // Without its disk the Primary does not say which history its guests know.
             (decision, rule) = (
                 SyncDecision::Refuse(SessionRefusal::Diverged),
                 Rule::Diverged,

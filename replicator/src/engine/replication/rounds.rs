@@ -37,7 +37,7 @@ pub(crate) struct FlushRounds {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Coverage {
     /// The FLUSH needs a new round. The newest one was not opened for sharing, or it was followed by a write without
-    /// FUA, the end of the session, or a disk failure.
+    /// FUA, the end of the session, or a disk failure (interleavings F23).
     None,
     /// It is making every write durable on both replicas.
     Flushing,

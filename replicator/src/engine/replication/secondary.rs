@@ -97,7 +97,7 @@ struct PeerWork {
     stage: Stage,
     /// For a write: the turn in which it may begin, see [`PeerOrder`].
     turn: u64,
-    /// The Primary's own disk has failed, so this replica alone gets the write.
+    /// The Primary's replica has left the view or is leaving it, so this one alone counts for the write.
     only_here: bool,
     arrived: Instant,
 }

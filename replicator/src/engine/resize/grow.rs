@@ -413,7 +413,6 @@ impl Engine {
         // The view ends with a tombstone, so it has removed a volume, whose clients must be disconnected. The order may
         // have ended undecided, and a client may have opened the volume since.
         if row.growing().is_none() {
-            // The order may have ended undecided, and a client may have opened the volume since.
             out.push(Action::Event(Event::VolumeClosed));
         }
         let Some(order) = &self.grow.order else {

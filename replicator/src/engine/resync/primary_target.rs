@@ -197,8 +197,8 @@ impl Engine {
         crate::rare!("a Primary gets a new disk while it serves");
         self.own_resync.stage = Stage::Recording;
         self.disk.set_has_served(true);
-        // Clears the whole bitmap. From now on a mark here means that the peer could not read the block, so it is
-        // requested again.
+        // Clears the whole bitmap. From now on a mark here means that the block must be copied once more, for example
+        // because the peer could not read it, or failed a write that this disk may have taken.
         self.disk.forget_marks_beyond(BlockCount(0));
         self.disk.settle();
         // The superblock write below clears `may_be_ahead`, so protocol A must wait until that is recorded again.
@@ -294,8 +294,7 @@ impl Engine {
         self.report_own_resync_done(out);
     }
 
-    /// The next blocks to copy: first all that are missing, in order, then the marked ones, which the peer could not
-    /// read before.
+    /// The next blocks to copy: first all that are missing, in order, then the marked ones, which must be copied again.
     fn next_own_copy(&self) -> Option<BlockRange> {
         let own = &self.own_resync;
         let max = self.paced_blocks_max();
@@ -314,7 +313,7 @@ impl Engine {
             .map(|run| request_blocks(run, max))
     }
 
-    /// Reports once in each session that nothing is missing, or schedules a retry if only unreadable blocks are left.
+    /// Reports once in each session that nothing is missing, or schedules a retry if only marked blocks are left.
     fn report_own_resync_done(&mut self, out: &mut Outbox) {
         let is_over = self.own_resync_left() == 0 && self.own_resync.copies.is_empty();
         if is_over && self.disk.dirty_blocks() > 0 {

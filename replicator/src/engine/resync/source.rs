@@ -175,8 +175,8 @@ impl Engine {
         self.resync.progress = Some(Progress {
             total_blocks,
             rule: self.peer.session().and_then(|session| session.rule),
-            // The last verify's result is obsolete now. The resync also counts as full if it continues an interrupted
-            // full one.
+            // A full resync makes the last verify's result obsolete. A resync also counts as full if it continues an
+            // interrupted full one.
             full: self.verify.outdate(full),
             began: now,
             ..Progress::default()

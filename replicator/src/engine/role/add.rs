@@ -105,7 +105,6 @@ impl Engine {
         // The Primary's own disk returns, and requests from before the Add were still under way. No new ones begin, so
         // another round covers them.
         if durable && !equal && self.is_own_resync_complete() && self.may_reply() {
-            // Requests of before the Add were still under way. No new ones begin, so another round covers them.
             self.rounds.queue_add(view);
             return self.want_round(out);
         }

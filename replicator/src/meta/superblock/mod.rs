@@ -56,7 +56,7 @@ pub enum ReplicaState {
         /// The first view that named it.
         since: ViewNumber,
     },
-    /// Consistent, but it lacks newer writes.
+    /// Consistent, but it may lack newer writes.
     Outdated,
     /// A resync was going on: the data are part old and part new, and must not be served.
     SyncTarget,

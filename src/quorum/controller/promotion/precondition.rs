@@ -248,7 +248,7 @@ impl Precondition {
         }
     }
 
-    /// The checks against the newest view. A forced promotion skips all that only protect data.
+    /// The checks against the newest view. A forced promotion skips those in the first arm.
     fn check_view(self, s: &Situation<'_>, view: &View) -> Check {
         match self {
             Self::InSync
