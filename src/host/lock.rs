@@ -66,8 +66,8 @@ impl PrivilegedLock {
         Self::take(&directory, &guard, &file, &trusted, Duration::ZERO)
     }
 
-    /// Takes the guard, then the public lock. The public lock is skipped if two searches in a row find no trusted
-    /// process that holds it.
+    /// Takes the guard, then the public lock. Provided that the guard is held, the public lock is skipped if two
+    /// searches in a row find no trusted process that holds it.
     fn take(
         directory: &File,
         guard: &str,

@@ -148,7 +148,7 @@ impl ClusterStop {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let mut report = StopReport::default();
         (report.epoch, report.phase) = (self.epoch, self.phase);
-        // Round up. Otherwise each exchange of reports would move the deadline forward.
+        // Round up. Otherwise each exchange of reports would make the deadline earlier.
         report.within_ms = millis(self.deadline.since(now)).saturating_add(1);
         report.resume_after_ms = millis(self.resume_after);
         // A host that joined just before this one resumes would only reboot its guests.

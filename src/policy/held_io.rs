@@ -5,9 +5,9 @@
 //! meanwhile does not time out, and finds the answers when it is resumed. Only the age of the oldest request counts, so
 //! no cause needs a rule of its own.
 //!
-//! The daemon calls [`next_step`] periodically for each guest. A node may serve requests only while it has a *lease*,
-//! its peer's promise not to take over. Without one, other code freezes or kills the guest, and this module does
-//! nothing.
+//! The daemon calls [`next_step`] periodically for each guest. While its peer is in sync, a node may serve requests
+//! only with a *lease*, the peer's promise not to take over. Once that has expired, other code freezes or kills the
+//! guest, and this module does nothing.
 
 use core::time::Duration;
 

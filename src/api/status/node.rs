@@ -1,7 +1,8 @@
 //! The parts of `twinadm status` that describe a node and its links to the others, independently of any resource.
 //!
 //! A *voter* is a node with a vote in the quorum: either host, or the arbitrator. *Beacons* are the UDP heartbeats
-//! between nodes. A Primary may serve only while it has a *lease*, which its peer renews by answering a beacon.
+//! between nodes. While both replicas are in sync, a Primary may serve only with a *lease*, which its peer renews by
+//! answering a beacon.
 
 use core::ops::Range;
 use schemars::JsonSchema;

@@ -383,7 +383,7 @@ impl Allowance<'_> {
             .then(|| self.buffers.pool.take(len))
     }
 
-    /// Reserves [`read_buffer_bytes`] a read, until [`Buffers::free_read_room`].
+    /// Reserves [`read_buffer_bytes`] for a read, until [`Buffers::free_read_room`].
     pub(super) fn reserve_read(&mut self, len: usize) -> bool {
         let fits = self.grant(MemoryRequest::Read(len));
         if fits {

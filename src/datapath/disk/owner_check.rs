@@ -443,7 +443,8 @@ fn opened_place(meta: &Disk) -> MetaPlace {
     }
 }
 
-/// Records writes that bypassed twinblk. `is_only_copy`: the newest view counts on no other replica.
+/// Records writes that bypassed twinblk. `is_only_copy`: both this node's own record and the newest view count on no
+/// other replica.
 fn record_outside_writes(
     place: &MetaPlace,
     meta: &Disk,

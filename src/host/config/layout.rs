@@ -4,9 +4,9 @@
 //! table does not name follow it, in the order of their numbers.
 //!
 //! All volumes of a resource share one address space, the *row*. A *segment* is a range of it that belongs to one
-//! volume, and a *tombstone* the segment of a removed volume. Volumes never move, so one that grows while another
-//! follows it gets a new segment at the end. The *view*, the voters' committed state of the resource, records the size
-//! of the row.
+//! volume, and a *tombstone* a segment without data that is appended to mark its volume as removed. Volumes never move,
+//! so one that grows while another follows it gets a new segment at the end. The *view*, the voters' committed state of
+//! the resource, records the size of the row.
 
 use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, Segment, VolumeId, VolumeRow};
 use twinblk_api::Code;

@@ -111,7 +111,7 @@ struct Space {
 
 impl Space {
     /// The size to extend the snapshot to. Mere headroom takes only a share of the group's free space, which other
-    /// snapshots may need. Writes that the caller has announced may take all of it.
+    /// snapshots may need. Space that is used, or that the caller has announced, may take all of it.
     fn wanted_size(self, request: &GrowthRequest, size_max: u64) -> u64 {
         let (used, available) = (self.size - self.free, self.free + self.group_free);
         let at_this_rate = request.bytes_per_second.saturating_mul(HEADROOM_SECONDS);

@@ -79,13 +79,14 @@ impl Standing {
     /// whose length the view records.
     fn of_status(status: &ResourceStatus, row: &VolumeRow, node: &str) -> Option<Self> {
         let id = |text: &Option<String>| u128::from_str_radix(text.as_ref()?, 16).ok();
-        // Only the last volume of the address space can grow, so the total is its start plus its present size.
+        // Only the last segment of the row has no fixed length, so the total follows from the size of its volume.
         let size_blocks = match row.growing() {
             Some(place) => {
                 let size = status.volumes.get(row.disk_index(place)?)?.size_bytes;
                 size.map(|size| row.end_with_growing_size(BlockCount(size / BLOCK_LEN)).0)
             }
-            // The last volume was removed. The status does not tell whether the view's size includes its placeholder.
+            // The row ends with a tombstone, the mark of a removed volume. The status does not tell whether the view's
+            // size includes it.
             None => Some(row.last_start().0),
         };
         let counts = status.in_sync.iter().any(|it| it == node);

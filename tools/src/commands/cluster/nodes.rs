@@ -1,5 +1,5 @@
-//! The `twinadm` commands about a whole node. Each sends one request to that node's daemon, or with `--dry-run`
-//! predicts the steps from its status.
+//! The `twinadm` commands about a whole node. Each sends its request to the daemons concerned, or with `--dry-run`
+//! predicts the steps from the status.
 //!
 //! - `node drain` moves all resources to the peer, and puts the node on *standby*: it takes nothing over automatically.
 //!   `node resume` ends the standby.

@@ -113,7 +113,8 @@ impl Backup {
                 .load_usable()
                 .ok()
                 .map(|it| it.checked.config);
-            // The resource's layout (its row) also has the numbers of removed volumes, which cannot be used again.
+            // The resource's layout (its row) also has the numbers of removed inner volumes, which cannot be used
+            // again.
             let row = config
                 .as_ref()
                 .and_then(|it| it.resource(name))

@@ -290,7 +290,8 @@ impl<'d> Draft<'d> {
         }
     }
 
-    /// The default place for twinblk's metadata. It is a file if the path of `disk` only looks like a logical volume's.
+    /// The default place for twinblk's metadata: a logical volume beside `disk` if that is known to be one, and
+    /// otherwise a file.
     fn usual_metadata_place(
         &mut self,
         disk: &str,

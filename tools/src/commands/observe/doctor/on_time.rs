@@ -1,10 +1,10 @@
 //! Checks of `twinadm doctor` for causes of a needless or failed failover: late heartbeats, slow votes, and machines or
 //! cables that fail together.
 //!
-//! The Primary serves only while it holds a *lease*, which each answered heartbeat renews; `[quorum] timing` sets its
-//! length. If a data host dies, the survivor and the arbitrator must each write their *votes* to disk in time. An
-//! [`Answer`] is one node's report about its host. A [`Check`] has the problems found, and a summary that is printed if
-//! there are none.
+//! While both replicas are in sync, the Primary serves only with a *lease*, which each answered heartbeat renews;
+//! `[quorum] timing` sets its length. If a data host dies, the survivor and the arbitrator must each write their
+//! *votes* to disk in time. An [`Answer`] is one node's report about its host. A [`Check`] has the problems found, and
+//! a summary that is printed if there are none.
 
 use std::collections::BTreeMap;
 
