@@ -91,7 +91,7 @@ impl Cluster {
             store,
             optional,
         } = acquire(&mut start, site, &config, id)?;
-        let daemon = controller_settings(&config, id, &store, flags)?;
+        let settings = controller_settings(&config, id, &store, flags)?;
         let sockets = ports.iter().map(|it| Arc::clone(&it.datagrams)).collect();
         let carrier = Carrier::new(sockets, &addresses_of_others(&config, id));
         let carrier = carrier.map_err(failed("UDP sockets"))?;
@@ -100,14 +100,14 @@ impl Cluster {
                 Program::Arbitrator,
                 program_path,
                 config,
-                &daemon,
+                &settings,
                 flags,
                 KeptListeners::of_this_process(false),
                 files.security,
             )
             .map_err(failed("eventfd"))?,
         );
-        let beacon = Beacon::new(node.for_beacon(), make_controller(daemon)?, carrier);
+        let beacon = Beacon::new(node.for_beacon(), make_controller(settings)?, carrier);
         let entrance = Entrance::new(&node, further.clone())
             .map_err(|error| errors::directory_refusal(&flags.run_dir, &error))?;
         let publishers = node.monitor_publishers.take();

@@ -58,7 +58,7 @@ pub(crate) struct Daemon {
     invocation: Invocation,
     started: f64,
     node: NodeId,
-    config: Config,
+    config: Arc<Config>,
     /// Like `config`, with the keys that have changed since. Each `adjust` makes a new one.
     live: Guarded<Arc<Config>>,
     resync: Guarded<ResyncConfig>,
@@ -88,6 +88,8 @@ impl Daemon {
         workloads: WorkloadHandle,
     ) -> Self {
         let resources = Resources::new(std::mem::take(&mut config.resources));
+        // Shared with `live` until the first `adjust`, since an arbitrator has one for each of hundreds of clusters.
+        let config = Arc::new(config);
         let daemon = Self {
             board,
             ledger: FileLedger::open(&invocation.state_dir),
@@ -100,7 +102,7 @@ impl Daemon {
             invocation,
             started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
             node,
-            live: Guarded::new(Arc::new(config.clone())),
+            live: Guarded::new(Arc::clone(&config)),
             resync: Guarded::new(config.resync),
             resources,
             adjusting: Guarded::new(()),

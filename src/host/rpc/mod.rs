@@ -130,8 +130,6 @@ impl std::fmt::Display for RpcError {
 impl From<ErrorReport> for RpcError {
     fn from(report: ErrorReport) -> Self {
         match report.id {
-            // Its own advice may be that of an older version.
-            Code::BadRequest => Self::Refused(Code::BadRequest.error(report.what, report.why)),
             Code::NodeUnreachable | Code::DaemonUnreachable => {
                 Self::Unknown(Silence::Unreachable, report)
             }

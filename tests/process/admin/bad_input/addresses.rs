@@ -137,7 +137,15 @@ fn an_interface_that_comes_late_or_is_made_anew_is_used_without_a_restart() {
             let path = &status["peers"][0]["paths"][0];
             path["up"] == true && path["used"] == true
         });
-        cluster.wait_both_up_to_date(A);
+        // Not `wait_both_up_to_date`, which also wants all voters: B reaches the arbitrator only over `right`.
+        cluster.wait_status_within(4 * TIMEOUT, A, "both replicas are in sync", |status| {
+            let peer = &status["peers"][0];
+            peer["connection"] == "Connected"
+                && peer["volumes"][0]["disk"] == "UpToDate"
+                && status["in_sync"]
+                    .as_array()
+                    .is_some_and(|nodes| nodes.len() == 2)
+        });
         cluster.attach(A).write(0, &[fill; 4096]).unwrap();
         link.run(1, "ip link set right up");
         link.run(0, "ip link del back");
