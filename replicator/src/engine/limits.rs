@@ -6,6 +6,7 @@
 //! barrier, the peer's. An *epoch* is the writes between two barriers; they are *retired* once both disks have flushed
 //! them. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A
 //! *mark* is a dirty bit in the bitmap.
+//!
 //! The *map* is the integrity map, which has a checksum of each block.
 
 use core::time::Duration;

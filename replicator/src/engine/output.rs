@@ -9,7 +9,9 @@
 //! to the peer; it begins with a *hello* from each side. The *voter store* is this node's quorum state, a file on the
 //! host's root disk. The *gate* is the check, at admission and before each reply, that this node may serve. A *mark* is
 //! a dirty bit in the bitmap.
+//!
 //! A replica is *whole* if it is complete and consistent.
+//!
 //! The peer is *equal* if it holds the same data, apart from writes in flight. Numbered rules and promises are in
 //! docs/dev/rules.md.
 

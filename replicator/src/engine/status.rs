@@ -6,6 +6,7 @@
 //! is a dirty bit in the bitmap. A *session* is one replication connection to the peer; it begins with a *hello* from
 //! each side. A *claim* is what a node's hello says about its replica. A *lineage* is a data generation: an id that
 //! changes when the data get a history of their own, as with a forced promotion.
+//!
 //! A replica is *doubted* if its disk may not be the one that its metadata describe. A resync *awaits its turn* while
 //! those of other resources go first.
 

@@ -4,6 +4,7 @@
 //! The engine calls [`LocalDisk::write_growth`] again after each metadata request, until the superblock is written. A
 //! resource grows because its last volume does, or because a further volume *joins*; then the superblock also records
 //! the new layout and disks.
+//!
 //! The *row* is all volumes of the resource as one address space, and a *place* is a volume's position in it. A *view*
 //! is the numbered, majority-agreed record of which node is Primary and which replicas are in sync.
 

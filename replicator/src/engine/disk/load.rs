@@ -7,6 +7,7 @@
 //! metadata were put back or a disk is not the one that they name: it is attached, but every block must be compared
 //! with the peer's. The voter store *vouches* for a bitmap if it remembers the replica, and so could have detected a
 //! restore.
+//!
 //! The *voter store* is this node's quorum state, a file on the host's root disk. A *view* is the numbered,
 //! majority-agreed record of which node is Primary and which replicas are in sync. A *mark* is a dirty bit in the
 //! bitmap. The *row* is all volumes of the resource as one address space, and a *place* is a volume's position in it.

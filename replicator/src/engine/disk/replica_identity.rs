@@ -7,6 +7,7 @@
 //!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The *voter
 //! store* is this node's quorum state, a file on the host's root disk.
+//!
 //! The *only copy* is the one replica that a view lists as in sync. A *blank* replica has fresh metadata, and has never
 //! held data.
 

@@ -25,6 +25,7 @@
 //! is then no longer removed from the in-sync replicas, since it may have to serve. The peer is *whole* if its replica
 //! is complete and consistent. *Signs of life* are reads by which a Primary checks that the peer's disks work, before
 //! it gives up its own.
+//!
 //! Numbered rules and promises are in docs/dev/rules.md.
 
 use core::time::Duration;

@@ -7,6 +7,7 @@
 //! A *mark* is a dirty bit in the bitmap. A cleared mark is *settled* once both disks have flushed the block; only then
 //! may it be cleared on disk. A *flush round* flushes the local disk and, by a barrier, the peer's. An *epoch* is the
 //! writes between two barriers; they are *retired* once both disks have flushed them.
+//!
 //! An extent may leave the activity log only when its writes are retired, and its marks are on disk.
 //!
 //! `buggify!` marks a legal but unusual choice, which only the simulator takes. The comment "Allowed" says why it is

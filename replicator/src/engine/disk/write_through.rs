@@ -12,6 +12,7 @@
 //!
 //! A *durable write* is one with `RWF_DSYNC`. A Secondary tells its Primary that its disks are write-through in the top
 //! byte of `Hello::unmaps`, a bit set that otherwise lists the volumes whose disks support discard.
+//!
 //! The *executor* is the caller that performs the engine's I/O. An *Add* is the view change that lists a replica as in
 //! sync. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync.
 

@@ -11,6 +11,7 @@
 //!
 //! A *slice* is the pages of one metadata request. A *record* is a write of the superblock. A page is *grown* if it has
 //! marks that the disk lacks.
+//!
 //! A *mark* is a dirty bit in the bitmap. A bitmap's *base* is what its marks are relative to: zeroes, or a certain
 //! replica.
 

@@ -5,12 +5,15 @@
 //! the hellos, both sides reach mirrored decisions.
 //!
 //! A *hello* is the first message on a replication connection, and its *claim* describes the sender's replica.
+//!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *mark*
 //! is a dirty bit in the bitmap. A bitmap's *base* is what its marks are relative to: zeroes, or a certain replica. A
 //! *lineage* is a data generation: an id that changes when the data get a history of their own, as with a forced
 //! promotion. A node *seals* a view before it takes over: it refuses that view and all earlier ones for good.
+//!
 //! The Primary's view *counts on* a node that it lists in `in_sync`. A replica is *blank* if it has never held data,
 //! and *whole* if it is complete and consistent.
+//!
 //! Numbered rules and promises are in docs/dev/rules.md.
 
 use crate::engine::Engine;

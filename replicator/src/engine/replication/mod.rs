@@ -13,6 +13,7 @@
 //! numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add* is the view
 //! change that lists a replica as in sync. A *Remove* is the view change that drops the peer from the in-sync replicas.
 //! A *record* is a write of the superblock.
+//!
 //! A Primary is *strict* while the peer may be listed as in sync: it then needs the peer's acknowledgements, and a
 //! *lease*, the peer's promise not to take over before a given time. Numbered rules and promises are in
 //! docs/dev/rules.md.

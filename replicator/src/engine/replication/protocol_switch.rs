@@ -14,6 +14,7 @@
 //! of both sides' protocols counts, as in the handshake.
 //!
 //! Protocols A, B and C are DRBD's; C is the strictest. A *record* is a durable write of the superblock.
+//!
 //! A *flush round* flushes the local disk and, by a barrier, the peer's. A *view* is the numbered, majority-agreed
 //! record of which node is Primary and which replicas are in sync. The *controller* negotiates views with the other
 //! nodes. A *session* is one replication connection to the peer; it begins with a *hello* from each side.

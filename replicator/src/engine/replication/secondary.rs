@@ -10,10 +10,12 @@
 //!
 //! The Primary enforces that order with *turns*: only writes of the same turn may be on the disk together. A write is
 //! *promised* if the guest may have its acknowledgement before this disk has the data.
+//!
 //! A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *view* is the
 //! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A cleared mark is
 //! *settled* once both disks have flushed the block; only then may it be cleared on disk. Numbered rules and promises
 //! are in docs/dev/rules.md.
+//!
 //! F4 is the race in which two writes reach the replicas in different orders.
 
 use core::time::Duration;

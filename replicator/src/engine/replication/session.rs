@@ -2,6 +2,7 @@
 //! the times by which a stalled peer is detected. `connection.rs` begins and ends sessions.
 //!
 //! A *hello* is each side's first message. The peer *owes* the answers to what it was sent (its *debts*).
+//!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add*
 //! is the view change that lists a replica as in sync. A *Remove* is the view change that drops the peer from the
 //! in-sync replicas. A bitmap's *base* is what its marks are relative to: zeroes, or a certain replica.

@@ -6,6 +6,7 @@
 //!
 //! A guest can be answered before the peer has completed its write in two ways: *ahead*, under protocols A and B, or
 //! *trailing*, while the peer is being resynced and is not needed for an answer.
+//!
 //! A *turn* is a group of writes that the peer may run in parallel under protocols A and B. An *epoch* is the writes
 //! between two barriers; they are *retired* once both disks have flushed them.
 

@@ -7,6 +7,7 @@
 //! have lost its right to serve meanwhile (R2 in docs/dev/rules.md).
 //!
 //! The *lease* is the peer's promise not to take over before a given time.
+//!
 //! An *activation* is a node's right to serve guests, from a view that it has committed until it steps down or
 //! restarts. A *flush round* flushes the local disk and, by a barrier, the peer's. The `pump_*` methods run after the
 //! engine's inputs, and do whatever has become possible.

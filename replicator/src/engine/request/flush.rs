@@ -16,6 +16,7 @@
 //! (`strict`), the FLUSH joins a round after all, with a barrier (R19, interleavings F5b).
 //!
 //! A replica *counts* if the view lists it as in sync. A stream's *stride* is the amount that may stay unflushed.
+//!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A Primary
 //! is *strict* while the peer may be listed as in sync: it then needs the peer's acknowledgements, and a *lease*, the
 //! peer's promise not to take over before a given time. An *Add* is the view change that lists a replica as in sync. A

@@ -7,6 +7,7 @@
 //!
 //! An *activation* is a node's right to serve guests, from a view that it has committed until it steps down or
 //! restarts.
+//!
 //! No request outlives it (R9 in docs/dev/rules.md).
 
 pub(super) mod admission;

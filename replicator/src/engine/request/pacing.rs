@@ -12,6 +12,7 @@
 //!
 //! A *commit* is a FLUSH or a write with FUA. The *window* limits the bytes of large writes under way; it is *narrow*
 //! while guests commit beside a stream, and *wide* otherwise.
+//!
 //! The *gate* is the check, at admission and before each reply, that this node may serve. A *part* is a block-aligned
 //! slice of a guest's write that is locked and replicated on its own.
 

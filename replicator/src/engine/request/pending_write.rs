@@ -3,8 +3,10 @@
 //!
 //! A *part* is a block-aligned slice of a guest's write that is locked and replicated on its own. A *leg* is one
 //! replica's share of a write or flush.
+//!
 //! An *edge* is a first or last block that the write covers only partly, and that must be read first
 //! (read-modify-write). An *epoch* is the writes between two flush barriers.
+//!
 //! A *turn* is a group of writes that the peer may run in parallel under protocols A and B. A *session* is one
 //! replication connection to the peer; it begins with a *hello* from each side. A *mark* is a dirty bit in the bitmap.
 

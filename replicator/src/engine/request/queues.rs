@@ -7,6 +7,7 @@
 //! The *gate* is the check, at admission and before each reply, that this node may serve. A *part* is a block-aligned
 //! slice of a guest's write that is locked and replicated on its own. A *session* is one replication connection to the
 //! peer; it begins with a *hello* from each side.
+//!
 //! The *window* limits the bytes of large writes on the link.
 
 use std::collections::VecDeque;

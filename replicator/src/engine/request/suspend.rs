@@ -14,6 +14,7 @@
 //! *activation* is a node's right to serve guests, from a view that it has committed until it steps down or restarts. A
 //! *flush round* flushes the local disk and, by a barrier, the peer's. The *gate* is the check, at admission and before
 //! each reply, that this node may serve.
+//!
 //! The *lease* is the peer's promise not to take over before a given time.
 
 use std::collections::VecDeque;

@@ -15,13 +15,17 @@
 //!
 //! A *part* is a block-aligned slice of a guest's write that is locked and replicated on its own. A *leg* is one
 //! replica's share of a write or flush.
+//!
 //! An *edge* is a first or last block that a write covers only partly, and that is read first. An extent is *hot* if
 //! the durable activity log lists it; writes to other extents wait in the queue `cold`. The *policy* (`write_result`)
 //! says which legs must be done before the guest is answered.
+//!
 //! The *gate* is the check, at admission and before each reply, that this node may serve. A Primary is *strict* while
 //! the peer may be listed as in sync: it then needs the peer's acknowledgements, and a *lease*, the peer's promise not
 //! to take over before a given time. The peer is *equal* if it holds the same data, apart from writes in flight.
+//!
 //! A replica *counts* if the view lists it as in sync.
+//!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *Leave*
 //! is the view change that drops the Primary's own replica, so that it serves from the peer's disk. A *session* is one
 //! replication connection to the peer; it begins with a *hello* from each side. Numbered rules and promises are in

@@ -11,6 +11,7 @@
 //! Rejected: a lock on the rest. A resync would wait for it, and the zeroes may be waiting for the resync.
 //!
 //! A *suspension* is an operator's `suspend-io`, during which zeroes pause.
+//!
 //! The *gate* is the check, at admission and before each reply, that this node may serve.
 
 use core::ops::Range;

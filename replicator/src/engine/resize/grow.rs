@@ -27,6 +27,7 @@
 //! *controller* negotiates views with the other nodes. The *row* is all volumes of the resource as one address space,
 //! and a *place* is a volume's position in it. A *session* is one replication connection to the peer; it begins with a
 //! *hello* from each side. A *mark* is a dirty bit in the bitmap.
+//!
 //! A *segment* is a range of the row that belongs to one volume; a volume that is not the last one grows by a further
 //! segment at the row's end. A *tombstone* is a small entry at the row's end that records the removal of a volume. An
 //! *order* is the Primary's command to grow, and a *run* is one node's share of the work.

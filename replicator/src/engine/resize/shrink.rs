@@ -8,9 +8,11 @@
 //! begin until it is known how that ended. So its disks may be released as soon as a node knows the view.
 //!
 //! The volumes lie end to end in one address space, and the view's size says how many of them are served.
+//!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
 //! *controller* negotiates views with the other nodes. A *flush round* flushes the local disk and, by a barrier, the
 //! peer's.
+//!
 //! A write is *retired* once both disks have flushed it.
 
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox, VerifyEnd};

@@ -9,6 +9,7 @@
 //!
 //! The *row* is the volumes laid end to end in one address space. A *tombstone* is a small entry at its end that
 //! records the removal of a volume.
+//!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A
 //! *session* is one replication connection to the peer; it begins with a *hello* from each side.
 //!

@@ -14,6 +14,7 @@
 //!
 //! The *pace* is the rate limit in force. *Advice* is the limit that the Primary derives from its guests' write
 //! latency, and sends to the target. A replica is *whole* if it is consistent, though perhaps outdated.
+//!
 //! A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *view* is the
 //! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *mark* is a dirty bit in
 //! the bitmap.

@@ -10,6 +10,7 @@
 //! a resync target.
 //!
 //! This is DRBD's `invalidate`.
+//!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add*
 //! is the view change that lists a replica as in sync. A *Remove* is the view change that drops the peer from the
 //! in-sync replicas. A *lineage* is a data generation: an id that changes when the data get a history of their own, as

@@ -10,6 +10,7 @@
 //!
 //! A *mark* is a dirty bit in the bitmap. An *activation* is a node's right to serve guests, from a view that it has
 //! committed until it steps down or restarts.
+//!
 //! A write is *unretired* until both disks have flushed it. The superblock's *sequence* counts its writes, and so shows
 //! whether anybody else has used the replica.
 

@@ -23,6 +23,7 @@
 //! the data get a history of their own, as with a forced promotion. A *session* is one replication connection to the
 //! peer; it begins with a *hello* from each side. A *flush round* flushes the local disk and, by a barrier, the peer's.
 //! The *register* is the voters' consensus on the next view.
+//!
 //! Numbered rules and promises are in docs/dev/rules.md.
 //!
 //! The *pace* is the resync's rate limit. `Caution` makes requests one block long after a read error, to isolate bad

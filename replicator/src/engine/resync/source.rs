@@ -11,7 +11,9 @@
 //! may it be cleared on disk. A *flush round* flushes the local disk and, by a barrier, the peer's. A *view* is the
 //! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *session* is one
 //! replication connection to the peer; it begins with a *hello* from each side.
+//!
 //! A resync *equalises* if both replicas are listed as in sync, as after a crash; guests then wait for it.
+//!
 //! A *stranger* is a peer that the view lists as in sync, but whose replica cannot be relied on until it is removed and
 //! added again.
 

@@ -9,6 +9,7 @@
 //! sync from a given view on, and that its data were discarded by `invalidate`.
 //!
 //! A resync *equalises* if both replicas are listed as in sync, as after a crash; guests then wait for it.
+//!
 //! A *mark* is a dirty bit in the bitmap. A bitmap's *base* is what its marks are relative to: zeroes, or a certain
 //! replica. A *lineage* is a data generation: an id that changes when the data get a history of their own, as with a
 //! forced promotion. A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are

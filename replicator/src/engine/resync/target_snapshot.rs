@@ -15,6 +15,7 @@
 //!
 //! A replica is *whole* if it is consistent, though perhaps outdated. The *executor* is the engine's caller. A
 //! *greeting*, or hello, opens a *session*, one replication connection.
+//!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync.
 
 use crate::engine::{Action, Event, Outbox};

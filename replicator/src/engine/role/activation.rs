@@ -8,6 +8,7 @@
 //! A Primary follows only views that it has *committed* itself; a Secondary also *learns* them from others.
 //!
 //! Before a takeover the Secondary *drains*: it ends the session, and waits for its disk (R13).
+//!
 //! A node *seals* a view before it takes over: it refuses that view and all earlier ones for good. To *quiesce* is to
 //! hold new requests and make all acknowledged writes durable before a handover.
 //!

@@ -16,8 +16,10 @@
 //!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. The
 //! *controller* negotiates views with the other nodes.
+//!
 //! Once the controller's *accept*, its request for votes, has left, the Add may be decided without this node knowing,
 //! so the peer must be treated as in sync (R4).
+//!
 //! A *flush round* flushes the local disk and, by a barrier, the peer's. A *mark* is a dirty bit in the bitmap. A
 //! *Leave* is the view change that drops the Primary's own replica, so that it serves from the peer's disk. A *session*
 //! is one replication connection to the peer; it begins with a *hello* from each side. Numbered rules and promises are

@@ -16,8 +16,10 @@
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add*
 //! is the view change that lists a replica as in sync. A *lineage* is a data generation: an id that changes when the
 //! data get a history of their own, as with a forced promotion.
+//!
 //! The *arbitrator* is the third voter, which has no replica. A view's *era* changes when a node decides alone, by
 //! force.
+//!
 //! The *voter store* is this node's quorum state, a file on the host's root disk.
 //!
 //! A *hello* is the peer's handshake message; its `active` is the view in which it is Primary. The *controller*

@@ -19,6 +19,7 @@
 //! write, so a crash in the middle is handled like a crash during a write.
 //!
 //! The *pace* is the rate limit, which verifies share with resyncs.
+//!
 //! A *mark* is a dirty bit in the bitmap. A *session* is one replication connection to the peer; it begins with a
 //! *hello* from each side. The *gate* is the check, at admission and before each reply, that this node may serve.
 //!
