@@ -1,7 +1,7 @@
 // The nodes and the links between them, from all that the nodes report about each other.
 
 import type { Resource } from "./resources";
-import type { NodeStatus, Reports, Status } from "./status";
+import type { Reports, Status } from "./status";
 
 export interface ClusterNode {
   name: string;

@@ -136,6 +136,7 @@ pub(super) const JOBS: &[Job] = &[
     job("watchdog",         "soak machines", "packages",           3, Alone, Command("watchdog --release")),
     job("database",         "soak machines", "packages",           3, Alone, Command("database --release")),
     job("hosts-failures",   "gate machines", "packages released", 20, Alone, Command("hosts --story failures --from 0.5.0")),
+    job("hosts-upgrade",    "soak machines", "packages released", 20, Alone, Command("hosts --story upgrade --from 0.5.0")),
     job("hosts-protect",    "soak machines", "packages",          25, Alone, Command("hosts --story protect")),
     job("hosts-defaults",   "soak machines", "packages",          20, Alone, Command("hosts --story defaults")),
     job("hosts-daily",      "gate machines", "packages",          20, Alone, Command("hosts --story daily")),

@@ -22,7 +22,7 @@ fn the_boot_sector_is_its_source_assembled() {
         return;
     }
     let dir = TestDir::new("qualify-boot-sector");
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/operations/qualify/guest");
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tasks/qualify/guest");
     let script = r#"as --32 -o boot.o "$0/boot.s" && objcopy -O binary -j .text boot.o boot.bin"#;
     let mut shell = Command::new("sh");
     shell.args(["-c", script]).arg(&sources).current_dir(&*dir);
