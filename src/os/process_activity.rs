@@ -98,9 +98,16 @@ pub fn lock_holders(path: &Path) -> Vec<i32> {
             }
         })
     };
+    // A child of this process has all its descriptors until it executes its own program.
+    let program = |pid: &str| fs::read_link(format!("/proc/{pid}/exe")).ok();
+    let own_program = program("self");
+    let is_before_exec = |pid: i32| {
+        program(&pid.to_string()) == own_program
+            && MainThread::of(pid).is_some_and(|thread| thread.is_child_of_this_process())
+    };
     let all = fs::read_dir("/proc").into_iter().flatten().flatten();
     all.filter_map(|it| it.file_name().to_str()?.parse().ok())
-        .filter(|pid: &i32| pid.cast_unsigned() != std::process::id())
+        .filter(|pid: &i32| pid.cast_unsigned() != std::process::id() && !is_before_exec(*pid))
         .filter(holds)
         .collect()
 }

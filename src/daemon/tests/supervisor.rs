@@ -73,10 +73,10 @@ struct Hypervisor {
 
 impl Supervisor {
     pub(super) fn new(handles: &Handles) -> Self {
-        let daemon = machine_settings(handles).unwrap();
+        let settings = machine_settings(handles).unwrap();
         let now = Instant::ZERO.plus(Duration::from_secs(3600));
         Self {
-            machine: guests::Guest::new(daemon, now),
+            machine: guests::Guest::new(settings, now),
             now,
             stop: (Stop::No, 0),
             hypervisor: Hypervisor {

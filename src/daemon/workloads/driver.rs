@@ -605,9 +605,10 @@ mod tests {
     fn the_log_explains_only_an_end_that_this_daemon_has_seen() {
         let dir = TestDir::new("forgotten-end");
         let mut driver = driver(&dir, &Arc::default());
+        driver.mark = Mark::new("forgotten-end", Path::new(SOCKET));
         let off = |how| Ok(DomainState::Off(how));
         assert_eq!(driver.look(false).1.domain, off(Ended::Never));
-        let guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=web-q35", SOCKET]);
+        let guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=forgotten-end", SOCKET]);
         assert!(driver.look(false).0.is_some());
         drop(guest);
         assert_eq!(driver.look(false).1.domain, off(Ended::ByOthers));
@@ -621,6 +622,7 @@ mod tests {
         let dir = TestDir::new("newest-elsewhere");
         let made = Arc::new(AtomicUsize::new(0));
         let mut driver = driver(&dir, &made);
+        driver.mark = Mark::new("newest-elsewhere", Path::new(SOCKET));
         let place = "kvm-a, where vda is /images/web.b".to_owned();
         let newer = Fault::NewerThere(place.clone());
         driver.newer.note("vm-web", Some(place.clone()));
@@ -633,7 +635,11 @@ mod tests {
 
         // Somebody starts it all the same. That decides, if this node serves the volume.
         driver.newer.note("vm-web", Some(place));
-        let _guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=web-q35", SOCKET]);
+        let _guest = StandIn::start(
+            &dir,
+            "qemu-system-x86_64",
+            &["guest=newest-elsewhere", SOCKET],
+        );
         for serves in [false, true] {
             driver.links.set_until(serves.then_some(Instant::NEVER));
             assert!(driver.look(false).0.is_some());
