@@ -18,7 +18,7 @@ pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {
         .filter(|it| it.presence == Presence::Running);
     let reports = up.map(|it| &it.guest.readiness);
     let mut all: Vec<_> = reports.flat_map(problems_in).collect();
-    for theirs in board.probed.iter().flat_map(|it| &it.readiness) {
+    for theirs in board.probed.values().flat_map(|it| &it.readiness) {
         if all.iter().all(|it| it.what != theirs.what) {
             all.push(theirs);
         }

@@ -26,8 +26,26 @@ const HIT: usize = 100;
 
 /// Memory of a release build with these pairs.
 const RESIDENT_MAX: u64 = 10 << 20;
-/// Memory of any build without the program's code, of which a debug build has three times as much.
-const UNSHARED_MAX: u64 = 8 << 20;
+/// Heap and stacks of any build.
+const UNSHARED_MAX: u64 = 6770 << 10;
+
+/// The pages of the program's file that the loader has written to. They grow with the code, not with the pairs.
+fn relocated(pid: u32) -> u64 {
+    let program = fs::read_link(format!("/proc/{pid}/exe")).unwrap();
+    let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
+    let mut is_program = false;
+    let mut kib = 0;
+    for line in maps.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["Anonymous:", size, _] if is_program => kib += size.parse::<u64>().unwrap(),
+            [first, ..] if !first.ends_with(':') => {
+                is_program = line.ends_with(program.to_str().unwrap())
+            }
+            _ => {}
+        }
+    }
+    kib << 10
+}
 
 /// Story: one arbitrator serves 200 idle pairs. A switch restarts, and 100 of them lose their Primary in one moment.
 #[test]
@@ -60,7 +78,8 @@ fn two_hundred_pairs_cost_little_and_a_hundred_fail_over_at_once() {
     let flushes = arbitrator.records_by_thread().into_iter().zip(before);
     let flushes: Vec<u64> = flushes.map(|(after, before)| after - before).collect();
     let (all, rounds) = (flushes.iter().sum::<u64>(), *flushes.iter().max().unwrap());
-    let (resident, unshared) = (resident(arbitrator.pid()), unshared(arbitrator.pid()));
+    let resident = resident(arbitrator.pid());
+    let unshared = unshared(arbitrator.pid()) - relocated(arbitrator.pid());
     let threads = fs::read_dir(format!("/proc/{}/task", arbitrator.pid()))
         .unwrap()
         .count();

@@ -131,8 +131,9 @@ impl ProbeMonitor {
         };
         series.next_at = clock::now().plus(pause);
         if is_confirmed {
-            let (at, newest) = (other.index(), series.newest.clone());
-            self.publisher.set(|step| &mut step.probed()[at], newest);
+            let newest = series.newest.clone();
+            self.publisher
+                .set(|step| step.probed().entry(other).or_default(), newest);
         }
     }
 }

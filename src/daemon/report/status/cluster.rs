@@ -60,7 +60,7 @@ pub(super) fn cluster_status(
             )
             .chain(&board.operations.stalled_commands)
             .chain(&board.notify_failures)
-            .chain(board.probed.iter().flat_map(|it| &it.notify_failures))
+            .chain(board.probed.values().flat_map(|it| &it.notify_failures))
             .chain(resources().flat_map(|it| &it.snapshots.at_risk))
             // Disks that keep failing, which the daemon therefore no longer reattaches automatically.
             .chain(resources().filter_map(|known| known.returns.left_out.as_deref()))
@@ -133,8 +133,9 @@ pub(super) fn cluster_status(
 /// about a silent host.
 fn alarms_of_peer(board: &BoardState) -> impl Iterator<Item = &Problem> {
     let voters = board.node.iter().flat_map(|node| &node.voters);
-    let seen = voters.zip(&board.probed).filter(|(voter, _)| voter.seen);
-    seen.flat_map(|(_, probed)| &probed.alarms)
+    let seen = voters.zip(NodeId::ALL).filter(|(voter, _)| voter.seen);
+    seen.filter_map(|(_, id)| board.probed.get(&id))
+        .flat_map(|probed| &probed.alarms)
 }
 
 /// Whether `problem` reports half-written volumes of a resource that has been removed. It is hidden, since its advice
@@ -152,7 +153,7 @@ fn other_nodes(context: StatusContext<'_>, board: &BoardState) -> Vec<NodeStatus
     let of = |id: NodeId| {
         let node = context.config.node(id).filter(|_| id != context.node)?;
         let voter = (board.node.as_ref()).map_or_else(Default::default, |it| it.voters[id.index()]);
-        let probed = board.probed[id.index()].clone();
+        let probed = board.probed.get(&id).cloned().unwrap_or_default();
         // Heartbeats are newer than the last probe, so probe results that they contradict are hidden. While a drill
         // cuts this node off, missing heartbeats are expected and need no diagnosis.
         let (seen, unseen) = (voter.seen, !voter.seen && !board.cut_off);

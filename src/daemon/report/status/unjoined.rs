@@ -14,11 +14,12 @@ pub(super) fn problems(context: StatusContext<'_>, board: &BoardState) -> Vec<Pr
     }
     let describe = |id: NodeId| {
         let name = &config.node(id).filter(|_| id != context.node)?.name;
-        let (voter, probed) = (
-            board.node.as_ref()?.voters[id.index()],
-            &board.probed[id.index()],
-        );
-        let runs = voter.seen || voter.from_copy || probed.udp_blocked || probed.ignores_this_node;
+        let voter = board.node.as_ref()?.voters[id.index()];
+        let answers_probes = board
+            .probed
+            .get(&id)
+            .is_some_and(|probed| probed.udp_blocked || probed.ignores_this_node);
+        let runs = voter.seen || voter.from_copy || answers_probes;
         let mut views =
             (board.resources.values()).filter_map(|known| known.controller.as_ref()?.view);
         if runs

@@ -91,8 +91,8 @@ pub(crate) struct BoardState {
     pub(crate) config_drift: Vec<NodeId>,
     /// Configuration files that cannot be applied, since they were edited on both data nodes.
     pub(crate) file_conflicts: Vec<String>,
-    /// What calls by TCP have shown about each other node, by [`NodeId`].
-    pub(crate) probed: [Probed; 3],
+    /// What calls by TCP have shown about each other node.
+    pub(crate) probed: BTreeMap<NodeId, Probed>,
     /// What the daemon found wrong with its own host.
     pub(crate) self_check: Vec<Problem>,
     /// The operations of both hosts.

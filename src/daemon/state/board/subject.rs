@@ -244,7 +244,7 @@ subjects! {
     }
     /// Owned by `ProbeMonitor`.
     probes: Probes {
-        node probed: [Probed; 3] = probed;
+        node probed: BTreeMap<NodeId, Probed> = probed;
     }
     /// Owned by `KeyMonitor`; on an arbitrator, by the `Cluster`.
     keys: Keys {
