@@ -7,11 +7,14 @@
 //! A verification may leave out the images of a backup that it has already found good, the *floor*. A cluster that no
 //! image above the floor maps must then have the same digest in both backups' lists.
 
+use std::iter;
+
 use super::digests::{self, Digest};
 use super::directory::{Directory, Part, VolumeRecord};
 use super::error::{Result, damaged};
 use super::qcow2::{CLUSTER, Mapping, index};
-use super::stack::{Entry, Stack};
+use super::read_ahead::read_ahead;
+use super::stack::{Entry, Location, Stack};
 
 /// A cluster for which an image has data.
 #[derive(Clone, Copy)]
@@ -105,6 +108,29 @@ impl Chain {
     pub(super) fn read(&mut self, stored: Stored) -> Result<&[u8]> {
         let len = (self.stack.top().size - stored.cluster * CLUSTER).min(CLUSTER);
         Ok(&self.stack.read(stored.entry, stored.digest)?[..index(len)])
+    }
+
+    /// Calls `take` with each remaining cluster that has data, and with what [`Self::read`] would return for it. This
+    /// is several times faster than reading them one by one.
+    pub(super) fn read_all(
+        mut self,
+        mut take: impl FnMut(u64, Result<&[u8]>) -> Result<()>,
+    ) -> Result<()> {
+        let size = self.stack.top().size;
+        let clusters = iter::from_fn(|| {
+            let stored = self.next_stored().transpose()?;
+            Some(stored.map(|stored| (self.stack.locate(stored.entry), stored.digest)))
+        });
+        read_ahead(
+            clusters,
+            |(one, _), (next, _)| one.is_adjacent(next),
+            |run: &[(Location, _)], data| run[0].0.read_through(&run[run.len() - 1].0, data),
+            |(location, expected), data, found| {
+                let len = (size - location.cluster * CLUSTER).min(CLUSTER);
+                let checked = location.check(found, expected);
+                take(location.cluster, checked.map(|()| &data[..index(len)]))
+            },
+        )
     }
 }
 

@@ -2,29 +2,20 @@
 //! *digest list* with the hash of every cluster that is not zero.
 //!
 //! Changes are found by comparing each cluster's digest with the previous backup's list. A cluster that was listed
-//! there and is zero now gets a zero entry, which hides the backing file's data. One thread reads and hashes, while the
-//! calling thread compares and writes.
+//! there and is zero now gets a zero entry, which hides the backing file's data.
 
 use std::ops::Range;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread;
 
 use twinblk_host::snapshot::marker::has_marker;
-use twinblk_host::system_error;
 
 use super::chain::open_digests;
-use super::digests::{self, Digest, digest};
+use super::digests::{self, Digest};
 use super::directory::{Directory, Part, VolumeRecord};
 use super::error::Result;
-use super::extents::Extents;
-use super::qcow2::{self, CLUSTER, CLUSTER_LEN, index};
+use super::extents::{Extent, Extents};
+use super::qcow2::{self, CLUSTER, index};
+use super::read_ahead::{ALIGNMENT, aligned, read_ahead};
 use super::verifier::Advance;
-
-/// Clusters of one read, and how many buffers go round between the threads.
-const BATCH_CLUSTERS: u64 = 32;
-const BUFFERS: usize = 4;
-/// What O_DIRECT needs of memory, offsets and lengths.
-const ALIGNMENT: usize = 4096;
 
 /// The content of a volume at the instant of the backup.
 pub(super) trait Content: Sync {
@@ -45,28 +36,35 @@ pub(super) struct Source<'a> {
     pub(super) backing: Option<(u32, &'a VolumeRecord)>,
 }
 
-/// What the reading thread sends to the writing one: a range of clusters that need not be read, or a batch with its
-/// digests (`None` for zeroes).
-enum Piece {
-    Unchanged(Range<u64>),
-    Read {
-        first: u64,
-        buffer: Vec<u8>,
-        digests: Vec<Option<Digest>>,
-    },
+/// One step of a copy.
+enum Step {
+    /// These clusters are known to be as in the previous backup.
+    Keep(Range<u64>),
+    /// This cluster is compared by its digest.
+    Read(u64),
 }
 
-/// The part of `buffer` that begins at an address fit for O_DIRECT.
-fn aligned(buffer: &mut [u8]) -> &mut [u8] {
-    let start = buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT;
-    &mut buffer[start..]
+impl Step {
+    /// The steps for an extent, or its error.
+    fn all_of(extent: Result<Extent>) -> impl Iterator<Item = Result<Self>> {
+        let (single, reads) = match extent {
+            Ok(extent) if extent.is_unchanged => (Some(Ok(Self::Keep(extent.clusters))), 0..0),
+            Ok(extent) => (None, extent.clusters),
+            Err(report) => (Some(Err(report)), 0..0),
+        };
+        single.into_iter().chain(reads.map(Self::Read).map(Ok))
+    }
+
+    fn is_adjacent(&self, next: &Self) -> bool {
+        matches!((self, next), (Self::Read(cluster), Self::Read(next)) if cluster + 1 == *next)
+    }
 }
 
 impl Source<'_> {
     /// Whether an interrupted rollback or restore has left its marker in the volume's first block.
     pub(super) fn is_half_written(&self) -> Result<bool> {
-        let mut buffer = vec![0; 2 * ALIGNMENT];
-        let block = &mut aligned(&mut buffer)[..ALIGNMENT];
+        let mut buffer = Vec::new();
+        let block = aligned(&mut buffer, ALIGNMENT);
         self.read(0, block)?;
         Ok(has_marker(block))
     }
@@ -99,10 +97,25 @@ impl Source<'_> {
             previous: previous.transpose()?.unwrap_or_default(),
         };
         let mut read_bytes = 0;
-        target.copy(self, self.content.extents(self.size)?, |bytes| {
-            read_bytes += bytes;
-            advance(bytes)
-        })?;
+        let steps = self.content.extents(self.size)?.flat_map(Step::all_of);
+        let read = |run: &[Step], data: &mut [u8]| match run[0] {
+            Step::Read(first) => self.read(first * CLUSTER, data),
+            // Zeroes cost no hashing.
+            Step::Keep(_) => {
+                data.fill(0);
+                Ok(())
+            }
+        };
+        let take = |step, data: &[u8], digest| match step {
+            Step::Keep(clusters) => target.keep(clusters),
+            Step::Read(cluster) => {
+                target.put(cluster, data, digest)?;
+                read_bytes += CLUSTER;
+                advance(CLUSTER)
+            }
+        };
+        read_ahead(steps, Step::is_adjacent, read, take)?;
+        target.zero_until(u64::MAX)?;
         let backing = self.backing.map(|(number, _)| image.file_name(number));
         target
             .image
@@ -119,40 +132,6 @@ impl Source<'_> {
             written_bytes: image_len + list_len,
             digests,
         })
-    }
-
-    /// The reading thread. Returns early, without an error, if the writing thread has ended.
-    fn send(
-        &self,
-        extents: Extents<'_>,
-        pieces: &SyncSender<Piece>,
-        free: &Receiver<Vec<u8>>,
-    ) -> Result<()> {
-        for extent in extents {
-            let extent = extent?;
-            let Range { start, end } = extent.clusters;
-            if extent.is_unchanged {
-                pieces.send(Piece::Unchanged(start..end)).ok();
-                continue;
-            }
-            for first in (start..end).step_by(index(BATCH_CLUSTERS)) {
-                let Ok(mut buffer) = free.recv() else {
-                    return Ok(());
-                };
-                let len = index((end - first).min(BATCH_CLUSTERS) * CLUSTER);
-                let data = &mut aligned(&mut buffer)[..len];
-                self.read(first * CLUSTER, data)?;
-                let digests = data.chunks(CLUSTER_LEN).map(digest).collect();
-                pieces
-                    .send(Piece::Read {
-                        first,
-                        buffer,
-                        digests,
-                    })
-                    .ok();
-            }
-        }
-        Ok(())
     }
 
     /// Reads from the volume. Bytes beyond its end, where the disk may have internal metadata, read as zeroes.
@@ -172,54 +151,6 @@ struct Target {
 }
 
 impl Target {
-    /// Copies all `extents`, with a second thread that reads and hashes. `advance` gets the number of bytes of each
-    /// read, and may wait or fail.
-    fn copy(
-        &mut self,
-        source: &Source<'_>,
-        extents: Extents<'_>,
-        mut advance: impl FnMut(u64) -> Result<()>,
-    ) -> Result<()> {
-        thread::scope(|scope| {
-            let (sender, pieces) = sync_channel(BUFFERS);
-            let (recycle, free) = sync_channel(BUFFERS);
-            for _ in 0..BUFFERS {
-                recycle
-                    .send(vec![
-                        0;
-                        index(
-                            BATCH_CLUSTERS.min(source.size.div_ceil(CLUSTER)) * CLUSTER
-                        ) + ALIGNMENT
-                    ])
-                    .ok();
-            }
-            let reader = thread::Builder::new()
-                .spawn_scoped(scope, move || source.send(extents, &sender, &free))
-                .map_err(|error| system_error::without_device("cannot start a thread", &error))?;
-            for piece in pieces {
-                match piece {
-                    Piece::Unchanged(clusters) => self.keep(clusters)?,
-                    Piece::Read {
-                        first,
-                        mut buffer,
-                        digests,
-                    } => {
-                        let clusters = (first..).zip(aligned(&mut buffer).chunks(CLUSTER_LEN));
-                        for ((cluster, data), digest) in clusters.zip(&digests) {
-                            self.put(cluster, data, *digest)?;
-                        }
-                        advance(digests.len() as u64 * CLUSTER)?;
-                        recycle.send(buffer).ok();
-                    }
-                }
-            }
-            reader
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })?;
-        self.zero_until(u64::MAX)
-    }
-
     /// Carries the digests of unchanged clusters over from the previous backup.
     fn keep(&mut self, clusters: Range<u64>) -> Result<()> {
         self.zero_until(clusters.start)?;

@@ -15,12 +15,12 @@ pub(super) struct Extent {
     pub(super) is_unchanged: bool,
 }
 
-pub(super) type Extents<'a> = Box<dyn Iterator<Item = Result<Extent>> + Send + 'a>;
+pub(super) type Extents<'a> = Box<dyn Iterator<Item = Result<Extent>> + 'a>;
 
 /// All but the holes, up to byte `size`. `next_data` finds the first bytes from an offset on that may not be zero.
 pub(super) fn allocated<'a>(
     size: u64,
-    next_data: impl Fn(u64) -> Result<Option<Range<u64>>> + Send + 'a,
+    next_data: impl Fn(u64) -> Result<Option<Range<u64>>> + 'a,
 ) -> Extents<'a> {
     let mut next = 0;
     Box::new(std::iter::from_fn(move || {

@@ -38,6 +38,7 @@ mod point;
 mod privacy;
 mod pull;
 mod qcow2;
+mod read_ahead;
 mod restore;
 mod retention;
 mod schedule;

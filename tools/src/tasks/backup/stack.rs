@@ -6,6 +6,8 @@
 //! L2 tables of all layers are walked in step, so memory does not grow with the volume.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 
 use super::digests::{Digest, digest};
 use super::directory::{Directory, Part, VolumeRecord};
@@ -19,7 +21,7 @@ pub(super) const DEPTH_MAX: usize = 200;
 pub(super) struct Layer {
     /// The backup that the image belongs to.
     pub(super) number: u32,
-    pub(super) image: Image,
+    pub(super) image: Arc<Image>,
     /// The smallest size, in bytes, of this image and those above it. Data beyond this offset is hidden from the top
     /// image.
     pub(super) visible: u64,
@@ -102,7 +104,7 @@ impl Stack {
         self.layers.push(Layer {
             number,
             visible: image.size.min(above),
-            image,
+            image: Arc::new(image),
             tables: Tables::default(),
         });
     }
@@ -145,22 +147,59 @@ impl Stack {
         Ok(self.pending.pop_first().map(|(_, entry)| entry))
     }
 
-    /// Reads a whole cluster, and reports damage unless it has the `expected` digest. Bytes beyond the layer's
-    /// `visible` size read as zeroes.
-    pub(super) fn read(&mut self, entry: Entry, expected: Option<Digest>) -> Result<&[u8]> {
+    pub(super) fn locate(&self, entry: Entry) -> Location {
         let (layer, start) = (&self.layers[entry.depth], entry.cluster * CLUSTER);
-        let (offset, len) = match entry.mapping {
-            Mapping::Data { offset } => (offset, (layer.visible - start).min(CLUSTER)),
-            Mapping::Zero => (0, 0),
+        let bytes = match entry.mapping {
+            Mapping::Data { offset } => offset..offset + (layer.visible - start).min(CLUSTER),
+            Mapping::Zero => 0..0,
         };
-        let (inside, beyond) = self.data.split_at_mut(index(len));
-        beyond.fill(0);
-        layer.image.read_at(offset, inside)?;
-        if digest(&self.data) != expected {
-            let why = format!("the data at byte {start} of the volume do not match their digest");
-            return Err(damaged(&layer.image.path, why));
+        Location {
+            cluster: entry.cluster,
+            image: Arc::clone(&layer.image),
+            bytes,
         }
+    }
+
+    /// Reads a whole cluster, and reports damage unless it has the `expected` digest.
+    pub(super) fn read(&mut self, entry: Entry, expected: Option<Digest>) -> Result<&[u8]> {
+        let location = self.locate(entry);
+        location.read_through(&location, &mut self.data)?;
+        location.check(digest(&self.data), expected)?;
         Ok(&self.data)
+    }
+}
+
+/// Where the data of a cluster lie.
+pub(super) struct Location {
+    pub(super) cluster: u64,
+    image: Arc<Image>,
+    /// The range of the image's file. If it is shorter than a cluster, the rest reads as zeroes.
+    bytes: Range<u64>,
+}
+
+impl Location {
+    /// Whether this is a whole cluster, which `next` follows in the same file.
+    pub(super) fn is_adjacent(&self, next: &Self) -> bool {
+        Arc::ptr_eq(&self.image, &next.image)
+            && self.bytes.end == self.bytes.start + CLUSTER
+            && self.bytes.end == next.bytes.start
+    }
+
+    /// Fills `data` with the adjacent clusters from this one to `last`.
+    pub(super) fn read_through(&self, last: &Self, data: &mut [u8]) -> Result<()> {
+        let (stored, rest) = data.split_at_mut(index(last.bytes.end - self.bytes.start));
+        rest.fill(0);
+        self.image.read_at(self.bytes.start, stored)
+    }
+
+    /// Reports damage unless the digest that was `found` here is the `expected` one.
+    pub(super) fn check(&self, found: Option<Digest>, expected: Option<Digest>) -> Result<()> {
+        if found == expected {
+            return Ok(());
+        }
+        let start = self.cluster * CLUSTER;
+        let why = format!("the data at byte {start} of the volume do not match their digest");
+        Err(damaged(&self.image.path, why))
     }
 }
 

@@ -129,6 +129,8 @@ impl<'a> Verifier<'a> {
         let mut backing = stack.floor;
         for layer in stack.layers.iter().rev() {
             if self.checked_images.get(&(layer.number, volume)) != Some(&backing) {
+                // The page cache may still have what the storage has lost since an earlier verification.
+                layer.image.evict();
                 layer.image.check_structure()?;
                 self.checked_images.insert((layer.number, volume), backing);
             }
@@ -145,13 +147,12 @@ impl<'a> Verifier<'a> {
             drop(chain);
             chain = open()?;
         }
-        while let Some(stored) = chain.next_stored()? {
-            let read = chain.read(stored);
-            if read.is_err() {
-                self.bad_clusters.insert((volume, stored.cluster));
+        chain.read_all(|cluster, data| {
+            if data.is_err() {
+                self.bad_clusters.insert((volume, cluster));
             }
-            advance(read?.len() as u64)?;
-        }
+            advance(data?.len() as u64)
+        })?;
         self.verified_volumes
             .insert((number, volume), (record.clone(), depth));
         Ok(())
@@ -188,13 +189,11 @@ pub(super) fn check_restorable(
         guest::load(dir, manifest.number, record)?;
     }
     for record in &manifest.volumes {
-        let mut chain = Chain::open(dir, manifest.number, record)?;
+        let chain = Chain::open(dir, manifest.number, record)?;
         for layer in &chain.stack.layers {
             layer.image.check_tables()?;
         }
-        while let Some(stored) = chain.next_stored()? {
-            advance(chain.read(stored)?.len() as u64)?;
-        }
+        chain.read_all(|_, data| advance(data?.len() as u64))?;
     }
     Ok(())
 }

@@ -48,12 +48,12 @@ pub(super) fn create_copy(
     let path = instance.disk(false, volume.volume);
     let file = create_private(&path)?;
     file.set_len(volume.size_bytes).map_err(unusable(&path))?;
-    let mut chain = Chain::open(&backup.dir, backup.manifest.number, volume)?;
-    while let Some(stored) = chain.next_stored()? {
-        file.write_all_at(chain.read(stored)?, stored.cluster * CLUSTER)
+    let chain = Chain::open(&backup.dir, backup.manifest.number, volume)?;
+    chain.read_all(|cluster, data| {
+        file.write_all_at(data?, cluster * CLUSTER)
             .map_err(unusable(&path))?;
-        advance(CLUSTER)?;
-    }
+        advance(CLUSTER)
+    })?;
     file.sync_all().map_err(unusable(&path))
 }
 

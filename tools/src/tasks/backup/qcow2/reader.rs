@@ -111,6 +111,11 @@ impl Image {
         (self.file.read_exact_at(data, offset)).map_err(reading(&self.path))
     }
 
+    /// Drops the file from the page cache, so that the next reads reach the storage.
+    pub(crate) fn evict(&self) {
+        files::evict(&self.file, 0);
+    }
+
     /// Whether the file takes space there.
     pub(crate) fn is_allocated(&self, offset: u64) -> bool {
         files::next_data(&self.file, offset) == offset
