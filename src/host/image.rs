@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
+use nix::sys::statfs::{FsType, fstatfs};
 use nix::unistd::{Whence, lseek};
 
 use super::lvm::thin::ThinVolume;
@@ -17,6 +18,8 @@ pub const CHUNK_LEN: usize = 1 << 20;
 
 /// Of a buffer for direct I/O.
 const ALIGNMENT: usize = 4096;
+
+const ZFS: FsType = FsType(0x2fc1_2fc1);
 
 /// Most ranges of a list, so that it fits an answer of the daemon.
 const EXTENTS_MAX: usize = 1 << 16;
@@ -128,8 +131,16 @@ pub fn next_data(file: &File, from: u64) -> io::Result<Option<u64>> {
     }
 }
 
-/// From [`next_data`] to the next hole that is known.
+/// The next range from `from` on that a copy of the file has to read. It ends at a hole that is known.
 pub fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
+    next_extent_on(fstatfs(file)?.filesystem_type(), file, from)
+}
+
+fn next_extent_on(filesystem: FsType, file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
+    // Several releases of ZFS report holes in place of data that were just written or cloned.
+    if filesystem == ZFS {
+        return Ok((from < file.metadata()?.len()).then_some(from..u64::MAX));
+    }
     let hole = |start: u64| lseek(file, start.cast_signed(), Whence::SeekHole);
     Ok(next_data(file, from)?.map(|start| start..hole(start).map_or(u64::MAX, i64::cast_unsigned)))
 }
@@ -137,6 +148,20 @@ pub fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// As in <https://github.com/openzfs/zfs/issues/15526>.
+    #[test]
+    fn a_copy_reads_what_zfs_calls_a_hole() {
+        let dir = test_common::TestDir::new("holes");
+        let file = File::create(dir.join("image")).unwrap();
+        file.set_len(1 << 20).unwrap();
+        assert_eq!(next_extent_on(FsType(0), &file, 4096).unwrap(), None);
+        let on_zfs = |from| next_extent_on(ZFS, &file, from).unwrap();
+        assert_eq!(
+            (on_zfs(4096), on_zfs(1 << 20)),
+            (Some(4096..u64::MAX), None)
+        );
+    }
 
     #[test]
     fn a_long_list_loses_short_gaps_but_no_data() {

@@ -9,12 +9,14 @@ use std::ops::Range;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::fstat;
+use nix::sys::statfs::fstatfs;
 use nix::sys::uio::{pread, pwrite};
 use nix::unistd::{Whence, fdatasync, lseek};
 
 use super::disk::of_flush;
 use super::file_pool::Pool;
 use super::op::{Completion, Done, FileRoute, IoFile, Op, Token, ZeroMode};
+use super::probe::ZFS_MAGIC;
 use super::waker::Waker;
 use super::zeroed::KnownExtent;
 use super::{sys, thin};
@@ -169,6 +171,10 @@ fn find_extents(
     data_step: Option<u64>,
     found: &mut Vec<KnownExtent>,
 ) -> Result<(), Errno> {
+    // Several releases of ZFS report holes in place of data that were just written, and a backup would lack them.
+    if fstatfs(file)?.filesystem_type().0 == ZFS_MAGIC {
+        return Err(Errno::EOPNOTSUPP);
+    }
     let end = offset.checked_add(len).ok_or(Errno::EFBIG)?;
     let mut at = offset;
     while at < end && found.len() < count_max {

@@ -31,7 +31,7 @@ const PAGE_LEN: i64 = 4096;
 /// A read that takes longer has met no hole.
 const HOLE_TIME_MAX: Duration = Duration::from_millis(50);
 /// ZFS commits a transaction before it says where a changed file has data.
-const ZFS_MAGIC: i64 = 0x2fc1_2fc1;
+pub(super) const ZFS_MAGIC: i64 = 0x2fc1_2fc1;
 
 /// Aligned for direct I/O.
 #[repr(align(4096))]
