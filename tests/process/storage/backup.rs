@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use test_common::TestDir;
 use test_common::files::{edit, open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
+use testkit::scratch::Scratch;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, TIMEOUT};
 use crate::support::programs::{Ran, am_root, have, now, program, run, wait_for, wait_until};
@@ -708,4 +709,40 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
     let blank = pair.try_backup(A, &pair.dir, &["--scheduled", "0", "--keep", "1"]);
     assert_contains!(blank.exits(4), "only zeroes");
     assert_eq!(pair.assert_whole(&pair.dir), [1, 2, 3]);
+}
+
+/// As in <https://github.com/minio/minio/issues/6143>.
+#[test]
+fn a_verify_finds_rot_beneath_what_an_earlier_one_has_left_in_the_page_cache() {
+    let Some(mut pair) = Pair::new("xfs", 4 * MIB) else {
+        return;
+    };
+    let target = Scratch::mount(&format!("rot-{}", std::process::id()), false).unwrap();
+    let (dir, device) = (target.dir().join("xfs/web"), target.dir().join("xfs.raw"));
+    pair.write(A, 0xa7, &[(0, MIB)]);
+    pair.try_backup(B, &dir, &[]).ok();
+    let verify = || pair.cluster.adm(B, &["backup", "verify", text(&dir)]);
+    verify().ok();
+
+    let stored = fs::read(&device).unwrap();
+    let block = stored
+        .chunks(4 * KIB)
+        .position(|block| block == [0xa7; 4 * KIB]);
+    let offset = (block.unwrap() * 4 * KIB) as u64;
+    open_for_writing(&device)
+        .write_all_at(b"rot", offset)
+        .unwrap();
+    assert_contains!(verify().exits(1), "do not match their digest");
+}
+
+/// As in <https://github.com/pingcap/br/issues/1007>, where the limit applied to each thread.
+#[test]
+fn the_rate_limit_holds_for_all_reading_threads_together() {
+    let Some(mut pair) = Pair::new("xfs", 16 * MIB) else {
+        return;
+    };
+    pair.write(A, 1, &[(0, 16 * MIB)]);
+    let begun = now();
+    pair.backup(B, &["--max-rate", "8MiB/s"]);
+    assert!(begun.elapsed().as_millis() >= 1900);
 }
