@@ -318,7 +318,20 @@ fn lay_out_manual(docs: &Path, tree: &Path) -> Result<()> {
     };
     let manual = tree.join("usr/share/doc/twinblk");
     let mut paths = copy::files(docs).into_iter().filter(is_installed);
-    paths.try_for_each(|path| files::copy(docs.join(&path), manual.join(&path)))
+    paths.try_for_each(|path| files::copy(docs.join(&path), manual.join(&path)))?;
+    // An upgrade begins with the changelog. It lies among the pages here, so the links between them differ.
+    let changelog = files::text(docs.join("../CHANGELOG.md"))?;
+    files::install(
+        manual.join("CHANGELOG.md"),
+        changelog.replace("](docs/", "]("),
+    )?;
+    for page in files::list(&manual, "", ".md") {
+        files::install(
+            &page,
+            files::text(&page)?.replace("](../CHANGELOG.md", "](CHANGELOG.md"),
+        )?;
+    }
+    Ok(())
 }
 
 /// Adds manual pages and completions, which `twinadm` writes itself.
@@ -435,6 +448,9 @@ mod tests {
             assert_eq!(installed(path), Some(fs::read(docs.join(path)).unwrap()));
         }
         assert_eq!(installed("dev/ARCHITECTURE.md"), None);
+        let text = |path| String::from_utf8(installed(path).unwrap()).unwrap();
+        assert!(text("operations.md").contains("](CHANGELOG.md)"));
+        assert!(text("CHANGELOG.md").contains("](operations.md#upgrade)"));
     }
 
     #[test]
