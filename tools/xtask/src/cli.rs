@@ -203,8 +203,8 @@ const RIGS: &[Verb] = &[
     },
     Verb {
         name: "lvm",
-        synopsis: "[snapshots|pools|routes|backup|guests|speed] [--release]",
-        summary: "the real programs on real logical volumes, in an emulated machine: snapshots, pools, routes, backup, guests, speed, --release",
+        synopsis: "[snapshots|pools|holes|routes|backup|guests|speed] [--release]",
+        summary: "the real programs on real logical volumes, in an emulated machine: snapshots, pools, holes, routes, backup, guests, speed, --release",
         run: |words| plan::machines("lvm", words),
     },
     Verb {

@@ -34,6 +34,7 @@ mod payload;
 mod protection;
 mod qemu;
 mod qualify;
+mod readme;
 mod recovery;
 mod services;
 mod steps;

@@ -13,7 +13,7 @@ use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
 use super::{
     ansible, backups, container, conversion, daily, defaults, disaster, encryption, import, kvm,
-    nfs, pacemaker, protection, qualify, recovery, services, switch, ups, wait,
+    nfs, pacemaker, protection, qualify, readme, recovery, services, switch, ups, wait,
 };
 
 pub(super) struct Step {
@@ -64,6 +64,10 @@ pub(super) const STEPS: &[Step] = &[
     step("cut-with-state", "set a boot entry and a TPM value, cut the power, find both on the peer", protection::cut_with_state),
     step("grow", "`resize --extend` the first disk while the guest writes", protection::grow),
     step("reboot-live", "reboot the guest's host, which moves it away and back", protection::reboot_live),
+    step("readme-site", "give each host a volume group and a running guest, without twinblk", readme::site),
+    step("readme-install", "install the packages with the README's command", readme::install),
+    step("readme", "paste the README's commands; they end with the status that it shows", readme::commands),
+    step("readme-cut", "cut the power of each host; the other one runs both guests", readme::cut_power),
     step("defaults-guest", "install a guest with a qcow2 image, the default network and an ISO image", defaults::guest),
     step("defaults-protect", "`guest protect --yes` it, which also prepares the peer", defaults::protect),
     step("defaults-refusals", "libvirt may not restore it, migrate it or start it on the peer", defaults::refusals),
@@ -179,6 +183,10 @@ pub(super) const STORIES: &[(&str, &str)] = &[
         "defaults",
         "boot defaults-guest install init relax defaults-protect backup-guest defaults-refusals defaults-reboot \
          defaults-disk defaults-cut defaults-thin doctor wipe backup-boot",
+    ),
+    (
+        "readme",
+        "boot readme-site readme-install readme readme-cut",
     ),
     (
         "daily",

@@ -7,8 +7,8 @@ use xtask::{Outcome, kernel};
 
 use crate::machine::{self, Machine};
 
-const STORIES: [Machine; 11] = [
-    LVM, SNAPSHOTS, POOLS, ROUTES, BACKUP, GUESTS, SPEED, DATABASE, DRBD, MAP, WATCHDOG,
+const STORIES: [Machine; 12] = [
+    LVM, SNAPSHOTS, POOLS, HOLES, ROUTES, BACKUP, GUESTS, SPEED, DATABASE, DRBD, MAP, WATCHDOG,
 ];
 
 const EXT4_ON_LVM: &str = "crc16 crc32c_generic libcrc32c mbcache jbd2 ext4 dax dm-mod";
@@ -50,6 +50,13 @@ const POOLS: Machine = Machine {
         EXT4_ON_LVM,
         "dm-bufio dm-persistent-data dm-bio-prison dm-thin-pool nbd brd",
     ],
+    ..LVM
+};
+
+/// Resyncs and verifies of thin volumes that are mostly unmapped.
+const HOLES: Machine = Machine {
+    name: "lvm-holes",
+    story: include_str!("lvm_holes.sh"),
     ..LVM
 };
 
