@@ -5,6 +5,7 @@ mod block_status;
 mod clients;
 mod costs;
 mod devices;
+mod dialling;
 mod faulty;
 mod idle_sockets;
 mod leaving;

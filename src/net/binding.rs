@@ -87,7 +87,10 @@ pub fn listen_at(socket: &TcpListener, address: SocketAddr) -> io::Result<()> {
 /// Binds a TCP listener to `address` in the way that [`how`] has chosen.
 pub fn tcp(address: SocketAddr, how: How) -> io::Result<TcpListener> {
     if how == How::Here {
-        return TcpListener::bind(address);
+        // The standard library's backlog is too short for a peer that dials for hundreds of resources at once.
+        let listener = TcpListener::bind(address)?;
+        listen(&listener, Backlog::MAXCONN)?;
+        return Ok(listener);
     }
     let socket = unbound(address, SockType::Stream, how)?;
     setsockopt(&socket, sockopt::ReuseAddr, &true)?;

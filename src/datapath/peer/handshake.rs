@@ -45,9 +45,9 @@ const SET_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for TLS and the preambles between the two nodes. A slow host needs seconds for the handshakes of its resources,
 /// and another path would be no faster.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Most connections whose preamble has not arrived yet; the oldest is dropped for a new one. The peer has one per
-/// resource.
-const UNKNOWN_LINKS_MAX: usize = 64;
+/// Most connections whose preamble has not arrived yet, beyond one for each resource: a peer that has restarted dials
+/// for all of them at once. The oldest is dropped for a new one.
+const SPARE_UNKNOWN_LINKS_MAX: usize = 64;
 
 impl PeerLinks {
     pub(super) fn arm_link_accept(&self, io: &mut Reactor, index: u32) {
@@ -102,7 +102,9 @@ impl PeerLinks {
                 .get(*key)
                 .map(|link| (link.is_from_peer, link.connection_seq))
         };
-        if unknown.len() >= UNKNOWN_LINKS_MAX
+        // The only shard of a daemon gets its resources without an assignment.
+        let resource_count = io.group().assigned_count().max(resources.iter().count());
+        if unknown.len() >= resource_count + SPARE_UNKNOWN_LINKS_MAX
             && let Some(oldest) = unknown.into_iter().min_by_key(rank)
         {
             self.drop_link(io, resources, oldest);

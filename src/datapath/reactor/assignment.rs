@@ -68,6 +68,10 @@ impl ShardAssignment {
         }
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.lock().len()
+    }
+
     pub(super) fn has_resources(&self, shard: usize) -> bool {
         let count = self.counts.get(shard);
         count.is_some_and(|it| it.load(Ordering::Relaxed) > 0)

@@ -99,6 +99,11 @@ impl ShardGroup {
         self.shared.assignment.release(resource);
     }
 
+    /// The number of resources that are assigned to any shard.
+    pub(crate) fn assigned_count(&self) -> usize {
+        self.shared.assignment.count()
+    }
+
     /// Whether the shard can have anything to do.
     pub(crate) fn has_work(&self, shard: usize) -> bool {
         shard == LISTENER || self.shared.assignment.has_resources(shard)

@@ -124,6 +124,17 @@ impl Node {
         Self::start_in(dir, id, network, surroundings, engines())
     }
 
+    /// A node that listens for a peer on loopback, and whose other shards have `resource_count` resources.
+    pub(super) fn among(dir: &Arc<TestDir>, listener: TcpListener, resource_count: u64) -> Self {
+        let surroundings = Surroundings::real();
+        for id in (0..resource_count).map(ResourceId) {
+            surroundings.shared.group.assign_shard(id);
+        }
+        let peer = listener.local_addr().unwrap();
+        let network = (vec![listener], vec![peer], None);
+        Self::start_in(dir, NodeId::A, network, surroundings, engines())
+    }
+
     /// A node without a peer, in an environment that the test provides.
     pub(super) fn alone_in(
         dir: &Arc<TestDir>,
