@@ -11,8 +11,7 @@ use std::slice::from_ref;
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
-use twinblk_api as admin;
-use twinblk_api::{Code, ErrorReport, exit};
+use twinblk_api::{Code, ErrorReport, Verb, exit};
 use twinblk_host::config::timeout_scale_in;
 use twinblk_host::wait::set_scale;
 
@@ -45,8 +44,8 @@ use crate::tasks::{
 /// Runs `twinadm` with these arguments, of which the first is the program's name; returns the exit code.
 pub fn main(arguments: Vec<OsString>) -> u8 {
     // A guest's name may be typed in place of its resource's, and is replaced before the line is parsed.
-    let arguments = guest_names::resolved(arguments, |globals, matters| {
-        resources_with_guests(&Context::new(globals), matters)
+    let arguments = guest_names::resolved(arguments, |globals, changes_line| {
+        resources_with_guests(&Context::new(globals), changes_line)
     });
     guest_names::RESOLVED_LINE.get_or_init(|| arguments.clone());
     let cli: CommandLine = match cli::help::parse_as(&arguments) {
@@ -103,7 +102,7 @@ fn only_reports(command: &Command) -> bool {
         | DumpMd(_)
         | ShowGi(_)
         | Dump(_)
-        | Check(_)
+        | Check { .. }
         | ShResources
         | ShResource(_)
         | ShLlDev(_)
@@ -111,12 +110,12 @@ fn only_reports(command: &Command) -> bool {
         | ShMdIdx(_)
         | ShIp(_)
         | ShNop
-        | Schema(_)
+        | Schema { .. }
         | Version
-        | Completions(_)
-        | CompleteNames(_)
-        | Help(_)
-        | SupportBundle(_)
+        | Completions { .. }
+        | CompleteNames { .. }
+        | Help { .. }
+        | SupportBundle { .. }
         | Demo(_)
         | Qualify(_)
         | Bench(_)
@@ -180,42 +179,36 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         Command::WipeMd(args) => metadata::wipe_md(context, args),
         Command::RepairMd(args) => metadata::repair_md(context, args),
         Command::WipeDrbdMd(args) => drbd::wipe::wipe(context, args),
-        Command::Up(args) => give(context, &args.resources, |resource, _| admin::Verb::Up {
+        Command::Up(args) => give(context, &args.resources, |resource, _| Verb::Up {
             resource,
         }),
-        Command::Down(args) => give(context, &args.resources, |resource, _| admin::Verb::Down {
+        Command::Down(args) => give(context, &args.resources, |resource, _| Verb::Down {
             resource,
             force: args.force,
         }),
-        Command::Attach(args) => give(context, &args.volumes, |resource, selector| {
-            admin::Verb::Attach {
-                resource,
-                volume: selector.volume,
-            }
+        Command::Attach(args) => give(context, &args.volumes, |resource, selector| Verb::Attach {
+            resource,
+            volume: selector.volume,
         }),
-        Command::Detach(args) => give(context, &args.volumes, |resource, selector| {
-            admin::Verb::Detach {
-                resource,
-                volume: selector.volume,
-            }
+        Command::Detach(args) => give(context, &args.volumes, |resource, selector| Verb::Detach {
+            resource,
+            volume: selector.volume,
         }),
-        Command::Connect(args) => give(context, &args.peers, |resource, selector| {
-            admin::Verb::Connect {
-                resource,
-                peer: selector.peer.clone(),
-            }
+        Command::Connect(args) => give(context, &args.peers, |resource, selector| Verb::Connect {
+            resource,
+            peer: selector.peer.clone(),
         }),
         Command::Disconnect(args) => give(context, &args.peers, |resource, selector| {
-            admin::Verb::Disconnect {
+            Verb::Disconnect {
                 resource,
                 peer: selector.peer.clone(),
             }
         }),
-        Command::PauseSync(args) => give(context, &args.resources, |resource, _| {
-            admin::Verb::PauseSync { resource }
+        Command::PauseSync(args) => give(context, &args.resources, |resource, _| Verb::PauseSync {
+            resource,
         }),
         Command::ResumeSync(args) => give(context, &args.resources, |resource, _| {
-            admin::Verb::ResumeSync { resource }
+            Verb::ResumeSync { resource }
         }),
         Command::Resize(args) => resize::resize(context, args),
         Command::Volume(VolumeSubcommand::Add(args)) if args.attach => {
@@ -223,25 +216,21 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         }
         Command::Volume(VolumeSubcommand::Add(args)) => provision::add_volume(context, args),
         Command::Volume(VolumeSubcommand::Del(args)) => resize::volume_del(context, args),
-        Command::Map(args) => give(context, &args.volumes, |resource, selector| {
-            admin::Verb::Map {
-                resource,
-                volume: selector.volume,
-            }
+        Command::Map(args) => give(context, &args.volumes, |resource, selector| Verb::Map {
+            resource,
+            volume: selector.volume,
         }),
-        Command::Unmap(args) => give(context, &args.volumes, |resource, selector| {
-            admin::Verb::Unmap {
-                resource,
-                volume: selector.volume,
-                force: args.force,
-            }
+        Command::Unmap(args) => give(context, &args.volumes, |resource, selector| Verb::Unmap {
+            resource,
+            volume: selector.volume,
+            force: args.force,
         }),
         Command::Snapshot(verb) => snapshot::snapshot(context, verb),
-        Command::SuspendIo(args) => give(context, &args.resources, |resource, _| {
-            admin::Verb::SuspendIo { resource }
+        Command::SuspendIo(args) => give(context, &args.resources, |resource, _| Verb::SuspendIo {
+            resource,
         }),
-        Command::ResumeIo(args) => give(context, &args.resources, |resource, _| {
-            admin::Verb::ResumeIo { resource }
+        Command::ResumeIo(args) => give(context, &args.resources, |resource, _| Verb::ResumeIo {
+            resource,
         }),
         Command::Backup(args) => match (&args.subcommand, &args.create) {
             (Some(verb), _) => run_backup_subcommand(context, verb),
@@ -252,7 +241,7 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         Command::Resync(args) => orders::resync(context, args),
         Command::Verify(args) => verify::verify(context, args),
         Command::Invalidate(args) => give(context, from_ref(&args.resource), |resource, _| {
-            admin::Verb::Invalidate {
+            Verb::Invalidate {
                 resource,
                 from: args.from.clone(),
                 yes_discard: args.yes_discard,
@@ -260,7 +249,7 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         }),
         Command::InvalidateRemote(args) => {
             give(context, from_ref(&args.resource), |resource, _| {
-                admin::Verb::InvalidateRemote {
+                Verb::InvalidateRemote {
                     resource,
                     peer: args.peer.clone(),
                     yes_discard: args.yes_discard,
@@ -268,30 +257,26 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
             })
         }
         Command::Primary(args) if args.accept_loss => {
-            give(context, &args.resources, |resource, _| {
-                admin::Verb::AcceptLoss { resource }
+            give(context, &args.resources, |resource, _| Verb::AcceptLoss {
+                resource,
             })
         }
         Command::Primary(args) if args.force => force::primary(context, args),
-        Command::Primary(args) => give(context, &args.resources, |resource, _| {
-            admin::Verb::Primary {
-                resource,
-                force: false,
-                yes_lose: None,
-            }
+        Command::Primary(args) => give(context, &args.resources, |resource, _| Verb::Primary {
+            resource,
+            force: false,
+            yes_lose: None,
         }),
         Command::SplitBrain(cli::SplitBrain::Show(args)) => split_brain::show(context, args),
         Command::SplitBrain(cli::SplitBrain::Resolve(args)) => split_brain::resolve(context, args),
-        Command::Secondary(args) => give(context, &args.resources, |resource, _| {
-            admin::Verb::Secondary {
-                resource,
-                force: args.force,
-            }
+        Command::Secondary(args) => give(context, &args.resources, |resource, _| Verb::Secondary {
+            resource,
+            force: args.force,
         }),
         Command::Adjust(args) => adjust::adjust(context, args),
         Command::Apply(args) => apply::apply(context, args),
         Command::Move(args) => give(context, from_ref(&args.resource), |resource, _| {
-            admin::Verb::Move {
+            Verb::Move {
                 resource,
                 to: args.to.clone(),
                 passed_on: false,
@@ -302,13 +287,13 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         Command::Node(NodeSubcommand::Resume(args)) => nodes::resume(context, args),
         Command::Node(NodeSubcommand::Evacuate) => nodes::evacuate(context),
         Command::Node(NodeSubcommand::Replace(args)) => replace::replace_node(context, args),
-        Command::Maintenance(args) => {
-            nodes::switch(context, args, |on| admin::Verb::Maintenance { on })
-        }
+        Command::Maintenance(args) => nodes::switch(context, args, |on| Verb::Maintenance { on }),
         Command::FreezeAutomation(args) => {
-            nodes::switch(context, args, |on| admin::Verb::FreezeAutomation { on })
+            nodes::switch(context, args, |on| Verb::FreezeAutomation { on })
         }
-        Command::ConfirmFenced(args) => nodes::confirm_fenced(context, args),
+        Command::ConfirmFenced { dead } => {
+            nodes::send_to_node(context, dead, Verb::ConfirmFenced { dead: dead.clone() })
+        }
         Command::ReplaceDisk(args) => match (&args.pool, &args.disk) {
             (Some(pool), _) => replace::replace_disk_in_pool(context, args, pool),
             (None, Some(disk)) => replace::replace_disk(context, args, disk),
@@ -323,9 +308,11 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         Command::Top(args) => top::top(context, args),
         Command::Why(args) => explain::why(context, args),
         Command::Quorum(cli::Quorum::Show) => explain::quorum(context),
-        Command::WhatIf(cli::WhatIfCommand::Kill(args)) => explain::what_if(context, args),
+        Command::WhatIf(cli::WhatIfCommand::Kill { dead }) => explain::what_if(context, dead),
         Command::WhatIf(cli::WhatIfCommand::Switch) => what_if_switch::run(context),
-        Command::Drill(cli::Drill::Isolate(args)) => drill::isolate(context, args),
+        Command::Drill(cli::Drill::Isolate { isolated, time }) => {
+            drill::isolate(context, isolated, *time)
+        }
         Command::History(args) => explain::history(context, args),
         Command::Role(args) => queries::put_states(context, args, words::role).map(|_| exit::OK),
         Command::Cstate(args) => queries::cstate(context, args),
@@ -338,12 +325,13 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         Command::Bench(cli::Bench::Net(args)) => bench::net(context, args),
         Command::Bench(cli::Bench::Volume(args)) => bench::volume(context, args),
         Command::Bench(cli::Bench::Disk(args)) => bench::disk(context, args),
-        Command::Bench(cli::Bench::Compare(args)) => bench::compare(context, args),
+        Command::Bench(cli::Bench::Compare { first, second }) => {
+            bench::compare(context, first, second)
+        }
         Command::Guest(verb) => guest::guest(context, verb),
         Command::Doctor => doctor::doctor(context),
         Command::Qualify(args) => qualify::qualify(context, args),
-        Command::SupportBundle(args) => support::bundle(context, args),
-        Command::Dump(args) if !args.resources.is_empty() => queries::dump(context, args),
+        Command::SupportBundle { file } => support::bundle(context, file.as_deref()),
         Command::Dump(args) => config_verbs::dump(context, args),
         Command::ShResources => queries::resources(context),
         Command::ShResource(args) => queries::resource(context, args),
@@ -351,14 +339,14 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         Command::ShMdDev(args) => queries::volumes(context, args, VolumeQuery::MetaDisk),
         Command::ShMdIdx(args) => queries::volumes(context, args, VolumeQuery::MetaIndex),
         Command::ShIp(args) => queries::addresses(context, args),
-        Command::ShNop => queries::nop(context),
-        Command::Check(args) => config_verbs::check(context, args),
-        Command::Schema(args) => schema::schema(context, args),
+        Command::ShNop => context.load_config().map(|_| exit::OK),
+        Command::Check { file } => config_verbs::check(context, file.as_deref()),
+        Command::Schema { of } => schema::schema(context, *of),
         Command::Version => manual::version(context),
-        Command::Completions(args) => manual::completions(context, args),
-        Command::CompleteNames(args) => manual::names(context, args),
-        Command::Man(args) => manual::man(context, args),
-        Command::Help(args) => manual::help(context, args),
+        Command::Completions { shell } => manual::completions(context, *shell),
+        Command::CompleteNames { words } => manual::names(context, words),
+        Command::Man { directory } => manual::man(context, directory),
+        Command::Help { topic } => manual::help(context, topic),
         Command::Set(args) => set::set(context, args),
         Command::Power(command) => power::power(context, command),
         Command::Notify(cli::NotifySubcommand::Test) => notify::test(context),
@@ -386,12 +374,10 @@ fn dry_run_step(command: &Command) -> Option<String> {
             "run two nodes and an arbitrator in a temporary directory, and stop one of them"
                 .to_owned()
         }
-        Command::SupportBundle(_) => {
+        Command::SupportBundle { .. } => {
             "gather configuration, status and logs, and write them into one tar file".to_owned()
         }
-        Command::Man(args) => {
-            format!("write the man pages into {}", args.directory.display())
-        }
+        Command::Man { directory } => format!("write the man pages into {}", directory.display()),
         Command::Bench(cli::Bench::Disk(args)) => format!(
             "measure {}: read it if it exists; otherwise create it, write to it, and remove it",
             args.path.display()

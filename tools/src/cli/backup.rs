@@ -52,8 +52,8 @@ pub(crate) enum BackupSubcommand {
     Unschedule(OneResource),
 }
 
-/// Makes a resource of the word at `index`, if the line has `--to`. A resource that is called like a verb may be older
-/// than that verb, and no verb is looked for after an option.
+/// Moves the word at `index` to the end of a line that has `--to`, so that `backup browse --to DIR` backs up a resource
+/// that is called `browse`. clap does not take a word for a subcommand once it has seen an option of `backup`.
 pub(super) fn with_resource_last(arguments: &[OsString], index: usize) -> Option<Vec<OsString>> {
     let is_target = |word: &OsString| word.to_string_lossy().split('=').next() == Some("--to");
     let mut options = arguments.iter().take_while(|word| *word != "--");

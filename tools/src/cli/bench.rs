@@ -36,7 +36,14 @@ pub(crate) enum Bench {
     /// device.
     Volume(BenchVolume),
     /// Show two results of `--export-json` side by side
-    Compare(BenchCompare),
+    Compare {
+        /// The first result
+        #[arg(value_name = "A.json")]
+        first: PathBuf,
+        /// The second result
+        #[arg(value_name = "B.json")]
+        second: PathBuf,
+    },
 }
 
 /// `bench disk`.
@@ -55,7 +62,7 @@ pub(crate) struct BenchDisk {
     pub(crate) export: BenchExport,
 }
 
-/// Where else a result goes.
+/// The files to which a result is also written.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct BenchExport {
     /// Also write the result to this file, as JSON
@@ -92,18 +99,7 @@ pub(crate) struct BenchVolume {
     pub(crate) export: BenchExport,
 }
 
-/// `bench compare`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct BenchCompare {
-    /// The first result
-    #[arg(value_name = "A.json")]
-    pub(crate) first: PathBuf,
-    /// The second result
-    #[arg(value_name = "B.json")]
-    pub(crate) second: PathBuf,
-}
-
-/// Parses the size of the file to make: at least 1 MiB, the largest block that is measured.
+/// Parses the size of the file to create: at least 1 MiB, the largest block that is measured.
 fn bench_size(text: &str) -> Result<u64, String> {
     match twinblk_host::config::parse_size(text)? {
         0..0x10_0000 => Err("at least 1MiB".to_owned()),

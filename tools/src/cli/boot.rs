@@ -1,4 +1,4 @@
-//! Arguments of `backup boot`.
+//! Arguments of `twinadm backup boot`, which starts the guest of a backup as a throw-away libvirt domain.
 
 use std::path::PathBuf;
 

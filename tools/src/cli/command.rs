@@ -1,7 +1,9 @@
 //! The root of the clap tree, from which the parser, the help, the man pages and the completions are all made.
 //!
 //! Each verb is a variant of [`Command`], a name in [`GROUPS`] and an arm in `run.rs`. Its flags are in the file of its
-//! subject: those of `resize` are in `volumes.rs`, for example.
+//! subject: those of `resize` are in `volumes.rs`, for example. A verb with a single argument has it in its variant.
+
+use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
@@ -38,7 +40,7 @@ pub(crate) enum Command {
     /// starts the daemon.
     Join(Join),
     /// Remove this node's keys; refused while a resource is up here
-    Leave(Leave),
+    Leave(StateDir),
     /// Replace the keys of the cluster while it runs
     #[command(subcommand)]
     Identity(IdentityVerb),
@@ -225,7 +227,11 @@ pub(crate) enum Command {
     /// Ends the wait for NODE's lease, so that a takeover happens at once, and its guests start at once,
     /// also if the hook `fence` fails. Refused while NODE is heard, and forgotten as soon as it is heard
     /// again. If NODE is still running, both nodes may serve at the same time.
-    ConfirmFenced(ConfirmFenced),
+    ConfirmFenced {
+        /// The node that is dead
+        #[arg(value_name = "NODE")]
+        dead: String,
+    },
     /// Replace a disk of this node, dead or not; the peer copies everything to the new one
     ///
     /// Without --pool, write the new disk into the resource's file first. Guests of a Primary continue on the
@@ -315,7 +321,12 @@ pub(crate) enum Command {
     ///
     /// Writes one tar file. It contains no key, no token and no data of the volumes, but it does contain
     /// names, addresses and logs: look through it before you pass it on.
-    SupportBundle(SupportBundle),
+    SupportBundle {
+        /// The file to write, or `-` for standard output [default: twinblk-support-NODE-TIME.tar in this
+        /// directory]
+        #[arg(value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
     /// Print the configuration in its canonical form
     Dump(Dump),
     /// Print the names of all resources on one line
@@ -333,20 +344,44 @@ pub(crate) enum Command {
     /// Only read the configuration; the exit code says whether it can be used
     ShNop,
     /// Check a configuration and report all mistakes at once
-    Check(Check),
+    Check {
+        /// A configuration directory or one file of it [default: the configuration directory]
+        #[arg(value_name = "FILE|DIR")]
+        file: Option<PathBuf>,
+    },
     /// Print the JSON Schema of the configuration, for editors, or of the JSON output of `status` or `qualify`
-    Schema(SchemaArgs),
+    Schema {
+        /// Which schema to print
+        #[arg(value_enum, default_value = "config", value_name = "WHAT")]
+        of: SchemaSubject,
+    },
     /// Print the versions of this program and of the daemon
     Version,
     /// Print the completion script for a shell
-    Completions(Completions),
+    Completions {
+        /// Which shell
+        shell: clap_complete::Shell,
+    },
     /// Print the names that fit the last word; used by the completion scripts
     #[command(name = "__complete", hide = true)]
-    CompleteNames(CompleteNames),
+    CompleteNames {
+        /// The words typed so far, the last of them maybe empty
+        #[arg(last = true, value_name = "WORD")]
+        words: Vec<String>,
+    },
     /// Write the man pages into a directory
-    Man(Man),
+    Man {
+        /// An existing directory
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
     /// Explain a verb, or what an error means and what to do about it
-    Help(Help),
+    Help {
+        /// A verb, the id of an error such as E0412, `all` for a list of verbs, or `options` for those of every
+        /// verb
+        #[arg(value_name = "VERB")]
+        topic: Vec<String>,
+    },
     /// Change keys of the configuration on all nodes
     ///
     /// Edits the files that have the keys, checks them, and applies them. If a key or value is wrong, or a node would
@@ -367,7 +402,7 @@ pub(crate) enum Command {
     Worker(Worker),
 }
 
-/// Verbs that people need in the same situation.
+/// A section of the help: the verbs that are needed in the same situation.
 pub(crate) struct Group {
     pub(crate) title: &'static str,
     /// The verbs that the first help page names, as they are typed.
@@ -375,7 +410,7 @@ pub(crate) struct Group {
     pub(crate) verbs: &'static [&'static str],
 }
 
-/// What people come to do, in the words that they search for, and the command for it.
+/// The common tasks at the top of `twinadm help all`: a goal in the user's words, and the command for it.
 pub(crate) const TASKS: &[(&str, &str)] = &[
     ("see what is wrong", "twinadm status"),
     ("see the free space of the pools", "twinadm status"),

@@ -1,7 +1,5 @@
 //! The verbs that read, change and apply the configuration.
 
-use std::path::PathBuf;
-
 use clap::{Args, ValueEnum};
 
 use crate::cli::selector::{Selector, whole_resource};
@@ -75,23 +73,7 @@ pub(crate) enum DumpFormat {
     Json,
 }
 
-/// `check`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Check {
-    /// A configuration directory or one file of it [default: the configuration directory]
-    #[arg(value_name = "FILE|DIR")]
-    pub(crate) file: Option<PathBuf>,
-}
-
-/// `schema`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct SchemaArgs {
-    /// Which schema to print
-    #[arg(value_enum, default_value = "config", value_name = "WHAT")]
-    pub(crate) of: SchemaSubject,
-}
-
-/// What has a schema.
+/// The documents that have a JSON Schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SchemaSubject {
     /// `twinblk.toml` and the files of `resources.d`.

@@ -1,8 +1,8 @@
-//! Arguments of `twinadm drill`.
+//! Arguments of `twinadm drill`, which tests a failover by cutting a node off from the others.
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use twinblk_api::drill_time_is_sane;
 
 /// `drill`.
@@ -15,18 +15,14 @@ pub(crate) enum Drill {
     /// it unless you add --yes. What NODE serves moves to the other node: guests are stopped on NODE and
     /// started there, as after a real failure, and nothing acknowledged is lost. Refused if no node would
     /// then serve a resource, or if the time is too short for a takeover. The drill always ends by itself; afterwards the replicas are resynced.
-    Isolate(DrillIsolate),
-}
-
-/// `drill isolate`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct DrillIsolate {
-    /// The node to cut off; the command can be run on any node
-    #[arg(value_name = "NODE")]
-    pub(crate) isolated: String,
-    /// For how long, 100ms to 60s; a takeover needs 2s with fast timing, 5s with default, 14s with relaxed
-    #[arg(long = "for", value_name = "TIME", default_value = "5s", value_parser = drill_time)]
-    pub(crate) time: Duration,
+    Isolate {
+        /// The node to cut off; the command can be run on any node
+        #[arg(value_name = "NODE")]
+        isolated: String,
+        /// For how long, 100ms to 60s; a takeover needs 2s with fast timing, 5s with default, 14s with relaxed
+        #[arg(long = "for", value_name = "TIME", default_value = "5s", value_parser = drill_time)]
+        time: Duration,
+    },
 }
 
 fn drill_time(text: &str) -> Result<Duration, String> {

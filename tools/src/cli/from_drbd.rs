@@ -1,5 +1,7 @@
-//! Command lines of `drbdadm`: its order of words is accepted, and words that twinblk calls otherwise or does not need
-//! get a tip. Pure.
+//! Helps users and scripts that type `drbdadm` commands. Does no I/O.
+//!
+//! [`rearranged`] accepts DRBD's order of words, with options before the subcommand (*verb*). [`with_tip`] adds advice
+//! to the usage error for a DRBD verb or option that twinblk calls otherwise or does not need.
 
 use std::ffi::OsString;
 
@@ -8,7 +10,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::CommandLine;
 
-/// Options that ask for what the verb does anyway: it does not negotiate with the peer, and a resize copies nothing.
+/// Verbs with a DRBD option that is dropped, since twinblk always behaves like that: it does not negotiate a disconnect
+/// or a detach with the peer, and a resize copies nothing.
 const IMPLIED: &[(&str, &str)] = &[
     ("disconnect", "--force"),
     ("detach", "--force"),
@@ -252,7 +255,8 @@ pub(super) fn rearranged(arguments: &[OsString]) -> Option<Vec<OsString>> {
     (line != arguments).then_some(line)
 }
 
-/// Adds to clap's refusal of such a word what to do instead. Clap's own tips only look for similar letters.
+/// Adds what to do instead to clap's error about a word of [`INSTEAD`] or [`REQUIRED`]. It replaces clap's own tips,
+/// which only compare letters.
 pub fn with_tip(mut error: clap::Error) -> clap::Error {
     let kind = match error.kind() {
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
@@ -272,12 +276,14 @@ pub fn with_tip(mut error: clap::Error) -> clap::Error {
     if let Some(tip) = tip {
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::SuggestedArg);
-        error.insert(
-            ContextKind::Suggested,
-            ContextValue::StyledStrs(vec![tip.into()]),
-        );
+        suggest(&mut error, tip.to_owned());
     }
     error
+}
+
+pub(super) fn suggest(error: &mut clap::Error, tip: String) {
+    let tips = ContextValue::StyledStrs(vec![tip.into()]);
+    error.insert(ContextKind::Suggested, tips);
 }
 
 pub(super) fn instead_of(word: &str) -> Option<&'static str> {

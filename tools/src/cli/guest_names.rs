@@ -1,15 +1,16 @@
 //! Lets a guest's name stand for its resource in every verb: `resize web/1` becomes `resize vm-web/1`.
 //!
-//! The line is rewritten before it is parsed, so no verb knows of this. An argument takes part by its placeholder.
+//! The command line is rewritten before it is parsed, so no subcommand (*verb*) knows of this. An argument is rewritten
+//! if its placeholder in the help begins with `RES`, and so are the keys of `twinadm set`. Such a value is a *mention*.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::sync::OnceLock;
 
-use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches, Parser};
+use clap::{Arg, ArgMatches, Command, CommandFactory, FromArgMatches};
 use twinblk_host::config::keys;
 
-use super::help::parse_as;
+use super::help::in_either_order;
 use super::{CommandLine, Globals};
 
 /// The rewritten line of this process. A task records it, since the guest's name may change before it is resumed.
@@ -18,23 +19,23 @@ pub(crate) static RESOLVED_LINE: OnceLock<Vec<OsString>> = OnceLock::new();
 /// The verbs whose `RES` is the name of a new resource.
 const CREATING: [&str; 3] = [" create", " adopt", " guest protect"];
 
-/// No real argument contains it.
+/// Marks a word while the line is parsed again. No real argument contains it.
 const MARKER: &str = "\0";
 
 /// A resource's name, and that of its guest.
 pub(crate) type Named = (String, Option<String>);
 
-/// `line` with resources in place of their guests. `known` is called only if the line has a place for one; it gets a
-/// test for whether a list of resources would change the line.
+/// `line` with resources in place of their guests. `known` lists the resources, and is called only if the line has a
+/// mention. Its second argument tests whether a list would change the line.
 pub(crate) fn resolved(
     mut line: Vec<OsString>,
     known: impl FnOnce(&Globals, &dyn Fn(&[Named]) -> bool) -> Vec<Named>,
 ) -> Vec<OsString> {
-    let Ok(Mentions {
-        globals: Some(globals),
-        values,
-    }) = parse_as(&line)
-    else {
+    let Some(matches) = parse_raw(&line) else {
+        return line;
+    };
+    let values = mentions(&matches);
+    let Some(Ok(globals)) = values.first().map(|_| Globals::from_arg_matches(&matches)) else {
         return line;
     };
     let known = known(&globals, &|known| {
@@ -55,8 +56,9 @@ pub(crate) fn resolved(
         };
         let marked = format!("{MARKER}{value}");
         let is_meant = |index: &usize| {
-            let found = replaced(*index, &marked).and_then(|line| parse_as::<Mentions>(&line).ok());
-            found.is_some_and(|found| found.values.iter().any(|(value, _)| *value == marked))
+            let matches = replaced(*index, &marked).and_then(|line| parse_raw(&line));
+            matches
+                .is_some_and(|matches| mentions(&matches).iter().any(|(value, _)| *value == marked))
         };
         if let Some(next) = (1..line.len())
             .find(is_meant)
@@ -68,7 +70,8 @@ pub(crate) fn resolved(
     line
 }
 
-/// `None` unless `value` begins with a guest's name, and has no other meaning.
+/// `value` with the resource in place of the guest's name at its beginning. `None` if it begins with no guest's name,
+/// or if that name also means `all`, a resource or a table of the configuration.
 fn with_resource(value: &str, separators: &str, known: &[Named]) -> Option<String> {
     let after = |name: &str| {
         value.strip_prefix(name).filter(|rest| {
@@ -88,84 +91,64 @@ fn with_resource(value: &str, separators: &str, known: &[Named]) -> Option<Strin
     (!is_taken).then(|| format!("{resource}{rest}"))
 }
 
-/// What may follow a resource's name.
+/// The characters that may follow a resource's name in a selector, and in a key of `set`.
 const IN_SELECTOR: &str = "/:";
 const IN_KEY: &str = ".";
 
-/// The values of a line that begin with a resource's name, each with the separators that may follow that.
-struct Mentions {
-    values: Vec<(String, &'static str)>,
-    /// `None` if there are no values.
-    globals: Option<Globals>,
+/// A mention as it was typed, without validation: a guest's name need not be a valid name for a resource.
+#[derive(Clone)]
+struct RawValue(String);
+
+/// Whether the value of `argument` begins with a resource's name, as its placeholder shows.
+pub(crate) fn takes_resource(argument: &Arg) -> bool {
+    let placeholder = argument.get_value_names().and_then(<[_]>::first);
+    placeholder.is_some_and(|name| name.starts_with("RES") && !name.contains(['@', '=']))
 }
 
-/// A value as it was typed: a guest's name need not be valid for a resource.
-#[derive(Clone)]
-struct Typed(String);
+/// Parses `line`, with a [`RawValue`] for each argument that names an existing resource.
+fn parse_raw(line: &[OsString]) -> Option<ArgMatches> {
+    let command = || with_raw_values(CommandLine::command(), "");
+    in_either_order(line, |line| command().try_get_matches_from(line)).ok()
+}
 
 /// `path` has the words that lead to `verb`, each after a space.
-fn lenient(verb: Command, path: &str) -> Command {
-    let creates = CREATING.contains(&path);
+fn with_raw_values(verb: Command, path: &str) -> Command {
     let accept = |argument: Arg| {
-        let placeholder = argument.get_value_names().and_then(<[_]>::first);
-        let is_resource =
-            placeholder.is_some_and(|name| name.starts_with("RES") && !name.contains(['@', '=']));
-        // A confirmation is typed as it was printed.
-        match is_resource && !creates && argument.get_id() != "yes_lose" {
-            true => argument.value_parser(|text: &str| Ok::<_, Infallible>(Typed(text.to_owned()))),
-            false => argument,
+        // A confirmation is typed as it was printed, so it is not rewritten.
+        if CREATING.contains(&path) || !takes_resource(&argument) || argument.get_id() == "yes_lose"
+        {
+            return argument;
         }
+        argument.value_parser(|text: &str| Ok::<_, Infallible>(RawValue(text.to_owned())))
     };
     verb.mut_args(accept).mut_subcommands(|inner| {
         let path = format!("{path} {}", inner.get_name());
-        lenient(inner, &path)
+        with_raw_values(inner, &path)
     })
 }
 
-impl Parser for Mentions {}
-
-impl CommandFactory for Mentions {
-    fn command() -> Command {
-        lenient(CommandLine::command(), "")
+/// The mentions in a line from [`parse_raw`], each with the characters that may follow the name.
+fn mentions(top: &ArgMatches) -> Vec<(String, &'static str)> {
+    let mut own = top;
+    while let Some((_, inner)) = own.subcommand() {
+        own = inner;
     }
-
-    fn command_for_update() -> Command {
-        Self::command()
-    }
-}
-
-impl FromArgMatches for Mentions {
-    fn from_arg_matches(top: &ArgMatches) -> Result<Self, clap::Error> {
-        let mut own = top;
-        while let Some((_, inner)) = own.subcommand() {
-            own = inner;
-        }
-        let typed = own
-            .ids()
-            .filter_map(|id| own.try_get_many::<Typed>(id.as_str()).ok()?);
-        let mut values =
-            Vec::from_iter(typed.flatten().map(|typed| (typed.0.clone(), IN_SELECTOR)));
-        if top.subcommand_name() == Some("set") {
-            let [mut pairs, unset] =
-                ["pairs", "unset"].map(|id| own.get_many::<String>(id).unwrap_or_default());
-            values.extend(unset.map(|key| (key.clone(), IN_KEY)));
-            while let Some(key) = pairs.next() {
-                values.push((key.clone(), IN_KEY));
-                if !key.contains('=') {
-                    pairs.next();
-                }
+    let raw = own
+        .ids()
+        .filter_map(|id| own.try_get_many::<RawValue>(id.as_str()).ok()?);
+    let mut values = Vec::from_iter(raw.flatten().map(|raw| (raw.0.clone(), IN_SELECTOR)));
+    if top.subcommand_name() == Some("set") {
+        let [mut pairs, unset] =
+            ["pairs", "unset"].map(|id| own.get_many::<String>(id).unwrap_or_default());
+        values.extend(unset.map(|key| (key.clone(), IN_KEY)));
+        while let Some(key) = pairs.next() {
+            values.push((key.clone(), IN_KEY));
+            if !key.contains('=') {
+                pairs.next();
             }
         }
-        let globals = values
-            .first()
-            .map(|_| Globals::from_arg_matches(top))
-            .transpose()?;
-        Ok(Self { values, globals })
     }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|new| *self = new)
-    }
+    values
 }
 
 #[cfg(test)]

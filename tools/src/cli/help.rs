@@ -1,23 +1,15 @@
-//! The help of `twinadm`: all verbs in groups, and each verb with its own options. Pure.
+//! Builds the help pages of `twinadm`, which list the subcommands (*verbs*) in groups, and parses a command line with
+//! those pages installed. Does no I/O.
 //!
-//! The texts are those of the verbs' types, which manual pages and completions use, too.
+//! The texts are the doc comments of the clap types, which the man pages and the completions use, too.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use clap::{Args, Command, CommandFactory, Parser};
+use clap::{Command, CommandFactory, Parser};
 
 use super::command::{GROUPS, TASKS};
 use super::{CommandLine, EXIT_CODES, backup, from_drbd};
-
-/// `help`.
-#[derive(Clone, Debug, Args)]
-pub struct Help {
-    /// A verb, the id of an error such as E0412, `all` for a list of verbs, or `options` for those of every
-    /// verb
-    #[arg(value_name = "VERB")]
-    pub topic: Vec<String>,
-}
 
 /// The verbs of daily use, with which the list of all verbs begins.
 const DAILY: &[&str] = &[
@@ -41,32 +33,38 @@ pub fn check(arguments: &[OsString]) -> Result<(), clap::Error> {
 
 /// Reads a command line, in twinadm's order of words or in that of `drbdadm`.
 pub(crate) fn parse_as<P: Parser>(arguments: &[OsString]) -> Result<P, clap::Error> {
+    in_either_order(arguments, |arguments| {
+        let mut command = with_help_pages(P::command());
+        let mut matches = command.try_get_matches_from_mut(arguments)?;
+        P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+    })
+}
+
+/// Calls `parse` with the line as it was typed, and after a usage error with its words rearranged.
+pub(super) fn in_either_order<T>(
+    arguments: &[OsString],
+    parse: impl Fn(&[OsString]) -> Result<T, clap::Error>,
+) -> Result<T, clap::Error> {
     let rearranged = || match arguments
         .windows(2)
-        .position(|it| it == ["backup", "browse"])
+        .position(|pair| pair == ["backup", "browse"])
     {
+        // The order of `drbdadm` drops `--`, which `backup browse` needs.
         Some(verb) => backup::with_resource_last(arguments, verb + 1),
-        // That order drops `--`, which `backup browse` needs.
         None => from_drbd::rearranged(arguments),
     };
-    parse_as_typed(arguments).or_else(|error| match rearranged() {
-        Some(arguments) if error.use_stderr() => parse_as_typed(&arguments),
+    parse(arguments).or_else(|error| match rearranged() {
+        Some(arguments) if error.use_stderr() => parse(&arguments),
         _ => Err(error),
     })
 }
 
-fn parse_as_typed<P: Parser>(arguments: &[OsString]) -> Result<P, clap::Error> {
-    let mut command = for_prompt(P::command());
-    let mut matches = command.try_get_matches_from_mut(arguments)?;
-    P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
-}
-
-/// The command line with the help texts for the prompt.
+/// The clap tree with the help pages for a terminal.
 pub fn command() -> Command {
-    for_prompt(CommandLine::command())
+    with_help_pages(CommandLine::command())
 }
 
-fn for_prompt(top: Command) -> Command {
+fn with_help_pages(top: Command) -> Command {
     with_own_options(
         top,
         "Options of every verb, such as --node and -o json: twinadm help options",
@@ -76,22 +74,18 @@ fn for_prompt(top: Command) -> Command {
     .before_long_help(all())
 }
 
-/// The command line with only its own options shown for each verb; `words` end each help text.
-pub(crate) fn own_options(words: &str) -> Command {
-    with_own_options(CommandLine::command(), words)
-}
-
-fn with_own_options(top: Command, words: &str) -> Command {
-    fn ended(verb: Command, words: &str) -> Command {
-        verb.after_help(words.to_owned())
-            .mut_subcommands(|verb| ended(verb, words))
+/// Hides the global options in the help of each verb, and ends that help with `footer`.
+pub(crate) fn with_own_options(top: Command, footer: &str) -> Command {
+    fn with_footer(verb: Command, footer: &str) -> Command {
+        verb.after_help(footer.to_owned())
+            .mut_subcommands(|verb| with_footer(verb, footer))
     }
     let hidden = |argument: clap::Arg| {
         let is_global = argument.is_global_set();
         argument.hide(is_global)
     };
     top.mut_args(hidden)
-        .mut_subcommands(|verb| ended(verb, words))
+        .mut_subcommands(|verb| with_footer(verb, footer))
 }
 
 /// The first help page: what most people look for.
@@ -126,7 +120,7 @@ pub fn all() -> String {
             let verb = cli.find_subcommand(name);
             let about = verb.and_then(Command::get_about);
             let about = about.map(ToString::to_string).unwrap_or_default();
-            text += &entry(name, &about);
+            _ = writeln!(text, "{}", wrapped(&format!("  {name}"), INDENT, &about));
         }
     }
     format!("{text}\n{}\n{}\n", options(), wrapped("", 0, EXIT_CODES))
@@ -154,10 +148,6 @@ pub(crate) fn of_verb(words: &[String]) -> Option<String> {
         verb = verb.find_subcommand_mut(word)?;
     }
     Some(verb.render_long_help().to_string())
-}
-
-fn entry(name: &str, about: &str) -> String {
-    wrapped(&format!("  {name}"), INDENT, about) + "\n"
 }
 
 /// Puts `words` behind `head`, wrapped from the column `indent` on.

@@ -55,13 +55,6 @@ pub(crate) struct Join {
     pub(crate) state_dir: StateDir,
 }
 
-/// `leave`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Leave {
-    #[command(flatten)]
-    pub(crate) state_dir: StateDir,
-}
-
 /// `identity`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum IdentityVerb {

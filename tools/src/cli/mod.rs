@@ -1,10 +1,9 @@
-//! The verbs and options of the command line. A verb that is not implemented is not here, and so refused as unknown.
+//! The command line of `twinadm`, as types for clap. A *verb* is a subcommand. The doc comments of these types are the
+//! help texts that users read.
 //!
-//! `command.rs` lists the verbs, and each subject has a file with their flags.
-//!
-//! - A new verb is a variant in `command.rs`, and an arm in `run.rs`. A top-level verb is also listed in a
-//!   group of `help.rs`.
-//! - A new flag is a field of the verb's arguments.
+//! `command.rs` lists the verbs, and each subject has a file with their flags. A new verb is a variant in `command.rs`
+//! and an arm in `run.rs`; a top-level verb is also listed in [`GROUPS`]. A new flag is a field of the verb's
+//! arguments.
 
 mod backup;
 mod bench;
@@ -12,7 +11,6 @@ mod boot;
 mod command;
 mod config;
 pub(crate) mod demo;
-mod diagnosis;
 mod drill;
 pub mod from_drbd;
 mod globals;
@@ -20,7 +18,6 @@ mod guest;
 pub(crate) mod guest_names;
 pub mod help;
 mod identity;
-mod manual;
 mod metadata;
 pub(crate) mod near_miss;
 mod node;
@@ -41,36 +38,10 @@ mod volumes;
 use std::time::Duration;
 
 pub(crate) use self::{
-    backup::*, boot::*, command::*, config::*, guest::*, node::*, notify::*, observe::*, power::*,
-    qualify::*, repair::*, role::*, tasks::*, volumes::*,
+    backup::*, bench::*, boot::*, command::*, config::*, drill::*, globals::*, guest::*,
+    identity::*, metadata::*, node::*, notify::*, observe::*, power::*, provision::*, qualify::*,
+    repair::*, resync::*, role::*, selecting::*, snapshot::*, tasks::*, volumes::*,
 };
-
-pub(crate) use self::provision::{Adopt, Create, CreateArgs, ImportDrbd, Pool, Remove};
-
-pub(crate) use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
-pub(crate) use self::config::{Adjust, Check, Dump, DumpFormat};
-pub(crate) use self::diagnosis::SupportBundle;
-pub(crate) use self::drill::{Drill, DrillIsolate};
-pub(crate) use self::globals::{ColorChoice, Globals, OutputForm};
-pub(crate) use self::guest::{
-    CopyInto, CopyTo, GuestDisk, IntoResource, Protect, Release, ToPath, Transport,
-};
-pub(crate) use self::help::Help;
-pub(crate) use self::identity::{IdentityVerb, Init, Join, Leave, StateDir};
-pub(crate) use self::manual::{CompleteNames, Completions, Man};
-pub(crate) use self::metadata::{CreateMd, RepairMd, WipeMd};
-pub(crate) use self::node::{ConfirmFenced, Move, NodeResume, OnOff, Switch};
-pub(crate) use self::observe::{
-    Events2, History, Quorum, Status, StatusSchema, Top, WhatIfKill, Why,
-};
-pub(crate) use self::repair::{NodeDisk, UndoResync, VoterVerb};
-pub(crate) use self::resync::{Invalidate, InvalidateRemote, Resync, Verify};
-pub(crate) use self::role::{Forceable, Resolve, SplitBrain};
-pub(crate) use self::selecting::{OneResource, Peers, Resources, Selected, Volumes};
-pub(crate) use self::snapshot::{
-    SnapshotClone, SnapshotCreate, SnapshotName, SnapshotRemove, SnapshotRollback, SnapshotVerb,
-};
-pub(crate) use self::volumes::{Resize, Unmap, VolumeDel};
 
 /// Exit codes, at the end of every help text and man page.
 pub(crate) const EXIT_CODES: &str = "\

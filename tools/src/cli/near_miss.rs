@@ -1,8 +1,8 @@
-//! Leads from a word that is no verb to the verb that was meant. The word may be that of `virsh` or `pcs`, the second
-//! word of one of our verbs, or a typing error. `from_drbd.rs` has the words of `drbdadm`. Pure.
+//! Suggests the intended subcommand (*verb*) after an unknown one. The unknown word may be a verb of `virsh` or `pcs`,
+//! the second word of one of our verbs, or a typing error. `from_drbd.rs` has the words of `drbdadm`. Does no I/O.
 //!
-//! Invariant: a verb that destroys data or interrupts guests is never suggested for a mere likeness of letters. It takes
-//! a word with that meaning, or one that is a single keystroke from it and from no harmless verb.
+//! Invariant: a verb that destroys data or interrupts guests is suggested only for a word with that meaning, or for a
+//! word that is at most one keystroke away from it, and farther from every harmless verb.
 
 use std::ffi::OsString;
 
@@ -11,7 +11,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::{CommandLine, from_drbd};
 
-/// Words of other programs, and what to type instead. One with a verb before it counts only below that verb.
+/// Words of other programs, and what to type instead. An entry such as `volume rm` matches `rm` only after `volume`.
 const INSTEAD: &[(&str, &str)] = &[
     (
         "migrate, relocate, switchover, failover, ban",
@@ -137,10 +137,7 @@ pub(crate) fn with_tip(error: clap::Error, arguments: &[OsString]) -> clap::Erro
     if from_drbd::instead_of(&word).is_none() || parent.is_some() {
         error.remove(ContextKind::Suggested);
         if let Some(tip) = tip(parent.map(clap::Command::get_name), &word) {
-            error.insert(
-                ContextKind::Suggested,
-                ContextValue::StyledStrs(vec![tip.into()]),
-            );
+            from_drbd::suggest(&mut error, tip);
         }
     }
     error

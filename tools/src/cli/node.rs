@@ -100,6 +100,7 @@ pub(crate) struct NodeReplace {
 }
 
 impl NodeReplace {
+    /// The command that repeats this one, with all its confirmations.
     pub(crate) fn command_line(&self) -> String {
         let pool = self
             .pool
@@ -136,14 +137,6 @@ pub(crate) enum Switch {
     On,
     /// Allow it again.
     Off,
-}
-
-/// `confirm-fenced`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct ConfirmFenced {
-    /// The node that is dead
-    #[arg(value_name = "NODE")]
-    pub(crate) dead: String,
 }
 
 /// `reexec`.

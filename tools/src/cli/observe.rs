@@ -78,17 +78,13 @@ pub(crate) enum Quorum {
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum WhatIfCommand {
     /// If a node died now: show which resources would move where, after how long, or why not
-    Kill(WhatIfKill),
+    Kill {
+        /// The node that would die; the command can be run on any node
+        #[arg(value_name = "NODE")]
+        dead: String,
+    },
     /// If a switch failed now, so that no node heard another: show which guests would be frozen, and which killed
     Switch,
-}
-
-/// `what-if kill`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct WhatIfKill {
-    /// The node that would die; the command can be run on any node
-    #[arg(value_name = "NODE")]
-    pub(crate) dead: String,
 }
 
 /// `history`.

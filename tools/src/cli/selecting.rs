@@ -1,4 +1,5 @@
-//! What several verbs take: resources, volumes, peers.
+//! The positional arguments that several verbs share. Each [`Selector`] names a resource, one of its volumes or peers,
+//! or `all`.
 
 use clap::Args;
 

@@ -1,4 +1,6 @@
-//! Which thing a verb is about, in DRBD's form: `RES`, `RES/VOL`, `RES:PEER`, `RES:PEER/VOL`, `all`.
+//! Parses *selectors*, the arguments that say what a command acts on, and filters a status or an event by them. They
+//! have DRBD's forms: `RES`, `RES/VOL`, `RES:PEER`, `RES:PEER/VOL` and `all`. The functions at the end are clap's value
+//! parsers for the commands that accept only some of these forms.
 
 use std::str::FromStr;
 
@@ -7,7 +9,7 @@ use twinblk_api::{Code, ErrorReport, Event, ResourceStatus, Status};
 /// A selector as typed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selector {
-    /// `None`: all of them.
+    /// `None` for `all`.
     pub(crate) resource: Option<String>,
     /// One of its peers.
     pub(crate) peer: Option<String>,
@@ -85,16 +87,12 @@ impl Selector {
                 }
                 (None, volume) => format!("{name} has no volume {}", volume.unwrap_or_default()),
             };
-            return Err(Code::NoSuchPart
-                .error(what, "it is not configured")
-                .next(format!("twinadm status {name}")));
+            return Err(no_such_part(name, what));
         }
         status.resources.retain(fits);
         Ok(())
     }
-}
 
-impl Selector {
     /// Whether a peer or a volume is named.
     pub(crate) fn is_of_a_part(&self) -> bool {
         self.peer.is_some() || self.volume.is_some()
@@ -154,12 +152,17 @@ impl<'a> VolumeName<'a> {
         numbers
             .position(|it| number.is_none_or(|own| own == it))
             .ok_or_else(|| {
-                let what = format!("{resource} has no volume {}", number.unwrap_or(0));
-                Code::NoSuchPart
-                    .error(what, "it is not configured")
-                    .next(format!("twinadm status {resource}"))
+                no_such_part(
+                    resource,
+                    format!("{resource} has no volume {}", number.unwrap_or(0)),
+                )
             })
     }
+}
+
+fn no_such_part(resource: &str, what: String) -> ErrorReport {
+    let report = Code::NoSuchPart.error(what, "it is not configured");
+    report.next(format!("twinadm status {resource}"))
 }
 
 /// A whole resource or `all`.

@@ -5,7 +5,6 @@
 //! `--node` would act on the wrong disks; it is refused here.
 
 use std::path::Path;
-use std::time::Duration;
 
 use replicator::types::NodeId;
 use twinblk_api::{Code, ErrorReport};
@@ -22,8 +21,7 @@ use crate::{cli, client};
 /// # Errors
 /// If `--node` names a node whose devices are on another host.
 pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorReport> {
-    let local_context = context.here();
-    let Ok(daemon) = client::query_within(&local_context, Duration::ZERO, rpc::version()) else {
+    let Ok(daemon) = client::query_if_running(&context.here(), rpc::version()) else {
         return node_name_without_daemon(context, verb);
     };
     match &context.node {
@@ -39,6 +37,14 @@ pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorRe
         }
         _ => Ok(daemon.node),
     }
+}
+
+/// The node that `--node` names, or else the one of this host. Unlike [`node_name`], this is for commands that open no
+/// device, so any node may be named.
+pub(crate) fn named_node(context: &Context) -> String {
+    let of_daemon = || client::query_if_running(context, rpc::version()).ok();
+    let name = context.node.clone().or_else(|| Some(of_daemon()?.node));
+    name.unwrap_or_else(|| context.local_node())
 }
 
 /// The node's name if no daemon answers. Refuses `--node` if this host's own name is that of another node: the paths
@@ -126,7 +132,9 @@ pub(crate) fn replicas<'c>(
             let fits = |volume: &&VolumeConfig| selector.volume.is_none_or(|id| volume.id.0 == id);
             let found = resource.volumes.iter().find(fits);
             let (Some(found), Some(first)) = (found, resource.volumes.first()) else {
-                return Err(no_such_volume(&resource.name, selector.volume));
+                let volume = selector.volume.unwrap_or_default();
+                let what = format!("{} has no volume {volume}", resource.name);
+                return Err(not_configured(Code::NoSuchPart, what));
             };
             let further = found.id != first.id;
             match targets
@@ -147,9 +155,7 @@ pub(crate) fn replicas<'c>(
 
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("no resource is called {name}");
-    Code::NoSuchResource
-        .error(what, "it is not configured")
-        .next("twinadm dump shows what is configured")
+    not_configured(Code::NoSuchResource, what)
 }
 
 /// The configuration of the resource that the user has named.
@@ -160,10 +166,7 @@ pub(crate) fn resource<'c>(
     config.resource(name).ok_or_else(|| no_such_resource(name))
 }
 
-fn no_such_volume(resource: &str, volume: Option<u16>) -> ErrorReport {
-    let volume = volume.unwrap_or_default();
-    let what = format!("{resource} has no volume {volume}");
-    Code::NoSuchPart
-        .error(what, "it is not configured")
+fn not_configured(id: Code, what: String) -> ErrorReport {
+    id.error(what, "it is not configured")
         .next("twinadm dump shows what is configured")
 }

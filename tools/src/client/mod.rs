@@ -24,10 +24,11 @@ use std::time::Duration;
 
 use twinblk_api::{Code, ErrorReport, RESPONSE_LEN_MAX, Reply, Request};
 
-pub(crate) use self::typed::{Pending, begin, hold, query, query_within, send};
+pub(crate) use self::typed::{
+    Pending, begin, hold, query, query_if_running, query_within, send, status_if_running,
+};
 use crate::context::clock::POLL;
 use crate::context::{Context, liveness, slow_host_advice};
-use twinblk_host::rpc::{RpcError, Silence};
 use twinblk_host::wait::{Timeout, Wait};
 
 /// Longest job, in bytes, that [`read_job`] accepts. A job may list all snapshots of a resource.
@@ -41,22 +42,23 @@ pub(crate) struct Conversation {
 }
 
 impl Conversation {
-    /// Connects within `time_limit`, and sends `request`. `wait` is how long the daemon may be silent, to which a
-    /// margin is added; `None` waits for ever.
+    /// Connects within `connect_timeout`, and sends `request`. The daemon may then be silent for `reply_timeout`, plus
+    /// a margin.
     fn open(
         run_dir: &Path,
-        time_limit: Duration,
+        connect_timeout: Duration,
         request: &Request,
-        wait: Option<Duration>,
+        reply_timeout: Duration,
     ) -> Result<Self, ErrorReport> {
         let socket = run_dir.join("control.sock");
-        let stream = connect(&socket, time_limit)?;
+        let connected =
+            Wait::new(connect_timeout).retry(is_daemon_starting, || UnixStream::connect(&socket));
+        let stream = connected.map_err(|error| unreachable_daemon(&socket, &error))?;
         let mut line = serde_json::to_string(request)
             .map_err(|error| unreachable_daemon(&socket, &error.into()))?;
         line.push('\n');
-        let timeout = wait.map(|wait| wait + Timeout::Thread);
         stream
-            .set_read_timeout(timeout)
+            .set_read_timeout(Some(reply_timeout + Timeout::Thread))
             .and_then(|()| stream.set_write_timeout(Some(Timeout::Thread.get())))
             .and_then(|()| (&stream).write_all(line.as_bytes()))
             .map_err(|error| unreachable_daemon(&socket, &error))?;
@@ -67,8 +69,8 @@ impl Conversation {
         })
     }
 
-    /// Reads one line of the answer, of at most [`RESPONSE_LEN_MAX`] bytes.
-    fn next_line(&mut self) -> Result<Vec<u8>, ErrorReport> {
+    /// Reads and parses one line of the answer, of at most [`RESPONSE_LEN_MAX`] bytes.
+    fn next_reply(&mut self) -> Result<Reply, ErrorReport> {
         let mut line = Vec::new();
         let limit = u64::try_from(RESPONSE_LEN_MAX).unwrap_or(u64::MAX);
         let read = (&mut self.reader).take(limit).read_until(b'\n', &mut line);
@@ -82,30 +84,10 @@ impl Conversation {
         if std::mem::replace(&mut self.has_answered, true) {
             liveness::heartbeat();
         }
-        Ok(line)
-    }
-
-    fn parse<T: serde::de::DeserializeOwned>(&self, line: &[u8]) -> Result<T, ErrorReport> {
-        serde_json::from_slice(line).map_err(|error| self.nonsense(&error.to_string()))
-    }
-
-    /// Passes each new progress message to `progress`, and returns the next other reply, converted by `read`.
-    fn next_reply<R>(
-        &mut self,
-        mut progress: impl FnMut(&str),
-        read: impl FnOnce(Reply) -> Result<R, RpcError>,
-    ) -> Result<R, RpcError> {
-        let broken = |report| RpcError::Unknown(Silence::Broken, report);
-        let mut last = None;
-        loop {
-            let line = self.next_line().map_err(broken)?;
-            match self.parse(&line).map_err(broken)? {
-                Reply::Progress { message } if last.as_ref() == Some(&message) => {}
-                Reply::Progress { message } => progress(last.insert(message)),
-                Reply::Error(report) => return Err(report.into()),
-                reply => return read(reply),
-            }
-        }
+        serde_json::from_slice(&line).map_err(|error| {
+            let what = format!("the answer on {} is not understood", self.socket.display());
+            Code::BadRequest.error(what, error.to_string())
+        })
     }
 
     /// Applies `--timeout` to a request that the daemon answers at once.
@@ -116,12 +98,6 @@ impl Conversation {
             .map_or(limit, |timeout| timeout.clamp(POLL, limit));
         let set = self.reader.get_ref().set_read_timeout(Some(timeout));
         set.map_err(|error| unreachable_daemon(&self.socket, &error))
-    }
-
-    /// The error for an answer that does not fit the request.
-    pub(crate) fn nonsense(&self, why: &str) -> ErrorReport {
-        let what = format!("the answer on {} is not understood", self.socket.display());
-        Code::BadRequest.error(what, why)
     }
 
     /// The error for a connection that ended before the answer was complete.
@@ -157,12 +133,6 @@ pub(crate) fn check_socket(run_dir: &Path) -> Result<(), ErrorReport> {
         .metadata()
         .map(drop)
         .map_err(|error| unreachable_daemon(&socket, &error))
-}
-
-fn connect(socket: &Path, timeout: Duration) -> Result<UnixStream, ErrorReport> {
-    Wait::new(timeout)
-        .retry(is_daemon_starting, || UnixStream::connect(socket))
-        .map_err(|error| unreachable_daemon(socket, &error))
 }
 
 /// Whether a daemon that is starting or restarting causes this error.

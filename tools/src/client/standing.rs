@@ -226,12 +226,7 @@ pub(crate) fn agreed_size(context: &Context, resource: &str) -> Option<ByteLen> 
 
 /// Status of the resource from this node's daemon; `None` if no daemon answers or it does not know the resource.
 pub(crate) fn status_of(context: &Context, resource: &str) -> Option<ResourceStatus> {
-    let status = client::query_within(
-        context,
-        std::time::Duration::ZERO,
-        rpc::brief_status(resource),
-    )
-    .ok()?;
+    let status = client::query_if_running(context, rpc::brief_status(resource)).ok()?;
     status
         .resources
         .into_iter()

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use twinblk_api::ErrorReport;
-use twinblk_host::rpc::{Rpc, RpcError};
+use twinblk_api::{ErrorReport, Reply, Status};
+use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
 use twinblk_host::wait::fixed;
 
 use super::Conversation;
@@ -24,17 +24,16 @@ pub(crate) struct Pending<R> {
 }
 
 impl<R> Pending<R> {
-    /// Waits for a missing socket as long as `timeout` says.
+    /// Sends `request`. If the socket is missing, waits up to `timeout` for a daemon that is starting.
     pub(crate) fn open(
         context: &Context,
         timeout: Duration,
         node: Option<&str>,
         request: Rpc<R>,
     ) -> Result<Self, ErrorReport> {
-        let time = request.time();
-        let conversation =
-            Conversation::open(&context.run_dir, timeout, &request.call(node), Some(time))?;
-        if time.is_zero() && request.call(node).timeout_ms.is_none() {
+        let (time, call) = (request.time(), request.call(node));
+        let conversation = Conversation::open(&context.run_dir, timeout, &call, time)?;
+        if time.is_zero() && call.timeout_ms.is_none() {
             conversation.shorten_timeout(context)?;
         }
         Ok(Self {
@@ -49,9 +48,17 @@ impl<R> Pending<R> {
     }
 
     /// Like [`Self::finish`], for a request with many replies.
-    pub(crate) fn next_reply(&mut self, progress: impl FnMut(&str)) -> Result<R, RpcError> {
-        let read = |reply| self.request.read(reply);
-        self.conversation.next_reply(progress, read)
+    pub(crate) fn next_reply(&mut self, mut progress: impl FnMut(&str)) -> Result<R, RpcError> {
+        let broken = |report| RpcError::Unknown(Silence::Broken, report);
+        let mut last = None;
+        loop {
+            match self.conversation.next_reply().map_err(broken)? {
+                Reply::Progress { message } if last.as_ref() == Some(&message) => {}
+                Reply::Progress { message } => progress(last.insert(message)),
+                Reply::Error(report) => return Err(report.into()),
+                reply => return self.request.read(reply),
+            }
+        }
     }
 }
 
@@ -78,7 +85,17 @@ pub(crate) fn query<R>(context: &Context, request: Rpc<R>) -> Result<R, RpcError
     query_within(context, fixed::CONNECT, request)
 }
 
-/// Like [`query`], but waits for a missing socket as long as `timeout` says.
+/// Like [`query`], but fails at once if no daemon runs.
+pub(crate) fn query_if_running<R>(context: &Context, request: Rpc<R>) -> Result<R, RpcError> {
+    query_within(context, Duration::ZERO, request)
+}
+
+/// The status, for commands that also work without a daemon.
+pub(crate) fn status_if_running(context: &Context) -> Result<Status, RpcError> {
+    query_if_running(context, rpc::status(None))
+}
+
+/// Like [`query`], but waits up to `timeout` for a missing socket.
 pub(crate) fn query_within<R>(
     context: &Context,
     timeout: Duration,
@@ -95,7 +112,6 @@ pub(crate) fn hold(
     request: Rpc<()>,
 ) -> Result<Conversation, ErrorReport> {
     let mut pending = begin(context, node, request)?;
-    let line = pending.conversation.next_line()?;
-    pending.request.read(pending.conversation.parse(&line)?)?;
+    pending.request.read(pending.conversation.next_reply()?)?;
     Ok(pending.conversation)
 }

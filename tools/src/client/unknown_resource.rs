@@ -4,11 +4,9 @@
 //! guest.
 
 use std::path::Path;
-use std::time::Duration;
 
 use twinblk_api::{ErrorCause, ErrorReport};
 use twinblk_host::config::IGNORED_BECAUSE;
-use twinblk_host::rpc;
 
 use crate::cli::guest_names::Named;
 use crate::context::Context;
@@ -36,7 +34,7 @@ pub(crate) fn resources_with_guests(
     let valid = usable.checked.config.resources.into_iter();
     all.extend(valid.map(|resource| (resource.name, resource.guest.map(|guest| guest.domain))));
     if matters(&all) || all.is_empty() && context.node.is_some() {
-        let report = super::query_within(context, Duration::ZERO, rpc::status(None));
+        let report = super::status_if_running(context);
         for resource in report.into_iter().flat_map(|report| report.resources) {
             all.retain(|(name, _)| *name != resource.name);
             all.push((resource.name, resource.guest.map(|guest| guest.domain)));

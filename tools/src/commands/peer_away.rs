@@ -1,11 +1,8 @@
-//! Explains the failure of a verb that needs both hosts while one is away. For example, `volume add` itself reports only
-//! that it cannot reach kvm-b, which does not help an operator whose kvm-b waits for a new mainboard.
-
-use std::time::Duration;
+//! Explains the failure of a verb that needs both hosts while one is away. For example, `volume add` itself reports
+//! only that it cannot reach kvm-b, which does not help an operator whose kvm-b waits for a new mainboard.
 
 use replicator::types::DiskState;
 use twinblk_api::{Code, ErrorReport, Status};
-use twinblk_host::rpc;
 
 use crate::cli::{self, Command, GuestSubcommand, NodeSubcommand, SnapshotVerb, VolumeSubcommand};
 use crate::client;
@@ -78,8 +75,7 @@ pub(crate) fn explain_errors_of(command: &Command) {
     };
     let explainer = move |context: &Context, report: &mut ErrorReport| {
         if SYMPTOMS.contains(&report.id)
-            && let Ok(status) =
-                client::query_within(&context.here(), Duration::ZERO, rpc::status(None))
+            && let Ok(status) = client::status_if_running(&context.here())
         {
             explain(report, &status, advice);
         }

@@ -198,10 +198,11 @@ impl Context {
         load_usable(&self.config_dir, Earlier::default())
     }
 
-    /// Prints the mistakes of a configuration, and returns the failure that they mean.
+    /// Prints the diagnostics of an invalid configuration. The failure has the exit code of the first error.
     pub(crate) fn refuse(&self, found: &[Diagnostic]) -> Failure {
         self.tell_diagnostics(found);
-        Failure::Told(exit_of(found))
+        let first = found.iter().find(|diagnostic| !diagnostic.id.is_warning());
+        Failure::Told(first.map_or(exit::OK, |diagnostic| diagnostic.id.exit()))
     }
 
     /// Prints mistakes and warnings on stderr.
@@ -335,6 +336,14 @@ impl Context {
         Ok(exit::OK)
     }
 
+    /// Like [`Self::put_as`], with the JSON on one line.
+    pub(crate) fn put_line_as(&self, document: &impl Serialize, text: &str) -> Result<u8, Failure> {
+        match self.output {
+            Output::Plain => self.put(text).map(|()| exit::OK),
+            Output::Json => self.record(document),
+        }
+    }
+
     /// With `-o json`, reports one result of a verb that changes something; see [`outcome`].
     pub(crate) fn record(&self, record: &impl Serialize) -> Result<u8, Failure> {
         if self.output == Output::Json {
@@ -383,12 +392,6 @@ impl Context {
             )
         })
     }
-}
-
-/// Exit code for a refused configuration: that of its first error.
-pub(crate) fn exit_of(found: &[Diagnostic]) -> u8 {
-    let first = found.iter().find(|diagnostic| !diagnostic.id.is_warning());
-    first.map_or(exit::OK, |diagnostic| diagnostic.id.exit())
 }
 
 /// Writes to stderr, and ignores errors: a closed stderr must not stop the verb.

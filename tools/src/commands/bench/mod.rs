@@ -97,8 +97,8 @@ fn put(
 ///
 /// # Errors
 /// If a file is not a result of `bench`, the two have no case in common, or printing fails.
-pub(crate) fn compare(context: &Context, arguments: &cli::BenchCompare) -> Result<u8, Failure> {
-    let (a, b) = (read(&arguments.first)?, read(&arguments.second)?);
+pub(crate) fn compare(context: &Context, first: &Path, second: &Path) -> Result<u8, Failure> {
+    let (a, b) = (read(first)?, read(second)?);
     let rows = report::compare(&a, &b);
     if rows.is_empty() {
         let what = "the two results have no case in common";

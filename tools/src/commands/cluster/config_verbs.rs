@@ -1,23 +1,20 @@
-//! `check` and `dump`: work on the configuration files, with or without a daemon.
+//! `twinadm check`, which validates the configuration files, and `twinadm dump`, which prints them in their canonical
+//! form. Neither needs a daemon.
 
-use std::time::Duration;
+use std::path::Path;
 
 use serde_json::Value as Json;
 use toml_edit::DocumentMut;
 use twinblk_api::{Code, exit};
 use twinblk_host::config::{Config, Diagnostic, Scope, load, load_file, size_text};
-use twinblk_host::rpc;
 
 use crate::cli::{self, DumpFormat};
-use crate::client;
+use crate::client::{self, local};
 use crate::context::{Context, Failure, Output};
 
-/// Checks a configuration, and prints every mistake and warning.
-///
-/// # Errors
-/// Never; mistakes are printed and become the exit code.
-pub(crate) fn check(context: &Context, arguments: &cli::Check) -> Result<u8, Failure> {
-    let path = arguments.file.as_ref().unwrap_or(&context.config_dir);
+/// Checks a directory or a single file, and prints every error and warning.
+pub(crate) fn check(context: &Context, path: Option<&Path>) -> Result<u8, Failure> {
+    let path = path.unwrap_or(&context.config_dir);
     let checked = if path.exists() && !path.is_dir() {
         load_file(path)
     } else {
@@ -38,7 +35,7 @@ pub(crate) fn check(context: &Context, arguments: &cli::Check) -> Result<u8, Fai
 
 /// Warnings about volumes that were resized after their `size` was written, if a daemon here knows them.
 fn sizes_that_differ(context: &Context, config: &Config) -> Vec<Diagnostic> {
-    let Ok(status) = client::query_within(context, Duration::ZERO, rpc::status(None)) else {
+    let Ok(status) = client::status_if_running(context) else {
         return Vec::new();
     };
     let mut found = Vec::new();
@@ -49,14 +46,15 @@ fn sizes_that_differ(context: &Context, config: &Config) -> Vec<Diagnostic> {
         for volume in &resource.volumes {
             let of_files = known.volumes.iter().find(|it| it.id.0 == volume.volume);
             let written = of_files.and_then(|it| it.size).map(|size| size.0);
-            if let (Some(written), Some(is)) = (written, volume.size_bytes)
-                && written != is
+            if let (Some(written), Some(actual)) = (written, volume.size_bytes)
+                && written != actual
             {
                 let (name, nr) = (&resource.name, volume.volume);
-                let larger = written > is;
-                let (written, is) = (size_text(written), size_text(is));
-                let message = format!("{name}/{nr} is {is}, but `size` in the files is {written}");
-                let mut next = format!("twinadm set {name}.volume.{nr}.size {is}");
+                let larger = written > actual;
+                let (written, actual) = (size_text(written), size_text(actual));
+                let message =
+                    format!("{name}/{nr} is {actual}, but `size` in the files is {written}");
+                let mut next = format!("twinadm set {name}.volume.{nr}.size {actual}");
                 if larger {
                     next += &format!("; or twinadm resize {name}/{nr} --size {written} --extend");
                 }
@@ -70,23 +68,18 @@ fn sizes_that_differ(context: &Context, config: &Config) -> Vec<Diagnostic> {
     found
 }
 
-/// Prints the configuration in its canonical form.
-///
-/// # Errors
-/// If it is invalid.
+/// Prints the configuration in its canonical form, with all resources or only the selected ones.
 pub(crate) fn dump(context: &Context, arguments: &cli::Dump) -> Result<u8, Failure> {
-    // A dump may be kept in place of the files, so it is complete or fails.
-    let loaded = load(&context.config_dir, Scope::All);
-    let config = loaded.map_err(|found| context.refuse(&found))?.config;
-    put_config(context, &config, arguments)
-}
-
-/// Prints `config` in the format that `arguments` ask for.
-pub(crate) fn put_config(
-    context: &Context,
-    config: &Config,
-    arguments: &cli::Dump,
-) -> Result<u8, Failure> {
+    let config = if arguments.resources.is_empty() {
+        // A dump may be kept in place of the files, so it is complete or fails.
+        let loaded = load(&context.config_dir, Scope::All);
+        loaded.map_err(|found| context.refuse(&found))?.config
+    } else {
+        let mut config = context.load_config()?.config;
+        let selected = local::replicas(&config, &arguments.resources)?;
+        config.resources = Vec::from_iter(selected.into_iter().map(|one| one.resource.clone()));
+        config
+    };
     let text = config.to_toml(arguments.show_defaults);
     if arguments.format == DumpFormat::Json || context.output == Output::Json {
         let document: DocumentMut = text.parse().map_err(std::io::Error::other)?;
@@ -98,7 +91,7 @@ pub(crate) fn put_config(
     Ok(exit::OK)
 }
 
-/// The configuration has neither fractions nor dates.
+/// Converts TOML to JSON. The configuration has neither floats nor dates, so every other value is a string.
 fn as_json(value: &toml_edit::Value) -> Json {
     match value {
         toml_edit::Value::InlineTable(table) => {

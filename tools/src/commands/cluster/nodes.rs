@@ -34,7 +34,7 @@ pub(crate) fn drain(context: &Context, arguments: &cli::NodeDrain) -> Result<u8,
         (false, true) => Verb::DrainLive,
         (false, false) => Verb::NodeDrain,
     };
-    order(&there, &arguments.which, verb)
+    send_to_node(&there, &arguments.which, verb)
 }
 
 /// `node evacuate`.
@@ -42,7 +42,7 @@ pub(crate) fn drain(context: &Context, arguments: &cli::NodeDrain) -> Result<u8,
 /// # Errors
 /// If the node cannot be reached, or a guest stays on it.
 pub(crate) fn evacuate(context: &Context) -> Result<u8, Failure> {
-    order(context, &snapshot(context, None)?.node, Verb::NodeEvacuate)
+    send_to_node(context, &snapshot(context, None)?.node, Verb::NodeEvacuate)
 }
 
 /// `node resume`.
@@ -62,11 +62,11 @@ pub(crate) fn resume(context: &Context, arguments: &cli::NodeResume) -> Result<u
         return dry_run::put(context, plan);
     }
     if context.dry_run || !(arguments.wait || arguments.failback) {
-        return order(&there, node, Verb::NodeResume);
+        return send_to_node(&there, node, Verb::NodeResume);
     }
     let wait = &mut user_wait(context);
     await_daemon(&there, None, wait)?;
-    order(&there, node, Verb::NodeResume)?;
+    send_to_node(&there, node, Verb::NodeResume)?;
     await_resyncs(&there, wait)?;
     match arguments.failback {
         true => Failback::of(&there, arguments.live_only)?.run(),
@@ -92,7 +92,7 @@ pub(crate) fn switch(
         Some(node) => vec![node.clone()],
         None => data_nodes(context)?,
     };
-    order_each(context, &nodes, &verb(arguments.switch == Switch::On))
+    send_to_each(context, &nodes, &verb(arguments.switch == Switch::On))
 }
 
 /// `voter readmit` and `voter replace`. Each data node decides for the resources of which it is Primary, so `--node`
@@ -113,11 +113,11 @@ pub(crate) fn voter(context: &Context, arguments: &VoterVerb) -> Result<u8, Fail
             }
         }
     };
-    order_each(context, &nodes, &verb)
+    send_to_each(context, &nodes, &verb)
 }
 
 /// Sends `verb` to each of the `nodes`, even if one fails. A dry run prints their steps as one plan.
-fn order_each(context: &Context, nodes: &[String], verb: &Verb) -> Result<u8, Failure> {
+fn send_to_each(context: &Context, nodes: &[String], verb: &Verb) -> Result<u8, Failure> {
     let (mut steps, mut errors) = (Vec::new(), Vec::new());
     for node in nodes {
         let there = context.at(node);
@@ -125,7 +125,7 @@ fn order_each(context: &Context, nodes: &[String], verb: &Verb) -> Result<u8, Fa
             true => dry_run::steps(&there, verb)
                 .map(|more| steps.extend(more))
                 .map_err(Failure::from),
-            false => order(&there, node, verb.clone()).map(drop),
+            false => send_to_node(&there, node, verb.clone()).map(drop),
         };
         match result {
             Ok(()) => {}
@@ -155,18 +155,6 @@ pub(crate) fn data_nodes(context: &Context) -> Result<Vec<String>, Failure> {
         .collect())
 }
 
-/// `confirm-fenced`: reports a node as dead to the node that answers.
-///
-/// # Errors
-/// If the daemon cannot be reached, or the node is alive.
-pub(crate) fn confirm_fenced(
-    context: &Context,
-    arguments: &cli::ConfirmFenced,
-) -> Result<u8, Failure> {
-    let dead = arguments.dead.clone();
-    order(context, &arguments.dead, Verb::ConfirmFenced { dead })
-}
-
 /// The context for requests to `node`. Fails if `--node` names another one.
 pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
     match &context.node {
@@ -180,7 +168,7 @@ pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
 }
 
 /// Sends `verb` to the daemon that `context` addresses, and prints its answer under the name `node`.
-pub(crate) fn order(context: &Context, node: &str, verb: Verb) -> Result<u8, Failure> {
+pub(crate) fn send_to_node(context: &Context, node: &str, verb: Verb) -> Result<u8, Failure> {
     if context.dry_run {
         return dry_run::put(context, dry_run::ask(context, &verb)?);
     }

@@ -1,14 +1,14 @@
-//! The verbs that scripts written for `drbdadm` call: `sh-*`, `dump RES`, the states, and `status --statistics`.
+//! The read-only commands that scripts written for `drbdadm` call: `sh-*`, which print parts of the configuration,
+//! `role`, `cstate` and `dstate`, which print states from the daemon, and `status --statistics`.
 
-use replicator::types::NodeId;
-use twinblk_api::{Code, ErrorReport, ResourceStatus, Status, exit};
-use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
+use std::slice::from_ref;
+
+use twinblk_api::{Code, ResourceStatus, Status, exit};
+use twinblk_host::config::{ResourceConfig, VolumeConfig};
 
 use crate::cli;
-use crate::cli::selector::Selector;
-use crate::client::local;
+use crate::client::local::{self, Replica};
 use crate::client::orders::selected;
-use crate::commands::cluster::config_verbs::put_config;
 use crate::commands::observe::status;
 use crate::context::{Context, Failure, Output};
 use crate::render::{drbd9, words};
@@ -19,14 +19,6 @@ pub(crate) enum VolumeQuery {
     Disk,
     MetaDisk,
     MetaIndex,
-}
-
-/// `sh-nop`: only reads the configuration.
-///
-/// # Errors
-/// If it is invalid.
-pub(crate) fn nop(context: &Context) -> Result<u8, Failure> {
-    context.load_config().map(|_| exit::OK)
 }
 
 /// `sh-resources`: all names on one line.
@@ -56,7 +48,7 @@ pub(crate) fn resource(context: &Context, arguments: &cli::Resources) -> Result<
 /// If the configuration is invalid, or has no such resource or node.
 pub(crate) fn addresses(context: &Context, arguments: &cli::Resources) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
-    let node = config.node(this_node(context, &config)?);
+    let node = config.node(local::data_node(&config, &local::named_node(context))?);
     let ips = || {
         node.iter()
             .flat_map(|it| &it.addresses)
@@ -77,8 +69,8 @@ pub(crate) fn volumes(
     query: VolumeQuery,
 ) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
-    let node = this_node(context, &config)?;
-    let answer = |(resource, volume): (&ResourceConfig, &VolumeConfig)| match query {
+    let node = local::data_node(&config, &local::named_node(context))?;
+    let answer = |resource: &ResourceConfig, volume: &VolumeConfig| match query {
         VolumeQuery::Disk => volume.replica(node).disk.display().to_string(),
         VolumeQuery::MetaDisk => resource.meta(node).path.display().to_string(),
         VolumeQuery::MetaIndex if resource.meta(node).is_internal() => "internal".to_owned(),
@@ -86,32 +78,14 @@ pub(crate) fn volumes(
     };
     let mut lines = Vec::new();
     for selector in &arguments.volumes {
-        lines.extend(volumes_of(&config, selector)?.into_iter().map(answer));
+        for Replica { resource, .. } in local::replicas(&config, from_ref(selector))? {
+            let is_selected =
+                |volume: &&VolumeConfig| selector.volume.is_none_or(|id| volume.id.0 == id);
+            let volumes = resource.volumes.iter().filter(is_selected);
+            lines.extend(volumes.map(|volume| answer(resource, volume)));
+        }
     }
     put_words(context, &lines, "\n")
-}
-
-/// The volumes that `selector` names, each with its resource.
-fn volumes_of<'c>(
-    config: &'c Config,
-    selector: &Selector,
-) -> Result<Vec<(&'c ResourceConfig, &'c VolumeConfig)>, ErrorReport> {
-    let mut found = Vec::new();
-    for replica in local::replicas(config, std::slice::from_ref(selector))? {
-        let is_selected = |it: &&VolumeConfig| selector.volume.is_none_or(|id| it.id.0 == id);
-        let volumes = replica.resource.volumes.iter().filter(is_selected);
-        found.extend(volumes.map(|volume| (replica.resource, volume)));
-    }
-    Ok(found)
-}
-
-/// The data node that the query is about. The configuration describes both nodes, so `--node` may name either.
-fn this_node(context: &Context, config: &Config) -> Result<NodeId, ErrorReport> {
-    let name = match &context.node {
-        Some(name) => name.clone(),
-        None => local::node_name(context, "sh-ll-dev")?,
-    };
-    local::data_node(config, &name)
 }
 
 /// Prints `words` joined by `separator`, or as a JSON array on one line.
@@ -122,18 +96,6 @@ fn put_words(context: &Context, words: &[String], separator: &str) -> Result<u8,
         Output::Plain => context.put(&(words.join(separator) + "\n"))?,
     }
     Ok(exit::OK)
-}
-
-/// `dump RES`: the configuration without the other resources.
-///
-/// # Errors
-/// If it is invalid, or has no such resource.
-pub(crate) fn dump(context: &Context, arguments: &cli::Dump) -> Result<u8, Failure> {
-    let all = context.load_config()?.config;
-    let replicas = local::replicas(&all, &arguments.resources)?;
-    let mut config = all.clone();
-    config.resources = replicas.iter().map(|it| it.resource.clone()).collect();
-    put_config(context, &config, arguments)
 }
 
 /// `cstate`. As in DRBD it fails for a resource that is down: scripts use it to find out whether one is set up.

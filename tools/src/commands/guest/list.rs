@@ -5,8 +5,6 @@
 //! libvirt's state is corrected in two cases. A guest that twinblk has frozen still runs according to libvirt, and is
 //! shown as paused. A protected guest that is off here may run on the peer, which the daemon's status tells.
 
-use std::time::Duration;
-
 use serde::Serialize;
 use serde_json::json;
 use twinblk_api::{
@@ -14,7 +12,6 @@ use twinblk_api::{
 };
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, Listed};
-use twinblk_host::rpc;
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::{Inventory, Source};
 
@@ -109,8 +106,7 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
         }
     }
     // Without a daemon, libvirt's part is still worth showing, and the rest is unknown.
-    let status =
-        client::query_within(context, Duration::ZERO, rpc::status(None)).unwrap_or_default();
+    let status = client::status_if_running(context).unwrap_or_default();
     for guest in &mut guests {
         guest.add_status(&node, &status);
     }

@@ -10,7 +10,8 @@ use clap_complete::Shell;
 use twinblk_api::exit;
 use twinblk_host::config::{Config, Earlier, load_usable};
 
-use crate::cli::{self, CommandLine};
+use crate::cli::CommandLine;
+use crate::cli::guest_names::takes_resource;
 use crate::context::{Context, Failure};
 
 /// What an argument names.
@@ -20,21 +21,15 @@ enum Names {
     Nodes,
 }
 
-/// Prints the script for a shell.
-///
-/// # Errors
-/// If nobody reads it.
-pub(crate) fn completions(context: &Context, arguments: &cli::Completions) -> Result<u8, Failure> {
-    context.put(&script(arguments.shell))?;
+/// `twinadm completions`.
+pub(crate) fn completions(context: &Context, shell: Shell) -> Result<u8, Failure> {
+    context.put(&script(shell))?;
     Ok(exit::OK)
 }
 
-/// The hidden verb: prints the names that may stand in the place of the last word.
-///
-/// # Errors
-/// If nobody reads them.
-pub(crate) fn names(context: &Context, arguments: &cli::CompleteNames) -> Result<u8, Failure> {
-    let (wanted, config) = expected(&arguments.words);
+/// `twinadm __complete`: prints the names that may stand in the place of the last of `words`.
+pub(crate) fn names(context: &Context, words: &[String]) -> Result<u8, Failure> {
+    let (wanted, config) = expected(words);
     let directory = config.unwrap_or_else(|| context.config_dir.clone());
     // Mistakes in the files do not help while typing; `check` reports them.
     let usable = load_usable(&directory, Earlier::default()).ok();
@@ -114,9 +109,7 @@ fn option(command: &Command, word: &str) -> Option<Arg> {
 fn names_in(argument: &Arg) -> Option<Names> {
     match argument.get_value_names()?.first()?.as_str() {
         "NODE" | "PEER" => Some(Names::Nodes),
-        // In `RES/VOL` and `RES:PEER`, too, the resource comes first.
-        name if name.starts_with("RES") && !name.contains(['@', '=']) => Some(Names::Resources),
-        _ => None,
+        _ => takes_resource(argument).then_some(Names::Resources),
     }
 }
 

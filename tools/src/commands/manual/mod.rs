@@ -1,4 +1,4 @@
-//! `help`, `completions`, `man` and `version`: what the program says about itself.
+//! The commands by which `twinadm` describes itself: `help`, `completions`, `man` and `version`.
 
 mod complete;
 #[cfg(test)]
@@ -9,7 +9,6 @@ mod pages;
 mod reference;
 
 use std::path::Path;
-use std::time::Duration;
 use std::{fs, io};
 
 use clap::CommandFactory;
@@ -19,16 +18,16 @@ use twinblk_api::{Code, ErrorReport, exit};
 pub(crate) use self::complete::{completions, names};
 use crate::cli::{self, CommandLine};
 use crate::client;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use twinblk_host::{rpc, system_error};
 
 /// Prints the versions of this program and, if one answers, of the daemon.
 ///
 /// # Errors
-/// If nobody reads them, or the daemon does not reach the node that was named.
+/// If the daemon does not reach the node that `--node` names.
 pub(crate) fn version(context: &Context) -> Result<u8, Failure> {
     let own = twinblk_api::version::full();
-    let daemon = match client::query_within(context, Duration::ZERO, rpc::version()) {
+    let daemon = match client::query_if_running(context, rpc::version()) {
         Ok(version) => Some(version),
         // Without a daemon here, only this program's version is printed. But a node that was asked for by
         // name must answer.
@@ -37,31 +36,25 @@ pub(crate) fn version(context: &Context) -> Result<u8, Failure> {
         }
         _ => None,
     };
-    match context.output {
-        Output::Json => context.put_json(&json!({ "twinadm": own, "daemon": daemon }), true)?,
-        Output::Plain => {
-            context.put(&format!("twinadm {own}\n"))?;
-            if let Some(daemon) = daemon {
-                let line = format!("{} {} on {}\n", daemon.program, daemon.version, daemon.node);
-                context.put(&line)?;
-            }
-        }
+    let mut text = format!("twinadm {own}\n");
+    if let Some(daemon) = &daemon {
+        text += &format!("{} {} on {}\n", daemon.program, daemon.version, daemon.node);
     }
-    Ok(exit::OK)
+    context.put_line_as(&json!({ "twinadm": own, "daemon": daemon }), &text)
 }
 
 /// Writes `twinadm.1`, one `twinadm-VERB.1` for each verb, and the pages of [`pages::all`].
 ///
 /// # Errors
 /// If the directory cannot be written.
-pub(crate) fn man(context: &Context, arguments: &cli::Man) -> Result<u8, Failure> {
-    let directory = &arguments.directory;
+pub(crate) fn man(context: &Context, directory: &Path) -> Result<u8, Failure> {
     // Only the page of the program itself lists the options of every verb.
     let end = format!(
         "{}\n\nOptions of every verb are in twinadm(1).",
         cli::EXIT_CODES
     );
-    clap_mangen::generate_to(cli::help::own_options(&end), directory)
+    let verbs = cli::help::with_own_options(CommandLine::command(), &end);
+    clap_mangen::generate_to(verbs, directory)
         .and_then(|()| clap_mangen::Man::new(CommandLine::command()).generate_to(directory))
         .and_then(|_| {
             name_exit_codes(directory)?;
@@ -92,15 +85,15 @@ fn name_exit_codes(directory: &Path) -> io::Result<()> {
 /// Prints the first page, or what is known of a topic.
 ///
 /// # Errors
-/// If there is no such topic, or nobody reads it.
-pub(crate) fn help(context: &Context, arguments: &cli::Help) -> Result<u8, Failure> {
-    let topic: Vec<&str> = arguments.topic.iter().map(String::as_str).collect();
+/// If there is no such topic.
+pub(crate) fn help(context: &Context, words: &[String]) -> Result<u8, Failure> {
+    let topic: Vec<&str> = words.iter().map(String::as_str).collect();
     let text = match topic.as_slice() {
         [] => Some(cli::help::overview()),
         ["all"] => Some(cli::help::all()),
         ["options"] => Some(cli::help::options()),
         [id] if pages::error(id).is_some() => pages::error(id),
-        _ => cli::help::of_verb(&arguments.topic),
+        _ => cli::help::of_verb(words),
     };
     let Some(text) = text else {
         let what = format!("there is no verb and no error `{}`", topic.join(" "));

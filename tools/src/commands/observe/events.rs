@@ -42,7 +42,7 @@ pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8,
         // The printer needs this node's name to derive DRBD's `peer-node-id`.
         if context.output == Output::Plain && event.object == "connection" && !is_node_asked {
             is_node_asked = true;
-            if let Ok(daemon) = client::query_within(context, Duration::ZERO, rpc::version()) {
+            if let Ok(daemon) = client::query_if_running(context, rpc::version()) {
                 printer.set_node(daemon.node);
             }
         }

@@ -50,8 +50,8 @@ pub(crate) fn quorum(context: &Context) -> Result<u8, Failure> {
 ///
 /// # Errors
 /// If no node that would be left can be reached.
-pub(crate) fn what_if(context: &Context, arguments: &cli::WhatIfKill) -> Result<u8, Failure> {
-    let report = client::query(context, rpc::what_if(&arguments.dead))?;
+pub(crate) fn what_if(context: &Context, dead: &str) -> Result<u8, Failure> {
+    let report = client::query(context, rpc::what_if(dead))?;
     context.put_as(&report, &what_if_text(&report))
 }
 

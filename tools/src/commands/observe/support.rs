@@ -15,17 +15,17 @@ use twinblk_host::program::{Program, ProgramError};
 use twinblk_host::wait::Timeout;
 use twinblk_host::{rpc, system_error};
 
+use crate::client;
 use crate::client::local::node_name;
 use crate::context::clock::unix_millis;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::render::scrub::scrub;
-use crate::{cli, client};
 
 /// Longest piece in bytes. Of a longer one only the end is kept, which matters most in a log.
 const PIECE_LEN_MAX: usize = 32 << 20;
 
 /// Output of other programs: the file for it, and the command.
-const OTHERS: &[(&str, &str)] = &[
+const HOST_COMMANDS: &[(&str, &str)] = &[
     (
         "host/journal.txt",
         "journalctl --no-pager --output=short-iso-precise --lines=20000 --unit=twinblkd --unit=twinblk-arbitrator",
@@ -52,7 +52,7 @@ struct Piece {
 ///
 /// # Errors
 /// If the file cannot be written.
-pub(crate) fn bundle(context: &Context, arguments: &cli::SupportBundle) -> Result<u8, Failure> {
+pub(crate) fn bundle(context: &Context, file: Option<&Path>) -> Result<u8, Failure> {
     // Refuses a node of another host: its files, logs and metadata are there.
     node_name(context, "support-bundle")?;
     // Without a daemon, the files and logs are needed all the more.
@@ -63,35 +63,27 @@ pub(crate) fn bundle(context: &Context, arguments: &cli::SupportBundle) -> Resul
         .map_or_else(|| context.local_node(), |it| it.node.clone());
     let name = format!("twinblk-support-{node}-{}", now.replace([':', '-'], ""));
     let mut pieces = config_files(&context.config_dir);
-    for (file, arguments) in questions(status.as_ref()) {
+    for (file, arguments) in twinadm_commands(status.as_ref()) {
         context.tell(&format!("twinadm {arguments}"));
-        pieces.push(answer(context, file, &arguments));
+        pieces.push(run_twinadm(context, file, &arguments));
     }
-    for (file, line) in OTHERS {
+    for (file, line) in HOST_COMMANDS {
         context.tell(line);
         let words = Vec::from_iter(line.split(' '));
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).env("LC_ALL", "C");
         pieces.push(piece_of(command, (*file).to_owned(), line));
     }
-    let target = arguments
-        .file
-        .clone()
-        .unwrap_or_else(|| PathBuf::from(format!("{name}.tar")));
+    let target = file.map_or_else(|| PathBuf::from(format!("{name}.tar")), Path::to_owned);
     let written = match target.to_str() {
         Some("-") => pack(io::stdout().lock(), &name, &pieces),
         _ => create(&target).and_then(|file| pack(file, &name, &pieces)),
     };
     written.map_err(|error| unwritable(&target, &error))?;
     if target.as_os_str() != "-" {
-        match context.output {
-            Output::Plain => context.put(&format!("{}\n", target.display()))?,
-            Output::Json => {
-                // A path that is no UTF-8 has no other form in JSON.
-                let file = target.display().to_string();
-                context.put_json(&json!({ "file": file }), true)?;
-            }
-        }
+        // JSON needs UTF-8, so the path is converted lossily.
+        let file = target.display().to_string();
+        context.put_line_as(&json!({ "file": file }), &format!("{file}\n"))?;
         context
             .tell("it contains names, addresses and logs: look through it before you pass it on (tar -tvf)");
     }
@@ -99,7 +91,7 @@ pub(crate) fn bundle(context: &Context, arguments: &cli::SupportBundle) -> Resul
 }
 
 /// The command lines of this program to run, and the files for their output.
-fn questions(status: Option<&Status>) -> Vec<(String, String)> {
+fn twinadm_commands(status: Option<&Status>) -> Vec<(String, String)> {
     let mut all = Vec::from(
         [("check.txt", "check"), ("doctor.txt", "doctor -v")]
             .map(|(file, line)| (file.to_owned(), line.to_owned())),
@@ -137,7 +129,7 @@ fn questions(status: Option<&Status>) -> Vec<(String, String)> {
 }
 
 /// Runs `twinadm` with `arguments` against the same daemon, and returns its output as the piece `file`.
-fn answer(context: &Context, file: String, arguments: &str) -> Piece {
+fn run_twinadm(context: &Context, file: String, arguments: &str) -> Piece {
     let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("twinadm"));
     let mut command = Command::new(program);
     command.arg("--config").arg(&context.config_dir);
@@ -232,7 +224,9 @@ mod tests {
     fn the_peer_is_asked_if_only_the_resources_name_it() {
         let mut status = crate::render::samples::healthy();
         status.cluster.other_nodes.clear();
-        let files = questions(Some(&status)).into_iter().map(|(file, _)| file);
+        let files = twinadm_commands(Some(&status))
+            .into_iter()
+            .map(|(file, _)| file);
         assert_eq!(files.filter(|file| file == "kvm-b/status.txt").count(), 1);
     }
 
@@ -244,7 +238,9 @@ mod tests {
             node: "kvm-b".to_owned(),
             ..Default::default()
         }];
-        let files = questions(Some(&status)).into_iter().map(|(file, _)| file);
+        let files = twinadm_commands(Some(&status))
+            .into_iter()
+            .map(|(file, _)| file);
         assert_eq!(files.filter(|file| file == "kvm-b/status.txt").count(), 1);
     }
 }

@@ -18,12 +18,12 @@ use twinblk_api::{
     WhatIfReport, exit,
 };
 
+use crate::client;
 use crate::client::drill::shortest_drill;
 use crate::client::orders::put_plan;
 use crate::context::clock::now;
 use crate::context::{Context, Failure};
 use crate::render::what_if::what_if_text;
-use crate::{cli, client};
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
@@ -34,8 +34,7 @@ const DECISIONS: u32 = 50;
 ///
 /// # Errors
 /// If a node cannot be reached, or refuses.
-pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Result<u8, Failure> {
-    let (node, time) = (&arguments.isolated, arguments.time);
+pub(crate) fn isolate(context: &Context, node: &str, time: Duration) -> Result<u8, Failure> {
     let prediction = client::query(context, rpc::what_if(node))?;
     let step = format!(
         "{node}: cut off from the others for {} s",
@@ -43,7 +42,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
     );
     check_duration(&prediction, time)?;
     let verb = Verb::DrillIsolate {
-        isolated: node.clone(),
+        isolated: node.to_owned(),
         time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
     };
     if context.dry_run {

@@ -1,22 +1,17 @@
-//! `schema`: prints what programs and editors need to read our output and write our files.
+//! `twinadm schema`: prints the JSON Schema of the configuration files, of `status --json`, or of `qualify -o json`.
 //!
-//! The schemas of `status --json` and `qualify -o json` are generated from the types. That of the files comes from
-//! the table of keys.
+//! The first comes from the table of configuration keys. The other two are generated from the Rust types.
 
 use schemars::schema_for;
 use twinblk_api::{Status, exit};
 use twinblk_host::config::keys;
 
-use crate::cli::{SchemaArgs, SchemaSubject};
+use crate::cli::SchemaSubject;
 use crate::context::{Context, Failure};
 use crate::tasks::qualify::outcome::Qualification;
 
-/// Prints one of the schemas.
-///
-/// # Errors
-/// If nobody reads it.
-pub(crate) fn schema(context: &Context, arguments: &SchemaArgs) -> Result<u8, Failure> {
-    match arguments.of {
+pub(crate) fn schema(context: &Context, subject: SchemaSubject) -> Result<u8, Failure> {
+    match subject {
         SchemaSubject::Config => context.put_json(&keys::schema(), false)?,
         SchemaSubject::Status => context.put_json(schema_for!(Status).as_value(), false)?,
         SchemaSubject::Qualify => context.put_json(schema_for!(Qualification).as_value(), false)?,

@@ -46,7 +46,7 @@ pub(super) fn join(
         .text;
     let source = first_file::source(&file.display().to_string(), &text);
     let checked = parse(&[source]).map_err(|found| context.refuse(&found))?;
-    let place = Place::within(checked.config, context, "join")?;
+    let place = Place::within(checked.config, context)?;
     let name = place.config.cluster.clone();
     let cluster = FurtherCluster { name };
     check(context, first, &place, &cluster, &text)?;

@@ -12,7 +12,6 @@
 use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Duration;
 
 use replicator::types::NodeId;
 use serde_json::json;
@@ -26,9 +25,9 @@ use twinblk_host::identity::joining::{
 use twinblk_host::identity::message::JoinRefusal;
 use twinblk_host::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
 use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
+use twinblk_host::input_file;
 use twinblk_host::living_cluster::{living_node, steps_to_join};
 use twinblk_host::wait::{Timeout, Wait};
-use twinblk_host::{input_file, rpc};
 
 use crate::cli;
 use crate::client::keys::{keys_report, new_keys, no_randomness, random_bytes};
@@ -56,19 +55,17 @@ struct Place {
 }
 
 impl Place {
-    fn find(context: &Context, verb: &str) -> Result<Self, Failure> {
+    /// Loads `twinblk.toml`, and finds this node in it.
+    fn find(context: &Context) -> Result<Self, Failure> {
         // The arbitrator has no files of resources, and these verbs need none.
         let checked =
             load(&context.config_dir, Scope::Cluster).map_err(|found| context.refuse(&found))?;
-        Self::within(checked.config, context, verb)
+        Self::within(checked.config, context)
     }
 
-    /// Finds this node in `config`, by `--node` or else by the local name. `verb` names the command in errors.
-    fn within(config: Config, context: &Context, verb: &str) -> Result<Self, Failure> {
-        let name = match &context.node {
-            Some(named) => named.clone(),
-            None => local::node_name(context, verb)?,
-        };
+    /// Finds this node in `config`, by `--node` or else by the local name.
+    fn within(config: Config, context: &Context) -> Result<Self, Failure> {
+        let name = local::named_node(context);
         let Some(node) = config.node_id(&name) else {
             return Err(local::no_such_node(&config, &name).into());
         };
@@ -125,7 +122,7 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     };
     let (place, new_file) = match arguments.cluster.as_deref().filter(|_| has_node_list) {
         Some(cluster) => described(context, first_file::text(cluster, &hosts, arbitrator)?)?,
-        None => (Place::find(context, "init")?, None),
+        None => (Place::find(context)?, None),
     };
     let state_dir = &arguments.state_dir.state_dir;
     if let Some(node) = &arguments.token {
@@ -201,13 +198,13 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
 fn described(context: &Context, text: String) -> Result<(Place, Option<String>), Failure> {
     let config = first_file::check(context, &text)?;
     if context.node.is_none() {
-        first_file::check_host_name(&config, &local::node_name(context, "init")?)?;
+        first_file::check_host_name(&config, &local::named_node(context))?;
     }
-    let place = Place::within(config, context, "init")?;
+    let place = Place::within(config, context)?;
     if first_file::is_missing(context) {
         return Ok((place, Some(text)));
     }
-    let known = Place::find(context, "init")?;
+    let known = Place::find(context)?;
     let nodes = |it: &Place| {
         let nodes = it.config.nodes.iter();
         Vec::from_iter(nodes.map(|it| (it.name.clone(), it.written_addresses.clone())))
@@ -306,7 +303,7 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
     let token = read_token(&arguments.token)?;
     let state_dir = &arguments.state_dir.state_dir;
     if let Some(file) = &arguments.add_cluster {
-        let place = Place::find(context, "join")?;
+        let place = Place::find(context)?;
         return further::join(context, &token, &place, file, state_dir);
     }
     let fetches_config = first_file::is_missing(context);
@@ -317,7 +314,7 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
             return put_plan(context, &[step]);
         }
         true => fetch_first_file(context, &token)?,
-        false => Place::find(context, "join").inspect(|it| addresses::warn(context, it))?,
+        false => Place::find(context).inspect(|it| addresses::warn(context, it))?,
     };
     // A node that only gets new keys may have been stopped on purpose.
     let is_new = !files_exist(&state_dir.join(KEYS_DIR))?;
@@ -343,7 +340,7 @@ fn fetch_first_file(context: &Context, token: &Token) -> Result<Place, Failure> 
     let name = context.local_node();
     let fetched = until_reachable(context, || fetch_configuration(token, &name));
     let text = fetched.map_err(|error| join_report(context, &name, token, &error))?;
-    let place = Place::within(first_file::check(context, &text)?, context, "join")?;
+    let place = Place::within(first_file::check(context, &text)?, context)?;
     let correction = format!(
         "correct it in twinblk.toml on {}, and run there: twinadm apply && twinadm reexec; then repeat this command, \
          whose token is still valid",
@@ -424,8 +421,8 @@ fn get_keys(
 ///
 /// # Errors
 /// What was refused or failed.
-pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Failure> {
-    let state_dir = &arguments.state_dir.state_dir;
+pub(crate) fn leave(context: &Context, arguments: &cli::StateDir) -> Result<u8, Failure> {
+    let state_dir = &arguments.state_dir;
     let keys_dir = state_dir.join(KEYS_DIR);
     let what = format!("the keys in {} are not removed", keys_dir.display());
     if context.node.is_some() {
@@ -489,23 +486,21 @@ fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, Failure
             )
         }));
     }
-    Ok(
-        match client::query_within(&local_context, Duration::ZERO, rpc::status(None)) {
-            Ok(status) => {
-                let up = status.resources.into_iter().find(|resource| resource.up);
-                up.map(|up| {
+    Ok(match client::status_if_running(&local_context) {
+        Ok(status) => {
+            let up = status.resources.into_iter().find(|resource| resource.up);
+            up.map(|up| {
                 let name = up.name;
                 format!(
                     "{name} is up on this node, and its peer would not recognise this node any more"
                 )
             })
-            }
-            Err(error) => Some(format!(
-                "the daemon does not say what is up: {}",
-                error.report().why
-            )),
-        },
-    )
+        }
+        Err(error) => Some(format!(
+            "the daemon does not say what is up: {}",
+            error.report().why
+        )),
+    })
 }
 
 /// Parses the token in `argument`, or on standard input if that is `-`.

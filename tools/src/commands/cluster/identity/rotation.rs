@@ -5,13 +5,10 @@
 //! its new keys with `twinadm join TOKEN`. Until all nodes have the new keys, the old ones are accepted, too; then they
 //! are deleted. `finish` forces that last step on one node, which locks out the nodes that have not joined.
 
-use std::time::Duration;
-
 use serde_json::json;
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::Tls;
 use twinblk_host::identity::files::{self, NodeKeys};
-use twinblk_host::rpc;
 
 use super::{Place, issue_tokens, new_keys};
 use crate::cli;
@@ -24,7 +21,7 @@ use crate::context::{Context, Failure};
 /// # Errors
 /// What was refused or failed.
 pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8, Failure> {
-    let place = Place::find(context, "identity rotate")?;
+    let place = Place::find(context)?;
     let state_dir = &arguments.state_dir;
     let keys = NodeKeys::open(state_dir)?;
     refuse_unfit(&place, &keys)?;
@@ -113,7 +110,7 @@ pub(crate) fn finish(context: &Context, arguments: &cli::StateDir) -> Result<u8,
 /// The nodes that would be locked out, in words.
 fn without_new_keys(context: &Context) -> String {
     let anyone = context.here();
-    let missing = match client::query_within(&anyone, Duration::ZERO, rpc::status(None)) {
+    let missing = match client::status_if_running(&anyone) {
         Ok(status) => status.cluster.without_new_keys.join(", "),
         _ => String::new(),
     };

@@ -34,8 +34,7 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Lo
             }
         }
         if let Some(resource) = &resource
-            && let Ok(report) =
-                client::query_within(context, Duration::ZERO, rpc::history(resource, DECISIONS))
+            && let Ok(report) = client::query_if_running(context, rpc::history(resource, DECISIONS))
             && news.send(LoopEvent::History(report)).is_err()
         {
             return;
@@ -53,14 +52,13 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Lo
 }
 
 fn query_status(context: &Context) -> Result<LoopEvent, rpc::RpcError> {
-    let report = client::query_within(context, Duration::ZERO, rpc::status(None))?;
+    let report = client::status_if_running(context)?;
     let status = Box::new(report.for_display());
     // Only the node that serves a guest knows how long its writes take.
     let peers = status.resources.iter().flat_map(|it| &it.peers);
     let mut peers = peers.filter(|peer| peer.role == Role::Primary);
     let there = peers.next().map(|it| it.node.clone());
     let there = there.map(|node| context.at(&node));
-    let peer = there
-        .and_then(|there| client::query_within(&there, Duration::ZERO, rpc::status(None)).ok());
+    let peer = there.and_then(|there| client::status_if_running(&there).ok());
     Ok(LoopEvent::Status(status, peer.map(Box::new)))
 }
