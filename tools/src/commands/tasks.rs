@@ -210,7 +210,11 @@ fn show(
 fn confirmed(task: &TaskRecord, yes_lose: Option<&str>) -> TaskRecord {
     let mut task = task.clone();
     if let Some(what) = yes_lose.filter(|_| !task.command.is_empty()) {
-        task.command.retain(|it| !it.starts_with("--yes-lose="));
+        // Some commands also take the value as a word of its own.
+if let Some(at) = task.command.iter().position(|word| word == "--yes-lose") {
+task.command.drain(at..task.command.len().min(at + 2));
+}
+task.command.retain(|word| !word.starts_with("--yes-lose="));
         task.command.push(format!("--yes-lose={what}"));
     }
     task
@@ -314,6 +318,12 @@ mod tests {
             confirmed(&task, Some("r@4")).command,
             ["remove", "r", "--yes-lose=r@4"]
         );
-        assert_eq!(confirmed(&task, None), task);
-    }
+        assert_eq!(confirmed(&task, None), task); }
+
+#[test]
+fn a_confirmation_of_two_words_is_replaced_too() {
+let mut task = TaskRecord::new(TaskKind::Restore, "r");
+task.command = ["restore", "d", "--yes-lose", "r", "--into=r"].map(str::to_owned).into();
+assert_eq!(confirmed(&task, Some("r")).command, ["restore", "d", "--into=r", "--yes-lose=r"]);
+}
 }
