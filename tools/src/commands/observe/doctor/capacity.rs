@@ -1,22 +1,22 @@
 //! Checks of `twinadm doctor` for whether one host could carry everything after a failover: memory for all guests, room
 //! in the thin pools for a full resync, and equal guest definitions on both hosts.
 //!
-//! An [`Answer`] is one node's report about its host. A [`Check`] has the problems found, and a summary that is printed
+//! A [`Check`] has the problems found, and a summary that is printed
 //! if there are none.
 
 use twinblk_api::text::{quoted, size};
-use twinblk_api::{Code, GuestReport};
+use twinblk_api::{Code, GuestReport, HostReport};
 
-use super::judge::{Answer, Check, listed};
+use super::judge::{Check, listed};
 
 /// Whether each host has enough memory for all guests. `guest-memory` says how much that is. Without it all of
 /// the host's memory counts, though its own system and other guests need more on top.
-pub(super) fn memory(hosts: &[&Answer]) -> Option<Check> {
-    let known = hosts.iter().filter_map(|it| {
-        let needs = it.host.guests.iter().filter_map(|it| it.memory_bytes);
+pub(super) fn memory(hosts: &[&HostReport]) -> Option<Check> {
+    let known = hosts.iter().filter_map(|host| {
+        let needs = host.guests.iter().filter_map(|guest| guest.memory_bytes);
         let needs: u64 = needs.fold(0, u64::saturating_add);
-        let has = it.host.guest_memory_bytes.or(it.host.memory_bytes)?;
-        (needs > 0).then_some((&it.host, needs, has))
+        let has = host.guest_memory_bytes.or(host.memory_bytes)?;
+        (needs > 0).then_some((host, needs, has))
     });
     let known: Vec<_> = known.collect();
     let scarce = known
@@ -51,12 +51,9 @@ pub(super) fn memory(hosts: &[&Answer]) -> Option<Check> {
 
 /// Whether the thin pools below the replicas have room for a full resync, which writes the free space of a guest's
 /// filesystem, too.
-pub(super) fn pools(hosts: &[&Answer]) -> Check {
-    let crowded = hosts
-        .iter()
-        .filter(|answer| !answer.host.thin_disks.is_empty());
-    let findings = crowded.map(|answer| {
-        let (node, disks) = (&answer.host.daemon.node, listed(&answer.host.thin_disks));
+pub(super) fn pools(hosts: &[&HostReport]) -> Check {
+    let crowded = hosts.iter().filter(|host| !host.thin_disks.is_empty());
+    let findings = crowded.map(|host| { let (node, disks) = (&host.daemon.node, listed(&host.thin_disks));
         let what = format!("a full resync may fill the thin pool of {disks} on {node}");
         let why = "the pool does not zero new chunks, or ignores discards. So a resync writes every block there, \
                    zeroes too, and the pool has less room than its volumes need together; a full pool stops all \
@@ -68,9 +65,8 @@ pub(super) fn pools(hosts: &[&Answer]) -> Check {
 }
 
 /// Whether each guest is defined the same on both hosts: if not, a failover changes it.
-pub(super) fn builds(hosts: &[&Answer]) -> Option<Check> {
-    let data = hosts.iter().map(|it| &it.host);
-    let data: Vec<_> = data.filter(|it| !it.guests.is_empty()).collect();
+pub(super) fn definitions(hosts: &[&HostReport]) -> Option<Check> {
+    let data = Vec::from_iter(hosts.iter().filter(|host| !host.guests.is_empty()));
     let [one, other] = data[..] else {
         return None;
     };

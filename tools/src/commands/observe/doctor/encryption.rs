@@ -1,4 +1,6 @@
-//! Checks whether a volume that is encrypted on one host is encrypted on the other one, too.
+//! The check of `twinadm doctor` that a volume which lies on dm-crypt on one host does so on the other one, too.
+//! Otherwise replication copies its data to a disk in clear text. A [`Check`] has the problems found (*findings*), and
+//! a summary that is printed if there are none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +19,7 @@ struct Host<'a> {
 
 /// `None` if no host reports a volume.
 pub(super) fn check(context: &Context, facts: &Facts) -> Option<Check> {
-    let hosts = data_hosts(&facts.answers()).into_iter().map(|host| {
+    let hosts = data_hosts(&facts.reports()).into_iter().map(|host| {
         let name = host.daemon.node.as_str();
         let volumes = client::send(context, Some(name), rpc::encryption()).unwrap_or_default();
         Host { name, volumes }
@@ -29,11 +31,11 @@ fn compare(hosts: &[Host<'_>]) -> Option<Check> {
     let volumes = BTreeSet::from_iter(hosts.iter().flat_map(|it| it.volumes.keys()));
     let (mut both, mut neither, mut unknown, mut findings) = (0, 0, 0, Vec::new());
     for &volume in &volumes {
-        let those = |is_encrypted: bool| {
+        let hosts_where = |is_encrypted: bool| {
             let has_it = |host: &&Host<'_>| host.volumes.get(volume) == Some(&Some(is_encrypted));
             Vec::from_iter(hosts.iter().filter(has_it).map(|it| it.name))
         };
-        match (those(true).as_slice(), those(false).as_slice()) {
+        match (hosts_where(true).as_slice(), hosts_where(false).as_slice()) {
             ([_, _], []) => both += 1,
             ([], [_, _]) => neither += 1,
             ([encrypted], [plain]) => findings.push(finding(volume, encrypted, plain)),

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 
 use twinblk_api::{Code, ErrorReport, HostReport, Problem, Severity, Status, exit};
 
-use super::capacity::{builds, memory, pools};
+use super::capacity::{definitions, memory, pools};
 use super::cluster::{cluster, findings, resources};
 use super::freezers::freezers;
-use super::on_time::{arbitrator, leases, on_time, pauses, shared_paths, votes};
 use super::syncs::syncs;
+use super::timing::{arbitrator, leases, pauses, priority, shared_paths, votes};
 use twinblk_api::text::{quoted, size};
 use twinblk_host::wait::SCALE_KEY;
 
@@ -24,7 +24,7 @@ const CLOCK_SLACK_MILLIS: u64 = 2_000;
 /// Fewest free bytes in a state directory: the voter store is small, but must always be writable.
 const STATE_FREE_MIN: u64 = 64 << 20;
 
-/// From this kernel version on, io_uring is as cheap as the daemon wants it to be.
+/// On older kernels each write through io_uring costs more.
 const KERNEL_MIN: (u32, u32) = (6, 1);
 
 /// What is known of one node.
@@ -35,7 +35,7 @@ pub(super) struct Node {
     pub(super) host_answer: Result<Answer, ErrorReport>,
 }
 
-/// The report of a node, and when it was requested and received by the clock of this machine.
+/// A node's report about its host, and when it was requested and received by the clock of this machine.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) host: HostReport,
@@ -51,23 +51,29 @@ pub(super) struct Guests {
     pub(super) is_incomplete: bool,
 }
 
-/// A guest of this host and its disk.
+/// A libvirt guest of this host whose disks are volumes of `resource`.
 #[derive(Debug)]
 pub(super) struct Guest {
     pub(super) domain: String,
     pub(super) resource: String,
     /// The host whose definition the other one gets; `None` if each keeps its own.
     pub(super) home: Option<String>,
-    /// Seconds for which QEMU tries to reconnect; `None`: it does not try.
-    pub(super) reconnect_delay: Option<u64>,
+    pub(super) disks: DiskSettings,
     /// Whether this host's libvirt knows a reconnect delay for NBD disks.
     pub(super) can_reconnect: bool,
-    /// Whether the guest is paused, instead of getting an error, when a read or write of the disk fails.
-    pub(super) pauses: bool,
-    /// It has a vhost-user disk that QEMU does not connect again.
-    pub(super) loses_vhost_user: bool,
     /// libvirt starts it when this host boots.
     pub(super) autostart: bool,
+}
+
+/// How a guest's disks behave when their connection to the daemon ends.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct DiskSettings {
+    /// Seconds for which QEMU tries to reconnect; `None`: it does not try.
+    pub(super) reconnect_delay: Option<u64>,
+    /// Whether the guest is paused, instead of getting an error, when a read or write fails.
+    pub(super) pauses: bool,
+    /// The guest has a vhost-user disk that QEMU does not connect again.
+    pub(super) loses_vhost_user: bool,
 }
 
 /// A socket that QEMU's user may not open.
@@ -86,7 +92,7 @@ pub(super) struct Facts {
     /// All nodes, first the one whose daemon answered.
     pub(super) nodes: Vec<Node>,
     pub(super) guests: Option<Guests>,
-    pub(super) barred: Option<Vec<InaccessibleSocket>>,
+    pub(super) denied_sockets: Option<Vec<InaccessibleSocket>>,
 }
 
 impl Facts {
@@ -96,11 +102,9 @@ impl Facts {
     }
 
     /// What the reachable nodes have reported.
-    pub(super) fn answers(&self) -> Vec<&Answer> {
-        self.nodes
-            .iter()
-            .flat_map(|node| &node.host_answer)
-            .collect()
+    pub(super) fn reports(&self) -> Vec<&HostReport> {
+        let answers = self.nodes.iter().flat_map(|node| &node.host_answer);
+        answers.map(|answer| &answer.host).collect()
     }
 }
 
@@ -140,26 +144,25 @@ pub(super) fn listed(words: impl IntoIterator<Item = impl ToString>) -> String {
 }
 
 /// The reports of the data nodes.
-pub(super) fn data_hosts<'a>(hosts: &[&'a Answer]) -> Vec<&'a HostReport> {
-    let all = hosts.iter().map(|answer| &answer.host);
-    all.filter(|host| host.daemon.program == "twinblkd")
-        .collect()
+pub(super) fn data_hosts<'a>(hosts: &[&'a HostReport]) -> Vec<&'a HostReport> {
+    let is_data = |host: &&HostReport| host.daemon.program == "twinblkd";
+    hosts.iter().copied().filter(is_data).collect()
 }
 
 /// Carries out all checks that the facts allow, the most urgent first.
 pub(super) fn judge(facts: &Facts) -> Vec<Check> {
     let mut checks = vec![resources(facts), cluster(facts), nodes(facts)];
-    let hosts = facts.answers();
+    let hosts = facts.reports();
     checks.extend([
         versions(&hosts),
         files(&hosts),
-        clocks(&hosts),
+        clocks(&facts.nodes),
         kernels(&facts.status, &hosts),
-        paths(&hosts),
+        mtus(&hosts),
         shared_paths(&hosts),
-        on_time(&hosts),
+        priority(&hosts),
         pauses(&hosts),
-        room(&hosts),
+        state_space(&hosts),
         caches(facts, &hosts),
         pools(&hosts),
     ]);
@@ -169,15 +172,15 @@ pub(super) fn judge(facts: &Facts) -> Vec<Check> {
     checks.extend(syncs(&hosts));
     checks.extend(watchdogs(facts, &hosts));
     checks.extend(freezers(facts.statuses()));
-    // A daemon that names the guests which would be left off has said more than this estimate.
+    // `memory` is an estimate. It is left out if a daemon already names the guests that would stay off.
     let mut reported = facts
         .statuses()
         .flat_map(|status| &status.cluster.self_check);
     if !reported.any(|problem| problem.is(Code::GuestsCrowdedOut)) {
         checks.extend(memory(&hosts));
     }
-    checks.extend(builds(&hosts));
-    checks.extend(facts.barred.as_deref().map(sockets));
+    checks.extend(definitions(&hosts));
+    checks.extend(facts.denied_sockets.as_deref().map(sockets));
     checks.extend(facts.guests.as_ref().map(guests));
     checks
 }
@@ -213,8 +216,8 @@ fn nodes(facts: &Facts) -> Check {
     Check::new("nodes", format!("{names} answer"), silent)
 }
 
-fn versions(hosts: &[&Answer]) -> Check {
-    let daemons = || hosts.iter().map(|answer| &answer.host.daemon);
+fn versions(hosts: &[&HostReport]) -> Check {
+    let daemons = || hosts.iter().map(|host| &host.daemon);
     let all = BTreeSet::from_iter(daemons().map(|daemon| &daemon.version));
     let why = listed(daemons().map(|daemon| format!("{} runs {}", daemon.node, daemon.version)));
     let what = "the nodes run different versions";
@@ -224,9 +227,9 @@ fn versions(hosts: &[&Answer]) -> Check {
 }
 
 /// Whether all nodes run with the same configuration files as the first one.
-fn files(hosts: &[&Answer]) -> Check {
+fn files(hosts: &[&HostReport]) -> Check {
     let differ = hosts.iter().skip(1).filter_map(|other| {
-        let (own, other) = (&hosts[0].host.daemon, &other.host.daemon);
+        let (own, other) = (&hosts[0].daemon, &other.daemon);
         let what = format!(
             "{} runs with different configuration files from {}",
             other.node, own.node
@@ -239,18 +242,19 @@ fn files(hosts: &[&Answer]) -> Check {
 }
 
 /// Whether each node's clock lies between the times of the request and the answer, give or take the slack.
-fn clocks(hosts: &[&Answer]) -> Check {
-    let late = hosts.iter().filter_map(|it| {
-        let host_millis = it.host.unix_millis;
-        let (ahead, behind) = (
-            host_millis.saturating_sub(it.answered_unix_millis),
-            it.asked_unix_millis.saturating_sub(host_millis),
-        );
-        let (by, word) = match ahead > 0 {
-            true => (ahead, "ahead of"),
-            false => (behind, "behind"),
+fn clocks(nodes: &[Node]) -> Check {
+    let answers = nodes.iter().flat_map(|node| &node.host_answer);
+    let late = answers.filter_map(|answer| {
+        let host_millis = answer.host.unix_millis;
+        let ahead = host_millis.saturating_sub(answer.answered_unix_millis);
+        let (by, word) = match ahead {
+            0 => (
+                answer.asked_unix_millis.saturating_sub(host_millis),
+                "behind",
+            ),
+            _ => (ahead, "ahead of"),
         };
-        let node = &it.host.daemon.node;
+        let node = &answer.host.daemon.node;
         let what = format!(
             "the clock of {node} is {:.1} s {word} this one",
             by as f64 / 1000.0
@@ -263,7 +267,7 @@ fn clocks(hosts: &[&Answer]) -> Check {
 }
 
 /// Whether the data nodes can use io_uring, and their kernels are recent enough.
-fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
+fn kernels(status: &Status, hosts: &[&HostReport]) -> Check {
     let mut findings = Vec::new();
     for host in data_hosts(hosts) {
         let node = &host.daemon.node;
@@ -300,7 +304,7 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
             .next("allow io_uring in the daemon's unit or container, and restart the daemon");
         findings.push(report);
     }
-    let releases = hosts.iter().flat_map(|answer| &answer.host.kernel);
+    let releases = hosts.iter().flat_map(|host| &host.kernel);
     let summary = listed(BTreeSet::from_iter(releases));
     Check::new("kernel", format!("{summary}, io_uring available"), findings)
 }
@@ -312,7 +316,7 @@ fn kernel_version(release: &str) -> Option<(u32, u32)> {
 }
 
 /// Whether both ends of each path have the same MTU. The nth addresses of both data nodes are one path.
-fn paths(hosts: &[&Answer]) -> Check {
+fn mtus(hosts: &[&HostReport]) -> Check {
     let mut findings = Vec::new();
     let mut sizes = BTreeSet::new();
     if let [one, other] = data_hosts(hosts)[..] {
@@ -339,10 +343,10 @@ fn paths(hosts: &[&Answer]) -> Check {
 }
 
 /// Whether each node has enough free space in its state directory to record its votes.
-fn room(hosts: &[&Answer]) -> Check {
+fn state_space(hosts: &[&HostReport]) -> Check {
     let free = hosts
         .iter()
-        .filter_map(|it| Some((&it.host, it.host.state_free_bytes?)));
+        .filter_map(|host| Some((host, host.state_free_bytes?)));
     let scarce = free.clone().filter(|(_, free)| *free < STATE_FREE_MIN);
     let findings = scarce.map(|(host, free)| {
         let what = format!(
@@ -360,19 +364,15 @@ fn room(hosts: &[&Answer]) -> Check {
 
 /// Whether a disk has a write cache that the kernel never flushes. Takes the problems from each node's status, or else
 /// from its host report.
-fn caches(facts: &Facts, hosts: &[&Answer]) -> Check {
+fn caches(facts: &Facts, hosts: &[&HostReport]) -> Check {
     let is_cache = |it: &Problem| it.is(Code::CacheNotFlushed);
-    // The status of the arbitrator is not among the facts, and that of an older version has no such problem.
+    // The arbitrator's status is not among the facts, and a data node's may not list the problem yet.
     let reports_them = |node: &str| {
         let mut statuses = facts.statuses();
         statuses.any(|it| it.node == node && it.problems().iter().any(is_cache))
     };
-    let others = hosts
-        .iter()
-        .filter(|it| !reports_them(&it.host.daemon.node));
-    let of_others = others.flat_map(|it| {
-        let node = &it.host.daemon.node;
-        it.host.unflushed_disks.iter().map(move |disk| {
+    let others = hosts.iter().filter(|host| !reports_them(&host.daemon.node));
+    let of_others = others.flat_map(|host| { let node = &host.daemon.node; host.unflushed_disks.iter().map(move |disk| {
             let what = format!("the write cache of {disk} on {node} is never flushed");
             let why = "the disk has one, but the kernel is set to assume that it has none: a power cut loses data \
                        that was reported as durable";
@@ -386,10 +386,10 @@ fn caches(facts: &Facts, hosts: &[&Answer]) -> Check {
 
 /// Whether a watchdog is armed on each host with guests; `None` if no host reports on one. To have none is a finding
 /// only where the daemon expects one: the default configuration arms none.
-fn watchdogs(facts: &Facts, hosts: &[&Answer]) -> Option<Check> {
+fn watchdogs(facts: &Facts, hosts: &[&HostReport]) -> Option<Check> {
     let known = hosts
         .iter()
-        .filter_map(|it| Some((&it.host.daemon.node, it.host.watchdog.as_ref()?)));
+        .filter_map(|host| Some((&host.daemon.node, host.watchdog.as_ref()?)));
     let known: Vec<_> = known.collect();
     let findings = findings(facts, |it| it.is(Code::NoWatchdog));
     let shown = known.iter().map(|(node, watchdog)| match &watchdog.why {
@@ -401,8 +401,8 @@ fn watchdogs(facts: &Facts, hosts: &[&Answer]) -> Option<Check> {
     (!known.is_empty()).then(|| Check::new("watchdog", summary, findings))
 }
 
-fn sockets(barred: &[InaccessibleSocket]) -> Check {
-    let findings = barred.iter().map(|it| {
+fn sockets(denied_sockets: &[InaccessibleSocket]) -> Check {
+    let findings = denied_sockets.iter().map(|it| {
         let what = format!("{} may not open {}", it.user, it.path);
         let why = "guests of libvirt run as that user";
         Code::SocketNotForQemu.error(what, why)
@@ -440,16 +440,14 @@ fn guests(all: &Guests) -> Check {
 /// A finding if the guest's I/O would fail or hang when the daemon restarts. It survives if QEMU reconnects. If libvirt
 /// is too old to configure that, it survives if disk errors pause it, since the daemon then resumes it.
 fn reconnect_finding(guest: &Guest) -> Option<ErrorReport> {
-    let Guest {
-        domain, resource, ..
-    } = guest;
+    let (domain, resource, disks) = (&guest.domain, &guest.resource, &guest.disks);
     let (why, change) = match guest.can_reconnect {
-        _ if guest.loses_vhost_user => (
+        _ if disks.loses_vhost_user => (
             "its vhost-user disk does not reconnect: the guest's I/O hangs for good when the connection ends",
             "put <reconnect enabled='yes' timeout='1'/> into the <source> of that disk",
         ),
-        _ if guest.reconnect_delay.is_some_and(|it| it > 0) => return None,
-        false if guest.pauses => return None,
+        _ if disks.reconnect_delay.is_some_and(|delay| delay > 0) => return None,
+        false if disks.pauses => return None,
         true => (
             "its disk has no reconnect delay: QEMU fails requests at once when the connection ends",
             "put <reconnect delay='30'/> into the <source> of that disk",

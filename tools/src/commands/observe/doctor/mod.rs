@@ -10,10 +10,10 @@ mod cluster;
 mod encryption;
 mod freezers;
 mod judge;
-mod look;
-mod on_time;
+mod local;
 mod programs;
 mod syncs;
+mod timing;
 mod tuning;
 
 use serde_json::json;
@@ -40,8 +40,8 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
     let facts = Facts {
         nodes,
         others: status_of_others(context, &status),
-        guests: look::guests(context, &status),
-        barred: look::barred(context, &status),
+        guests: local::guests(context, &status),
+        denied_sockets: local::denied_sockets(context, &status),
         status,
     };
     let mut checks = judge(&facts);
@@ -59,7 +59,7 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
     Ok(severity.exit())
 }
 
-/// Status of the other data nodes. If one does not answer, the request for its [`Verb::Host`] reports why.
+/// Status of the other data nodes. If one does not answer, [`ask_host`] reports why.
 fn status_of_others(context: &Context, own: &Status) -> Vec<Status> {
     let others = own.hosts().into_iter().filter(|name| *name != own.node);
     others

@@ -22,15 +22,15 @@ use twinblk_host::lvm;
 use twinblk_policy::guests::definition::security_label;
 
 use super::judge::{Check, Facts, note};
-use crate::client::local::{data_node, node_name};
+use super::local::this_host;
 use crate::context::Context;
 use crate::tasks::guest::vhost_user;
 
 /// The checks of hooks, LVM and libvirt on all nodes, and of the security module on this host.
 pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
     let reported = |id: Code| -> Vec<_> {
-        let hosts = facts.answers().into_iter();
-        let findings = hosts.flat_map(|it| &it.host.findings);
+        let hosts = facts.reports().into_iter();
+        let findings = hosts.flat_map(|host| &host.findings);
         findings.filter(|it| it.id == id).cloned().collect()
     };
     let hooks = reported(Code::HookUnusable);
@@ -52,14 +52,6 @@ pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
         .chain(libvirt)
         .chain(confinement)
         .collect()
-}
-
-/// The configuration, and the data node of this host; `None` if `--node` names another one.
-pub(super) fn this_host(context: &Context) -> Option<(Config, NodeId)> {
-    let name = node_name(context, "doctor").ok()?;
-    let config = context.load_usable().ok()?.checked.config;
-    let node = data_node(&config, &name).ok()?;
-    Some((config, node))
 }
 
 /// Disks of replicas on which LVM would activate a guest's volume group at the next boot. The daemon reports those on

@@ -4,21 +4,21 @@
 //! cut could vote twice, and so elect two Primaries. The check looks for a filesystem in RAM, mount options that
 //! disable flushes, an overlay filesystem, and an fsync that is too fast for a rotating disk.
 
-use twinblk_api::{Code, ErrorReport, StoreReport};
+use twinblk_api::{Code, ErrorReport, HostReport, StoreReport};
 use twinblk_host::disk_cache::{is_in_memory, option_without_flushes};
 
-use super::judge::{Answer, Check, note};
+use super::judge::{Check, note};
 
 const MAY_VOTE_TWICE: &str =
     "after a power cut it may have forgotten a vote and give another one, so that two nodes serve";
 
 /// Whether anything suggests that fsync in a state directory is not durable. `None` if no node reports on its
 /// filesystem.
-pub(super) fn syncs(hosts: &[&Answer]) -> Option<Check> {
-    let known = hosts.iter().map(|it| &it.host);
-    let known: Vec<_> = known
-        .filter_map(|it| Some((it, it.store.as_ref()?)))
-        .collect();
+pub(super) fn syncs(hosts: &[&HostReport]) -> Option<Check> {
+    let known = hosts
+        .iter()
+        .filter_map(|host| Some((host, host.store.as_ref()?)));
+    let known = Vec::from_iter(known);
     let findings = known.iter().filter_map(|(host, store)| {
         finding(
             &format!("{} of {}", host.state_dir, host.daemon.node),

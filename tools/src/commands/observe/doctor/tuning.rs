@@ -15,7 +15,7 @@ use twinblk_policy::guests::definition::queue::{Queue, queue_of};
 use twinblk_policy::guests::definition::{Inventory, Link, has_huge_pages};
 
 use super::judge::Check;
-use super::programs::this_host;
+use super::local::this_host;
 use crate::cli::{CacheChoice, QueueChoice};
 use crate::context::Context;
 use crate::tasks::guest::defined::is_export_of;
@@ -91,7 +91,7 @@ fn misfit(
     });
     let queues = |target: &String| (queue_of(xml, target), queue_of(&fitted.xml, target));
     let of_queue = targets.iter().filter_map(|target| {
-        // The next length is no fault: near a threshold, either one fits.
+        // A length within a factor of two is no fault: near a threshold, either one fits.
         let fault = match queues(target) {
             (Some(Queue::Unset), Some(Queue::Short(_))) => "long",
             (Some(Queue::Short(old)), Some(Queue::Short(new))) if old / 2 > new => "long",

@@ -86,7 +86,7 @@ fn facts(change: impl FnOnce(&mut HostReport)) -> Facts {
         others: Vec::new(),
         nodes: vec![node(host("kvm-a")), node(other)],
         guests: None,
-        barred: None,
+        denied_sockets: None,
     }
 }
 
@@ -361,10 +361,12 @@ fn guests_that_do_not_wait_and_sockets_they_may_not_open_are_named() {
         domain: domain.to_owned(),
         resource: format!("vm-{domain}"),
         home: None,
-        reconnect_delay,
+        disks: DiskSettings {
+            reconnect_delay,
+            pauses: true,
+            loses_vhost_user: false,
+        },
         can_reconnect: true,
-        pauses: true,
-        loses_vhost_user: false,
         autostart: domain == "x",
     };
     let mut facts = facts(|_| {});
@@ -376,7 +378,7 @@ fn guests_that_do_not_wait_and_sockets_they_may_not_open_are_named() {
         ],
         is_incomplete: false,
     });
-    facts.barred = Some(vec![InaccessibleSocket {
+    facts.denied_sockets = Some(vec![InaccessibleSocket {
         path: "/run/twinblk/nbd/vm-web.sock".to_owned(),
         user: "libvirt-qemu".to_owned(),
     }]);
@@ -405,10 +407,12 @@ fn a_guest_that_pauses_needs_no_delay_where_libvirt_has_none() {
             domain: "my web".to_owned(),
             resource: "vm-web".to_owned(),
             home: Some("kvm-b".to_owned()),
-            reconnect_delay: None,
-            loses_vhost_user: false,
+            disks: DiskSettings {
+                reconnect_delay: None,
+                pauses,
+                loses_vhost_user: false,
+            },
             can_reconnect: false,
-            pauses,
             autostart: false,
         })
     };

@@ -1,34 +1,38 @@
 //! Gathers the facts for `twinadm doctor` that need direct access to this host. From libvirt it reads whether each
 //! guest's disks survive a restart of the daemon, and whether the guest autostarts. From the file modes it finds the
-//! NBD sockets that are *barred*: QEMU's user may not open them.
+//! NBD sockets that QEMU's user may not open.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use nix::unistd::{Group, User};
+use replicator::types::NodeId;
 use twinblk_api::Status;
+use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, LibvirtError, Xml};
 use twinblk_policy::guests::definition::{ConnectionKind, connections};
 
-use super::judge::{Guest, Guests, InaccessibleSocket};
-use crate::client::local::node_name;
+use super::judge::{DiskSettings, Guest, Guests, InaccessibleSocket};
+use crate::client::bench::export_of;
+use crate::client::local::{data_node, node_name};
 use crate::context::Context;
 
 /// Users as which libvirt runs QEMU: on Debian, and on other distributions.
 const QEMU_USERS: [&str; 2] = ["libvirt-qemu", "qemu"];
 
+/// The configuration, and the data node of this host; `None` on the arbitrator, or if `--node` names another node.
+pub(super) fn this_host(context: &Context) -> Option<(Config, NodeId)> {
+    let name = node_name(context, "doctor").ok()?;
+    let config = context.load_usable().ok()?.checked.config;
+    let node = data_node(&config, &name).ok()?;
+    Some((config, node))
+}
+
 /// Guests of this host that use a resource; `None` if there are none, or this host has no libvirt.
 pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
-    // If `--node` names another node, its guests are not on this host.
-    if node_name(context, "doctor").is_err() {
-        return None;
-    }
-    let config = context.load_usable().ok()?.checked.config;
-    let own = config
-        .node_id(&status.node)
-        .and_then(|it| config.node(it))?;
-    let libvirt = Libvirt::for_checks(own);
+    let (config, node) = this_host(context)?;
+    let libvirt = Libvirt::for_checks(config.node(node)?);
     let mut can_reconnect = None;
     let mut check_guest = |name: &str, resource: &str, home: Option<String>| {
         let domain = libvirt.domain(name);
@@ -40,11 +44,9 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
             domain: name.to_owned(),
             resource: resource.to_owned(),
             home,
-            reconnect_delay: disks.reconnect_delay,
+            disks,
             can_reconnect: *can_reconnect
                 .get_or_insert_with(|| libvirt.supports_reconnect() != Some(false)),
-            pauses: disks.pauses,
-            loses_vhost_user: disks.loses_vhost_user,
             autostart: domain.autostarts()?,
         }))
     };
@@ -74,14 +76,6 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
     (guests.is_incomplete || !guests.checked.is_empty()).then_some(guests)
 }
 
-/// How a guest's disks behave when their connection ends.
-#[derive(Debug, PartialEq, Eq)]
-struct DiskSettings {
-    reconnect_delay: Option<u64>,
-    pauses: bool,
-    loses_vhost_user: bool,
-}
-
 /// The weakest settings among the disks that are volumes of the resource; `None` if the domain has none. Pure.
 fn disk_settings(xml: &str, resource: &str) -> Option<DiskSettings> {
     let mut ours = connections(xml).ok()?;
@@ -109,26 +103,29 @@ fn disk_settings(xml: &str, resource: &str) -> Option<DiskSettings> {
 
 /// NBD sockets of this host that QEMU may not open, whether a guest uses them yet or not. `None` if this host has no
 /// user for QEMU, or nothing is up.
-pub(super) fn barred(context: &Context, status: &Status) -> Option<Vec<InaccessibleSocket>> {
-    let sockets = status.resources.iter().filter_map(|resource| {
-        let export = resource.volumes.first()?.export.as_ref()?;
-        Some(PathBuf::from(export.split_once("?socket=")?.1))
-    });
-    let sockets: Vec<_> = sockets.collect();
+pub(super) fn denied_sockets(
+    context: &Context,
+    status: &Status,
+) -> Option<Vec<InaccessibleSocket>> {
+    let exports = status
+        .resources
+        .iter()
+        .filter_map(|resource| export_of(resource.volumes.first()?));
+    let sockets = Vec::from_iter(exports.map(|(socket, _)| socket));
     if sockets.is_empty() || node_name(context, "doctor").is_err() {
         return None;
     }
     let user = QEMU_USERS
         .iter()
         .find_map(|name| User::from_name(name).ok().flatten())?;
-    let barred = sockets.into_iter().filter_map(|path| {
-        let is_barred = may_write(&path, &user) == Some(false);
-        is_barred.then(|| InaccessibleSocket {
-            path: path.display().to_string(),
-            user: user.name.clone(),
-        })
-    });
-    Some(barred.collect())
+    let denied = sockets
+        .into_iter()
+        .filter(|path| may_write(Path::new(path), &user) == Some(false));
+    let with_user = |path| InaccessibleSocket {
+        path,
+        user: user.name.clone(),
+    };
+    Some(denied.map(with_user).collect())
 }
 
 /// Whether the file's mode lets `user` write to it; `None` if there is no file.
@@ -138,12 +135,12 @@ fn may_write(path: &Path, user: &User) -> Option<bool> {
         let group = Group::from_gid(found.gid().into()).ok().flatten();
         found.gid() == user.gid.as_raw() || group.is_some_and(|it| it.mem.contains(&user.name))
     };
-    let mode = found.mode();
-    Some(match () {
-        () if found.uid() == user.uid.as_raw() => mode & 0o200 != 0,
-        () if in_group() => mode & 0o020 != 0,
-        () => mode & 0o002 != 0,
-    })
+    let write_bit = match found.uid() == user.uid.as_raw() {
+        true => 0o200,
+        false if in_group() => 0o020,
+        false => 0o002,
+    };
+    Some(found.mode() & write_bit != 0)
 }
 
 #[cfg(test)]

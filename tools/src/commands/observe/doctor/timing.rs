@@ -3,24 +3,23 @@
 //!
 //! While both replicas are in sync, the Primary serves only with a *lease*, which each answered heartbeat renews;
 //! `[quorum] timing` sets its length. If a data host dies, the survivor and the arbitrator must each write their
-//! *votes* to disk in time. An [`Answer`] is one node's report about its host. A [`Check`] has the problems found, and
-//! a summary that is printed if there are none.
+//! *votes* to disk in time. A [`Check`] has the problems found, and a summary that is printed if there are none.
 
 use std::collections::BTreeMap;
 
 use twinblk_api::{Code, ErrorReport, HostReport, LeasesStatus, Status};
 
-use super::judge::{Answer, Check, data_hosts};
+use super::judge::{Check, data_hosts};
 use crate::render::network::single_path;
 
 /// The timing profiles, from fast to slow.
 const TIMINGS: [&str; 3] = ["fast", "default", "relaxed"];
 
 /// Whether the daemons got their real-time priority and locked memory from the kernel.
-pub(super) fn on_time(hosts: &[&Answer]) -> Check {
-    let findings = hosts.iter().flat_map(|it| {
-        let node = &it.host.daemon.node;
-        it.host.refused.iter().map(move |refused| {
+pub(super) fn priority(hosts: &[&HostReport]) -> Check {
+    let findings = hosts.iter().flat_map(|host| {
+        let node = &host.daemon.node;
+        host.refused.iter().map(move |refused| {
             let what = match refused.as_str() {
                 "priority" => format!("the daemon of {node} has no real-time priority"),
                 "memory" => format!("the memory of the daemon of {node} may be paged out"),
@@ -36,7 +35,7 @@ pub(super) fn on_time(hosts: &[&Answer]) -> Check {
 
 /// Whether each data host would notice that it was suspended. `kvm-clock` stands still while the machine above pauses
 /// this one, and so do all clocks that the daemon could compare.
-pub(super) fn pauses(hosts: &[&Answer]) -> Check {
+pub(super) fn pauses(hosts: &[&HostReport]) -> Check {
     let data = data_hosts(hosts);
     // With everything on one machine this is a trial, on which no real guests depend.
     let is_trial = match data[..] {
@@ -57,10 +56,10 @@ pub(super) fn pauses(hosts: &[&Answer]) -> Check {
 
 /// Whether each node records votes on all resources fast enough: the arbitrator and the survivor have to do so twice
 /// when a host dies. `None` if no node has been tested yet.
-pub(super) fn votes(hosts: &[&Answer]) -> Option<Check> {
+pub(super) fn votes(hosts: &[&HostReport]) -> Option<Check> {
     let known = hosts
         .iter()
-        .filter_map(|it| Some((&it.host.daemon.node, it.host.votes?)));
+        .filter_map(|host| Some((&host.daemon.node, host.votes?)));
     let known: Vec<_> = known.collect();
     let slow = known.iter().filter(|(_, it)| it.seconds > it.seconds_max);
     let findings = slow.map(|(node, it)| {
@@ -122,12 +121,10 @@ fn timing_too_short(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
 
 /// Whether the arbitrator runs on the machine of a data node, or in a guest there: if that machine dies, two votes are
 /// lost and nobody can decide. `None` if no arbitrator reports where it runs.
-pub(super) fn arbitrator(hosts: &[&Answer]) -> Option<Check> {
-    let (data, others): (Vec<&HostReport>, Vec<_>) = hosts
-        .iter()
-        .map(|it| &it.host)
-        .partition(|it| it.daemon.program == "twinblkd");
-    let arbitrator = others.first().filter(|it| it.boot_id.is_some())?;
+pub(super) fn arbitrator(hosts: &[&HostReport]) -> Option<Check> {
+    let data = data_hosts(hosts);
+    let arbitrator = hosts.iter().find(|host| host.daemon.program != "twinblkd");
+    let arbitrator = arbitrator.filter(|host| host.boot_id.is_some())?;
     let shares_kernel = |it: &HostReport| it.boot_id == arbitrator.boot_id;
     let mut beside = data
         .iter()
@@ -167,16 +164,16 @@ fn has_guest(host: &HostReport, guest: &HostReport) -> bool {
 }
 
 /// Whether the hosts have several paths, and each has an interface of its own.
-pub(super) fn shared_paths(hosts: &[&Answer]) -> Check {
-    let findings = hosts.iter().flat_map(|it| {
+pub(super) fn shared_paths(hosts: &[&HostReport]) -> Check {
+    let findings = hosts.iter().flat_map(|host| {
         let mut by_interface = BTreeMap::<&str, Vec<&str>>::new();
-        for address in &it.host.addresses {
+        for address in &host.addresses {
             if let Some(interface) = address.interface.as_deref().filter(|it| *it != "lo") {
                 let all = by_interface.entry(interface).or_default();
                 all.push(&address.address);
             }
         }
-        let node = &it.host.daemon.node;
+        let node = &host.daemon.node;
         let shared = by_interface.into_iter().filter(|(_, all)| all.len() > 1);
         shared.map(move |(interface, all)| {
             let what = format!("{} of {node} are all on {interface}", all.join(" and "));
