@@ -17,7 +17,7 @@ use super::{pages, pane, table};
 
 /// What the terminal can show.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Look {
+pub(super) struct Theme {
     pub(super) color: bool,
     pub(super) ascii: bool,
 }
@@ -36,7 +36,7 @@ pub(super) enum Tone {
     Bad,
 }
 
-impl Look {
+impl Theme {
     /// The style of a tone: one of the 16 colours that every terminal has, or another emphasis without
     /// colour.
     pub(super) fn style(self, tone: Tone) -> Style {
@@ -69,15 +69,15 @@ pub(super) fn page_size(screen: (u16, u16)) -> (usize, usize) {
 }
 
 /// Draws the model into the buffer.
-pub(super) fn draw(model: &Model, look: Look, buffer: &mut Buffer) {
+pub(super) fn draw(model: &Model, theme: Theme, buffer: &mut Buffer) {
     let area = buffer.area;
     let Some(last) = area.height.checked_sub(1) else {
         return;
     };
-    let mut rows = vec![header(model, look, area.width.into())];
+    let mut rows = vec![header(model, theme, area.width.into())];
     let room = usize::from(last).saturating_sub(1);
     match model.page {
-        Page::List => rows.extend(list(model, look, (area.width.into(), room))),
+        Page::List => rows.extend(list(model, theme, (area.width.into(), room))),
         _ => {
             let text = pages::text(model).into_iter().skip(model.scroll).take(room);
             rows.extend(text.map(Row::from));
@@ -94,21 +94,21 @@ pub(super) fn draw(model: &Model, look: Look, buffer: &mut Buffer) {
     buffer.set_line(
         area.x,
         area.y + last,
-        &bottom(model, look, area.width.into()),
+        &bottom(model, theme, area.width.into()),
         area.width,
     );
 }
 
 /// The first line, such as ` twinblk lab ▸ kvm-a    quorum 3/3  arb ok    20:04:11  1 problem`.
-fn header(model: &Model, look: Look, width: usize) -> Row<'static> {
+fn header(model: &Model, theme: Theme, width: usize) -> Row<'static> {
     let Some(status) = &model.status else {
-        return Row::from(look.span(Tone::Strong, " twinblk"));
+        return Row::from(theme.span(Tone::Strong, " twinblk"));
     };
     let cluster = &status.cluster;
     let name = format!(
         " twinblk {} {} {}",
         cluster.name,
-        look.sign("▸", ">"),
+        theme.sign("▸", ">"),
         status.node
     );
     let quorum = format!("quorum {}/{}", cluster.voters_seen, cluster.voters);
@@ -117,13 +117,13 @@ fn header(model: &Model, look: Look, width: usize) -> Row<'static> {
         (true, true) => Tone::Warn,
         (true, false) => Tone::Plain,
     };
-    let mut middle = vec![look.span(tone, quorum)];
+    let mut middle = vec![theme.span(tone, quorum)];
     if let Some(arbitrator) = &cluster.arbitrator {
         let (tone, word) = match arbitrator.seen {
             true => (Tone::Plain, "ok"),
             false => (Tone::Warn, "silent"),
         };
-        middle.push(look.span(tone, format!("  {} {word}", arbitrator.node)));
+        middle.push(theme.span(tone, format!("  {} {word}", arbitrator.node)));
     }
     for (word, on) in [
         ("standby", cluster.standby),
@@ -132,8 +132,8 @@ fn header(model: &Model, look: Look, width: usize) -> Row<'static> {
         ("files differ", !cluster.config_drift.is_empty()),
     ] {
         if on {
-            middle.push(look.span(Tone::Plain, "  "));
-            middle.push(look.span(Tone::Warn, word));
+            middle.push(theme.span(Tone::Plain, "  "));
+            middle.push(theme.span(Tone::Warn, word));
         }
     }
     // The time of day within an RFC 3339 time stamp.
@@ -144,13 +144,13 @@ fn header(model: &Model, look: Look, width: usize) -> Row<'static> {
         count => (Tone::Warn, format!("{count} problems")),
     };
     let right = vec![
-        look.span(Tone::Plain, format!("{time}  ")),
-        look.span(tone, problems),
+        theme.span(Tone::Plain, format!("{time}  ")),
+        theme.span(tone, problems),
     ];
     let wide = |spans: &[Span<'_>]| spans.iter().map(Span::width).sum::<usize>();
     let (left, end) = (name.chars().count(), wide(&right) + 1);
     let free = width.saturating_sub(left + wide(&middle) + end);
-    let mut spans = vec![look.span(Tone::Strong, name)];
+    let mut spans = vec![theme.span(Tone::Strong, name)];
     spans.push(Span::raw(" ".repeat((free / 2).max(2))));
     spans.extend(middle);
     spans.push(Span::raw(" ".repeat((free - free / 2).max(2))));
@@ -158,48 +158,48 @@ fn header(model: &Model, look: Look, width: usize) -> Row<'static> {
     Row::from(spans)
 }
 
-/// The table of resources, and below it as much about the chosen one as there is room for.
-fn list(model: &Model, look: Look, (width, room): (usize, usize)) -> Vec<Row<'static>> {
+/// The table of resources, and below it as much about the selected one as there is room for.
+fn list(model: &Model, theme: Theme, (width, room): (usize, usize)) -> Vec<Row<'static>> {
     let mut rows = Vec::new();
-    if let Some(why) = &model.trouble {
-        rows.push(Row::from(look.span(Tone::Bad, format!(" {why}"))));
+    if let Some(why) = &model.query_error {
+        rows.push(Row::from(theme.span(Tone::Bad, format!(" {why}"))));
     }
     if model.status.is_none() {
         return rows;
     }
-    let pane_rows = pane::rows(model, look, width);
+    let pane_rows = pane::rows(model, theme, width);
     // On a low screen the list gets most lines: everything in the pane is on the detail page, too.
     let left = room.saturating_sub(rows.len() + 1);
     let needed = model.rows().len();
     let least = needed.min(left.div_ceil(2).max(3));
     let pane_len = pane_rows.len().min(left.saturating_sub(least));
-    rows.extend(table::rows(model, look, width, left - pane_len));
+    rows.extend(table::rows(model, theme, width, left - pane_len));
     rows.extend(pane_rows.into_iter().take(pane_len));
     rows.resize(room, Row::default());
     rows
 }
 
 /// The last line: the filter being typed, a command to confirm, a message, or the keys.
-fn bottom(model: &Model, look: Look, width: usize) -> Row<'static> {
+fn bottom(model: &Model, theme: Theme, width: usize) -> Row<'static> {
     let reversed = Style::new().add_modifier(Modifier::REVERSED);
     match &model.line {
-        Line::Filter => Row::from(format!(" /{}{}", model.filter, look.sign("▏", "_"))),
-        Line::Question(order) => {
-            let line = model.command_line(order);
+        Line::Filter => Row::from(format!(" /{}{}", model.filter, theme.sign("▏", "_"))),
+        Line::Question(command) => {
+            let line = model.command_line(command);
             let words = line.strip_prefix("twinadm ").unwrap_or(&line);
             Row::from(Span::styled(format!("{QUESTION}{words} "), reversed))
         }
-        Line::Message(text) => Row::from(look.span(Tone::Strong, format!(" {text}"))),
+        Line::Message(text) => Row::from(theme.span(Tone::Strong, format!(" {text}"))),
         Line::Keys => match (&model.running, model.page) {
-            (Some(order), _) => Row::from(format!(" running: {order}")),
-            (None, Page::List) => keys(model, look, width),
-            (None, _) => Row::from(look.span(Tone::Quiet, " [j k]scroll [q]back")),
+            (Some(command), _) => Row::from(format!(" running: {command}")),
+            (None, Page::List) => keys(model, theme, width),
+            (None, _) => Row::from(theme.span(Tone::Quiet, " [j k]scroll [q]back")),
         },
     }
 }
 
 /// The line with the active filters and the keys, in a shorter form if the screen is narrow.
-fn keys(model: &Model, look: Look, width: usize) -> Row<'static> {
+fn keys(model: &Model, theme: Theme, width: usize) -> Row<'static> {
     let mut text = String::new();
     if !model.filter.is_empty() {
         text += &format!(" filter: {}", model.filter);
@@ -210,18 +210,18 @@ fn keys(model: &Model, look: Look, width: usize) -> Row<'static> {
     if !text.is_empty() {
         text += " ([esc] all)";
     }
-    let orders = match model.read_only {
+    let commands = match model.read_only {
         true => "",
         false => "[p]romote [m]ove [v]erify [z]pause ",
     };
-    let all = format!(" [enter]detail [/]filter [!]problems {orders}[e]vents [?]help [q]uit");
+    let all = format!(" [enter]detail [/]filter [!]problems {commands}[e]vents [?]help [q]uit");
     let short = match model.read_only {
         true => " [/]filter [!]problems [e]vents [?]help [q]uit",
         false => " [/]filter [!]problems [m]ove [v]erify [z]pause [e]vents [?]help [q]uit",
     };
     let fits = text.chars().count() + all.len() <= width;
     text += if fits { &all } else { short };
-    Row::from(look.span(Tone::Quiet, text))
+    Row::from(theme.span(Tone::Quiet, text))
 }
 
 #[cfg(test)]

@@ -14,37 +14,37 @@ use crate::context::clock::now;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Unknown, Wait};
 
-/// How often it is asked.
+/// How often the daemon is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many decisions are requested.
 const DECISIONS: u32 = 20;
 
-/// Asks until the receiver is gone. `chosen` delivers the name of the resource whose decisions are wanted.
-pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<LoopEvent>) {
+/// Polls until the main loop has ended. `selections` delivers the name of the resource whose decisions are wanted.
+pub(super) fn run(context: &Context, selections: &Receiver<String>, events: &Sender<LoopEvent>) {
     let mut resource: Option<String> = None;
     let mut due = now();
     loop {
         if now() >= due {
             due = now() + POLL_INTERVAL;
-            let said =
-                query_status(context).unwrap_or_else(|error| LoopEvent::Trouble(error.to_string()));
-            if news.send(said).is_err() {
+            let event = query_status(context)
+                .unwrap_or_else(|error| LoopEvent::NoAnswer(error.to_string()));
+            if events.send(event).is_err() {
                 return;
             }
         }
         if let Some(resource) = &resource
             && let Ok(report) = client::query_if_running(context, rpc::history(resource, DECISIONS))
-            && news.send(LoopEvent::History(report)).is_err()
+            && events.send(LoopEvent::History(report)).is_err()
         {
             return;
         }
         match Wait::new(due.saturating_duration_since(now()))
-            .recv(chosen)
+            .recv(selections)
             .result()
         {
             // If the cursor has moved several times, only the last resource counts.
-            Ok(name) => resource = chosen.try_iter().last().or(Some(name)),
+            Ok(name) => resource = selections.try_iter().last().or(Some(name)),
             Err(Unknown::TimedOut(_)) => {}
             Err(_) => return,
         }
@@ -55,10 +55,8 @@ fn query_status(context: &Context) -> Result<LoopEvent, rpc::RpcError> {
     let report = client::status_if_running(context)?;
     let status = Box::new(report.for_display());
     // Only the node that serves a guest knows how long its writes take.
-    let peers = status.resources.iter().flat_map(|it| &it.peers);
-    let mut peers = peers.filter(|peer| peer.role == Role::Primary);
-    let there = peers.next().map(|it| it.node.clone());
-    let there = there.map(|node| context.at(&node));
-    let peer = there.and_then(|there| client::status_if_running(&there).ok());
+    let mut peers = status.resources.iter().flat_map(|resource| &resource.peers);
+    let serving = peers.find(|peer| peer.role == Role::Primary);
+    let peer = serving.and_then(|peer| client::status_if_running(&context.at(&peer.node)).ok());
     Ok(LoopEvent::Status(status, peer.map(Box::new)))
 }

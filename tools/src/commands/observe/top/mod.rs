@@ -4,12 +4,11 @@
 //! ```text
 //! keyboard, signals ─┐
 //! feed (daemon) ─────┼─▶ model (pure) ─▶ draw, table, pane, pages (pure) ─▶ screen
-//! orders that ended ─┘        └─ an order that was confirmed: the same twinadm, run once more
+//! commands that end ─┘        └─ a confirmed command: twinadm, as a child process
 //! ```
 //!
 //! Each thread sends its events to one channel, and the loop applies them to the [`Model`] and redraws. The *feed*
-//! polls the daemon. An *order* is a `twinadm` command, such as `move`, that the user has chosen by a key and
-//! confirmed; it runs as a child process.
+//! polls the daemon. A key can propose a `twinadm` command, such as `move`, which runs once the user has confirmed it.
 
 mod draw;
 mod feed;
@@ -17,7 +16,6 @@ mod model;
 mod pages;
 mod pane;
 mod rates;
-mod screen;
 mod table;
 
 use std::io::IsTerminal;
@@ -30,9 +28,8 @@ use twinblk_api::{Code, ErrorReport, HistoryReport, Status, exit};
 use twinblk_host::program::{NO_TIMEOUT, Program};
 use twinblk_host::rpc;
 
-use self::draw::Look;
+use self::draw::{Theme, draw, page_size};
 use self::model::{KeyAction, Model, Moment};
-use self::screen::Screen;
 use crate::context::clock::{now, unix_millis};
 use crate::context::{Context, Failure};
 use crate::{cli, client};
@@ -45,14 +42,14 @@ enum LoopEvent {
     Redraw,
     /// The status from the node, and that from its peer if the peer serves something.
     Status(Box<Status>, Option<Box<Status>>),
-    /// The decisions about the chosen resource.
+    /// The logged decisions about the selected resource.
     History(HistoryReport),
     /// There was no answer, for this reason.
-    Trouble(String),
-    /// An order has ended, with this output.
+    NoAnswer(String),
+    /// A command has ended, with this output.
     Ended(String),
     /// A signal came, the keyboard is gone, or a thread panicked. Contains the exit code.
-    Over(u8),
+    Exit(u8),
 }
 
 /// Shows the cluster until the user quits.
@@ -63,34 +60,36 @@ pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure
     require_terminal()?;
     // If this fails, the error can be printed, since the screen is not taken over yet.
     client::query(context, rpc::status(None))?;
-    let context = Context {
+    let (sender, events) = channel();
+    let (selection_sender, selections) = channel();
+    watch_signals(&sender)?;
+    let quiet = Context {
         quiet: true,
         ..context.clone()
     };
-    let (sender, happened) = channel();
-    let (choose, chosen) = channel();
-    watch_signals(&sender)?;
-    let feeding = context.clone();
-    start("feed", &sender, move |news| {
-        feed::run(&feeding, &chosen, news)
+    start("feed", &sender, move |sender| {
+        feed::run(&quiet, &selections, sender)
     })?;
-    let mut model = Model::new(arguments.read_only || context.dry_run, globals(&context));
-    let look = Look {
+    let mut model = Model::new(arguments.read_only || context.dry_run, globals(context));
+    let theme = Theme {
         color: context.color,
         ascii: arguments.ascii || !locale_is_utf8(),
     };
     let started = now();
-    let mut screen = Screen::take()?;
+    let _restore = RestoreTerminal;
+    let mut terminal = ratatui::try_init()?;
     start("keyboard", &sender, read_keys)?;
     loop {
-        screen.show(&mut model, look)?;
-        let before = model.chosen.clone();
-        match happened.recv().unwrap_or(LoopEvent::Over(exit::FAILED)) {
+        let size = terminal.size()?;
+        model.size = page_size((size.width, size.height));
+        terminal.draw(|frame| draw(&model, theme, frame.buffer_mut()))?;
+        let before = model.selected.clone();
+        match events.recv().unwrap_or(LoopEvent::Exit(exit::FAILED)) {
             LoopEvent::Redraw => {}
             LoopEvent::Key(key) => match model.press(key) {
                 KeyAction::Nothing => {}
                 KeyAction::Quit => return Ok(exit::OK),
-                KeyAction::Run(arguments) => run_order(arguments, &sender)?,
+                KeyAction::Run(arguments) => run_command(arguments, &sender)?,
             },
             LoopEvent::Status(status, peer) => {
                 let at = Moment {
@@ -100,16 +99,26 @@ pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure
                 model.note_status(at, *status, peer.as_deref());
             }
             LoopEvent::History(report) => model.history = Some(report),
-            LoopEvent::Trouble(why) => model.trouble = Some(why),
+            LoopEvent::NoAnswer(why) => model.query_error = Some(why),
             LoopEvent::Ended(output) => model.note_end(&output),
-            LoopEvent::Over(code) => return Ok(code),
+            LoopEvent::Exit(code) => return Ok(code),
         }
-        if model.chosen != before
-            && let Some(name) = model.chosen.clone()
+        if model.selected != before
+            && let Some(name) = model.selected.clone()
         {
             // The feed fetches the history of the selected resource. It outlives this loop, so the send cannot fail.
-            choose.send(name).unwrap_or(());
+            selection_sender.send(name).unwrap_or(());
         }
+    }
+}
+
+/// Leaves raw mode and the alternate screen when dropped. After a panic, ratatui's hook does so before the message.
+struct RestoreTerminal;
+
+impl Drop for RestoreTerminal {
+    fn drop(&mut self) {
+        // An error means that the terminal is gone.
+        ratatui::try_restore().ok();
     }
 }
 
@@ -135,13 +144,13 @@ fn locale_is_utf8() -> bool {
     locale.contains("utf-8") || locale.contains("utf8")
 }
 
-/// The options by which an order reaches the same daemon and node.
+/// The options by which a command reaches the same daemon and node.
 fn globals(context: &Context) -> Vec<String> {
     let mut words = Vec::new();
     if let Some(node) = &context.node {
         words.extend(["--node".to_owned(), node.clone()]);
     }
-    if context.run_dir != std::path::Path::new("/run/twinblk") {
+    if context.run_dir != std::path::Path::new(cli::RUN_DIR) {
         words.extend([
             "--run-dir".to_owned(),
             context.run_dir.display().to_string(),
@@ -156,16 +165,16 @@ fn read_keys(sender: &Sender<LoopEvent>) {
             Ok(Event::Key(key)) if key.kind != KeyEventKind::Release => match key.code {
                 code if !key.modifiers.contains(KeyModifiers::CONTROL) => LoopEvent::Key(code),
                 // In raw mode, Ctrl-C raises no signal.
-                KeyCode::Char('c') => LoopEvent::Over(exit::INTERRUPTED),
+                KeyCode::Char('c') => LoopEvent::Exit(exit::INTERRUPTED),
                 KeyCode::Char('l') => LoopEvent::Redraw,
                 KeyCode::Char(_) => continue,
                 code => LoopEvent::Key(code),
             },
             Ok(Event::Resize(..)) => LoopEvent::Redraw,
             Ok(_) => continue,
-            Err(_) => LoopEvent::Over(exit::FAILED),
+            Err(_) => LoopEvent::Exit(exit::FAILED),
         };
-        let last = matches!(next, LoopEvent::Over(_));
+        let last = matches!(next, LoopEvent::Exit(_));
         if sender.send(next).is_err() || last {
             return;
         }
@@ -179,7 +188,7 @@ fn watch_signals(sender: &Sender<LoopEvent>) -> Result<(), Failure> {
     start("signals", sender, move |events| {
         if signals.wait().is_ok() {
             events
-                .send(LoopEvent::Over(exit::INTERRUPTED))
+                .send(LoopEvent::Exit(exit::INTERRUPTED))
                 .unwrap_or(());
         }
     })
@@ -195,7 +204,7 @@ fn start(
     impl Drop for PanicGuard {
         fn drop(&mut self) {
             if thread::panicking() {
-                self.0.send(LoopEvent::Over(exit::FAILED)).unwrap_or(());
+                self.0.send(LoopEvent::Exit(exit::FAILED)).unwrap_or(());
             }
         }
     }
@@ -206,9 +215,9 @@ fn start(
     Ok(())
 }
 
-/// Runs an order by this very program, as if it were typed.
-fn run_order(arguments: Vec<String>, sender: &Sender<LoopEvent>) -> Result<(), Failure> {
-    start("order", sender, move |events| {
+/// Runs `twinadm` with these arguments in the background, and reports its output as an event.
+fn run_command(arguments: Vec<String>, sender: &Sender<LoopEvent>) -> Result<(), Failure> {
+    start("command", sender, move |events| {
         let program = std::env::current_exe().map_err(Into::into);
         let output = program.and_then(|it| Program::new(it).args(&arguments).run(NO_TIMEOUT));
         let output_text = match output {

@@ -1,7 +1,7 @@
 //! The state of `twinadm top`, the full-screen cluster monitor, and what each key does to it. Does no I/O: the event
 //! loop feeds in statuses and keys, and carries out the returned [`KeyAction`].
 //!
-//! An *order* is the argument list of a `twinadm` command, such as `move vm-web kvm-b`. A key only proposes one; it
+//! A *command* here is an argument list for `twinadm`, such as `move vm-web kvm-b`. A key only proposes one; it
 //! runs after the user has seen the whole command and confirmed it.
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use ratatui::crossterm::event::KeyCode;
 use replicator::types::{ReplicationState, Role};
 use twinblk_api::text::quoted;
-use twinblk_api::{Event, HistoryReport, ResourceStatus, Status};
+use twinblk_api::{Event, HistoryEntry, HistoryReport, ResourceStatus, Status};
 
 use super::pages;
 use super::rates::{AllRates, push};
@@ -25,7 +25,7 @@ fn verifies(resource: &ResourceStatus) -> bool {
 /// Most changes that the page of events keeps.
 const EVENTS_MAX: usize = 500;
 
-/// The text before an order that has to be confirmed.
+/// The text before a command that has to be confirmed.
 pub(super) const QUESTION: &str = " [y]es [n]o  run: twinadm ";
 
 const TOO_NARROW: &str = "the window is too narrow to show the command";
@@ -44,7 +44,7 @@ pub(super) enum KeyAction {
 pub(super) enum Page {
     #[default]
     List,
-    /// All that is known of the chosen resource.
+    /// All that is known of the selected resource.
     Detail,
     Events,
     Help,
@@ -57,7 +57,7 @@ pub(super) enum Line {
     Keys,
     /// A filter is being typed.
     Filter,
-    /// Asks whether to run this order.
+    /// Asks whether to run this command.
     Question(Vec<String>),
     /// A message, shown until the next key.
     Message(String),
@@ -75,13 +75,13 @@ pub(super) struct Moment {
 /// The state of `top`.
 #[derive(Debug, Default)]
 pub(super) struct Model {
-    /// Orders are only shown, never given.
+    /// Commands are only shown, never run.
     pub(super) read_only: bool,
     /// Options at the end of each command line, by which it reaches the same node and daemon.
     pub(super) globals: Vec<String>,
     pub(super) status: Option<Status>,
     /// Why there is no newer status.
-    pub(super) trouble: Option<String>,
+    pub(super) query_error: Option<String>,
     /// Write rates and latencies, derived from the counters of successive statuses.
     pub(super) rates: AllRates,
     pub(super) history: Option<HistoryReport>,
@@ -93,12 +93,12 @@ pub(super) struct Model {
     pub(super) filter: String,
     pub(super) problems_only: bool,
     /// Name of the resource under the cursor.
-    pub(super) chosen: Option<String>,
+    pub(super) selected: Option<String>,
     /// Lines left out at the top of a long page.
     pub(super) scroll: usize,
     /// Columns and lines of a page on this screen.
     pub(super) size: (usize, usize),
-    /// The order that is being carried out.
+    /// The command that is running.
     pub(super) running: Option<String>,
 }
 
@@ -141,7 +141,7 @@ impl Model {
         };
         self.rates
             .keep(|name| serves(&status, name) || peer.is_some_and(|peer| serves(peer, name)));
-        self.trouble = None;
+        self.query_error = None;
         self.status = Some(status);
         self.keep_selection_valid();
     }
@@ -150,11 +150,11 @@ impl Model {
         push(&mut self.events, line, EVENTS_MAX);
     }
 
-    /// The order that was given has ended, with this output.
+    /// The running command has ended, with this output.
     pub(super) fn note_end(&mut self, output: &str) {
-        let order = self.running.take().unwrap_or_default();
+        let command = self.running.take().unwrap_or_default();
         for line in output.lines() {
-            self.note_event(format!("{order}: {line}"));
+            self.note_event(format!("{command}: {line}"));
         }
         let first = output.lines().next().unwrap_or("done");
         self.line = Line::Message(first.to_owned());
@@ -184,8 +184,20 @@ impl Model {
 
     /// The resource under the cursor.
     pub(super) fn resource(&self) -> Option<&ResourceStatus> {
-        let name = self.chosen.as_deref()?;
+        let name = self.selected.as_deref()?;
         self.rows().into_iter().find(|it| it.name == name)
+    }
+
+    /// The logged decisions about `resource`, newest first; none until the feed has fetched them.
+    pub(super) fn decisions(
+        &self,
+        resource: &ResourceStatus,
+    ) -> impl Iterator<Item = &HistoryEntry> {
+        let history = self
+            .history
+            .iter()
+            .filter(|history| history.resource == resource.name);
+        history.flat_map(|history| history.entries.iter().rev())
     }
 
     /// Keeps the cursor on its resource; if that is not listed any more, moves it to the first one.
@@ -196,7 +208,7 @@ impl Model {
                 self.page = Page::List;
             }
             let first = self.rows().first().map(|it| it.name.clone());
-            self.chosen = first;
+            self.selected = first;
         }
     }
 
@@ -210,11 +222,11 @@ impl Model {
         let rows = self.rows();
         let at = rows
             .iter()
-            .position(|it| Some(&it.name) == self.chosen.as_ref());
+            .position(|it| Some(&it.name) == self.selected.as_ref());
         let last = rows.len().saturating_sub(1);
         let next = at.unwrap_or(0).saturating_add_signed(by).min(last);
-        let chosen = rows.get(next).map(|it| it.name.clone());
-        self.chosen = chosen;
+        let selected = rows.get(next).map(|it| it.name.clone());
+        self.selected = selected;
     }
 
     /// Shows `page`, or returns to the list if it is shown already. The events open at their end.
@@ -233,8 +245,8 @@ impl Model {
                 self.type_filter(key);
                 KeyAction::Nothing
             }
-            Line::Question(order) => self.answer(order, key),
-            Line::Keys | Line::Message(_) => self.command(key),
+            Line::Question(command) => self.answer(command, key),
+            Line::Keys | Line::Message(_) => self.on_shortcut(key),
         }
     }
 
@@ -253,16 +265,16 @@ impl Model {
         self.keep_selection_valid();
     }
 
-    /// Handles a key while `order` awaits confirmation.
-    fn answer(&mut self, order: Vec<String>, key: KeyCode) -> KeyAction {
+    /// Handles a key while `command` awaits confirmation.
+    fn answer(&mut self, command: Vec<String>, key: KeyCode) -> KeyAction {
         match key {
             KeyCode::Char('y' | 'Y') => {
-                if !self.fits_on_screen(&order) {
+                if !self.fits_on_screen(&command) {
                     self.line = Line::Message(TOO_NARROW.to_owned());
                     return KeyAction::Nothing;
                 }
-                self.running = Some(order.join(" "));
-                KeyAction::Run([order, self.globals.clone()].concat())
+                self.running = Some(command.join(" "));
+                KeyAction::Run([command, self.globals.clone()].concat())
             }
             KeyCode::Char('n' | 'N' | 'q') | KeyCode::Esc => {
                 self.line = Line::Message("nothing was done".to_owned());
@@ -270,14 +282,14 @@ impl Model {
             }
             // Any other key was not meant for this question.
             _ => {
-                self.line = Line::Question(order);
+                self.line = Line::Question(command);
                 KeyAction::Nothing
             }
         }
     }
 
     /// Handles a key while no filter is typed and no question is open.
-    fn command(&mut self, key: KeyCode) -> KeyAction {
+    fn on_shortcut(&mut self, key: KeyCode) -> KeyAction {
         match key {
             KeyCode::Char('q') if self.page == Page::List => return KeyAction::Quit,
             KeyCode::Char('q') | KeyCode::Esc if self.page != Page::List => self.open(Page::List),
@@ -311,24 +323,24 @@ impl Model {
 
     /// Shows the command line that the key stands for, and asks.
     fn ask(&mut self, letter: char) {
-        let order = match self.resource() {
+        let command = match self.resource() {
             None => Err("no resource is selected".to_owned()),
             Some(_) if self.running.is_some() => Err("a command is still running".to_owned()),
-            Some(resource) => self.order(letter, resource),
+            Some(resource) => self.command_for(letter, resource),
         };
-        self.line = match order {
-            Ok(order) if self.read_only => Line::Message(format!(
+        self.line = match command {
+            Ok(command) if self.read_only => Line::Message(format!(
                 "read-only; the command would be: {}",
-                self.command_line(&order)
+                self.command_line(&command)
             )),
-            Ok(order) if !self.fits_on_screen(&order) => Line::Message(TOO_NARROW.to_owned()),
-            Ok(order) => Line::Question(order),
+            Ok(command) if !self.fits_on_screen(&command) => Line::Message(TOO_NARROW.to_owned()),
+            Ok(command) => Line::Question(command),
             Err(why) => Line::Message(why),
         };
     }
 
     /// The command that the key `letter` stands for on this resource, or why there is none.
-    fn order(&self, letter: char, resource: &ResourceStatus) -> Result<Vec<String>, String> {
+    fn command_for(&self, letter: char, resource: &ResourceStatus) -> Result<Vec<String>, String> {
         let name = resource.name.as_str();
         if !resource.up {
             return Err(format!("{name} is not up: twinadm up {name}"));
@@ -355,18 +367,21 @@ impl Model {
         Ok(words.iter().map(|word| (*word).to_owned()).collect())
     }
 
-    /// Whether the whole order fits on the line: nobody must confirm what the edge of the screen hides. Only
+    /// Whether the whole command fits on the line: nobody must confirm what the edge of the screen hides. Only
     /// the daemon's directory may be cut off, since the user typed it.
-    fn fits_on_screen(&self, order: &[String]) -> bool {
+    fn fits_on_screen(&self, command: &[String]) -> bool {
         let globals = self.globals.iter().take_while(|it| *it != "--run-dir");
         // Each word may need a space and two quotes.
-        let words = order.iter().chain(globals).map(|it| it.chars().count() + 3);
+        let words = command
+            .iter()
+            .chain(globals)
+            .map(|it| it.chars().count() + 3);
         QUESTION.len() + words.sum::<usize>() <= self.size.0
     }
 
-    /// The order as it would be typed.
-    pub(super) fn command_line(&self, order: &[String]) -> String {
-        let words = order.iter().chain(&self.globals).map(|word| quoted(word));
+    /// The command as it would be typed.
+    pub(super) fn command_line(&self, command: &[String]) -> String {
+        let words = command.iter().chain(&self.globals).map(|word| quoted(word));
         format!("twinadm {}", Vec::from_iter(words).join(" "))
     }
 }
@@ -409,12 +424,12 @@ mod tests {
     #[test]
     fn an_order_is_shown_and_given_only_after_a_yes() {
         let mut model = model();
-        assert_eq!(model.chosen.as_deref(), Some("vm-db"));
+        assert_eq!(model.selected.as_deref(), Some("vm-db"));
         assert_eq!(press(&mut model, "jm"), KeyAction::Nothing);
-        let Line::Question(order) = &model.line else {
+        let Line::Question(command) = &model.line else {
             panic!("{:?}", model.line);
         };
-        assert_eq!(model.command_line(order), "twinadm move vm-web kvm-b");
+        assert_eq!(model.command_line(command), "twinadm move vm-web kvm-b");
         // Neither a stray key nor Enter out of habit is a yes.
         assert_eq!(press(&mut model, "jx\n"), KeyAction::Nothing);
         assert_eq!(press(&mut model, "y"), run("move vm-web kvm-b"));
@@ -477,19 +492,19 @@ mod tests {
         let mut model = model();
         press(&mut model, "/WEB\n");
         assert_eq!(model.rows().len(), 1);
-        assert_eq!(model.chosen.as_deref(), Some("vm-web"));
+        assert_eq!(model.selected.as_deref(), Some("vm-web"));
         press(&mut model, "\x1b");
         assert_eq!(
-            (model.rows().len(), model.chosen.as_deref()),
+            (model.rows().len(), model.selected.as_deref()),
             (2, Some("vm-web"))
         );
         press(&mut model, "/nothing\n");
-        assert_eq!((model.rows().len(), model.chosen.as_deref()), (0, None));
+        assert_eq!((model.rows().len(), model.selected.as_deref()), (0, None));
         press(&mut model, "jkGg\n\x1bm");
         press(&mut model, "\x1b!");
         assert_eq!(model.rows().len(), 0, "nothing is wrong");
         model.note_status(at(2), resyncing(), None);
-        assert_eq!(model.chosen.as_deref(), Some("vm-web"));
+        assert_eq!(model.selected.as_deref(), Some("vm-web"));
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub(super) fn text(model: &Model) -> Vec<String> {
         },
     };
     let width = model.size.0;
-    lines.iter().flat_map(|line| folded(line, width)).collect()
+    lines.iter().flat_map(|line| wrapped(line, width)).collect()
 }
 
 /// The page of one resource: its verbose status, write latencies, network paths, placement, and history, newest first.
@@ -74,15 +74,8 @@ fn detail(model: &Model, status: &Status, resource: &ResourceStatus) -> Vec<Stri
     if let Some(placement) = &resource.placement {
         lines.push(format!("place  {}", placement.text));
     }
-    let history = model
-        .history
-        .iter()
-        .filter(|it| it.resource == resource.name);
-    let entries = history
-        .flat_map(|it| it.entries.iter().rev())
-        .map(entry_line);
     lines.push(String::new());
-    lines.extend(entries);
+    lines.extend(model.decisions(resource).map(entry_line));
     lines
 }
 
@@ -127,25 +120,11 @@ pub(super) fn millis(time: Duration) -> String {
 }
 
 /// Wraps a line; all lines but the first are indented.
-fn folded(line: &str, width: usize) -> Vec<String> {
-    let width = width.max(10);
-    let mut lines = vec![String::new()];
-    for word in line.split_inclusive(' ') {
-        let last = lines.last_mut().expect("there is a first line");
-        if last.chars().count() + word.trim_end().chars().count() <= width {
-            last.push_str(word);
-            continue;
-        }
-        let mut rest: Vec<char> = word.chars().collect();
-        while !rest.is_empty() {
-            let piece: String = rest.drain(..rest.len().min(width - 4)).collect();
-            lines.push(format!("    {piece}"));
-        }
-    }
-    if lines.len() > 1 && lines[0].is_empty() {
-        lines.remove(0);
-    }
-    lines
+fn wrapped(line: &str, width: usize) -> Vec<String> {
+    let options = textwrap::Options::new(width.max(10))
+        .subsequent_indent("    ")
+        .word_splitter(textwrap::WordSplitter::NoHyphenation);
+    Vec::from_iter(textwrap::wrap(line, options).into_iter().map(String::from))
 }
 
 #[cfg(test)]
@@ -157,11 +136,11 @@ mod tests {
         let line =
             "a line of some words, and averylongwordthatfitsnowherewhateverisdoneaboutit end";
         for width in [1, 12, 20, 40, 200] {
-            let folded = folded(line, width);
-            let longest = folded.iter().map(|it| it.trim_end().chars().count()).max();
-            assert!(longest <= Some(width.max(10)), "{width}: {folded:?}");
+            let wrapped = wrapped(line, width);
+            let longest = wrapped.iter().map(|it| it.trim_end().chars().count()).max();
+            assert!(longest <= Some(width.max(10)), "{width}: {wrapped:?}");
             let letters = |text: &str| text.replace(' ', "");
-            assert_eq!(letters(&folded.concat()), letters(line));
+            assert_eq!(letters(&wrapped.concat()), letters(line));
         }
     }
 

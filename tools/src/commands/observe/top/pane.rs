@@ -5,7 +5,7 @@
 use ratatui::text::Line as Row;
 use twinblk_api::{ResourceStatus, rfc3339_seconds};
 
-use super::draw::{Look, Tone};
+use super::draw::{Theme, Tone};
 use super::model::Model;
 use super::pages::{path_text, stages_text};
 use twinblk_api::text::size;
@@ -17,39 +17,35 @@ const DECISIONS: usize = 3;
 const BARS: [&str; 8] = ["▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
 const PLAIN_BARS: [&str; 8] = ["_", ".", ":", "-", "=", "+", "*", "#"];
 
-/// The lines of the pane; none if no resource is chosen.
-pub(super) fn rows(model: &Model, look: Look, width: usize) -> Vec<Row<'static>> {
+/// The lines of the pane; none if no resource is selected.
+pub(super) fn rows(model: &Model, theme: Theme, width: usize) -> Vec<Row<'static>> {
     let Some(resource) = model.resource() else {
         return Vec::new();
     };
-    let dash = look.sign("─", "-");
+    let dash = theme.sign("─", "-");
     let title = format!(" {dash}{dash} {} ", resource.name);
     let rest = dash.repeat(width.saturating_sub(title.chars().count() + 1));
-    let mut rows = vec![Row::from(look.span(Tone::Quiet, title + &rest))];
+    let mut rows = vec![Row::from(theme.span(Tone::Quiet, title + &rest))];
     if let Some(why) = &resource.status {
         let tone = match resource.suspended {
             Some(_) => Tone::Bad,
             None => Tone::Warn,
         };
-        rows.push(Row::from(look.span(tone, format!(" status     {why}"))));
+        rows.push(Row::from(theme.span(tone, format!(" status     {why}"))));
         let action = resource
             .action
             .as_deref()
             .unwrap_or("none; it continues automatically");
         rows.push(Row::from(format!(" action     {action}")));
     }
-    rows.extend(rate_rows(model, resource, look));
+    rows.extend(rate_rows(model, resource, theme));
     let peer = resource.peers.first().filter(|it| !it.paths.is_empty());
     if let Some(peer) = peer {
         let paths: Vec<_> = peer.paths.iter().map(path_text).collect();
-        let dot = look.sign(" · ", ", ");
+        let dot = theme.sign(" · ", ", ");
         rows.push(Row::from(format!(" paths      {}", paths.join(dot))));
     }
-    let history = model
-        .history
-        .iter()
-        .filter(|it| it.resource == resource.name);
-    let entries = history.flat_map(|it| it.entries.iter().rev().take(DECISIONS));
+    let entries = model.decisions(resource).take(DECISIONS);
     rows.extend(entries.map(|entry| {
         let at = rfc3339_seconds(entry.unix_millis);
         let time = at.get(11..19).unwrap_or_default();
@@ -59,7 +55,7 @@ pub(super) fn rows(model: &Model, look: Look, width: usize) -> Vec<Row<'static>>
 }
 
 /// Where writes wait, and how their latency and the resync have developed.
-fn rate_rows(model: &Model, resource: &ResourceStatus, look: Look) -> Vec<Row<'static>> {
+fn rate_rows(model: &Model, resource: &ResourceStatus, theme: Theme) -> Vec<Row<'static>> {
     let Some(rates) = model.rates.of(&resource.name) else {
         return Vec::new();
     };
@@ -70,22 +66,22 @@ fn rate_rows(model: &Model, resource: &ResourceStatus, look: Look) -> Vec<Row<'s
         .collect();
     let mut text = format!(" write p99  {}", stages_text(rates.stages()));
     if latencies.len() > 1 && latencies.iter().any(|it| *it > 0) {
-        text += &format!("  {}", sparkline(&latencies, look));
+        text += &format!("  {}", sparkline(&latencies, theme));
     }
     let mut rows = vec![Row::from(text)];
     if let Some(rate) = rates.resync.back().filter(|it| **it > 0) {
         let all: Vec<u64> = rates.resync.iter().copied().filter(|it| *it > 0).collect();
-        let text = format!(" resync     {}/s  {}", size(*rate), sparkline(&all, look));
+        let text = format!(" resync     {}/s  {}", size(*rate), sparkline(&all, theme));
         rows.push(Row::from(text));
     }
     rows
 }
 
 /// The last 12 values as bars; the highest of them is a full bar.
-fn sparkline(values: &[u64], look: Look) -> String {
+fn sparkline(values: &[u64], theme: Theme) -> String {
     let newest = &values[values.len().saturating_sub(12)..];
     let highest = newest.iter().copied().max().unwrap_or(0).max(1);
-    let bars = if look.ascii { PLAIN_BARS } else { BARS };
+    let bars = if theme.ascii { PLAIN_BARS } else { BARS };
     let bar = |value: &u64| {
         let step = u128::from(*value) * 7 / u128::from(highest);
         bars[usize::try_from(step).unwrap_or(7).min(7)]
@@ -99,14 +95,14 @@ mod tests {
 
     #[test]
     fn a_trail_is_as_high_as_its_highest() {
-        let look = |ascii| Look {
+        let theme = |ascii| Theme {
             color: false,
             ascii,
         };
-        assert_eq!(sparkline(&[0, 50, 100], look(false)), "▁▄█");
-        assert_eq!(sparkline(&[0, 50, 100], look(true)), "_-#");
-        assert_eq!(sparkline(&[0, 0], look(true)), "__");
-        assert_eq!(sparkline(&[], look(true)), "");
-        assert_eq!(sparkline(&[u64::MAX; 40], look(true)).len(), 12);
+        assert_eq!(sparkline(&[0, 50, 100], theme(false)), "▁▄█");
+        assert_eq!(sparkline(&[0, 50, 100], theme(true)), "_-#");
+        assert_eq!(sparkline(&[0, 0], theme(true)), "__");
+        assert_eq!(sparkline(&[], theme(true)), "");
+        assert_eq!(sparkline(&[u64::MAX; 40], theme(true)).len(), 12);
     }
 }

@@ -11,8 +11,8 @@ use twinblk_api::{LatencyStatus, ResourceStatus, Status, WaitsStatus};
 /// Rates are averages over this many samples, one a second: steady enough to be read, quick enough to follow.
 const SAMPLES_MAX: usize = 8;
 
-/// How many seconds a row of small bars shows.
-pub(super) const TRAIL: usize = 30;
+/// How many samples are kept for the sparklines.
+pub(super) const SPARKLINE_LEN: usize = 30;
 
 /// The counters of a resource at one moment.
 #[derive(Clone, Debug, PartialEq)]
@@ -63,13 +63,13 @@ impl Rates {
             push(
                 &mut self.latencies,
                 fresh.per_mille(990).unwrap_or_default(),
-                TRAIL,
+                SPARKLINE_LEN,
             );
         }
         push(&mut self.recent, sample, SAMPLES_MAX);
         let volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
         let rate = volumes.filter_map(|it| it.resync.as_ref()?.rate_bytes_per_second);
-        push(&mut self.resync, rate.sum(), TRAIL);
+        push(&mut self.resync, rate.sum(), SPARKLINE_LEN);
     }
 
     /// Bytes that guests write in a second; `None` before the second sample.

@@ -8,7 +8,7 @@ use ratatui::text::{Line as Row, Span};
 use replicator::types::{ConnectionState, DiskState, GuestPhase, Role};
 use twinblk_api::{PeerStatus, ResourceStatus, ResyncStatus};
 
-use super::draw::{Look, Tone};
+use super::draw::{Theme, Tone};
 use super::model::Model;
 use super::pages::millis;
 use twinblk_api::text::{duration, size_word};
@@ -60,23 +60,23 @@ impl Column {
     }
 }
 
-/// The heading and up to `lines` resources, among them the chosen one.
-pub(super) fn rows(model: &Model, look: Look, width: usize, lines: usize) -> Vec<Row<'static>> {
+/// The heading and up to `lines` resources, among them the selected one.
+pub(super) fn rows(model: &Model, theme: Theme, width: usize, lines: usize) -> Vec<Row<'static>> {
     let resources = model.rows();
     let names = resources.iter().map(|it| it.name.chars().count()).max();
     let columns = fitting(width, names.unwrap_or(0));
-    let mut rows = vec![heading(&resources, &columns, look)];
+    let mut rows = vec![heading(&resources, &columns, theme)];
     if resources.is_empty() {
-        rows.push(Row::from(look.span(Tone::Quiet, empty_words(model))));
+        rows.push(Row::from(theme.span(Tone::Quiet, empty_words(model))));
         return rows;
     }
-    let chosen = resources
+    let selected = resources
         .iter()
-        .position(|it| Some(&it.name) == model.chosen.as_ref());
-    let chosen = chosen.unwrap_or(0);
-    let first = (chosen + 1).saturating_sub(lines.max(1));
+        .position(|it| Some(&it.name) == model.selected.as_ref());
+    let selected = selected.unwrap_or(0);
+    let first = (selected + 1).saturating_sub(lines.max(1));
     let shown = resources.iter().enumerate().skip(first).take(lines.max(1));
-    rows.extend(shown.map(|(nr, it)| row(model, it, nr == chosen, &columns, look)));
+    rows.extend(shown.map(|(nr, it)| row(model, it, nr == selected, &columns, theme)));
     rows
 }
 
@@ -104,7 +104,11 @@ fn fitting(width: usize, names: usize) -> Vec<(Column, usize)> {
     columns
 }
 
-fn heading(resources: &[&ResourceStatus], columns: &[(Column, usize)], look: Look) -> Row<'static> {
+fn heading(
+    resources: &[&ResourceStatus],
+    columns: &[(Column, usize)],
+    theme: Theme,
+) -> Row<'static> {
     let mut peers: Vec<_> = resources
         .iter()
         .flat_map(|it| it.peers.iter().map(|peer| peer.node.as_str()))
@@ -125,7 +129,7 @@ fn heading(resources: &[&ResourceStatus], columns: &[(Column, usize)], look: Loo
             Column::Latency => "p99 ms",
             Column::Guest => "GUEST",
         };
-        look.span(Tone::Strong, cell(text, *width, column.is_number()))
+        theme.span(Tone::Strong, cell(text, *width, column.is_number()))
     });
     Row::from_iter(std::iter::once(Span::raw(" ")).chain(cells))
 }
@@ -133,17 +137,21 @@ fn heading(resources: &[&ResourceStatus], columns: &[(Column, usize)], look: Loo
 fn row(
     model: &Model,
     resource: &ResourceStatus,
-    chosen: bool,
+    selected: bool,
     columns: &[(Column, usize)],
-    look: Look,
+    theme: Theme,
 ) -> Row<'static> {
-    let mark = if chosen { look.sign("▸", ">") } else { " " };
+    let mark = if selected {
+        theme.sign("▸", ">")
+    } else {
+        " "
+    };
     let cells = columns.iter().map(|(column, width)| {
-        let (tone, text) = content(model, resource, *column, look);
-        look.span(tone, cell(&text, *width, column.is_number()))
+        let (tone, text) = content(model, resource, *column, theme);
+        theme.span(tone, cell(&text, *width, column.is_number()))
     });
     let row = Row::from_iter(std::iter::once(Span::raw(mark)).chain(cells));
-    match chosen {
+    match selected {
         true => row.style(ratatui::style::Style::new().add_modifier(Modifier::REVERSED)),
         false => row,
     }
@@ -159,7 +167,12 @@ fn cell(text: &str, width: usize, right: bool) -> String {
 }
 
 /// The text of one cell, and its emphasis. With several volumes, a disk column shows the worst state.
-fn content(model: &Model, resource: &ResourceStatus, column: Column, look: Look) -> (Tone, String) {
+fn content(
+    model: &Model,
+    resource: &ResourceStatus,
+    column: Column,
+    theme: Theme,
+) -> (Tone, String) {
     let rates = model.rates.of(&resource.name);
     let nothing = (Tone::Quiet, "-".to_owned());
     match column {
@@ -184,7 +197,7 @@ fn content(model: &Model, resource: &ResourceStatus, column: Column, look: Look)
                 .map_or(nothing, disk_cell)
         }
         Column::Peer => resource.peers.first().map_or(nothing, peer_cell),
-        Column::Sync => sync_cell(resource, look),
+        Column::Sync => sync_cell(resource, theme),
         Column::Written => match rates.and_then(|it| it.written_per_second()) {
             Some(rate) => (Tone::Plain, format!("{:.1}", rate / 1_048_576.0)),
             None => nothing,
@@ -234,7 +247,7 @@ fn peer_cell(peer: &PeerStatus) -> (Tone, String) {
 }
 
 /// The state of replication: `███░░░ 37% 2m01s`, `paused 37%`, `verify 12%`, `behind 1.2GiB`, `ok`.
-fn sync_cell(resource: &ResourceStatus, look: Look) -> (Tone, String) {
+fn sync_cell(resource: &ResourceStatus, theme: Theme) -> (Tone, String) {
     let volumes = || resource.peers.iter().flat_map(|peer| &peer.volumes);
     if let Some(resync) = volumes().find_map(|it| it.resync.as_ref()) {
         let percent = percent(resync);
@@ -244,7 +257,7 @@ fn sync_cell(resource: &ResourceStatus, look: Look) -> (Tone, String) {
                 let eta = eta.map_or_else(String::new, duration);
                 (
                     Tone::Warn,
-                    format!("{} {percent:>2}% {eta}", bar(resync, look)),
+                    format!("{} {percent:>2}% {eta}", bar(resync, theme)),
                 )
             }
         };
@@ -276,9 +289,9 @@ fn percent(resync: &ResyncStatus) -> u8 {
     (resync.done_ratio.clamp(0.0, 1.0) * 100.0) as u8
 }
 
-fn bar(resync: &ResyncStatus, look: Look) -> String {
+fn bar(resync: &ResyncStatus, theme: Theme) -> String {
     const LEN: usize = 6;
     let full = usize::from(percent(resync)) * LEN / 100;
-    let (done, left) = (look.sign("█", "#"), look.sign("░", "."));
+    let (done, left) = (theme.sign("█", "#"), theme.sign("░", "."));
     done.repeat(full) + &left.repeat(LEN - full)
 }

@@ -11,7 +11,7 @@ use super::super::model::Moment;
 use super::*;
 use crate::render::samples::{healthy, quorum_lost, resyncing};
 
-const PLAIN: Look = Look {
+const PLAIN: Theme = Theme {
     color: false,
     ascii: true,
 };
@@ -23,10 +23,10 @@ fn at(second: u64) -> Moment {
     }
 }
 
-fn screen(model: &mut Model, look: Look, width: u16, height: u16) -> Vec<String> {
+fn screen(model: &mut Model, theme: Theme, width: u16, height: u16) -> Vec<String> {
     model.size = page_size((width, height));
     let mut buffer = Buffer::empty(Rect::new(0, 0, width, height));
-    draw(model, look, &mut buffer);
+    draw(model, theme, &mut buffer);
     let line = |row: u16| {
         let cells = (0..width).map(|column| buffer[(column, row)].symbol());
         cells.collect::<String>().trim_end().to_owned()
@@ -103,11 +103,11 @@ fn a_resync_under_load_on_80_by_24() {
 
 #[test]
 fn a_wide_screen_has_room_for_guests() {
-    let look = Look {
+    let theme = Theme {
         ascii: false,
         ..PLAIN
     };
-    let screen = screen(&mut loaded(healthy()), look, 120, 14);
+    let screen = screen(&mut loaded(healthy()), theme, 120, 14);
     let shown = screen.join("\n");
     assert_eq!(
         shown,
