@@ -1,5 +1,5 @@
-//! What twinadm knows of DRBD. Its configuration and metadata are read by pure code: text and bytes in, values or a
-//! mistake with its place out. That code only states facts; the caller decides what to do about them.
+//! Parsers for DRBD's configuration and on-disk metadata, for the migration from DRBD. They do no I/O and make no
+//! decisions: they return values, or an error with its place in the file.
 //!
 //! ```text
 //! text (`.res`) | xml (`drbdadm dump-xml`) → Statement → model, options: hosts, volumes, options of each resource
@@ -13,13 +13,13 @@ pub mod statement;
 pub mod text;
 pub mod xml;
 
-use statement::{Mistake, Statement};
+use statement::{ParseError, Statement};
 
 /// Reads a file in either form: only XML begins with `<`.
 ///
 /// # Errors
 /// The first mistake in the file.
-pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, Mistake> {
+pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, ParseError> {
     if text.trim_ascii_start().starts_with('<') {
         xml::parse(file, text)
     } else {

@@ -2,14 +2,14 @@
 //! the resources with their hosts, addresses, volumes and options. A volume inherits its disk and metadata from the
 //! surrounding sections, as in `drbd.conf(5)`.
 //!
-//! Features that twinblk lacks are recorded as [`UnsupportedFeature`], not refused here. Invalid input gives a [`Mistake`], an
-//! error with its [`Spot`] in the file.
+//! Features that twinblk lacks are recorded as [`UnsupportedFeature`], not refused here. Invalid input gives a
+//! [`ParseError`], an error with its [`Span`] in the file.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::options::{self, Scope};
-use super::statement::{Mistake, Spot, Statement, Word, short};
+use super::statement::{ParseError, Span, Statement, Word, short};
 
 /// Limits that bound the time and memory of an import. That of the hosts is DRBD's own.
 const RESOURCES_MAX: usize = 1024;
@@ -57,7 +57,7 @@ pub struct Resource {
     /// Its `on` sections.
     pub hosts: Vec<Host>,
     /// Features that a pair of hosts with a disk each cannot have, and where they stand.
-    pub beyond: Vec<(UnsupportedFeature, Spot)>,
+    pub unsupported: Vec<(UnsupportedFeature, Span)>,
     pub(crate) template: Option<Template>,
 }
 
@@ -128,7 +128,7 @@ impl Drbd {
     ///
     /// # Errors
     /// The first statement that is not valid.
-    pub fn take(&mut self, statements: &[Statement]) -> Result<(), Mistake> {
+    pub fn take(&mut self, statements: &[Statement]) -> Result<(), ParseError> {
         for statement in statements {
             let at = statement.at();
             match statement.name() {
@@ -143,25 +143,25 @@ impl Drbd {
                 name => {
                     let message = format!("`{}` is not a section of DRBD's files", short(name));
                     let label = "expected: global, common, resource, include or skip";
-                    return Err(Mistake::new(at, message, label));
+                    return Err(ParseError::new(at, message, label));
                 }
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, resource: Resource) -> Result<(), Mistake> {
+    fn add(&mut self, resource: Resource) -> Result<(), ParseError> {
         let Word { text: name, at } = &resource.name;
         if self.resources.iter().any(|it| it.name.text == *name) {
             return Err(twice(*at, &format!("resource {}", short(name))));
         }
         if self.resources.len() == RESOURCES_MAX {
-            return Err(Mistake::too_many(*at, RESOURCES_MAX, "resources"));
+            return Err(ParseError::too_many(*at, RESOURCES_MAX, "resources"));
         }
         let volumes = resource.hosts.iter().map(|host| host.volumes.len());
         self.volume_count += volumes.sum::<usize>();
         if self.volume_count > ALL_VOLUMES_MAX {
-            return Err(Mistake::too_many(*at, ALL_VOLUMES_MAX, "disks"));
+            return Err(ParseError::too_many(*at, ALL_VOLUMES_MAX, "disks"));
         }
         self.resources.push(resource);
         Ok(())
@@ -195,13 +195,13 @@ fn is_same_host(a: &str, b: &str) -> bool {
     }
 }
 
-fn twice(at: Spot, what: &str) -> Mistake {
+fn twice(at: Span, what: &str) -> ParseError {
     let label = "DRBD refuses that, too: remove one";
-    Mistake::new(at, format!("{what} is defined twice"), label)
+    ParseError::new(at, format!("{what} is defined twice"), label)
 }
 
 /// The options of a `common` section.
-pub(crate) fn read_common(statement: &Statement) -> Result<Vec<Setting>, Mistake> {
+pub(crate) fn read_common(statement: &Statement) -> Result<Vec<Setting>, ParseError> {
     let mut settings = Vec::new();
     check_sections_are_unique(statement)?;
     for inner in statement.inner() {
@@ -210,10 +210,10 @@ pub(crate) fn read_common(statement: &Statement) -> Result<Vec<Setting>, Mistake
     Ok(settings)
 }
 
-fn check_sections_are_unique(parent: &Statement) -> Result<(), Mistake> {
+fn check_sections_are_unique(parent: &Statement) -> Result<(), ParseError> {
     for name in ["net", "disk", "syncer", "options", "startup", "handlers"] {
-        let is_it = |it: &&Statement| it.block.is_some() && it.name() == name;
-        if let Some(second) = parent.inner().iter().filter(is_it).nth(1) {
+        let is_named = |it: &&Statement| it.block.is_some() && it.name() == name;
+        if let Some(second) = parent.inner().iter().filter(is_named).nth(1) {
             return Err(twice(second.at(), &format!("`{name}`")));
         }
     }
@@ -222,12 +222,12 @@ fn check_sections_are_unique(parent: &Statement) -> Result<(), Mistake> {
 
 /// Reads a `resource` section. Its hosts are read after the shared volumes, which they inherit, and its connections
 /// last.
-fn read_resource(statement: &Statement) -> Result<Resource, Mistake> {
+fn read_resource(statement: &Statement) -> Result<Resource, ParseError> {
     let mut resource = Resource {
         name: statement.value()?.clone(),
         settings: Vec::new(),
         hosts: Vec::new(),
-        beyond: Vec::new(),
+        unsupported: Vec::new(),
         template: None,
     };
     check_sections_are_unique(statement)?;
@@ -237,13 +237,15 @@ fn read_resource(statement: &Statement) -> Result<Resource, Mistake> {
         let at = inner.at();
         match inner.name() {
             "on" if inner.arguments().len() > 1 => {
-                resource.beyond.push((UnsupportedFeature::Stacked, at))
+                resource.unsupported.push((UnsupportedFeature::Stacked, at))
             }
             "on" => hosts.push(inner),
             "connection" | "connection-mesh" => connections.push(inner),
-            "stacked-on-top-of" => resource.beyond.push((UnsupportedFeature::Stacked, at)),
-            "floating" => resource.beyond.push((UnsupportedFeature::Floating, at)),
-            "proxy" => resource.beyond.push((UnsupportedFeature::Proxy, at)),
+            "stacked-on-top-of" => resource.unsupported.push((UnsupportedFeature::Stacked, at)),
+            "floating" => resource
+                .unsupported
+                .push((UnsupportedFeature::Floating, at)),
+            "proxy" => resource.unsupported.push((UnsupportedFeature::Proxy, at)),
             "template-file" => {
                 let path = inner.value()?.clone();
                 resource.template = Some(Template { path, index: None });
@@ -256,7 +258,7 @@ fn read_resource(statement: &Statement) -> Result<Resource, Mistake> {
         resource.hosts.push(host);
     }
     // The hosts of the other kinds are not read, so their names cannot be looked up.
-    if resource.beyond.is_empty() {
+    if resource.unsupported.is_empty() {
         read_connections(&connections, &mut resource)?;
     }
     Ok(resource)
@@ -267,7 +269,7 @@ fn read_host(
     statement: &Statement,
     shared: &Drafts,
     resource: &mut Resource,
-) -> Result<Host, Mistake> {
+) -> Result<Host, ParseError> {
     let mut host = Host {
         name: statement.value()?.clone(),
         addresses: Vec::new(),
@@ -283,7 +285,7 @@ fn read_host(
         return Err(twice(at, &format!("host {name}")));
     }
     if resource.hosts.len() == HOSTS_MAX {
-        return Err(Mistake::too_many(at, HOSTS_MAX, "hosts"));
+        return Err(ParseError::too_many(at, HOSTS_MAX, "hosts"));
     }
     let scope = Scope {
         host: Some(resource.hosts.len()),
@@ -298,7 +300,7 @@ fn read_host(
                 }
             }
             "proxy" => resource
-                .beyond
+                .unsupported
                 .push((UnsupportedFeature::Proxy, inner.at())),
             _ => read_part(inner, &scope, &mut own, &mut resource.settings)?,
         }
@@ -315,7 +317,7 @@ fn read_host(
                 let resource = short(&resource.name.text);
                 let message = format!("volume {number} of {resource} has no disk on {name}");
                 let label = "write `disk` here, or beside the hosts";
-                return Err(Mistake::new(at, message, label));
+                return Err(ParseError::new(at, message, label));
             }
         };
         let meta = meta.unwrap_or(MetaDisk::Internal);
@@ -330,7 +332,7 @@ fn read_part(
     scope: &Scope,
     drafts: &mut Drafts,
     settings: &mut Vec<Setting>,
-) -> Result<(), Mistake> {
+) -> Result<(), ParseError> {
     let volume = scope.volume.unwrap_or_default();
     match statement.name() {
         "volume" => {
@@ -339,7 +341,7 @@ fn read_part(
                 return Err(twice(at, &format!("volume {number}")));
             }
             if drafts.len() > VOLUMES_MAX {
-                return Err(Mistake::too_many(at, VOLUMES_MAX, "volumes"));
+                return Err(ParseError::too_many(at, VOLUMES_MAX, "volumes"));
             }
             let scope = Scope {
                 volume: Some(number),
@@ -368,23 +370,23 @@ fn read_part(
 }
 
 /// Refuses more than `count` words after the name, and a block: they would be the next statement.
-fn check_ends_before(statement: &Statement, count: usize) -> Result<(), Mistake> {
+fn check_ends_before(statement: &Statement, count: usize) -> Result<(), ParseError> {
     let extra = statement.arguments().get(count);
     let Some(extra) = extra.or(statement.block.as_ref().and(statement.words.last())) else {
         return Ok(());
     };
     let message = format!("`{}` does not end", statement.name());
     let label = "is there a `;` missing before it?";
-    Err(Mistake::new(extra.at, message, label))
+    Err(ParseError::new(extra.at, message, label))
 }
 
-fn volume_number(statement: &Statement) -> Result<u16, Mistake> {
+fn volume_number(statement: &Statement) -> Result<u16, ParseError> {
     let number = statement.value()?;
-    let mistake = |_| Mistake::new(number.at, "a volume has a number", "such as `volume 0`");
-    number.text.parse().map_err(mistake)
+    let error = |_| ParseError::new(number.at, "a volume has a number", "such as `volume 0`");
+    number.text.parse().map_err(error)
 }
 
-fn read_meta_disk(statement: &Statement) -> Result<MetaDisk, Mistake> {
+fn read_meta_disk(statement: &Statement) -> Result<MetaDisk, ParseError> {
     let Some((device, rest)) = statement.arguments().split_first() else {
         return statement.value().map(|_| MetaDisk::Internal);
     };
@@ -402,21 +404,25 @@ fn read_meta_disk(statement: &Statement) -> Result<MetaDisk, Mistake> {
 type Address = (SocketAddr, Option<String>);
 
 impl Host {
-    fn add(&mut self, (address, interface): Address, at: Spot) -> Result<(), Mistake> {
+    fn add(&mut self, (address, interface): Address, at: Span) -> Result<(), ParseError> {
         if !self.addresses.contains(&address) {
             self.addresses.push(address);
         }
         self.interfaces
             .extend(interface.map(|it| (address.ip(), it)));
         match self.addresses.len() > ADDRESSES_MAX {
-            true => Err(Mistake::too_many(at, ADDRESSES_MAX, "addresses of a host")),
+            true => Err(ParseError::too_many(
+                at,
+                ADDRESSES_MAX,
+                "addresses of a host",
+            )),
             false => Ok(()),
         }
     }
 }
 
 /// Reads the connections and meshes, which may have their own addresses and options.
-fn read_connections(connections: &[&Statement], resource: &mut Resource) -> Result<(), Mistake> {
+fn read_connections(connections: &[&Statement], resource: &mut Resource) -> Result<(), ParseError> {
     // For each host, the addresses by which data are replicated.
     let mut replicating = vec![Vec::new(); resource.hosts.len()];
     let hosts = resource.hosts.iter();
@@ -470,10 +476,10 @@ fn read_connections(connections: &[&Statement], resource: &mut Resource) -> Resu
     Ok(())
 }
 
-fn named_host(name: &Word, resource: &Resource) -> Result<usize, Mistake> {
+fn named_host(name: &Word, resource: &Resource) -> Result<usize, ParseError> {
     resource.host_index(&name.text).ok_or_else(|| {
         let message = format!("there is no host {}", short(&name.text));
-        Mistake::new(name.at, message, "it needs an `on` section")
+        ParseError::new(name.at, message, "it needs an `on` section")
     })
 }
 
@@ -484,10 +490,10 @@ fn read_end(
     statement: &Statement,
     own: &[Option<SocketAddr>],
     resource: &mut Resource,
-) -> Result<Option<(usize, Option<SocketAddr>)>, Mistake> {
+) -> Result<Option<(usize, Option<SocketAddr>)>, ParseError> {
     let at = statement.at();
     if statement.words.iter().skip(2).any(|it| it.text == "proxy") {
-        resource.beyond.push((UnsupportedFeature::Proxy, at));
+        resource.unsupported.push((UnsupportedFeature::Proxy, at));
         return Ok(None);
     }
     if statement.name() == "address" {
@@ -496,7 +502,7 @@ fn read_end(
         let has_it = |host: &Host| address.is_some_and(|it| host.addresses.contains(&it));
         let host = resource.hosts.iter().position(has_it);
         let unknown = || {
-            Mistake::new(
+            ParseError::new(
                 at,
                 "no host has this address",
                 "write `host NAME` before it",
@@ -514,8 +520,8 @@ fn read_end(
             read_address(address, &mut resource.settings)?
         }
         [word, port] if word.text == "port" => {
-            let mistake = |_| Mistake::new(port.at, "this is not a port", "such as 7788");
-            let port = port.text.parse().map_err(mistake)?;
+            let error = |_| ParseError::new(port.at, "this is not a port", "such as 7788");
+            let port = port.text.parse().map_err(error)?;
             own.map(|own| (SocketAddr::new(own.ip(), port), None))
         }
         _ => check_ends_before(statement, 1).map(|()| own.map(|own| (own, None)))?,
@@ -529,7 +535,10 @@ fn read_end(
 
 /// Parses an address such as `ipv4 10.9.0.1:7788` or `[fe80::1%eth1]:7788`; `None` if `dump-xml` wrote that there is
 /// none. A family other than IP is added to `settings`, so that it is reported.
-fn read_address(words: &[Word], settings: &mut Vec<Setting>) -> Result<Option<Address>, Mistake> {
+fn read_address(
+    words: &[Word],
+    settings: &mut Vec<Setting>,
+) -> Result<Option<Address>, ParseError> {
     let words = match words {
         [family, rest @ ..] if ["ipv4", "ipv6"].contains(&&*family.text) => rest,
         [family, rest @ ..] if ["sdp", "ssocks", "sci"].contains(&&*family.text) => {
@@ -553,7 +562,7 @@ fn read_address(words: &[Word], settings: &mut Vec<Setting>) -> Result<Option<Ad
     };
     let address = text.parse().map_err(|_| {
         let label = "an address is an IP and a port: 10.9.0.1:7788";
-        Mistake::new(first.at, "this is not an address", label)
+        ParseError::new(first.at, "this is not an address", label)
     })?;
     Ok(Some((address, interface)))
 }
@@ -563,7 +572,7 @@ mod tests {
     use super::*;
     use crate::drbd::text;
 
-    fn read(text: &str) -> Result<Drbd, Mistake> {
+    fn read(text: &str) -> Result<Drbd, ParseError> {
         let mut drbd = Drbd::default();
         drbd.take(&text::parse(0, text)?).map(|()| drbd)
     }
@@ -613,7 +622,7 @@ mod tests {
         let text =
             "resource r { floating 10.0.0.1:7; stacked-on-top-of q { } on a b { } proxy { } }";
         let drbd = read(text).unwrap();
-        let found = drbd.resources[0].beyond.iter();
+        let found = drbd.resources[0].unsupported.iter();
         let found: Vec<_> = found
             .map(|(what, at)| (*what, &text[at.start..at.end]))
             .collect();

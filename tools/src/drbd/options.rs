@@ -5,7 +5,7 @@
 //! [`most_specific`] picks the one that applies to a replica, as DRBD does.
 
 use super::model::Setting;
-use super::statement::{Mistake, Statement, short};
+use super::statement::{ParseError, Statement, short};
 
 /// Most options of one resource, or of `common`. DRBD has about 100, and some can be given for each volume.
 const SETTINGS_MAX: usize = 1024;
@@ -80,7 +80,7 @@ pub(super) fn read(
     statement: &Statement,
     scope: &Scope,
     into: &mut Vec<Setting>,
-) -> Result<(), Mistake> {
+) -> Result<(), ParseError> {
     let (section, options) = match &statement.block {
         Some(inner) => (statement.name(), inner.as_slice()),
         None => ("", std::slice::from_ref(statement)),
@@ -92,7 +92,7 @@ pub(super) fn read(
     {
         let message = format!("`{}` is not a section with a name", short(section));
         let label = "is there a `;` missing before it?";
-        return Err(Mistake::new(word.at, message, label));
+        return Err(ParseError::new(word.at, message, label));
     }
     for option in options {
         // drbdadm adds options of its own to a dump, such as `_name`.
@@ -100,7 +100,7 @@ pub(super) fn read(
             continue;
         };
         if into.len() == SETTINGS_MAX {
-            return Err(Mistake::too_many(
+            return Err(ParseError::too_many(
                 key.at,
                 SETTINGS_MAX,
                 "options in one place",
@@ -127,14 +127,14 @@ pub(super) fn read(
                 short(section)
             );
             let label = "is there a `}` missing before it?";
-            return Err(Mistake::new(key.at, message, label));
+            return Err(ParseError::new(key.at, message, label));
         }
         set.section = present_section(section, set.name()).to_owned();
         if let Some(expected) = expected_instead(&set) {
             let (key, value) = (short(&key.text), short(&set.value));
             let at = option.words.last().map_or(option.at(), |word| word.at);
             let message = format!("`{key}` cannot be `{value}`");
-            return Err(Mistake::new(at, message, format!("write {expected}")));
+            return Err(ParseError::new(at, message, format!("write {expected}")));
         }
         into.push(set);
     }

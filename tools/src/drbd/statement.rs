@@ -1,9 +1,10 @@
-//! The general form of DRBD's configuration: a statement has some words, and may have a block of further
-//! statements.
+//! The syntax tree of DRBD's configuration, which `twinadm import-drbd` reads from `.res` files or from XML. A
+//! [`Statement`] has some words, and may have a block of further statements. Each word keeps its [`Span`] in the file,
+//! so that a [`ParseError`] can quote it.
 
 /// A range of bytes in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Spot {
+pub struct Span {
     /// Index of the file.
     pub file: usize,
     /// First byte.
@@ -12,7 +13,7 @@ pub struct Spot {
     pub end: usize,
 }
 
-/// Most characters of a word that a message quotes. What is no configuration may be one long word.
+/// Most characters of a word that a message quotes. A file that is no configuration may be one long word.
 const WORD_MAX: usize = 60;
 
 /// Most words of a configuration: it bounds the memory that any file can take. A resource has about 100.
@@ -35,14 +36,14 @@ pub struct Word {
     /// The word without its quotes.
     pub text: String,
     /// Its place, including the quotes.
-    pub at: Spot,
+    pub at: Span,
 }
 
 impl Word {
-    pub(super) fn checked(text: &str, at: Spot) -> Result<Self, Mistake> {
+    pub(super) fn checked(text: &str, at: Span) -> Result<Self, ParseError> {
         if text.len() > WORD_LEN_MAX {
             let label = "DRBD accepts at most 255 characters";
-            return Err(Mistake::new(at, "a word is too long", label));
+            return Err(ParseError::new(at, "a word is too long", label));
         }
         let text = text.to_owned();
         Ok(Self { text, at })
@@ -60,24 +61,23 @@ pub struct Statement {
 
 /// What is wrong with a file, and where.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mistake {
+pub struct ParseError {
     /// The place to mark.
-    pub at: Spot,
+    pub at: Span,
     /// What is wrong.
     pub message: String,
     /// The text beside the mark.
     pub label: String,
 }
 
-impl Mistake {
-    /// A mistake.
-    pub fn new(at: Spot, message: impl Into<String>, label: impl Into<String>) -> Self {
+impl ParseError {
+    pub fn new(at: Span, message: impl Into<String>, label: impl Into<String>) -> Self {
         let (message, label) = (message.into(), label.into());
         Self { at, message, label }
     }
 
     /// There are more than `most` of `what`.
-    pub(crate) fn too_many(at: Spot, most: usize, what: &str) -> Self {
+    pub(crate) fn too_many(at: Span, most: usize, what: &str) -> Self {
         let label = "if this is DRBD's configuration, import it in parts";
         Self::new(at, format!("there are more than {most} {what}"), label)
     }
@@ -86,22 +86,17 @@ impl Mistake {
 impl Statement {
     /// Its first word.
     pub fn name(&self) -> &str {
-        self.words.first().map_or("", |word| &word.text)
+        &self.words[0].text
     }
 
     /// Where its first word stands.
-    pub fn at(&self) -> Spot {
-        let nowhere = Spot {
-            file: 0,
-            start: 0,
-            end: 0,
-        };
-        self.words.first().map_or(nowhere, |word| word.at)
+    pub fn at(&self) -> Span {
+        self.words[0].at
     }
 
     /// The words behind the first.
     pub fn arguments(&self) -> &[Word] {
-        self.words.get(1..).unwrap_or_default()
+        &self.words[1..]
     }
 
     /// The statements of its block; none without one.
@@ -118,16 +113,20 @@ impl Statement {
     ///
     /// # Errors
     /// If there is none, or more than one because a `;` is missing.
-    pub fn value(&self) -> Result<&Word, Mistake> {
+    pub fn value(&self) -> Result<&Word, ParseError> {
         match self.arguments() {
             [value] => Ok(value),
             [] => {
                 let message = format!("`{}` has no value", short(self.name()));
-                Err(Mistake::new(self.at(), message, "write it after this word"))
+                Err(ParseError::new(
+                    self.at(),
+                    message,
+                    "write it after this word",
+                ))
             }
             [_, next, ..] => {
                 let message = format!("`{}` has more than one value", short(self.name()));
-                Err(Mistake::new(
+                Err(ParseError::new(
                     next.at,
                     message,
                     "is there a `;` missing before it?",

@@ -1,9 +1,9 @@
 //! Parses DRBD's configuration syntax (`drbd.conf(5)`) into a tree of [`Statement`]s, for `twinadm import-drbd`. It
 //! knows words, `;`, braces, `#` comments, quotes and `skip`; `model.rs` gives the statements their meaning.
 //!
-//! Each word keeps its [`Spot`], a file index and byte range, so that a [`Mistake`] (a syntax error) can quote it.
+//! Each word keeps its [`Span`], a file index and byte range, so that a [`ParseError`] (a syntax error) can quote it.
 
-use super::statement::{Mistake, Spot, Statement, WORDS_MAX, Word};
+use super::statement::{ParseError, Span, Statement, WORDS_MAX, Word};
 
 /// Deepest nesting that is accepted. DRBD's deepest is `resource`, `connection`, `path`, `host`.
 pub const DEPTH_MAX: usize = 8;
@@ -12,7 +12,7 @@ pub const DEPTH_MAX: usize = 8;
 ///
 /// # Errors
 /// The first mistake.
-pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, Mistake> {
+pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, ParseError> {
     let mut reader = Reader {
         file,
         text,
@@ -33,13 +33,13 @@ struct Reader<'t> {
 enum Token {
     Word(Word),
     /// `{`
-    Open(Spot),
+    Open(Span),
     /// `}`
-    Close(Spot),
+    Close(Span),
     /// `;`
     End,
     /// The end of the file.
-    EndOfFile(Spot),
+    EndOfFile(Span),
 }
 
 impl<'t> Reader<'t> {
@@ -48,7 +48,7 @@ impl<'t> Reader<'t> {
         &mut self,
         opened: Option<&Word>,
         depth: usize,
-    ) -> Result<Vec<Statement>, Mistake> {
+    ) -> Result<Vec<Statement>, ParseError> {
         let mut found = Vec::new();
         let mut words: Vec<Word> = Vec::new();
         loop {
@@ -66,21 +66,21 @@ impl<'t> Reader<'t> {
                 Token::Open(at) => {
                     let Some(first) = words.first() else {
                         let label = "write it before this";
-                        return Err(Mistake::new(at, "a section has no name", label));
+                        return Err(ParseError::new(at, "a section has no name", label));
                     };
                     if depth == DEPTH_MAX {
                         let label = format!("at most {DEPTH_MAX} levels");
-                        return Err(Mistake::new(at, "sections are nested too deeply", label));
+                        return Err(ParseError::new(at, "sections are nested too deeply", label));
                     }
                     Some(self.statements(Some(first), depth + 1)?)
                 }
                 Token::Close(at) | Token::EndOfFile(at) if !words.is_empty() => {
                     let last = words.last().map_or(at, |word| word.at);
                     let label = "`;` is missing after this";
-                    return Err(Mistake::new(last, "a statement has no end", label));
+                    return Err(ParseError::new(last, "a statement has no end", label));
                 }
                 Token::Close(at) if opened.is_none() => {
-                    return Err(Mistake::new(at, "`}` closes nothing", "remove it"));
+                    return Err(ParseError::new(at, "`}` closes nothing", "remove it"));
                 }
                 Token::Close(_) => return Ok(found),
                 // For drbdadm the end of the file also ends these two sections.
@@ -99,7 +99,7 @@ impl<'t> Reader<'t> {
 
     /// Passes over what follows `skip`: any text, up to the brace that closes the first one. Braces in comments and
     /// strings do not count, and a string without an end takes the rest of its line.
-    fn skip_block(&mut self, keyword: Spot) -> Result<(), Mistake> {
+    fn skip_block(&mut self, keyword: Span) -> Result<(), ParseError> {
         let mut level = 0_usize;
         while let Some(&byte) = self.rest().first() {
             self.at += match byte {
@@ -118,17 +118,17 @@ impl<'t> Reader<'t> {
         Err(unclosed(keyword))
     }
 
-    fn token(&mut self) -> Result<Token, Mistake> {
+    fn token(&mut self) -> Result<Token, ParseError> {
         self.skip_blanks();
         let start = self.at;
         let Some(&first) = self.rest().first() else {
-            return Ok(Token::EndOfFile(self.spot(start, start)));
+            return Ok(Token::EndOfFile(self.span(start, start)));
         };
-        let sign = self.spot(start, start + 1);
+        let sign = self.span(start, start + 1);
         // Signs count, too, so that a file of nothing else is refused as quickly.
         self.tokens += 1;
         if self.tokens > 2 * WORDS_MAX {
-            return Err(Mistake::too_many(sign, WORDS_MAX, "words"));
+            return Err(ParseError::too_many(sign, WORDS_MAX, "words"));
         }
         let token = match first {
             b'{' => Token::Open(sign),
@@ -145,13 +145,13 @@ impl<'t> Reader<'t> {
         self.text.as_bytes().get(self.at..).unwrap_or_default()
     }
 
-    fn source(&self, at: Spot) -> &'t str {
+    fn source(&self, at: Span) -> &'t str {
         self.text.get(at.start..at.end).unwrap_or_default()
     }
 
-    fn spot(&self, start: usize, end: usize) -> Spot {
+    fn span(&self, start: usize, end: usize) -> Span {
         let file = self.file;
-        Spot { file, start, end }
+        Span { file, start, end }
     }
 
     /// Bytes from an ASCII character here to the end of its line.
@@ -174,7 +174,7 @@ impl<'t> Reader<'t> {
     }
 
     /// Reads a word without quotes. `[` begins a new one, as in `meta-disk /dev/sda1[0]`.
-    fn bare(&mut self) -> Result<Word, Mistake> {
+    fn bare(&mut self) -> Result<Word, ParseError> {
         let ends = |byte: &u8| {
             matches!(
                 byte,
@@ -183,12 +183,16 @@ impl<'t> Reader<'t> {
         };
         let rest = self.rest();
         let len = rest[1..].iter().position(ends);
-        let at = self.spot(self.at, self.at + len.map_or(rest.len(), |len| len + 1));
+        let at = self.span(self.at, self.at + len.map_or(rest.len(), |len| len + 1));
         self.at = at.end;
         let word = Word::checked(self.source(at), at)?;
         if word.text.contains(char::is_whitespace) {
             let message = "this has a special space, as text from a web page often does";
-            return Err(Mistake::new(at, message, "replace it by an ordinary one"));
+            return Err(ParseError::new(
+                at,
+                message,
+                "replace it by an ordinary one",
+            ));
         }
         Ok(word)
     }
@@ -207,16 +211,16 @@ impl<'t> Reader<'t> {
     }
 
     /// Reads a quoted string, in which a backslash escapes the next character.
-    fn quoted(&mut self) -> Result<Word, Mistake> {
+    fn quoted(&mut self) -> Result<Word, ParseError> {
         let start = self.at;
         let Some(len) = self.quoted_len() else {
             let label = "its other `\"` is missing on this line";
-            let at = self.spot(start, start + 1);
-            return Err(Mistake::new(at, "a string has no end", label));
+            let at = self.span(start, start + 1);
+            return Err(ParseError::new(at, "a string has no end", label));
         };
         self.at += len;
-        let inner = self.source(self.spot(start + 1, self.at - 1));
-        let mut word = Word::checked(inner, self.spot(start, self.at))?;
+        let inner = self.source(self.span(start + 1, self.at - 1));
+        let mut word = Word::checked(inner, self.span(start, self.at))?;
         let mut is_escaped = false;
         word.text.retain(|c| {
             is_escaped = !is_escaped && c == '\\';
@@ -226,8 +230,8 @@ impl<'t> Reader<'t> {
     }
 }
 
-fn unclosed(at: Spot) -> Mistake {
-    Mistake::new(at, "a section has no end", "its `}` is missing")
+fn unclosed(at: Span) -> ParseError {
+    ParseError::new(at, "a section has no end", "its `}` is missing")
 }
 
 #[cfg(test)]
@@ -263,11 +267,8 @@ mod tests {
     #[test]
     fn a_mistake_marks_the_place_that_has_to_be_changed() {
         let marked = |text: &str| {
-            let mistake = parse(0, text).unwrap_err();
-            (
-                text[mistake.at.start..mistake.at.end].to_owned(),
-                mistake.message,
-            )
+            let error = parse(0, text).unwrap_err();
+            (text[error.at.start..error.at.end].to_owned(), error.message)
         };
         for (text, place, message) in [
             (

@@ -1,11 +1,11 @@
 //! Turns the output of `drbdadm dump-xml` back into the statements that it was made from.
 //!
 //! This lets `twinadm import-drbd` treat a dump like a `.res` file. A [`Statement`] is a list of words with an optional
-//! block, a [`Spot`] is a byte range in a file, and a [`Mistake`] is an error at a spot.
+//! block, a [`Span`] is a byte range in a file, and a [`ParseError`] is an error at a span.
 
 use roxmltree::{Document, Node, ParsingOptions, TextPos};
 
-use super::statement::{Mistake, Spot, Statement, Word};
+use super::statement::{ParseError, Span, Statement, Word};
 use super::text::DEPTH_MAX;
 
 /// Most elements of a dump, which bounds the memory of the document. A resource has about 50.
@@ -17,7 +17,7 @@ const ATTRIBUTES_MAX: usize = 8;
 ///
 /// # Errors
 /// The first mistake, or if it is no dump of DRBD's configuration.
-pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, Mistake> {
+pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, ParseError> {
     let dump = Dump { file };
     let text = close_templates(text);
     dump.check_size(&text)?;
@@ -36,13 +36,13 @@ pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, Mistake> {
         };
         let label: String = label.chars().take(160).collect();
         let message = "this is not the XML that drbdadm writes";
-        Mistake::new(dump.spot(at, at + 1), message, label)
+        ParseError::new(dump.span(at, at + 1), message, label)
     })?;
     let root = document.root_element();
     if !root.has_tag_name("config") {
         let message = "this is not a dump of DRBD's configuration";
         let label = "use `drbdadm dump-xml all`: only that begins with <config>, and has the common options";
-        return Err(Mistake::new(dump.name_spot(root), message, label));
+        return Err(ParseError::new(dump.name_span(root), message, label));
     }
     dump.block(root)
 }
@@ -81,25 +81,25 @@ struct Dump {
 }
 
 impl Dump {
-    fn spot(&self, start: usize, end: usize) -> Spot {
+    fn span(&self, start: usize, end: usize) -> Span {
         let file = self.file;
-        Spot { file, start, end }
+        Span { file, start, end }
     }
 
-    fn name_spot(&self, element: Node<'_, '_>) -> Spot {
+    fn name_span(&self, element: Node<'_, '_>) -> Span {
         let start = element.range().start + 1;
-        self.spot(start, start + element.tag_name().name().len())
+        self.span(start, start + element.tag_name().name().len())
     }
 
     /// Refuses what the library has no limit for: it recurses for each level, and is quadratic in the attributes.
-    fn check_size(&self, text: &str) -> Result<(), Mistake> {
+    fn check_size(&self, text: &str) -> Result<(), ParseError> {
         let (mut at, mut depth, mut tags) = (0, 0_usize, 0);
         while let Some(found) = text[at..].find('<') {
             at += found;
-            let (rest, here) = (&text[at..], self.spot(at, at + 1));
+            let (rest, here) = (&text[at..], self.span(at, at + 1));
             tags += 1;
             if tags > 2 * ELEMENTS_MAX {
-                return Err(Mistake::too_many(here, ELEMENTS_MAX, "elements"));
+                return Err(ParseError::too_many(here, ELEMENTS_MAX, "elements"));
             }
             let opaque = [("<!--", "-->"), ("<![CDATA[", "]]>"), ("<?", "?>")];
             if let Some((begin, end)) = opaque.iter().find(|(begin, _)| rest.starts_with(begin)) {
@@ -109,7 +109,7 @@ impl Dump {
             }
             let (len, attributes) = tag_len(rest);
             if attributes > ATTRIBUTES_MAX {
-                return Err(Mistake::too_many(here, ATTRIBUTES_MAX, "attributes"));
+                return Err(ParseError::too_many(here, ATTRIBUTES_MAX, "attributes"));
             }
             if rest.starts_with("</") {
                 depth = depth.saturating_sub(1);
@@ -118,7 +118,11 @@ impl Dump {
             }
             if depth > DEPTH_MAX {
                 let label = format!("at most {DEPTH_MAX} levels");
-                return Err(Mistake::new(here, "elements are nested too deeply", label));
+                return Err(ParseError::new(
+                    here,
+                    "elements are nested too deeply",
+                    label,
+                ));
             }
             at += len;
         }
@@ -126,7 +130,7 @@ impl Dump {
     }
 
     /// The statements for the child elements of `parent`.
-    fn block(&self, parent: Node<'_, '_>) -> Result<Vec<Statement>, Mistake> {
+    fn block(&self, parent: Node<'_, '_>) -> Result<Vec<Statement>, ParseError> {
         let mut block = Vec::new();
         // DRBD 8.3 writes the protocol as an attribute of the enclosing element.
         if let Some(protocol) = parent.attribute("protocol") {
@@ -143,8 +147,8 @@ impl Dump {
         &self,
         element: Node<'_, '_>,
         words: impl IntoIterator<Item = &'w str>,
-    ) -> Result<Statement, Mistake> {
-        let at = self.name_spot(element);
+    ) -> Result<Statement, ParseError> {
+        let at = self.name_span(element);
         let words = words.into_iter().map(|text| Word::checked(text, at));
         Ok(Statement {
             words: words.collect::<Result<_, _>>()?,
@@ -153,10 +157,10 @@ impl Dump {
     }
 
     /// The statement from which drbdadm made this element.
-    fn statement(&self, element: Node<'_, '_>, parent: &str) -> Result<Statement, Mistake> {
+    fn statement(&self, element: Node<'_, '_>, parent: &str) -> Result<Statement, ParseError> {
         let name = element.tag_name().name();
         let attribute = |name: &str| element.attribute(name);
-        let section = |words: &[Option<&str>]| -> Result<Statement, Mistake> {
+        let section = |words: &[Option<&str>]| -> Result<Statement, ParseError> {
             Ok(Statement {
                 block: Some(self.block(element)?),
                 ..self.words(element, words.iter().flatten().copied())?

@@ -1,4 +1,5 @@
-//! Verbs for those who come from DRBD.
+//! The `twinadm` commands for the migration from DRBD: `import-drbd`, `wipe-drbd-md`, and the queries that scripts for
+//! `drbdadm` call.
 
 pub mod import;
 pub(crate) mod queries;

@@ -56,8 +56,7 @@ fn size(volume: &Volume) -> Option<Size> {
             // If the disk was enlarged, the metadata are still at its former end, where guests would overwrite them.
             Some(found.map_or(Size::NoMetadata, |(found, size)| known(&found, size)))
         }
-        // Which part of the device belongs to this volume is not determined: without a size, the smaller disk
-        // counts.
+        // The volume's place on a shared metadata device is not computed, so its size stays unknown.
         MetaDisk::Indexed(_) => None,
         MetaDisk::External(device) => {
             let found = open(device).and_then(|(meta, _)| superblock(&meta, 0));

@@ -2,6 +2,9 @@
 //! as unnecessary, or refused because it has no equivalent. This table has only the wording; `options.rs` converts the
 //! values, and reports as an [`Effect`] whether a mapped option was really applied.
 
+use super::options::Effect;
+use Fate::{Dropped, Mapped, Refused};
+
 /// What becomes of an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
@@ -12,9 +15,6 @@ pub(super) enum Fate {
     /// It did something that cannot be taken over. Says what to do instead.
     Refused(&'static str),
 }
-
-use super::options::Effect;
-use Fate::{Dropped, Mapped, Refused};
 
 /// Options by section. A name that ends with `*` stands for all options with that beginning.
 const FATES: &[(&str, &[&str], Fate)] = &[

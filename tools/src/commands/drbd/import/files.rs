@@ -1,6 +1,6 @@
 //! For `import-drbd`: reads DRBD's configuration files, following `include` and `template-file` as `drbdadm` does, and
 //! collects their statements in one [`Drbd`] model. The texts are kept, so that errors and the report can turn a
-//! [`Spot`] (file index and byte range) into a file name and line. Size, nesting and number of files are bounded.
+//! [`Span`] (file index and byte range) into a file name and line. Size, nesting and number of files are bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,7 +13,7 @@ use twinblk_host::input_file::{ReadError, Text, read_argument, read_text};
 use super::patterns::{ExpandError, Expander, NAMES_MAX, is_pattern};
 use crate::drbd;
 use crate::drbd::model::{Drbd, read_common};
-use crate::drbd::statement::{Mistake, Spot, Statement, WORDS_MAX, Word};
+use crate::drbd::statement::{ParseError, Span, Statement, WORDS_MAX, Word};
 
 /// Most bytes of all files together. A large file has some KiB, a dump of hundreds of resources 1 MiB.
 const LEN_MAX: u64 = 4 << 20;
@@ -56,7 +56,7 @@ impl Files {
     }
 
     /// File and line of a place, as in `vm-web.res:12`.
-    pub(super) fn line_of(&self, at: Spot) -> String {
+    pub(super) fn line_of(&self, at: Span) -> String {
         let Some((file, ends)) = self.sources.get(at.file).zip(self.line_ends.get(at.file)) else {
             return String::new();
         };
@@ -67,13 +67,13 @@ impl Files {
     }
 
     /// Turns a syntax error into a diagnostic that quotes its file.
-    fn refusal(&self, mistake: Mistake) -> Refusal {
-        let Spot { file, start, end } = mistake.at;
+    fn refusal(&self, error: ParseError) -> Refusal {
+        let Span { file, start, end } = error.at;
         let file = self.sources.get(file);
         Box::new(Diagnostic {
             place: file.map(|file| SourceSpan::of(file, start, end)),
-            label: mistake.label,
-            ..Diagnostic::nowhere(Code::DrbdSyntax, mistake.message)
+            label: error.label,
+            ..Diagnostic::nowhere(Code::DrbdSyntax, error.message)
         })
     }
 
@@ -97,7 +97,7 @@ impl Files {
             text,
         });
         let parsed = self.check_and_parse(file, &latin1);
-        let statements = parsed.map_err(|mistake| self.refusal(mistake))?;
+        let statements = parsed.map_err(|error| self.refusal(error))?;
         let chunks = self.sources[file].text.as_bytes().chunks(CHUNK_LEN);
         self.line_ends.push(chunks.map(line_ends).collect());
         Ok(statements)
@@ -109,17 +109,17 @@ impl Files {
         &mut self,
         file: usize,
         latin1: &[usize],
-    ) -> Result<Vec<Statement>, Mistake> {
+    ) -> Result<Vec<Statement>, ParseError> {
         let (start, end) = (0, 0);
-        let begin = Spot { file, start, end };
+        let begin = Span { file, start, end };
         if self.len > LEN_MAX {
             let most = usize::try_from(LEN_MAX).unwrap_or(usize::MAX);
-            return Err(Mistake::too_many(begin, most, "bytes in all files"));
+            return Err(ParseError::too_many(begin, most, "bytes in all files"));
         }
         let statements = drbd::parse(file, &self.sources[file].text)?;
         self.words += statements.iter().map(Statement::word_count).sum::<usize>();
         if self.words > WORDS_MAX {
-            return Err(Mistake::too_many(begin, WORDS_MAX, "words in all files"));
+            return Err(ParseError::too_many(begin, WORDS_MAX, "words in all files"));
         }
         if !latin1.is_empty() {
             check_disks_are_ascii(&statements)?;
@@ -138,14 +138,14 @@ impl Files {
         let directory = path.parent().unwrap_or(Path::new(""));
         for statement in statements {
             let taken = drbd.take(std::slice::from_ref(statement));
-            taken.map_err(|mistake| self.refusal(mistake))?;
+            taken.map_err(|error| self.refusal(error))?;
             match statement.name() {
                 "resource" => self.read_template(directory, drbd)?,
                 "include" => {
                     let pattern = statement.value();
                     let paths =
                         pattern.and_then(|pattern| self.included(directory, pattern, depth));
-                    for path in paths.map_err(|mistake| self.refusal(mistake))? {
+                    for path in paths.map_err(|error| self.refusal(error))? {
                         if self.seen.insert(canonical(&path)) {
                             let statements = self.parse(&path, read_text(&path, LEN_MAX))?;
                             self.take(&path, &statements, drbd, depth + 1)?;
@@ -164,24 +164,28 @@ impl Files {
         directory: &Path,
         pattern: &Word,
         depth: usize,
-    ) -> Result<Vec<PathBuf>, Mistake> {
+    ) -> Result<Vec<PathBuf>, ParseError> {
         let Word { text, at } = pattern;
         if depth == INCLUDE_DEPTH_MAX {
             let label = format!("at most {INCLUDE_DEPTH_MAX} levels");
-            return Err(Mistake::new(*at, "includes are nested too deeply", label));
+            return Err(ParseError::new(
+                *at,
+                "includes are nested too deeply",
+                label,
+            ));
         }
         match self.patterns.expand(directory, text) {
             Ok(found) if found.is_empty() && !is_pattern(text) => {
                 let label = directory.join(text).display().to_string();
-                Err(Mistake::new(*at, "this file does not exist", label))
+                Err(ParseError::new(*at, "this file does not exist", label))
             }
             Ok(found) => Ok(found),
             Err(ExpandError::TooManyNames) => {
-                Err(Mistake::too_many(*at, NAMES_MAX, "files to look at"))
+                Err(ParseError::too_many(*at, NAMES_MAX, "files to look at"))
             }
             Err(ExpandError::Forbidden(directory)) => {
                 let message = format!("you may not read {}", directory.display());
-                Err(Mistake::new(*at, message, "run the import as root"))
+                Err(ParseError::new(*at, message, "run the import as root"))
             }
         }
     }
@@ -204,14 +208,14 @@ impl Files {
             // drbdadm reads nothing after the first section.
             let settings = match statements.first().filter(|it| it.name() == "common") {
                 Some(common) => read_common(common),
-                None => Err(Mistake::new(
+                None => Err(ParseError::new(
                     template.path.at,
                     "this file is not a template",
                     "it must begin with a `common` section",
                 )),
             };
             drbd.templates
-                .push(settings.map_err(|mistake| self.refusal(mistake))?);
+                .push(settings.map_err(|error| self.refusal(error))?);
         }
         Ok(())
     }
@@ -226,13 +230,13 @@ fn line_ends(bytes: &[u8]) -> usize {
 }
 
 /// In a file that is not UTF-8, a path with other characters than ASCII would name another disk once it is converted.
-fn check_disks_are_ascii(statements: &[Statement]) -> Result<(), Mistake> {
+fn check_disks_are_ascii(statements: &[Statement]) -> Result<(), ParseError> {
     for statement in statements {
         let is_disk = ["disk", "meta-disk", "flexible-meta-disk"].contains(&statement.name());
         let mut words = statement.arguments().iter();
         if let Some(path) = words.find(|word| is_disk && !word.text.is_ascii()) {
             let label = "the file is not UTF-8: name the disk by a path in ASCII";
-            return Err(Mistake::new(
+            return Err(ParseError::new(
                 path.at,
                 "this path cannot be converted",
                 label,

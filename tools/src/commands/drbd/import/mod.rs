@@ -1,9 +1,8 @@
 //! `import-drbd`: translates DRBD's configuration into twinblk's, and reports what became of each part.
 //!
-//! ```text
-//! files (with includes) → drbd::model ─┬→ translate (pure) → stdout or files, report on stderr
-//!              devices (sizes, if here) ┘
-//! ```
+//! `files` reads DRBD's files with their includes into a [`Drbd`] model, and `devices` reads the sizes of the DRBD
+//! devices whose disks are on this machine. `translate` turns both into the texts of twinblk's files, without I/O. This
+//! file prints those texts, or writes them below `--out`. The report goes to stderr.
 
 mod devices;
 mod fates;
@@ -27,7 +26,7 @@ use twinblk_host::input_file::read_bytes;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::drbd::model::Drbd;
-use crate::drbd::statement::Mistake;
+use crate::drbd::statement::ParseError;
 use crate::{cli, drbd};
 
 use files::Files;
@@ -84,7 +83,7 @@ pub(crate) fn import_drbd(context: &Context, arguments: &cli::ImportDrbd) -> Res
 ///
 /// # Errors
 /// If it is not a configuration of DRBD.
-pub fn import_text(text: &str) -> Result<Option<String>, Mistake> {
+pub fn import_text(text: &str) -> Result<Option<String>, ParseError> {
     let mut drbd = Drbd::default();
     drbd.take(&drbd::parse(0, text)?)?;
     let import = translate(&drbd, &Facts::default(), "lab");

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::drbd::statement::Spot;
+use crate::drbd::statement::Span;
 
 /// What became of a part of DRBD's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -28,7 +28,7 @@ pub(super) struct Note {
     pub(super) why: String,
     /// Where it stood first.
     #[serde(skip)]
-    pub(super) at: Option<Spot>,
+    pub(super) at: Option<Span>,
 }
 
 /// The notes so far.
@@ -47,7 +47,7 @@ impl Notes {
         subject: &str,
         what: &str,
         why: &str,
-        at: Option<Spot>,
+        at: Option<Span>,
     ) {
         let key = (subject.to_owned(), why.to_owned());
         let new = (self.lines.len(), BTreeSet::new());
@@ -67,8 +67,8 @@ impl Notes {
         }
     }
 
-    /// The report as text, with a heading for each subject. `place` returns file and line of a spot.
-    pub(super) fn text(&self, place: impl Fn(Spot) -> String) -> String {
+    /// The report as text, with a heading for each subject. `place` returns file and line of a span.
+    pub(super) fn text(&self, place: impl Fn(Span) -> String) -> String {
         let mut text = String::new();
         for notes in self.lines.chunk_by(|a, b| a.subject == b.subject) {
             text += &format!("{}\n", notes[0].subject);

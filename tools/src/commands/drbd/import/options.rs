@@ -51,9 +51,16 @@ impl Effects {
         found.copied().unwrap_or(Effect::Overridden)
     }
 
-    pub(super) fn record(&mut self, set: &Setting, effect: Effect) {
-        let effect = effect.max(self.of(set));
-        self.0.insert((set.key.at.file, set.key.at.start), effect);
+    /// Collects the effects that the settings have on one resource or several.
+    pub(super) fn collect<'a>(all: impl IntoIterator<Item = &'a (&'a Setting, Effect)>) -> Self {
+        let mut effects = Self::default();
+        for (set, effect) in all {
+            let effect = effects.of(set).max(*effect);
+            effects
+                .0
+                .insert((set.key.at.file, set.key.at.start), effect);
+        }
+        effects
     }
 }
 
@@ -80,9 +87,9 @@ impl<'d> Options<'d> {
 
     /// For each volume on each host, the setting that applies; `None` where DRBD's default does.
     pub(super) fn each(&self, section: &str, name: &str) -> Vec<Option<&'d Setting>> {
-        let is_it = |set: &&Setting| set.section == section && set.name() == name;
-        let own: Vec<_> = self.resource.settings.iter().filter(is_it).collect();
-        let inherited = self.inherited.iter().rfind(is_it);
+        let is_named = |set: &&Setting| set.section == section && set.name() == name;
+        let own: Vec<_> = self.resource.settings.iter().filter(is_named).collect();
+        let inherited = self.inherited.iter().rfind(is_named);
         let applying = |replica: &Replica| most_specific(&own, *replica).or(inherited);
         self.replicas.iter().map(applying).collect()
     }
@@ -104,7 +111,7 @@ pub(super) struct ResourceOptions<'d> {
     checksums: bool,
     /// The effects that are known so far.
     pub(super) effects: Vec<(&'d Setting, Effect)>,
-    /// Values that were out of range.
+    /// The `al-extents` setting, if its value is outside twinblk's range.
     pub(super) clamped: Option<&'d Setting>,
 }
 

@@ -1,4 +1,7 @@
-//! Chooses the nodes: which two hosts hold the data, which one may be the arbitrator, and their addresses.
+//! For `import-drbd`: chooses the nodes of the new cluster from DRBD's hosts, and writes their `[node.NAME]` tables.
+//!
+//! DRBD names hosts for each resource, while a twinblk cluster has one *pair* of data nodes for all. A diskless DRBD
+//! host becomes the *arbitrator*, the third voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

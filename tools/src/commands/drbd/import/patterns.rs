@@ -1,4 +1,5 @@
-//! Expands the pattern of an `include` as glob(3) does.
+//! For `import-drbd`: expands the wildcards of an `include` statement in DRBD's configuration, as glob(3) does for
+//! `drbdadm`. The walk is done here, not by the `glob` crate, so that the number of names visited is bounded.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -19,6 +19,7 @@ use super::options::{Options, ResourceOptions};
 use super::pair::{Pair, data_hosts, is_on};
 use super::translate::{Facts, ImportBlocker, Size, Sizes};
 use crate::drbd::model::{Host, MetaDisk, Resource};
+use crate::drbd::statement::Word;
 use crate::tasks::replica::beside::{MetadataPlace, place};
 
 /// What LINSTOR writes for the disk of every host but the one that has the file.
@@ -89,11 +90,10 @@ impl<'d> Draft<'d> {
             notes: Vec::new(),
             hosts,
         };
-        let refused = |(what, why): (String, String)| ImportBlocker::new(what, why, at);
-        let volumes = draft.volumes(&facts.sizes).map_err(refused)?;
+        let volumes = draft.volumes(&facts.sizes)?;
         draft.write_options();
         for volume in &volumes {
-            let disks = draft.disks_of(volume.number).map_err(refused)?;
+            let disks = draft.disks_of(volume.number)?;
             draft.write_volume(volume, disks);
             if volume.id == 0 {
                 draft.write_replica(&volumes, disks, facts);
@@ -135,13 +135,14 @@ impl<'d> Draft<'d> {
     }
 
     /// The disk of a volume on each host.
-    fn disks_of(&mut self, number: u16) -> Result<[&'d str; 2], (String, String)> {
+    fn disks_of(&mut self, number: u16) -> Result<[&'d str; 2], ImportBlocker> {
         let disk = |host: &'d Host| host.volumes.get(&number).map_or("", |it| it.disk.as_str());
         let (disk, unknown) = match self.hosts.map(disk) {
             [PLACEHOLDER, PLACEHOLDER] => {
                 let why = "LINSTOR writes this placeholder for the disks of other hosts: import the file of a host \
                            that has a disk";
-                return Err((format!("disk {PLACEHOLDER}"), why.to_owned()));
+                let what = format!("disk {PLACEHOLDER}");
+                return Err(ImportBlocker::new(what, why, self.resource.name.at));
             }
             [PLACEHOLDER, disk] => (disk, self.hosts[0]),
             [disk, PLACEHOLDER] => (disk, self.hosts[1]),
@@ -155,7 +156,7 @@ impl<'d> Draft<'d> {
     }
 
     /// The volumes with their sizes. A volume without a size is as large as the smaller disk, as with DRBD.
-    fn volumes(&self, sizes: &Sizes) -> Result<Vec<Volume>, (String, String)> {
+    fn volumes(&self, sizes: &Sizes) -> Result<Vec<Volume>, ImportBlocker> {
         let numbers: Vec<u16> = self.hosts[0].volumes.keys().copied().collect();
         let has_first = numbers.contains(&0);
         let mut volumes = Vec::new();
@@ -171,15 +172,15 @@ impl<'d> Draft<'d> {
     }
 
     /// The size in bytes of DRBD's volume `number`. It may be unknown only for the last volume, since twinblk lays all
-    /// volumes out one after another. The error says what is wrong, and why.
+    /// volumes out one after another.
     fn size(
         &self,
         number: u16,
         sizes: &Sizes,
         is_last: bool,
-    ) -> Result<Option<u64>, (String, String)> {
-        let name = &self.resource.name.text;
-        let what = || format!("the size of volume {number}");
+    ) -> Result<Option<u64>, ImportBlocker> {
+        let Word { text: name, at } = &self.resource.name;
+        let blocker = |why| ImportBlocker::new(format!("the size of volume {number}"), why, *at);
         let size = match sizes.get(&(name.clone(), number)) {
             Some(Size::Typed(size) | Size::Metadata(size) | Size::InSync(size)) => Some(*size),
             Some(Size::NoMetadata) => {
@@ -188,7 +189,7 @@ impl<'d> Draft<'d> {
                      (drbdadm resize {name}), and import again. Otherwise add --size {name}/{number}=SIZE (the \
                      number that `blockdev --getsize64` prints for DRBD's device, followed by B)"
                 );
-                return Err((what(), why));
+                return Err(blocker(why));
             }
             // DRBD's option `size` is not used, since it may be that of another volume; DRBD's metadata have
             // the size.
@@ -198,7 +199,7 @@ impl<'d> Draft<'d> {
             Some(size) if !size.is_multiple_of(4096) => {
                 let why =
                     format!("{size} bytes is not a multiple of 4 KiB: enlarge it with DRBD first");
-                Err((what(), why))
+                Err(blocker(why))
             }
             None if !is_last => {
                 let why = format!(
@@ -206,19 +207,17 @@ impl<'d> Draft<'d> {
                      --size {name}/{number}=SIZE (the number that `blockdev --getsize64` prints for DRBD's device, \
                      followed by B)"
                 );
-                Err((what(), why))
+                Err(blocker(why))
             }
             size => Ok(size),
         }
     }
 
     fn has_internal_metadata(&self, number: u16) -> bool {
-        let volumes = self
-            .hosts
-            .iter()
-            .filter_map(|host| host.volumes.get(&number));
+        let volumes = self.hosts.map(|host| host.volumes.get(&number));
         volumes
-            .into_iter()
+            .iter()
+            .flatten()
             .any(|volume| volume.meta == MetaDisk::Internal)
     }
 
@@ -279,10 +278,12 @@ impl<'d> Draft<'d> {
             return place;
         }
         let path = format!("/var/lib/twinblk/{}.twinblk.md", self.resource.name.text);
-        let to = format!(
-            "the file {path}, since DRBD keeps its metadata in {}",
-            place.path
-        );
+        self.metadata_file(path, &format!("DRBD keeps its metadata in {}", place.path))
+    }
+
+    /// Puts the metadata into the file `path`, and reports the reason.
+    fn metadata_file(&mut self, path: String, reason: &str) -> MetadataPlace {
+        let to = format!("the file {path}, since {reason}");
         self.note(ImportOutcome::Mapped, "meta-disk", to);
         MetadataPlace {
             path,
@@ -311,15 +312,9 @@ impl<'d> Draft<'d> {
             let slots = self.options.al_slots.unwrap_or(SLOTS_ELASTIC);
             return place(name, disk, size, MetaOptions::with_slots(slots));
         }
-        let path = format!("/var/lib/twinblk/{name}.md");
-        let to = format!(
-            "the file {path}, since {disk} is not known to be a logical volume; `meta` may name any other device"
-        );
-        self.note(ImportOutcome::Mapped, "meta-disk", to);
-        MetadataPlace {
-            path,
-            command: None,
-        }
+        let reason =
+            format!("{disk} is not known to be a logical volume; `meta` may name any other device");
+        self.metadata_file(format!("/var/lib/twinblk/{name}.md"), &reason)
     }
 
     fn note_other_hosts(&mut self, pair: &Pair) {

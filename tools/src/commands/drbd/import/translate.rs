@@ -16,7 +16,7 @@ use super::options::{ClusterOptions, Effect, Effects, Options};
 use super::pair::{self, Pair};
 use super::resource::Draft;
 use crate::drbd::model::{Drbd, Resource, Setting, UnsupportedFeature};
-use crate::drbd::statement::{Spot, Word, short};
+use crate::drbd::statement::{Span, Word, short};
 
 /// Most errors of twinblk's configuration that one refusal quotes.
 const ERRORS_MAX: usize = 3;
@@ -66,11 +66,11 @@ pub(super) struct Import {
 pub(super) struct ImportBlocker {
     pub(super) what: String,
     pub(super) why: String,
-    pub(super) at: Spot,
+    pub(super) at: Span,
 }
 
 impl ImportBlocker {
-    pub(super) fn new(what: impl Into<String>, why: impl Into<String>, at: Spot) -> Self {
+    pub(super) fn new(what: impl Into<String>, why: impl Into<String>, at: Span) -> Self {
         let (what, why) = (what.into(), why.into());
         Self { what, why, at }
     }
@@ -141,10 +141,8 @@ impl Import {
         drafts: &[Result<Draft<'_>, ImportBlocker>],
         pair: Option<&Pair>,
     ) {
-        let mut effects = Effects::default();
-        for (set, effect) in drafts.iter().flatten().flat_map(|it| &it.options.effects) {
-            effects.record(set, *effect);
-        }
+        let accepted = drafts.iter().flatten();
+        let effects = Effects::collect(accepted.flat_map(|draft| &draft.options.effects));
         self.note_settings("global", &drbd.global, &effects);
         self.note_settings("common", &drbd.common, &effects);
         let templates = drbd.resources.iter().filter_map(|it| it.template.as_ref());
@@ -187,10 +185,7 @@ impl Import {
             self.notes
                 .add(ImportOutcome::Mapped, name, "template-file", &to, None);
         }
-        let mut effects = Effects::default();
-        for (set, effect) in &draft.options.effects {
-            effects.record(set, *effect);
-        }
+        let effects = Effects::collect(&draft.options.effects);
         self.note_settings(name, &resource.settings, &effects);
         // What it inherits was reported for all resources together, and may have applied to others only.
         let is_lost =
@@ -235,9 +230,8 @@ impl Import {
 
 /// The options of a resource, unless it is of a kind that twinblk cannot have.
 fn supported<'d>(drbd: &'d Drbd, resource: &'d Resource) -> Result<Options<'d>, ImportBlocker> {
-    // `beyond` lists the DRBD features in use that twinblk lacks.
-    if let Some((beyond, at)) = resource.beyond.first() {
-        let (what, why) = match beyond {
+    if let Some((feature, at)) = resource.unsupported.first() {
+        let (what, why) = match feature {
             UnsupportedFeature::Floating => (
                 "floating",
                 "twinblk knows nodes by name: write `on NAME` instead, and import it again",
