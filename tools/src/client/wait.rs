@@ -1,4 +1,5 @@
-//! `wait-connect` and `wait-sync`: wait until a state is reached.
+//! Polls the daemon's status until resources are connected to their peer, or in sync with it. This serves `twinadm
+//! wait-connect` and `wait-sync`, and the commands that wait for a resync as one of their steps.
 
 use replicator::types::{ConnectionState, DiskState};
 use twinblk_api::{Code, ErrorReport, ResourceStatus, Status, exit};
@@ -143,7 +144,7 @@ fn wait_for(
 }
 
 /// Whether the resource has reached the goal.
-fn is_reached(resource: &ResourceStatus, goal: Goal) -> bool {
+pub(crate) fn is_reached(resource: &ResourceStatus, goal: Goal) -> bool {
     match goal {
         Goal::Connected => resource
             .peers

@@ -17,7 +17,7 @@ use super::load::{Job, Kind, Measured};
 use crate::client::nbd::Nbd;
 use crate::context::clock::now;
 
-/// Size of the region at the beginning of the volume that is read, kept in memory and written again.
+/// Usual size of the region at the beginning of the volume that is read, kept in memory and written again.
 pub(crate) const REGION_LEN: u64 = 64 << 20;
 
 /// The only NBD client of a volume, with a copy of the region at its beginning.
@@ -31,23 +31,18 @@ struct Slot {
     /// Index of its job.
     job: usize,
     /// Its number among the slots of its job. With `turn`, the count of its requests so far, it determines the offset.
-    nr: u64,
+    lane: u64,
     turn: u64,
     cookie: u64,
     /// When its current request was submitted.
-    asked: Instant,
+    submitted_at: Instant,
     /// The write has been answered; its flush is under way.
     flushing: bool,
 }
 
 impl Export {
-    /// Attaches, and reads the region that will be written.
-    pub(crate) fn open(socket: &Path, name: &str) -> io::Result<Self> {
-        Self::open_first(socket, name, REGION_LEN)
-    }
-
-    /// Like [`Self::open`], with a region of at most `len_max` bytes.
-    pub(crate) fn open_first(socket: &Path, name: &str, len_max: u64) -> io::Result<Self> {
+    /// Attaches, and reads the region that will be written: the first `len_max` bytes, or all of a smaller volume.
+    pub(crate) fn open(socket: &Path, name: &str, len_max: u64) -> io::Result<Self> {
         let mut nbd = Nbd::connect(socket, name, Timeout::Commit + Timeout::Thread)?;
         let len = usize::try_from(nbd.size().min(len_max)).map_err(io::Error::other)?;
         let mut region = vec![0; len];
@@ -72,16 +67,16 @@ impl Export {
         let mut latencies = jobs.map(|_| Histogram::default());
         let mut slots = Vec::new();
         for (index, job) in jobs.into_iter().enumerate() {
-            for nr in 0..job.depth as u64 {
+            for lane in 0..job.depth as u64 {
                 let mut slot = Slot {
                     job: index,
-                    nr,
+                    lane,
                     turn: 0,
                     cookie: 0,
-                    asked: began,
+                    submitted_at: began,
                     flushing: false,
                 };
-                self.ask(job, &mut slot)?;
+                self.submit_next(job, &mut slot)?;
                 slots.push(slot);
             }
         }
@@ -92,16 +87,16 @@ impl Export {
             };
             let slot = &mut slots[at];
             let job = jobs[slot.job];
-            if job.kind() == Kind::WriteFlush && !slot.flushing {
+            if job.kind == Kind::WriteFlush && !slot.flushing {
                 slot.flushing = true;
                 slot.cookie = self.nbd.submit(ClientCommand::Flush)?;
                 continue;
             }
             let now = now();
-            let nanos = now.duration_since(slot.asked).as_nanos();
+            let nanos = now.duration_since(slot.submitted_at).as_nanos();
             latencies[slot.job].add(u64::try_from(nanos).unwrap_or(u64::MAX));
             if now < end {
-                self.ask(job, slot)?;
+                self.submit_next(job, slot)?;
             } else {
                 slots.swap_remove(at);
             }
@@ -111,13 +106,13 @@ impl Export {
     }
 
     /// Submits the next request of `slot`.
-    fn ask(&mut self, job: &Job, slot: &mut Slot) -> io::Result<()> {
-        let at = job.place(slot.nr, slot.turn, self.region.len() as u64);
+    fn submit_next(&mut self, job: &Job, slot: &mut Slot) -> io::Result<()> {
+        let at = job.offset(slot.lane, slot.turn, self.region.len() as u64);
         slot.turn += 1;
         slot.flushing = false;
-        slot.asked = now();
+        slot.submitted_at = now();
         let start = usize::try_from(at).map_err(io::Error::other)?;
-        let command = match job.kind() {
+        let command = match job.kind {
             Kind::Read => ClientCommand::Read {
                 offset: at,
                 len: u32::try_from(job.block_len).map_err(io::Error::other)?,

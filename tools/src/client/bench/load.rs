@@ -33,7 +33,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Job {
     pub(crate) name: &'static str,
-    kind: Kind,
+    pub(super) kind: Kind,
     pub(crate) block_len: usize,
     pub(crate) depth: usize,
 }
@@ -57,18 +57,14 @@ impl Job {
         self.kind != Kind::Read
     }
 
-    pub(crate) fn kind(&self) -> Kind {
-        self.kind
-    }
-
-    /// Byte offset of request `turn` of thread `nr` on a target of `len` bytes; the same in every run.
-    pub(crate) fn place(&self, nr: u64, turn: u64, len: u64) -> u64 {
+    /// Byte offset of request number `turn` of `thread` on a target of `len` bytes; the same in every run.
+    pub(crate) fn offset(&self, thread: u64, turn: u64, len: u64) -> u64 {
         let blocks = (len / self.block_len as u64).max(1);
         let block = if self.is_sequential() {
             // The threads of a stream take turns, so that none writes what another has just put into a cache.
-            turn * self.depth as u64 + nr
+            turn * self.depth as u64 + thread
         } else {
-            SplitMix64::first(nr << 40 | turn)
+            SplitMix64::first(thread << 40 | turn)
         };
         block % blocks * self.block_len as u64
     }
@@ -197,8 +193,8 @@ impl Target {
     /// those of a volume.
     fn fill(&self) -> io::Result<()> {
         let mut buffer = Buffer::new(FILL_LEN);
-        for (nr, at) in (0..self.len).step_by(FILL_LEN).enumerate() {
-            buffer.scramble(nr as u64);
+        for (seed, at) in (0..).zip((0..self.len).step_by(FILL_LEN)) {
+            buffer.scramble(seed);
             self.file.write_all_at(buffer.bytes(), at)?;
         }
         self.file.sync_all()
@@ -210,7 +206,7 @@ impl Target {
         let end = began + time;
         let results: Vec<io::Result<Histogram>> = thread::scope(|scope| {
             let threads: Vec<_> = (0..job.depth)
-                .map(|nr| scope.spawn(move || self.one_thread(job, nr as u64, end)))
+                .map(|index| scope.spawn(move || self.one_thread(job, index as u64, end)))
                 .collect();
             let died = || io::Error::other("a thread of the measurement panicked");
             threads
@@ -228,14 +224,14 @@ impl Target {
         Ok(measured)
     }
 
-    /// Issues one request after another as thread `nr` until `end`, and returns their latencies.
-    fn one_thread(&self, job: &Job, nr: u64, end: std::time::Instant) -> io::Result<Histogram> {
+    /// Issues one request after another as `thread` until `end`, and returns their latencies.
+    fn one_thread(&self, job: &Job, thread: u64, end: std::time::Instant) -> io::Result<Histogram> {
         let mut latencies = Histogram::default();
         let mut buffer = Buffer::new(job.block_len);
-        buffer.scramble(nr);
+        buffer.scramble(thread);
         let mut turn = 0_u64;
         loop {
-            let at = job.place(nr, turn, self.len);
+            let at = job.offset(thread, turn, self.len);
             turn += 1;
             let started = now();
             match job.kind {
@@ -275,14 +271,14 @@ impl Buffer {
         &self.memory[self.start..self.start + self.len]
     }
 
-    fn bytes_mut(&mut self) -> &mut [u8] {
+    pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         &mut self.memory[self.start..self.start + self.len]
     }
 
     /// Fills the buffer with bytes that a disk can neither compress nor take for zeroes.
     pub(crate) fn scramble(&mut self, seed: u64) {
-        for (nr, word) in (0_u64..).zip(self.bytes_mut().as_chunks_mut::<8>().0) {
-            *word = SplitMix64::first(seed << 32 | nr).to_le_bytes();
+        for (index, word) in (0_u64..).zip(self.bytes_mut().as_chunks_mut::<8>().0) {
+            *word = SplitMix64::first(seed << 32 | index).to_le_bytes();
         }
     }
 }
@@ -296,7 +292,7 @@ mod tests {
     #[test]
     fn the_requests_of_a_stream_are_in_order_and_do_not_overlap() {
         let job = Job::new("stream", Kind::Write, 1 << 20, 2);
-        let mebibyte = |(nr, turn)| job.place(nr, turn, 3 << 20) >> 20;
+        let mebibyte = |(thread, turn)| job.offset(thread, turn, 3 << 20) >> 20;
         assert_eq!([(0, 0), (1, 0), (0, 1), (1, 1)].map(mebibyte), [0, 1, 2, 0]);
     }
 

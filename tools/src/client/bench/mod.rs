@@ -1,4 +1,6 @@
-//! The loads with which `bench` and `qualify` measure a disk or a volume, and what both conclude from them.
+//! What `twinadm bench` and `twinadm qualify` share: the load generators for a disk (`load`) and for a volume's NBD
+//! export (`export`), the reservation that keeps other clients off a volume meanwhile, and the rule that names the
+//! bottleneck.
 
 pub(crate) mod export;
 pub(crate) mod load;

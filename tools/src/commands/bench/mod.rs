@@ -1,11 +1,8 @@
 //! `bench`: measures a disk, a volume or the connection between two nodes, and compares two results.
 //!
-//! ```text
-//! disk: load (files, threads, the clock) → report (pure) ─▶ text, Markdown, JSON
-//! net: the daemons measure → net (pure) → report ─▶ text, Markdown, JSON
-//! volume: load on files, export (NBD) → volume → report ─▶ text, Markdown, JSON
-//! compare: two JSON files → report → text, Markdown
-//! ```
+//! A *case* is one I/O pattern with its measured rate and latencies. `disk` runs the cases on a file or device, and
+//! `volume` also through the volume's NBD export. For `net` the daemons measure. Each ends with a [`Report`], which is
+//! printed and can be exported; `compare` reads two exported ones.
 //!
 //! Existing data never change: on an existing path only reads are measured, writes go to a file that the
 //! command creates and unlinks at once, and a volume is written with the bytes that it already holds.

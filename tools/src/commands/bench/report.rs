@@ -1,7 +1,6 @@
-//! Results of `bench` as text, Markdown and JSON, and the comparison of two. Pure, except for
-//! [`Machine::here`].
+//! The result of `twinadm bench` as text, Markdown and JSON, and the comparison of two results. A *case* is one I/O
+//! pattern, such as 4 KiB writes at queue depth 32, with its rate and latencies. Only [`Machine::here`] does I/O.
 
-use std::fmt::Write;
 use std::fs;
 
 use serde::{Deserialize, Serialize};
@@ -146,7 +145,7 @@ impl Report {
         let mut text = format!("{}\n\n| {} |\n", self.head(), COLUMNS.join(" | "));
         text += "|---|---:|---:|---:|---:|---:|\n";
         for case in &self.cases {
-            writeln!(text, "| {} |", case.cells().join(" | ")).expect("a string takes all");
+            text += &format!("| {} |\n", case.cells().join(" | "));
         }
         text + &format!("\n{}\n", self.verdict)
     }
@@ -211,13 +210,13 @@ pub(super) fn comparison_text(first: &Report, second: &Report, rows: &[Row]) -> 
     let mut text = format!("A  {}\nB  {}\n", first.head(), second.head());
     let head = ["case", "A ops/s", "B ops/s", "B/A", "B/A of p50"];
     text += &row(&head.map(str::to_owned));
-    for it in rows {
+    for case in rows {
         let cells = [
-            it.name.clone(),
-            format!("{:.0}", it.first),
-            format!("{:.0}", it.second),
-            format!("{:.2}", it.ratio),
-            format!("{:.2}", it.p50_ratio),
+            case.name.clone(),
+            format!("{:.0}", case.first),
+            format!("{:.0}", case.second),
+            format!("{:.2}", case.ratio),
+            format!("{:.2}", case.p50_ratio),
         ];
         text += &row(&cells);
     }

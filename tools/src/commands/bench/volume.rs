@@ -7,7 +7,6 @@
 //!
 //! Each of the three setups is a [`Leg`], and a *case* is one I/O pattern measured on one leg.
 
-use std::fmt::Write as _;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -99,8 +98,8 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
     for leg in [Leg::Alone, Leg::Replicated] {
         // The daemon keeps the volume reserved until this is dropped.
         let reserved = reserve(context, name, leg == Leg::Alone)?;
-        let mut volume =
-            Export::open(Path::new(&socket), &export).map_err(|error| failed(name, &error))?;
+        let mut volume = Export::open(Path::new(&socket), &export, REGION_LEN)
+            .map_err(|error| failed(name, &error))?;
         for job in &JOBS {
             context.tell(&format!("{name}, {}: {job}", leg.word()));
             let measured = volume.run(job, arguments.time);
@@ -305,29 +304,28 @@ fn verdict(cases: &[Case], link: Option<f64>) -> String {
 
 /// A table with a row for each case and a column for each leg.
 fn text(report: &Report) -> String {
-    let mut text = format!("{}\n  {:<18}", report.head(), "ops/s (p50 µs)");
-    for leg in Leg::ALL {
-        write!(text, "{:>22}", leg.word()).expect("a string takes all");
-    }
-    text.push('\n');
+    let row = |name: &str, [disk, alone, replicated]: [String; 3]| {
+        format!("  {name:<18}{disk:>22}{alone:>22}{replicated:>22}\n")
+    };
+    let mut text = report.head() + "\n";
+    text += &row("ops/s (p50 µs)", Leg::ALL.map(|leg| leg.word().to_owned()));
     for job in &JOBS {
-        write!(text, "  {:<18}", job.name).expect("a string takes all");
-        for leg in Leg::ALL {
-            let name = leg.case(job.name);
-            let cell = report.case(&name).map_or("-".to_owned(), |case| {
-                let (rate, p50) = (case.operations_per_second, case.p50_microseconds);
-                format!("{rate:.0} ({p50:.0})")
-            });
-            write!(text, "{cell:>22}").expect("a string takes all");
-        }
-        text.push('\n');
+        let cell = |leg: Leg| {
+            report
+                .case(&leg.case(job.name))
+                .map_or("-".to_owned(), |case| {
+                    let (rate, p50) = (case.operations_per_second, case.p50_microseconds);
+                    format!("{rate:.0} ({p50:.0})")
+                })
+        };
+        text += &row(job.name, Leg::ALL.map(cell));
     }
     text + &chart(report) + &format!("  verdict  {}\n", report.verdict)
 }
 
-/// A bar for each case: what is left of its speed with the peer.
+/// A bar for each case: its replicated throughput as a share of that without the peer.
 fn chart(report: &Report) -> String {
-    /// Characters for all of the speed.
+    /// Length of a full bar.
     const WIDTH: u8 = 40;
     let mut text = "  replicated, as a part of alone\n".to_owned();
     for job in &JOBS {
@@ -338,8 +336,7 @@ fn chart(report: &Report) -> String {
             let is_filled = |nr| f64::from(nr) + 0.5 <= part * f64::from(WIDTH);
             let bar = (0..WIDTH).map(|nr| if is_filled(nr) { '#' } else { '.' });
             let (name, bar) = (job.name, String::from_iter(bar));
-            writeln!(text, "  {name:<18}[{bar}] {:>3.0} %", part * 100.0)
-                .expect("a string takes all");
+            text += &format!("  {name:<18}[{bar}] {:>3.0} %\n", part * 100.0);
         }
     }
     text

@@ -6,7 +6,6 @@ use std::fs::File;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use twinblk_api::{Code, ErrorReport, exit};
@@ -17,7 +16,7 @@ use crate::context::clock::POLL;
 use crate::context::{Context, Failure, Output};
 use crate::tasks::task::background::own_command;
 
-/// How a verb has ended.
+/// The exit code and the output of a command.
 #[derive(Clone, Debug)]
 pub(super) struct Printed {
     pub(super) exit: u8,
@@ -78,33 +77,26 @@ impl Printed {
 
     /// The error that has ended the verb.
     pub(super) fn error(&self, words: &[&str]) -> ErrorReport {
-        #[derive(Deserialize)]
-        struct Line {
-            error: Error,
-        }
-        #[derive(Deserialize)]
-        struct Error {
-            id: Code,
-            what: String,
-            why: String,
-            next: Vec<String>,
-        }
-        let mut lines = self.stderr.lines().rev();
-        match lines.find_map(|line| serde_json::from_str::<Line>(line).ok()) {
-            Some(Line { error }) => ErrorReport {
-                id: error.id,
-                what: error.what,
-                why: error.why,
-                next: error.next,
-                exit: self.exit,
-                cause: None,
-            },
-            None => {
+        let parse = |line: &str| {
+            let mut error = serde_json::from_str::<Value>(line)
+                .ok()?
+                .get_mut("error")?
+                .take();
+            // The printed form has no exit code.
+            error
+                .as_object_mut()?
+                .insert("exit".to_owned(), self.exit.into());
+            serde_json::from_value(error).ok()
+        };
+        self.stderr
+            .lines()
+            .rev()
+            .find_map(parse)
+            .unwrap_or_else(|| {
                 let what = format!("twinadm {} has failed", words.join(" "));
                 let why = format!("it ended with exit code {}", self.exit);
                 Code::PartFailed.error(what, why)
-            }
-        }
+            })
     }
 }
 

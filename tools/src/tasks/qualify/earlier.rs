@@ -56,13 +56,13 @@ pub(super) fn names(result: &Qualification) -> Vec<String> {
     earlier.map(|stage| stage.name.word().to_owned()).collect()
 }
 
-/// A power cut tests only the host that it hits.
+/// Whether both are the same stage. Power cuts also need the same host, since each tests only the host that it hits.
 fn tests_the_same(one: &Stage, other: &Stage) -> bool {
     let host = |stage: &Stage| stage.checks.iter().find_map(|check| check.subject.clone());
     one.name == other.name && (one.name != StageName::PowerCut || host(one) == host(other))
 }
 
-/// A run that has skipped checks does not show that an earlier finding is gone.
+/// Whether the finding of `earlier` still stands: a later run that has skipped checks does not show that it is gone.
 fn leaves_open(later: &Stage, earlier: &Stage) -> bool {
     later.is_incomplete() && has_finding(earlier) && later.verdict != Verdict::Failed
 }

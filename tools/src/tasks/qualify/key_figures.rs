@@ -48,7 +48,8 @@ pub(super) fn of(result: &Qualification) -> [KeyFigure; 4] {
     ]
 }
 
-/// A time in one direction must not hide a failure in the other.
+/// The largest figure called `name`, or "failed" if one of the checks has: a time in one direction must not hide a
+/// failure in the other.
 fn largest<'a>(checks: impl Iterator<Item = &'a Check> + Clone, name: &str) -> Option<String> {
     if checks.clone().any(|check| check.verdict == Verdict::Failed) {
         return Some(Verdict::Failed.word().to_owned());

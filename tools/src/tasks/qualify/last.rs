@@ -18,17 +18,15 @@ const FILE: &str = "last.json";
 
 pub(super) fn store(context: &Context, result: &Qualification) -> Result<(), Failure> {
     // A damaged file must not keep every later result from being stored.
-    let known = stored_here(context).ok().flatten().into_iter();
-    let all = known.map(Qualification::judged);
-    scratch::store(
-        context,
-        FILE,
-        &all.fold(result.clone(), earlier::with_older),
-    )
+    let merged = match stored_here(context) {
+        Ok(Some(older)) => earlier::with_older(result.clone(), older.judged()),
+        Ok(None) | Err(_) => result.clone(),
+    };
+    scratch::store(context, FILE, &merged)
 }
 
 pub(super) fn stored_here(context: &Context) -> Result<Option<Qualification>, Failure> {
-    let path = scratch::home(context)?.join(FILE);
+    let path = scratch::qualify_dir(context)?.join(FILE);
     let read = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
     match read {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

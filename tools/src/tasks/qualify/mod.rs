@@ -32,11 +32,12 @@ mod session;
 mod speed;
 mod text;
 
+use std::path::Path;
+
 use twinblk_api::{Code, ErrorReport, TaskKind, exit};
 
 pub(crate) use self::cleanup::recover;
 use self::hosts::ClusterUnderTest;
-use self::html::ReportFile;
 use self::outcome::{Qualification, Verdict};
 use self::plan::Plan;
 pub(crate) use self::probe::serve;
@@ -54,8 +55,8 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
         hosts.check_node_option(context)?;
     }
     let context = &context.here();
-    let path = arguments.report.as_deref().filter(|_| !context.dry_run);
-    let page = path.map(ReportFile::open).transpose()?;
+    let page = arguments.report.as_deref().filter(|_| !context.dry_run);
+    page.map(html::check_writable).transpose()?;
     if arguments.last {
         let result = last::newest(context, &hosts)?;
         return show(context, page, &result);
@@ -109,18 +110,14 @@ fn confirm(context: &Context, plan: &Plan) -> Result<(), ErrorReport> {
 }
 
 /// Prints the text or the JSON, and writes the page. Either is done even if the other fails.
-fn show(
-    context: &Context,
-    page: Option<ReportFile>,
-    result: &Qualification,
-) -> Result<u8, Failure> {
+fn show(context: &Context, page: Option<&Path>, result: &Qualification) -> Result<u8, Failure> {
     let printed = match context.output {
         Output::Plain => {
             context.put_styled(&text::whole(result, context.verbose > 0, context.color))
         }
         Output::Json => context.put_json(result, false),
     };
-    let written = page.map_or(Ok(()), |page| page.write(context, result));
+    let written = page.map_or(Ok(()), |path| html::write(context, path, result));
     match written.and(printed) {
         // The exit code is the verdict, whether or not anybody reads the rest.
         Ok(()) | Err(Failure::ReaderGone) => Ok(exit_of(result)?),

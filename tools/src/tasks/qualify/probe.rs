@@ -16,7 +16,7 @@ use super::scratch::{self, NAME};
 use super::{failures, guest, hardware, hosts, last, power_cut, readiness, speed};
 use crate::client;
 use crate::context::{Context, Failure};
-use twinblk_host::rpc::{self};
+use twinblk_host::rpc;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -72,7 +72,7 @@ pub(super) fn send(
     })
 }
 
-/// The worker's part.
+/// Answers a probe in the worker process. Its result, also an error, is printed as JSON for [`send`].
 pub(crate) fn serve(context: &Context, payload: &str, state_dir: PathBuf) -> Result<u8, Failure> {
     scratch::note_state_directory(state_dir);
     let probe = serde_json::from_str(payload).map_err(|error| misunderstood(&error).into());

@@ -20,20 +20,20 @@ const DRAIN_WARNINGS: [Code; 2] = [Code::Standby, Code::NoFailover];
 
 /// The JSON of `doctor`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Diagnosis {
-    checks: Vec<Examined>,
+pub(super) struct DoctorReport {
+    checks: Vec<DoctorCheck>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Examined {
+struct DoctorCheck {
     check: String,
-    found: Vec<DoctorLine>,
-    /// What is well, if nothing was found.
+    found: Vec<DoctorFinding>,
+    /// The summary of a check without findings.
     words: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct DoctorLine {
+struct DoctorFinding {
     id: String,
     what: String,
     why: String,
@@ -41,7 +41,8 @@ struct DoctorLine {
     severity: Severity,
 }
 
-/// `needs_drain`: the run requires a drained host, so that is no warning.
+/// Runs `doctor` on both hosts, and records its findings. `needs_drain`: the run requires a drained host, so that is no
+/// warning.
 pub(super) fn run(run: &Run, is_peer_usable: bool, needs_drain: bool) -> Result<(), Failure> {
     let mut all = Vec::new();
     for node in run.both() {
@@ -50,7 +51,7 @@ pub(super) fn run(run: &Run, is_peer_usable: bool, needs_drain: bool) -> Result<
             continue;
         }
         run.step(&format!("running doctor on {node}"));
-        match run.probe::<Diagnosis>(node, Probe::Doctor) {
+        match run.probe::<DoctorReport>(node, Probe::Doctor) {
             Ok(diagnosis) => all.extend(diagnosis.checks),
             Err(failure) => {
                 run.check_in()?;
@@ -62,7 +63,7 @@ pub(super) fn run(run: &Run, is_peer_usable: bool, needs_drain: bool) -> Result<
     Ok(())
 }
 
-pub(super) fn doctor_here(context: &Context) -> Result<Diagnosis, Failure> {
+pub(super) fn doctor_here(context: &Context) -> Result<DoctorReport, Failure> {
     let (words, deadline) = (["doctor"], Deadline::after(2 * Timeout::Change.get()));
     let check_in = || match deadline.is_over() {
         true => {
@@ -78,7 +79,7 @@ pub(super) fn doctor_here(context: &Context) -> Result<Diagnosis, Failure> {
 }
 
 /// One check for each finding, and one for each subject without any. What both hosts report is listed once. Pure.
-fn judge(all: &[Examined], needs_drain: bool) -> Vec<Check> {
+fn judge(all: &[DoctorCheck], needs_drain: bool) -> Vec<Check> {
     let mut checks: Vec<Check> = Vec::new();
     for examined in all {
         let name = examined.check.as_str();
@@ -87,7 +88,7 @@ fn judge(all: &[Examined], needs_drain: bool) -> Vec<Check> {
             continue;
         }
         let same = all.iter().filter(|it| it.check == name);
-        let mut found: Vec<&DoctorLine> = Vec::new();
+        let mut found: Vec<&DoctorFinding> = Vec::new();
         for finding in same.flat_map(|it| &it.found) {
             if found.iter().all(|it| it.what != finding.what) {
                 found.push(finding);
@@ -120,15 +121,15 @@ mod tests {
     use super::super::outcome::Verdict;
     use super::*;
 
-    fn examined(check: &str, found: &[(&str, Severity)]) -> Examined {
-        let finding = |(what, severity): &(&str, Severity)| DoctorLine {
+    fn examined(check: &str, found: &[(&str, Severity)]) -> DoctorCheck {
+        let finding = |(what, severity): &(&str, Severity)| DoctorFinding {
             id: (*what).to_owned(),
             what: (*what).to_owned(),
             why: "why".to_owned(),
             next: vec!["next".to_owned()],
             severity: *severity,
         };
-        Examined {
+        DoctorCheck {
             check: check.to_owned(),
             found: found.iter().map(finding).collect(),
             words: found.is_empty().then(|| "well".to_owned()),

@@ -2,14 +2,14 @@
 //!
 //! It collects the stage's checks and suggestions, keeps its time budget, shows progress, and notices Ctrl-C. It runs
 //! other twinadm commands as child processes, and probes, which are pieces of the test that run on a given host. It
-//! dereferences to [`ClusterUnderTest`] for the names of the nodes and for requests to their daemons. The scratch resource is the
-//! temporary resource under test.
+//! dereferences to [`ClusterUnderTest`] for the names of the nodes and for requests to their daemons. The scratch
+//! resource is the temporary resource under test.
 
 use std::ops::Deref;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use replicator::types::{ConnectionState, DiskState, Role};
+use replicator::types::Role;
 use serde::de::DeserializeOwned;
 use twinblk_api::text::{duration, resource_line};
 use twinblk_api::{Code, ResourceStatus, exit};
@@ -22,8 +22,10 @@ use super::plan::{COMMAND, Plan};
 use super::probe::Probe;
 use super::schedule::{Schedule, step_timeout};
 use super::scratch::NAME;
+use crate::client::wait::{Goal, is_reached};
 use crate::context::clock::now;
 use crate::context::{Context, Failure, interrupt, liveness};
+use crate::tasks::resource::is_in_sync;
 use crate::tasks::task::Task;
 
 pub(super) struct Run<'a> {
@@ -264,13 +266,7 @@ impl<'a> Run<'a> {
 
 /// Whether both replicas are connected, equal, and in the view.
 pub(super) fn is_mirrored(resource: &ResourceStatus) -> bool {
-    let mut peers = resource.peers.iter();
-    resource.in_sync.len() == 2
-        && (resource.volumes.iter()).all(|it| it.disk == Some(DiskState::UpToDate))
-        && peers.all(|peer| {
-            peer.connection == ConnectionState::Connected
-                && peer.volumes.iter().all(|it| it.disk == DiskState::UpToDate)
-        })
+    is_in_sync(resource) && is_reached(resource, Goal::InSync)
 }
 
 /// A failure in one line, for the message of a check.

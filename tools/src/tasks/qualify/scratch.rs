@@ -97,7 +97,7 @@ impl Claim {
     }
 
     fn read(context: &Context) -> Result<Option<Self>, Failure> {
-        let path = home(context)?.join(CLAIM_FILE);
+        let path = qualify_dir(context)?.join(CLAIM_FILE);
         match fs::read(&path) {
             // A claim that a power cut has damaged proves nothing.
             Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
@@ -264,14 +264,14 @@ fn sweep(context: &Context) -> Result<(), Failure> {
     }
     // The daemon creates this directory even just to list snapshots. It is empty by now.
     fs::remove_dir(state_directory(context)?.join("snapshots").join(NAME)).ok();
-    let home = home(context)?;
-    let removed = match fs::remove_dir_all(home.join(WORK_DIRECTORY)) {
+    let qualify_dir = qualify_dir(context)?;
+    let removed = match fs::remove_dir_all(qualify_dir.join(WORK_DIRECTORY)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => files::remove(&home.join(CLAIM_FILE)),
+        _ => files::remove(&qualify_dir.join(CLAIM_FILE)),
     };
-    removed.map_err(|error| unusable(&home, &error))?;
+    removed.map_err(|error| unusable(&qualify_dir, &error))?;
     // This fails, as intended, if the directory holds the stored result of the last run.
-    fs::remove_dir(home).ok();
+    fs::remove_dir(qualify_dir).ok();
     Ok(())
 }
 
@@ -298,7 +298,7 @@ pub(super) fn busy(node: &str) -> ErrorReport {
 
 /// Locks the claim. `None` if there is none, or if the lock is taken.
 fn lock(context: &Context, operation: FlockOperation) -> Result<Option<File>, Failure> {
-    let path = home(context)?.join(CLAIM_FILE);
+    let path = qualify_dir(context)?.join(CLAIM_FILE);
     let file = File::open(&path).ok();
     // The cleanup may have ended while this waited.
     Ok(file.filter(|file| flock(file, operation).is_ok() && path.exists()))
@@ -345,22 +345,22 @@ pub(super) fn open_direct(path: &Path) -> io::Result<File> {
 
 /// This host's directory for the files of the stages. The cleanup removes it.
 pub(super) fn directory(context: &Context) -> Result<PathBuf, Failure> {
-    let path = home(context)?.join(WORK_DIRECTORY);
+    let path = qualify_dir(context)?.join(WORK_DIRECTORY);
     files::create_dir_all(&path, 0o700).map_err(|error| unusable(&path, &error))?;
     Ok(path)
 }
 
 /// The directory of all that `qualify` keeps on this host. It may not exist.
-pub(super) fn home(context: &Context) -> Result<PathBuf, Failure> {
+pub(super) fn qualify_dir(context: &Context) -> Result<PathBuf, Failure> {
     Ok(state_directory(context)?.join("qualify"))
 }
 
-/// Durably replaces a file in [`home`].
+/// Durably replaces a file in [`qualify_dir`].
 pub(super) fn store(context: &Context, name: &str, value: &impl Serialize) -> Result<(), Failure> {
-    let (home, text) = (home(context)?, to_value(value)?.to_string());
-    files::create_dir_all(&home, 0o700)
-        .and_then(|()| files::replace_private(&home.join(name), text))
-        .map_err(|error| unusable(&home, &error))
+    let (qualify_dir, text) = (qualify_dir(context)?, to_value(value)?.to_string());
+    files::create_dir_all(&qualify_dir, 0o700)
+        .and_then(|()| files::replace_private(&qualify_dir.join(name), text))
+        .map_err(|error| unusable(&qualify_dir, &error))
 }
 
 pub(super) fn note_state_directory(path: PathBuf) {

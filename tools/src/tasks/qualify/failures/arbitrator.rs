@@ -49,8 +49,7 @@ fn vote(run: &Run<'_>, cut: &Cut) -> Result<Check, Failure> {
         return Ok(Check::failed(ID, why).next(next));
     }
     let took = now().saturating_duration_since(began).as_secs_f64();
-    let last_record = guest::ledger(run)?.highest();
-    if !guest::writes(run, &run.node, last_record, Timeout::Disk.get())? {
+    if !guest::writes_again(run, &run.node, Timeout::Disk.get())? {
         let why = format!("the hosts voted without it, but the guest writes no more; {scope}");
         return Ok(Check::failed(ID, why).next("journalctl -u twinblkd"));
     }

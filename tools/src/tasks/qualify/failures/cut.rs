@@ -151,10 +151,8 @@ impl CutForecast {
         // The prediction may lag behind the last failover, so ask again for a while if it is unfavourable.
         let mut wait = Wait::new(Timeout::Commit).slow();
         loop {
-            let mut fates = client::query(&run.on(&run.node), rpc::what_if(node))?.resources;
-            let own = fates.extract_if(.., |fate| fate.resource == NAME).next();
-            let fate = own.ok_or_else(|| missing("the prediction for the scratch resource"))?;
-            facts.would_harm = fates.iter().any(is_harmed);
+            let (fate, others) = predict_loss(run, node)?;
+            facts.would_harm = others.iter().any(is_harmed);
             let plan = Self {
                 scope: Scope::of(facts),
                 fate,
@@ -182,6 +180,17 @@ impl CutForecast {
         let message = format!("the guest would not survive the loss of {node}: {why}");
         Check::failed(id, message).next("twinadm status")
     }
+}
+
+/// What `what-if` predicts for the scratch resource and for all others, if `node` were lost.
+pub(super) fn predict_loss(
+    run: &Run<'_>,
+    node: &str,
+) -> Result<(FateReport, Vec<FateReport>), Failure> {
+    let mut fates = client::query(&run.on(&run.node), rpc::what_if(node))?.resources;
+    let own = fates.extract_if(.., |fate| fate.resource == NAME).next();
+    let own = own.ok_or_else(|| missing("the prediction for the scratch resource"))?;
+    Ok((own, fates))
 }
 
 /// Whether this host goes on acknowledging writes while it is cut off, until its lease expires.

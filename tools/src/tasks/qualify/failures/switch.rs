@@ -10,19 +10,18 @@ use std::time::Duration;
 
 use replicator::types::GuestPhase;
 use twinblk_api::{DRILL_DELAY, ResourceStatus, Verb};
-use twinblk_host::rpc::{self};
+use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, Timeout};
 
+use super::cut::predict_loss;
 use super::failover::cut_time;
 use super::{audit, wait_for_scratch};
 use crate::client;
-use crate::client::orders::missing;
 use crate::client::outage::Outage;
 use crate::context::Failure;
 use crate::tasks::qualify::guest;
 use crate::tasks::qualify::outcome::Check;
 use crate::tasks::qualify::run::Run;
-use crate::tasks::qualify::scratch::NAME;
 
 pub(super) const ID: &str = "switch-outage";
 
@@ -47,14 +46,7 @@ pub(super) fn check(
         run.record(check.about(host));
         Ok(())
     };
-    let writes = || {
-        guest::writes(
-            run,
-            host,
-            guest::ledger(run)?.highest(),
-            Timeout::Change.get(),
-        )
-    };
+    let writes = || guest::writes_again(run, host, Timeout::Change.get());
     if !writes()? {
         return record(Check::failed(ID, "the guest does not write before the cut"));
     }
@@ -72,12 +64,8 @@ pub(super) fn check(
             return record(Check::skipped(ID, why).next("twinadm what-if switch"));
         }
     }
-    let fates = client::query(&run.on(&run.node), rpc::what_if(host))?.resources;
-    let fate = fates.iter().find(|fate| fate.resource == NAME);
-    let time = cut_time(
-        fate.ok_or_else(|| missing("the prediction for the scratch resource"))?
-            .after_seconds,
-    );
+    let (fate, _) = predict_loss(run, host)?;
+    let time = cut_time(fate.after_seconds);
     let boots = guest::ledger(run)?.boots();
 
     run.step(&format!("cutting all nodes off for {} s", time.as_secs()));

@@ -67,9 +67,9 @@ pub(super) fn ensure_running(run: &Run<'_>) -> Result<(), Failure> {
         };
         // Prove that the peer can start the guest, and then bring the volume back for the start on this host.
         install(run, &platform)?;
-        park(run, &run.peer)?;
+        stop_and_move(run, &run.peer)?;
         start(run, &run.peer)?;
-        park(run, &run.node)?;
+        stop_and_move(run, &run.node)?;
     }
     let primary = run.scratch(&run.node)?.view_primary;
     start(run, primary.as_deref().unwrap_or(&run.node))?;
@@ -86,12 +86,17 @@ pub(super) fn writes(
     Ok(await_record(run, node, Some(after), timeout)?.is_some())
 }
 
+/// Like [`writes`], for a record above all that the journals of both hosts have now.
+pub(super) fn writes_again(run: &Run, node: &str, timeout: Duration) -> Result<bool, Failure> {
+    writes(run, node, ledger(run)?.highest(), timeout)
+}
+
 fn ask<T: DeserializeOwned>(run: &Run<'_>, node: &str, probe: Probe) -> Result<T, Failure> {
     run.probe(node, probe::Probe::Guest(probe))
 }
 
 /// Runs a twinadm command on this host, with a timeout that allows for a guest's start.
-fn order(run: &Run<'_>, words: &[&str]) -> Result<(), Failure> {
+fn run_command(run: &Run<'_>, words: &[&str]) -> Result<(), Failure> {
     let timeout = format!(
         "--timeout={}s",
         (Timeout::Change + Timeout::Cluster).as_secs()
@@ -103,12 +108,15 @@ fn order(run: &Run<'_>, words: &[&str]) -> Result<(), Failure> {
 /// Runs `work` for both hosts at once, since libvirt may take many seconds on each.
 fn on_both<'a, T: Send>(run: &'a Run<'_>, work: impl Fn(&str) -> T + Sync) -> [(&'a str, T); 2] {
     let (node, peer) = (run.node.as_str(), run.peer.as_str());
-    let (here, there) = beside(|| work(node), || work(peer));
+    let (here, there) = concurrently(|| work(node), || work(peer));
     [(node, here), (peer, there)]
 }
 
 /// Runs both closures concurrently, `second` on another thread.
-fn beside<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + Send) -> (A, B) {
+fn concurrently<A, B: Send>(
+    first: impl FnOnce() -> A,
+    second: impl FnOnce() -> B + Send,
+) -> (A, B) {
     thread::scope(|scope| {
         let second = scope.spawn(second);
         let first = first();
@@ -172,9 +180,9 @@ fn start(run: &Run<'_>, node: &str) -> Result<(Record, Duration), Failure> {
         let pair = |(key, value): &(&str, &str)| format!("resource.{NAME}.guest.{key}={value}");
         let pairs: Vec<String> = keys.iter().map(pair).collect();
         let words = ["set"].into_iter().chain(pairs.iter().map(String::as_str));
-        order(run, &words.collect::<Vec<_>>())?;
+        run_command(run, &words.collect::<Vec<_>>())?;
     }
-    let started = order(run, &["start", NAME]).and_then(|()| next_record(run, node));
+    let started = run_command(run, &["start", NAME]).and_then(|()| next_record(run, node));
     let record = started.inspect_err(|failure| {
         FAILED_START.get_or_init(|| describe(failure));
     })?;
@@ -184,11 +192,11 @@ fn start(run: &Run<'_>, node: &str) -> Result<(Record, Duration), Failure> {
 }
 
 /// Stops the guest, and has `node` serve its volume.
-fn park(run: &Run<'_>, node: &str) -> Result<(), Failure> {
+fn stop_and_move(run: &Run<'_>, node: &str) -> Result<(), Failure> {
     if run.scratch(&run.node)?.guest.is_some() {
-        order(run, &["stop", NAME, "--force"])?;
+        run_command(run, &["stop", NAME, "--force"])?;
     }
-    order(run, &["move", NAME, node])
+    run_command(run, &["move", NAME, node])
 }
 
 /// Waits until the guest writes another record on `node`.

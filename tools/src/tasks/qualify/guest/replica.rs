@@ -16,6 +16,7 @@ use twinblk_host::system_error;
 use twinblk_host::wait::sleep;
 
 use super::records::{BLOCK_LEN, BLOCKS, Record};
+use crate::client::bench::load::Buffer;
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::context::clock::now;
@@ -23,10 +24,6 @@ use crate::tasks::qualify::scratch::{NAME, open_direct};
 
 /// The resolution of a measured pause.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The memory of a direct read.
-#[repr(align(4096))]
-struct Block([u8; BLOCK_LEN]);
 
 /// The disk of the scratch volume on this host.
 pub(super) struct Replica(pub(super) PathBuf);
@@ -67,12 +64,12 @@ impl Replica {
         is_over: &AtomicBool,
     ) -> Result<Duration, ErrorReport> {
         let watch = || -> io::Result<_> {
-            let (disk, mut block) = (open_direct(&self.0)?, Block([0; BLOCK_LEN]));
+            let (disk, mut block) = (open_direct(&self.0)?, Buffer::new(BLOCK_LEN));
             let (mut next, mut arrived, mut longest) = (known + 1, now(), Duration::ZERO);
             while !is_over.load(Ordering::Relaxed) {
                 let waited = arrived.elapsed();
-                disk.read_exact_at(&mut block.0, offset_of(next))?;
-                if Record::in_block(&block.0).is_some() {
+                disk.read_exact_at(block.bytes_mut(), offset_of(next))?;
+                if Record::in_block(block.bytes()).is_some() {
                     (next, arrived) = (next + 1, now());
                 } else {
                     longest = longest.max(waited);

@@ -18,7 +18,10 @@ use twinblk_api::{ChangeEffect, ConfigChange};
 use super::audit::{Audit, audit, ledger};
 use super::records::{Ledger, Record};
 use super::replica::Replica;
-use super::{Probe, ask, beside, can_migrate, install, next_record, order, park, start, survey};
+use super::{
+    Probe, ask, can_migrate, concurrently, install, next_record, run_command, start, stop_and_move,
+    survey,
+};
 use crate::client::orders::snapshot;
 use crate::context::{Context, Failure};
 use crate::tasks::config::adjust::apply_files;
@@ -137,8 +140,8 @@ impl<'a> Stage<'a> {
         }
         self.run.step(&format!("starting the guest on {node}"));
         self.running = None;
-        // `park` stops the guest if it runs, and makes `node` the Primary of its volume.
-        let started = park(self.run, node).and_then(|()| start(self.run, node));
+
+        let started = stop_and_move(self.run, node).and_then(|()| start(self.run, node));
         let (record, time) = match started {
             Ok(started) => started,
             Err(failure) => {
@@ -201,13 +204,13 @@ impl<'a> Stage<'a> {
         run.step(&format!("restoring the backup on {node}"));
         self.running = None;
         // Stop the guest, and make this host the Primary, so that the restore can overwrite the volume.
-        park(run, node)?;
+        stop_and_move(run, node)?;
         // Empty the journals of acknowledged records, so that later audits do not count the rolled-back ones as lost.
         for host in run.both() {
             ask::<()>(run, host, Probe::EmptyJournal)?;
         }
         let consent = format!("--yes-lose={NAME}");
-        if let Err(failure) = order(
+        if let Err(failure) = run_command(
             run,
             &["restore", &backup.directory, "--into", NAME, &consent],
         ) {
@@ -263,11 +266,11 @@ impl<'a> Stage<'a> {
         };
         let replica = Replica::here(run.context)?;
         let act = || {
-            let after = order(run, words).and_then(|()| next_record(run, host));
+            let after = run_command(run, words).and_then(|()| next_record(run, host));
             is_over.store(true, Ordering::Relaxed);
             after
         };
-        let (after, pause) = beside(act, || replica.longest_pause(before.number, &is_over));
+        let (after, pause) = concurrently(act, || replica.longest_pause(before.number, &is_over));
         let after = match after {
             Ok(after) => after,
             Err(failure) => {

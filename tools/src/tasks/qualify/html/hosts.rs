@@ -1,4 +1,5 @@
-//! The table of hardware and versions, with the hosts side by side, so that a difference stands out. Pure.
+//! The table of hardware and versions in the HTML report of `twinadm qualify`. The hosts stand side by side, so that a
+//! difference stands out. No I/O.
 
 use twinblk_api::text::size;
 use twinblk_policy::guests::definition::escaped;

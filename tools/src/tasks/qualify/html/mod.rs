@@ -1,4 +1,4 @@
-//! `--report FILE`: the result as one page that can be printed, or attached to a bug report.
+//! `twinadm qualify --report FILE`: writes the result of the acceptance test as one HTML page that can be printed, or attached to a bug report.
 //!
 //! | module | job |
 //! |---|---|
@@ -16,7 +16,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use twinblk_api::ErrorReport;
 use twinblk_host::output_file::replace_text;
@@ -28,33 +28,22 @@ use crate::context::{Context, Failure};
 /// About the size of a page.
 const TRIAL_LEN: usize = 64 << 10;
 
-/// A place to which the page can be written.
-#[derive(Debug)]
-pub(super) struct ReportFile {
-    path: PathBuf,
+/// Checks that the page could be written, so that a typing error does not cost a run of ten minutes. Leaves no file.
+pub(super) fn check_writable(path: &Path) -> Result<(), ErrorReport> {
+    let next = "name a file in a directory that exists, is writable, and has free space";
+    try_beside(path).map_err(|error| unwritable(path, &error).next(next))
 }
 
-impl ReportFile {
-    /// Tries the place, so that a typing error does not cost a run of ten minutes. Changes nothing there.
-    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
-        let next = "name a file in a directory that exists, is writable, and has free space";
-        try_beside(path).map_err(|error| unwritable(path, &error).next(next))?;
-        Ok(Self {
-            path: path.to_owned(),
-        })
-    }
-
-    /// Replaces the file atomically.
-    pub(super) fn write(&self, context: &Context, result: &Qualification) -> Result<(), Failure> {
-        let page = page::render(&redact::redacted(result));
-        let next = "write the stored result elsewhere: twinadm qualify --last --report FILE";
-        replace_text(&self.path, &page)
-            .map_err(|error| unwritable(&self.path, &error).next(next))?;
-        context.tell(&format!("the report is in {}", self.path.display()));
-        Ok(())
-    }
+/// Replaces the file atomically.
+pub(super) fn write(context: &Context, path: &Path, result: &Qualification) -> Result<(), Failure> {
+    let page = page::render(&redact::redacted(result));
+    let next = "write the stored result elsewhere: twinadm qualify --last --report FILE";
+    replace_text(path, &page).map_err(|error| unwritable(path, &error).next(next))?;
+    context.tell(&format!("the report is in {}", path.display()));
+    Ok(())
 }
 
+/// Writes and removes a hidden file of the page's size beside `path`.
 fn try_beside(path: &Path) -> io::Result<()> {
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let names_directory = [b"/".as_slice(), b"/."]

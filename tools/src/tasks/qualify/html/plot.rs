@@ -1,4 +1,7 @@
-//! Draws the figures of a stage that can be compared, such as the throughput of each disk and link, as bars. Pure.
+//! The bar charts in the HTML report of `twinadm qualify`, as SVG. No I/O.
+//!
+//! Each *stage* of the test has *checks*, which have measured *figures*. The figures of one stage with the same name
+//! and unit, such as the throughput of each disk and link, make one [`Plot`].
 
 use twinblk_policy::guests::definition::escaped;
 

@@ -26,12 +26,12 @@ pub(super) enum Ending {
     NoReturn(Duration),
     /// The host is back, but has not rebooted.
     SameBoot,
-    Booted(Aftermath),
+    Booted(AfterBoot),
 }
 
 /// What the host had confirmed, and what it has after its boot.
 #[derive(Debug)]
-pub(super) struct Aftermath {
+pub(super) struct AfterBoot {
     pub(super) confirmed_records: u64,
     pub(super) confirmed_vote: Option<Vote>,
     /// What the host has read from its own disk and metadata after the boot.
@@ -48,7 +48,7 @@ pub(super) struct Aftermath {
 
 /// Names for the messages. `host` loses power, and `node` runs the test. `state_dir`, on `state_disks`, has the voter
 /// store.
-pub(super) struct Places {
+pub(super) struct Locations {
     pub(super) node: String,
     pub(super) host: String,
     pub(super) disk: String,
@@ -99,7 +99,7 @@ enum VotesFinding<'a> {
     Unproven,
 }
 
-impl Aftermath {
+impl AfterBoot {
     fn cut(&self) -> Cut {
         match self.replica.closing {
             _ if self.was_connected => Cut::Resynced,
@@ -143,10 +143,10 @@ impl Aftermath {
 }
 
 /// The checks to report for this ending.
-pub(super) fn checks(ending: &Ending, places: &Places) -> Vec<Check> {
-    let Places {
+pub(super) fn checks(ending: &Ending, locations: &Locations) -> Vec<Check> {
+    let Locations {
         host, state_dir, ..
-    } = places;
+    } = locations;
     let checks = match ending {
         Ending::NoCut(waited) => vec![no_proof(
             &format!("it still runs after {}", duration(waited.as_secs())),
@@ -164,17 +164,17 @@ pub(super) fn checks(ending: &Ending, places: &Places) -> Vec<Check> {
                  the disk under {state_dir} has lost flushed writes: see recovery.md"
             ))]
         }
-        Ending::Booted(aftermath) => {
-            let cut = cut_check(aftermath.cut(), host);
+        Ending::Booted(after_boot) => {
+            let cut = cut_check(after_boot.cut(), host);
             let records = records_check(
-                &aftermath.records(places.uses_fua),
-                aftermath.confirmed_records,
-                places,
+                &after_boot.records(locations.uses_fua),
+                after_boot.confirmed_records,
+                locations,
             );
-            let votes = votes_check(&aftermath.votes(), places);
-            let is_fua_untested = places.uses_fua
-                && !aftermath.was_cut_during_fua
-                && aftermath.records(true) == RecordsFinding::Kept;
+            let votes = votes_check(&after_boot.votes(), locations);
+            let is_fua_untested = locations.uses_fua
+                && !after_boot.was_cut_during_fua
+                && after_boot.records(true) == RecordsFinding::Kept;
             let fua = is_fua_untested.then(|| {
                 Check::warning("fua", "the cut came right after a flush, so it does not show that the disk honours FUA")
                     .next(format!("twinadm qualify --power-cut {host}"))
@@ -207,11 +207,11 @@ fn cut_check(cut: Cut, host: &str) -> Check {
     }
 }
 
-fn records_check(finding: &RecordsFinding<'_>, confirmed: u64, places: &Places) -> Check {
+fn records_check(finding: &RecordsFinding<'_>, confirmed: u64, locations: &Locations) -> Check {
     const ID: &str = "flushed-records";
-    let Places {
+    let Locations {
         node, host, disk, ..
-    } = places;
+    } = locations;
     // The advice repeats `node drain`, since the disk may have lost the record of the drain too.
     let repair = format!(
         "Other replicas on {host} may be damaged, too, so keep it drained and repair them: twinadm node drain {host}; \
@@ -260,14 +260,14 @@ fn records_check(finding: &RecordsFinding<'_>, confirmed: u64, places: &Places) 
     ))
 }
 
-fn votes_check(finding: &VotesFinding<'_>, places: &Places) -> Check {
+fn votes_check(finding: &VotesFinding<'_>, locations: &Locations) -> Check {
     const ID: &str = "votes";
-    let Places {
+    let Locations {
         host,
         state_dir,
         state_disks,
         ..
-    } = places;
+    } = locations;
     let failed = |what: String| {
         let disks = match state_disks.is_empty() {
             true => String::new(),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     fn judged(ending: &Ending) -> Vec<Check> {
-        let places = Places {
+        let locations = Locations {
             node: "kvm-a".to_owned(),
             host: "kvm-b".to_owned(),
             disk: "/dev/vg0/scratch".to_owned(),
@@ -339,12 +339,12 @@ mod tests {
             state_dir: "/var/lib/twinblk".to_owned(),
             state_disks: vec!["sda".to_owned()],
         };
-        checks(ending, &places)
+        checks(ending, &locations)
     }
 
     /// The checks after a cut of an honest host, with this change.
-    fn after(change: impl FnOnce(&mut Aftermath)) -> Vec<Check> {
-        let mut aftermath = Aftermath {
+    fn after(change: impl FnOnce(&mut AfterBoot)) -> Vec<Check> {
+        let mut after_boot = AfterBoot {
             confirmed_records: 600,
             confirmed_vote: Some(vote(9, 7)),
             replica: Replica {
@@ -356,8 +356,8 @@ mod tests {
             was_cut_during_fua: true,
             missing_after_last_flush: Some(0),
         };
-        change(&mut aftermath);
-        judged(&Ending::Booted(aftermath))
+        change(&mut after_boot);
+        judged(&Ending::Booted(after_boot))
     }
 
     fn verdicts(checks: &[Check]) -> Vec<Verdict> {
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn a_cut_right_after_a_flush_does_not_vouch_for_fua() {
-        let checks = after(|aftermath| aftermath.was_cut_during_fua = false);
+        let checks = after(|after_boot| after_boot.was_cut_during_fua = false);
         assert_eq!(
             verdicts(&checks),
             [Passed, Passed, Passed, Verdict::Warning]
@@ -398,10 +398,10 @@ mod tests {
     #[test]
     fn fua_is_blamed_only_if_it_is_used_and_no_flushed_record_is_lost() {
         for (missing, blames_fua) in [(9, true), (10, false)] {
-            let checks = after(|aftermath| {
-                aftermath.replica.missing_records = Ok(missing);
-                aftermath.missing_after_last_flush = Some(9);
-                assert_eq!(aftermath.records(false), RecordsFinding::Lost(missing));
+            let checks = after(|after_boot| {
+                after_boot.replica.missing_records = Ok(missing);
+                after_boot.missing_after_last_flush = Some(9);
+                assert_eq!(after_boot.records(false), RecordsFinding::Lost(missing));
             });
             assert_eq!(verdicts(&checks), [Passed, Failed, Passed]);
             let next = checks[1].next.as_deref().unwrap();

@@ -20,7 +20,7 @@ use replicator::types::{DiskState, Role};
 use twinblk_api::text::duration;
 use twinblk_api::{QuorumReport, ResourceStatus};
 
-use self::judge::{Aftermath, Ending, Places};
+use self::judge::{AfterBoot, Ending, Locations};
 use self::load::Load;
 pub(super) use self::refusal::check;
 pub(super) use self::witness::{Probe, answer};
@@ -45,11 +45,11 @@ pub(super) fn announcement(node: &str, host: &str) -> String {
 /// Runs the stage: `host` is the one whose plug is pulled.
 pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
     check(run, host)?;
-    let places = places(run, host)?;
+    let locations = locations(run, host)?;
     let ending = load_until_cut(run, host);
     // Reconnect the test resource. A failure is ignored, since the cleanup then reports it.
     run.connect().ok();
-    let checks = judge::checks(&ending?, &places);
+    let checks = judge::checks(&ending?, &locations);
     if checks
         .iter()
         .all(|check| matches!(check.verdict, Verdict::Passed | Verdict::Warning))
@@ -64,11 +64,11 @@ pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
 }
 
 /// Collects the names for the messages before the cut, since a host that has lost its disk cannot give them.
-fn places(run: &Run, host: &str) -> Result<Places, Failure> {
+fn locations(run: &Run, host: &str) -> Result<Locations, Failure> {
     let machine = client::query(&run.on(host), rpc::host())?;
     let disk = scratch_status(run, host)?.and_then(|it| it.volumes.into_iter().next()?.disk_path);
     let disks = run.status(host)?.durability;
-    Ok(Places {
+    Ok(Locations {
         uses_fua: disks
             .iter()
             .any(|disk| disk.resource == NAME && disk.volume.is_some() && disk.fua),
@@ -175,7 +175,7 @@ fn examine(
     let was_connected = peers
         .iter()
         .any(|it| it.role != Role::Unknown || it.disconnected_seconds.is_some());
-    Ok(Ending::Booted(Aftermath {
+    Ok(Ending::Booted(AfterBoot {
         confirmed_records: records.count(),
         confirmed_vote,
         replica,

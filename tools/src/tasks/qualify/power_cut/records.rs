@@ -11,9 +11,11 @@ use std::ops::Range;
 use replicator::types::SplitMix64;
 use serde::{Deserialize, Serialize};
 
-/// Also what `O_DIRECT` needs of memory, offsets and lengths.
+use crate::client::bench::load::Buffer;
+
+/// A multiple of the alignment that `O_DIRECT` needs.
 pub(super) const RECORD_LEN: usize = 4096;
-/// Few enough to be written once beforehand.
+/// Records in the ring. They are few enough to allocate all their blocks before the test.
 pub(super) const SLOTS: u64 = 4096;
 /// Most records of one read. It divides `SLOTS`, so no read passes the end of the ring.
 const READ_RECORDS: u64 = 256;
@@ -83,12 +85,11 @@ impl Records {
         mut read: impl FnMut(&mut [u8], u64) -> io::Result<()>,
     ) -> io::Result<u64> {
         let bytes = |records: u64| usize::try_from(records).unwrap_or(0) * RECORD_LEN;
-        let mut buffer = vec![0_u8; bytes(READ_RECORDS + 1)];
-        let padding = buffer.as_ptr().align_offset(RECORD_LEN);
+        let mut buffer = Buffer::new(bytes(READ_RECORDS));
         let (mut first, mut missing) = (self.numbers.end - self.count(), 0);
         while first < self.numbers.end {
             let count = (READ_RECORDS - first % READ_RECORDS).min(self.numbers.end - first);
-            let found = &mut buffer[padding..][..bytes(count)];
+            let found = &mut buffer.bytes_mut()[..bytes(count)];
             read(found, offset(first))?;
             for (number, record) in (first..first + count).zip(found.as_chunks::<RECORD_LEN>().0) {
                 missing += u64::from(*record != content(self.seed, number));
@@ -119,12 +120,12 @@ mod tests {
             let read = |buffer: &mut [u8], start: u64| {
                 assert_eq!(buffer.as_ptr().align_offset(RECORD_LEN), 0);
                 assert!(start + buffer.len() as u64 <= SLOTS * RECORD_LEN as u64);
-                let places = (start..).step_by(RECORD_LEN);
+                let locations = (start..).step_by(RECORD_LEN);
                 for (record, at) in buffer
                     .as_chunks_mut::<RECORD_LEN>()
                     .0
                     .iter_mut()
-                    .zip(places)
+                    .zip(locations)
                 {
                     *record = *self.0.get(&at).unwrap_or(&[0; RECORD_LEN]);
                 }

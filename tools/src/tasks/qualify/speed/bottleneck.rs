@@ -26,7 +26,7 @@ pub(super) enum Limit {
     Disk(usize),
     /// Each part alone is much faster than the volume: their times add up, or the processors are busy.
     NoPart,
-    /// The same, of the parts that were measured.
+    /// No measured part is the limit, but some part was not measured.
     Unknown,
 }
 

@@ -49,7 +49,7 @@ pub(in super::super) struct Disk {
 
 /// A sign that flushed writes would not survive a power cut.
 #[derive(Debug, PartialEq)]
-enum Doubt<'a> {
+enum FlushRisk<'a> {
     InMemory,
     CacheNotFlushed,
     MountOption(&'a str),
@@ -127,19 +127,19 @@ pub(in super::super) fn measure_here(context: &Context, loads: Loads) -> Result<
 }
 
 impl Disk {
-    fn doubt(&self) -> Option<Doubt<'_>> {
+    fn flush_risk(&self) -> Option<FlushRisk<'_>> {
         if is_in_memory(&self.filesystem, &self.disks) {
-            return Some(Doubt::InMemory);
+            return Some(FlushRisk::InMemory);
         }
         if !self.unflushed.is_empty() {
-            return Some(Doubt::CacheNotFlushed);
+            return Some(FlushRisk::CacheNotFlushed);
         }
         if let Some(option) = option_without_flushes(&self.options) {
-            return Some(Doubt::MountOption(option));
+            return Some(FlushRisk::MountOption(option));
         }
         let commit = self.speed?.commit;
         (self.all_rotate && commit < ROTATING_COMMIT_MIN)
-            .then_some(Doubt::FasterThanPlatters { commit })
+            .then_some(FlushRisk::FasterThanPlatters { commit })
     }
 
     /// A warning if there is a sign that flushes are ignored, and otherwise a skipped check. It never passes, since a
@@ -150,28 +150,28 @@ impl Disk {
         let warning = |message: String, repair: &str| {
             Check::warning(FLUSHES_ID, message).next(format!("{repair}. The only proof: {proof}"))
         };
-        let check = match self.doubt() {
+        let check = match self.flush_risk() {
             None => Check::optional(
                 FLUSHES_ID,
                 "only a power cut shows whether flushed writes survive",
             )
             .next(&proof),
-            Some(Doubt::InMemory) => warning(
+            Some(FlushRisk::InMemory) => warning(
                 "the pool is in memory, so a power cut loses everything".to_owned(),
                 "put the pool on a disk",
             ),
-            Some(Doubt::CacheNotFlushed) => warning(
+            Some(FlushRisk::CacheNotFlushed) => warning(
                 format!(
                     "the write cache of {} is never flushed, since it or a volume on it is set to `write through`",
                     self.unflushed.join(" and ")
                 ),
                 "set it back, as twinadm help W0212 shows",
             ),
-            Some(Doubt::MountOption(option)) => warning(
+            Some(FlushRisk::MountOption(option)) => warning(
                 format!("the pool is mounted with {option}, so flushes do not reach the disk"),
                 &format!("mount it without {option}"),
             ),
-            Some(Doubt::FasterThanPlatters { commit }) => warning(
+            Some(FlushRisk::FasterThanPlatters { commit }) => warning(
                 format!(
                     "a commit takes {}, too fast for a disk that rotates ({}): a cache answers instead",
                     quantity(commit, Unit::Seconds),
@@ -207,21 +207,21 @@ mod tests {
             (disk(true, 0.008), None),
             (
                 disk(true, 0.0002),
-                Some(Doubt::FasterThanPlatters { commit: 0.0002 }),
+                Some(FlushRisk::FasterThanPlatters { commit: 0.0002 }),
             ),
             (
                 Disk {
                     unflushed: vec!["sda".to_owned()],
                     ..ssd()
                 },
-                Some(Doubt::CacheNotFlushed),
+                Some(FlushRisk::CacheNotFlushed),
             ),
             (
                 Disk {
                     options: vec!["rw".to_owned(), "nobarrier".to_owned()],
                     ..ssd()
                 },
-                Some(Doubt::MountOption("nobarrier")),
+                Some(FlushRisk::MountOption("nobarrier")),
             ),
             (
                 Disk {
@@ -229,15 +229,15 @@ mod tests {
                     speed: None,
                     ..ssd()
                 },
-                Some(Doubt::InMemory),
+                Some(FlushRisk::InMemory),
             ),
         ];
-        for (disk, doubt) in table {
-            assert_eq!(disk.doubt(), doubt);
+        for (disk, flush_risk) in table {
+            assert_eq!(disk.flush_risk(), flush_risk);
             let check = disk.flushes("kvm-b", "kvm-a");
             assert_eq!(
                 check.verdict,
-                doubt.map_or(Verdict::Skipped, |_| Verdict::Warning)
+                flush_risk.map_or(Verdict::Skipped, |_| Verdict::Warning)
             );
             assert!(check.next.unwrap().ends_with(
                 "on kvm-a: twinadm node drain kvm-b; twinadm qualify --power-cut kvm-b"

@@ -60,6 +60,7 @@ pub(super) fn check_nodes(run: &Run) -> Result<bool, Failure> {
     Ok(can_replicate)
 }
 
+/// Measures the link, both disks and the volume, records the checks, and suggests settings.
 pub(super) fn run(run: &Run) -> Result<(), Failure> {
     let link = links::check(run)?;
     if !has_time(run, volume::ID)? {
@@ -105,7 +106,7 @@ fn nbd_guests(run: &Run) -> Result<Vec<String>, Failure> {
     Ok(guests.map(|it| it.domain).take(GUESTS_MAX).collect())
 }
 
-/// Not every guest can use vhost-user, and the verb's dry run knows which.
+/// Whether `change` can be made. Not every guest can use vhost-user; a dry run of the command tells.
 fn is_possible(run: &Run, change: &Change) -> bool {
     let Change::VhostUser { .. } = change else {
         return true;

@@ -25,7 +25,7 @@ enum Ends {
     FromArbitrator,
 }
 
-/// Returns whether no check between the hosts has failed.
+/// Probes all paths, and records the checks. Returns whether the hosts can replicate: no check between them has failed.
 pub(super) fn check(run: &Run) -> Result<bool, Failure> {
     run.step("sending small and large packets on each path");
     let arbitrator = run.arbitrator.as_deref();
@@ -66,7 +66,8 @@ pub(super) fn check(run: &Run) -> Result<bool, Failure> {
     Ok(can_replicate)
 }
 
-/// All packets reach `node`, so its part of the TLS handshake is the first large one that can be lost.
+/// The check for a node that has not answered the request to probe its paths. If it is unreachable although all
+/// packets reach it, its part of the TLS handshake is the first large one that can be lost.
 fn unanswered(node: &str, failure: &Failure) -> Check {
     if !has_id(failure, &[Code::NodeUnreachable]) {
         return unmeasured(ID, node, failure);
@@ -102,7 +103,7 @@ fn judge(direction: &str, ends: Ends, paths: &[&PathProbe]) -> Vec<Check> {
                     (Ends::Hosts, false) | (Ends::FromArbitrator, true) => {
                         Check::warning(ID, message)
                     }
-                    // The arbitrator is not on the backplane.
+                    // The arbitrator need not be reachable on every path, such as a direct link between the hosts.
                     (Ends::ToArbitrator | Ends::FromArbitrator, false) => continue,
                 };
                 check.next("check that the daemon runs, the cable, and that the firewalls let TCP to its port pass")

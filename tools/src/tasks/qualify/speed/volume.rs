@@ -35,7 +35,8 @@ pub(super) struct Volume<'a> {
 }
 
 impl<'a> Volume<'a> {
-    /// A new volume would measure nothing: zeroes do not cross the link, and a thin disk has no blocks for them.
+    /// Writes random bytes to the volume. A new one would measure nothing: zeroes do not cross the link, and a thin
+    /// disk has no blocks for them.
     pub(super) fn fill(run: &'a Run<'a>, link_throughput: Option<f64>) -> Result<Self, Failure> {
         run.step("filling the scratch volume");
         let mut volume = Self {
@@ -127,7 +128,7 @@ impl<'a> Volume<'a> {
     }
 
     fn open(&self) -> io::Result<Export> {
-        Export::open_first(&self.socket, NAME, self.loads.region_len)
+        Export::open(&self.socket, NAME, self.loads.region_len)
     }
 }
 
