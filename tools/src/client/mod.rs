@@ -12,8 +12,8 @@ pub(crate) mod local;
 pub(crate) mod nbd;
 pub(crate) mod orders;
 pub(crate) mod outage;
+mod request;
 pub(crate) mod standing;
-mod typed;
 pub(crate) mod unknown_resource;
 pub(crate) mod wait;
 
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use twinblk_api::{Code, ErrorReport, RESPONSE_LEN_MAX, Reply, Request};
 
-pub(crate) use self::typed::{
+pub(crate) use self::request::{
     Pending, begin, hold, query, query_if_running, query_within, send, status_if_running,
 };
 use crate::context::clock::POLL;

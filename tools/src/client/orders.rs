@@ -67,9 +67,9 @@ pub(crate) fn give(
         }
         let limit = concurrency_limit(&verb, is_bare);
         // A resource that was named twice would refuse the second order while it carries out the first.
-        while (under_way.iter())
-            .any(|(_, other, its_limit)| *other == name || under_way.len() >= limit.min(*its_limit))
-            && let Some((pending_answer, name, _)) = under_way.pop_front()
+        while (under_way.iter()).any(|(_, other, other_limit)| {
+            *other == name || under_way.len() >= limit.min(*other_limit)
+        }) && let Some((pending_answer, name, _)) = under_way.pop_front()
         {
             code = after(context, code, end(context, pending_answer, &name))?;
         }
@@ -140,8 +140,8 @@ pub(crate) fn names(context: &Context, selectors: &[Selector]) -> Result<Vec<Str
     Ok(targets.into_iter().map(|(name, ..)| name).collect())
 }
 
-/// The selected resources; for `all`, those that the daemon knows. The flag marks one that is known to be *bare*: it has
-/// no guest or service.
+/// The selected resources; for `all`, those that the daemon knows. The flag marks one that is known to be *bare*: it
+/// has no guest or service.
 fn expand<'s>(
     context: &Context,
     selectors: &'s [Selector],
@@ -219,7 +219,7 @@ fn show_plan(context: &Context, verb: &Verb, name: &str) -> Result<u8, Failure> 
 /// Prints what would change; the exit code says whether anything would.
 ///
 /// # Errors
-/// If nobody reads it.
+/// If stdout is closed.
 pub(crate) fn put_plan(context: &Context, steps: &[String]) -> Result<u8, Failure> {
     let would = steps.to_vec();
     dry_run::put(

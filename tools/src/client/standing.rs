@@ -230,7 +230,7 @@ pub(crate) fn status_of(context: &Context, resource: &str) -> Option<ResourceSta
     status
         .resources
         .into_iter()
-        .find(|found| found.name == resource)
+        .find(|own| own.name == resource)
 }
 
 #[cfg(test)]

@@ -16,12 +16,12 @@ const NAMES_MAX: usize = 8;
 
 /// The name of each resource in the files, even in invalid ones, with the name of its guest.
 ///
-/// If `matters` returns true for that list, it is corrected from the daemon's status, since an edit of the files may
-/// not be in force yet. The daemon is also asked if the list is empty and `--node` is given: the arbitrator has no
+/// If `changes_line` returns true for that list, it is corrected from the daemon's status, since an edit of the files
+/// may not be in force yet. The daemon is also asked if the list is empty and `--node` is given: the arbitrator has no
 /// resource files.
 pub(crate) fn resources_with_guests(
     context: &Context,
-    matters: &dyn Fn(&[Named]) -> bool,
+    changes_line: &dyn Fn(&[Named]) -> bool,
 ) -> Vec<Named> {
     let Ok(usable) = context.load_usable() else {
         return Vec::new();
@@ -33,7 +33,7 @@ pub(crate) fn resources_with_guests(
     let mut all = Vec::from_iter(invalid.map(|name| (name.to_owned(), None)));
     let valid = usable.checked.config.resources.into_iter();
     all.extend(valid.map(|resource| (resource.name, resource.guest.map(|guest| guest.domain))));
-    if matters(&all) || all.is_empty() && context.node.is_some() {
+    if changes_line(&all) || all.is_empty() && context.node.is_some() {
         let report = super::status_if_running(context);
         for resource in report.into_iter().flat_map(|report| report.resources) {
             all.retain(|(name, _)| *name != resource.name);
@@ -51,7 +51,7 @@ pub(crate) fn explained(context: &Context, name: &str, report: ErrorReport) -> E
     let Ok(usable) = context.load_usable() else {
         return report;
     };
-    let is_of_it = |path: &&String| {
+    let is_own_file = |path: &&String| {
         let file = Path::new(path).file_name().and_then(|it| it.to_str());
         let rest = file.and_then(|it| it.strip_prefix(name));
         rest.is_some_and(|it| it.is_empty() || it.starts_with('.'))
@@ -60,7 +60,7 @@ pub(crate) fn explained(context: &Context, name: &str, report: ErrorReport) -> E
         let why = format!("{} is not valid: {}", file.path, file.reason());
         (why, "correct the file, then: twinadm adjust".to_owned())
     });
-    let ignored = usable.ignored.iter().find(is_of_it).map(|path| {
+    let ignored = usable.ignored.iter().find(is_own_file).map(|path| {
         let why = format!("{path} is ignored: {IGNORED_BECAUSE}");
         (
             why,

@@ -8,7 +8,7 @@ use crate::cli::{self, Command, GuestSubcommand, NodeSubcommand, SnapshotVerb, V
 use crate::client;
 use crate::context::{Context, ERROR_EXPLAINER};
 
-/// The errors with which the verbs of [`meanwhile`] meet a missing host.
+/// The errors with which the commands in [`meanwhile`] fail when a host is away.
 const SYMPTOMS: [Code; 7] = [
     Code::NodeUnreachable,
     Code::NotUpToDate,

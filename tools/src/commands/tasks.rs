@@ -41,7 +41,7 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
     if arguments.start {
         return background::start(context, &arguments.words);
     }
-    let (mut list, started) = list_all(context)?;
+    let (list, started) = list_all(context)?;
     if let Some(id) = &arguments.log {
         return log(context, find_started(&list, &started, id)?);
     }
@@ -57,9 +57,8 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
         (_, Some(id)) => abandon(context, &list, find(&list, id)?),
         _ => {
             let ids: Vec<_> = started.iter().map(|it| it.id.clone()).collect();
-            background::merge(&mut list.operations, started);
-            let resource = arguments.resource.as_deref().filter(|it| *it != "all");
-            show(context, list, &ids, resource)
+            let resource = arguments.resource.as_deref().filter(|name| *name != "all");
+            show(context, with_started(list, started), &ids, resource)
         }
     }
 }
@@ -96,14 +95,8 @@ fn find_started<'a>(
 fn log(context: &Context, task: &TaskRecord) -> Result<u8, Failure> {
     let id = task.id.clone();
     let output = background::output(context, Some(&task.node), BackgroundRequest::Log { id })?;
-    match context.output {
-        Output::Json => context.put_json(
-            &json!({ "text": output.stdout, "result": output.result }),
-            true,
-        )?,
-        Output::Plain => context.put(&output.stdout)?,
-    }
-    Ok(exit::OK)
+    let document = json!({ "text": output.stdout, "result": output.result });
+    context.put_line_as(&document, &output.stdout)
 }
 
 /// Asks the task's daemon to interrupt it. Refuses a delivery, and the kinds of task that cannot be withdrawn.
@@ -211,10 +204,10 @@ fn confirmed(task: &TaskRecord, yes_lose: Option<&str>) -> TaskRecord {
     let mut task = task.clone();
     if let Some(what) = yes_lose.filter(|_| !task.command.is_empty()) {
         // Some commands also take the value as a word of its own.
-if let Some(at) = task.command.iter().position(|word| word == "--yes-lose") {
-task.command.drain(at..task.command.len().min(at + 2));
-}
-task.command.retain(|word| !word.starts_with("--yes-lose="));
+        if let Some(at) = task.command.iter().position(|word| word == "--yes-lose") {
+            task.command.drain(at..task.command.len().min(at + 2));
+        }
+        task.command.retain(|word| !word.starts_with("--yes-lose="));
         task.command.push(format!("--yes-lose={what}"));
     }
     task
@@ -318,12 +311,18 @@ mod tests {
             confirmed(&task, Some("r@4")).command,
             ["remove", "r", "--yes-lose=r@4"]
         );
-        assert_eq!(confirmed(&task, None), task); }
+        assert_eq!(confirmed(&task, None), task);
+    }
 
-#[test]
-fn a_confirmation_of_two_words_is_replaced_too() {
-let mut task = TaskRecord::new(TaskKind::Restore, "r");
-task.command = ["restore", "d", "--yes-lose", "r", "--into=r"].map(str::to_owned).into();
-assert_eq!(confirmed(&task, Some("r")).command, ["restore", "d", "--into=r", "--yes-lose=r"]);
-}
+    #[test]
+    fn a_confirmation_of_two_words_is_replaced_too() {
+        let mut task = TaskRecord::new(TaskKind::Restore, "r");
+        task.command = ["restore", "d", "--yes-lose", "r", "--into=r"]
+            .map(str::to_owned)
+            .into();
+        assert_eq!(
+            confirmed(&task, Some("r")).command,
+            ["restore", "d", "--into=r", "--yes-lose=r"]
+        );
+    }
 }

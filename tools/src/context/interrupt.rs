@@ -1,4 +1,7 @@
-//! What Ctrl-C does: it ends the program with the documented exit code, unless a child process cleans up first.
+//! Signal handling for `twinadm`. The signals are blocked, and one thread waits for them.
+//!
+//! Ctrl-C normally ends the program at once, with exit code 130. Within [`left_to_child`], the first one only sets a
+//! flag and is passed on to the child process, so that the work there can clean up; the second one ends the program.
 
 use std::io;
 use std::process::{Child, Command};

@@ -292,7 +292,7 @@ impl Context {
     /// Writes whole lines of data to stdout.
     ///
     /// # Errors
-    /// If nobody reads it, or it cannot be written.
+    /// If stdout is closed or cannot be written.
     pub(crate) fn put(&self, text: &str) -> Result<(), Failure> {
         self.put_styled(&printable_lines(text))
     }
@@ -316,7 +316,7 @@ impl Context {
     /// Writes a JSON value to stdout, on one line or indented.
     ///
     /// # Errors
-    /// If nobody reads it, or it cannot be written.
+    /// If stdout is closed or cannot be written.
     pub(crate) fn put_json(&self, value: &impl Serialize, one_line: bool) -> Result<(), Failure> {
         let text = if one_line {
             serde_json::to_string(value)

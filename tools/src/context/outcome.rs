@@ -1,4 +1,4 @@
-//! The one JSON object with which a verb that changes something ends.
+//! The one JSON object that a `twinadm` command (*verb*) which changes something prints at its end, with `-o json`.
 //!
 //! Such a verb may work on several resources, or run other verbs as its steps. Each of those reports a *record*, a JSON
 //! object. The [`Outcome`] keeps them until the verb ends, so that a script always reads exactly one document, which

@@ -1,4 +1,5 @@
-//! Percent, rate and ETA of a copy: redrawn in place on a terminal, and now and then as a line for a log.
+//! Shows the progress of a long copy on stderr: percent, rate and ETA. On a terminal one line is redrawn in place;
+//! otherwise a line is printed every ten seconds, for a log.
 
 use std::io::IsTerminal;
 use std::sync::OnceLock;
@@ -12,7 +13,7 @@ use crate::context::{Context, Output};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Also gets the progress of every copy of this process.
+/// A callback that gets the progress of every copy of this process, for the record of its task.
 pub(crate) static OBSERVER: OnceLock<fn(TaskProgress)> = OnceLock::new();
 
 pub(crate) struct CopyProgress<'a> {

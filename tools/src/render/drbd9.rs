@@ -1,5 +1,5 @@
-//! The form of `drbdsetup status --json`, so that existing checks keep working: sizes in KiB, no unknown
-//! values, and only resources that are up.
+//! Converts twinblk's status to the JSON of DRBD 9's `drbdsetup status --json`, so that existing monitoring keeps
+//! working. As there, sizes are in KiB, an unknown value has a default, and only resources that are up are listed.
 
 use replicator::types::{DiskState, Role};
 use serde_json::{Value, json};

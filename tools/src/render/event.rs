@@ -40,8 +40,7 @@ impl EventPrinter {
     pub fn new(form: EventForm) -> Self {
         Self {
             form,
-            last: BTreeMap::new(),
-            node: None,
+            ..Self::default()
         }
     }
 

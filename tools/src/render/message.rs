@@ -1,4 +1,5 @@
-//! Error messages: what happened, why, and what to do next.
+//! Formats errors for stderr, as text or JSON. An [`ErrorReport`] says what has failed, why, and what to do next. A
+//! [`Diagnostic`] is an error or a warning about a configuration file, and quotes its line.
 
 use serde_json::json;
 use twinblk_api::ErrorReport;

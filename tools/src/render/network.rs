@@ -1,4 +1,4 @@
-//! What `init` and `doctor` say about the layout of the network.
+//! The warning about a single network path between the hosts, which `twinadm init` and `twinadm doctor` share.
 
 use twinblk_api::{Code, ErrorReport};
 

@@ -55,9 +55,10 @@ pub(crate) fn task_status(record: &TaskRecord) -> String {
 }
 
 fn entry(head: &str, details: &[String]) -> String {
-    (details.iter()).fold(printable(head) + "\n", |text, it| {
-        text + "  " + &printable(it) + "\n"
-    })
+    let details = details
+        .iter()
+        .map(|line| format!("  {}\n", printable(line)));
+    printable(head) + "\n" + &String::from_iter(details)
 }
 
 fn resource(record: &TaskRecord) -> &str {
@@ -68,19 +69,18 @@ fn resource(record: &TaskRecord) -> &str {
     }
 }
 
-fn row(it: &TaskRecord, unix_millis: u64) -> [String; HEAD.len()] {
-    let end = it
-        .ended_unix_millis
-        .or(it.is_running().then_some(unix_millis));
-    let time = end.map(|end| duration(end.saturating_sub(it.started_unix_millis) / 1000));
-    let started = rfc3339_seconds(it.started_unix_millis);
+fn row(task: &TaskRecord, unix_millis: u64) -> [String; HEAD.len()] {
+    let now = task.is_running().then_some(unix_millis);
+    let end = task.ended_unix_millis.or(now);
+    let time = end.map(|end| duration(end.saturating_sub(task.started_unix_millis) / 1000));
+    let started = rfc3339_seconds(task.started_unix_millis);
     let time = time.as_deref().unwrap_or("--");
     [
-        it.id.as_str(),
-        it.kind.word(),
-        resource(it),
-        &it.node,
-        it.state.word(),
+        task.id.as_str(),
+        task.kind.word(),
+        resource(task),
+        &task.node,
+        task.state.word(),
         &started,
         time,
     ]

@@ -11,13 +11,13 @@ use twinblk_api::{NodeRelation, PreconditionReport, ViewReport, WhyReport};
 use super::history::entry_line;
 use super::quorum::span;
 
-/// The whole report; each line ends with a newline. Preconditions that are met are left out unless `every` is
+/// The whole report; each line ends with a newline. Preconditions that are met are left out unless `shows_met` is
 /// set.
-pub fn why_text(report: &WhyReport, every: bool) -> String {
+pub fn why_text(report: &WhyReport, shows_met: bool) -> String {
     let serves = report.verdict == NodeRelation::Primary;
     let mut lines = vec![format!("{}.", report.summary)];
     let checks = report.preconditions.iter();
-    let checks = checks.filter(|it| every || it.met == Some(false));
+    let checks = checks.filter(|it| shows_met || it.met == Some(false));
     lines.extend(checks.filter_map(precondition_line));
     lines.push(label("view", &view_words(report.view.as_ref())));
     lines.push(label("votes", &votes_words(report)));
@@ -131,12 +131,12 @@ fn view_words(view: Option<&ViewReport>) -> String {
         view.primary,
         view.in_sync.join(" and ")
     );
-    for (said, text) in [
+    for (is_set, text) in [
         (view.held, ", demoted by hand"),
         (view.lossy, ", acknowledged writes may be missing"),
         (!view.committed, ", not known to be committed"),
     ] {
-        if said {
+        if is_set {
             words.push_str(text);
         }
     }

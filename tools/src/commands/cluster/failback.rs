@@ -1,7 +1,7 @@
 //! `node resume --failback`: moves every resource to its preferred node now, whatever `failback` and `hold-down` say.
 //!
 //! Each move is an ordinary `move`, which never falls back from a migration to a reboot. So `--live-only` only has to
-//! ask for their plans, and to refuse if one of them interrupts a guest.
+//! ask for their plans, and to refuse if one of them interrupts a guest. The moves of one *wave* run concurrently.
 
 use twinblk_api::{CommandPlan, ErrorReport, Verb, exit};
 use twinblk_policy::move_waves::waves;
@@ -10,8 +10,14 @@ use crate::client::dry_run;
 use crate::client::orders::{after, begin, end, snapshot};
 use crate::context::{Context, Failure};
 
-/// The context of a resource's Primary, the request, and whether the resource has a guest or a service.
-type Move = (Context, Verb, bool);
+/// The request to move one resource.
+struct Move {
+    /// Addresses the resource's present Primary.
+    primary: Context,
+    verb: Verb,
+    /// Whether the resource has a guest or a service.
+    has_workload: bool,
+}
 
 /// The moves that bring resources to their preferred nodes.
 pub(super) struct Failback {
@@ -42,7 +48,11 @@ impl Failback {
                     passed_on: false,
                     restart: false,
                 };
-                moves.push((resumed.at(&from), verb, resource.guest.is_some()));
+                moves.push(Move {
+                    primary: resumed.at(&from),
+                    verb,
+                    has_workload: resource.guest.is_some(),
+                });
             }
         }
         Ok(Self {
@@ -58,7 +68,7 @@ impl Failback {
 
     fn plan_of(&self, moves: &[Move]) -> Result<CommandPlan, ErrorReport> {
         let mut all = CommandPlan::default();
-        for (primary, verb, _) in moves {
+        for Move { primary, verb, .. } in moves {
             let plan = dry_run::ask(primary, verb)?;
             all.would.extend(plan.would);
             all.guests.extend(plan.guests);
@@ -73,16 +83,15 @@ impl Failback {
     /// Carries the moves out. After a failure the others are still tried.
     pub(super) fn run(&self) -> Result<u8, Failure> {
         let mut code = exit::OK;
-        for (index, wave) in waves(&self.moves, |one| one.2).enumerate() {
-            // All are checked before the first move. A guest may be started meanwhile, so each later one is checked again.
+        for (index, wave) in waves(&self.moves, |one| one.has_workload).enumerate() {
+            // All are checked before the first move. A guest may be started meanwhile, so each later one is checked
+            // again.
             if self.is_live_only {
                 let checked = if index == 0 { &self.moves[..] } else { wave };
                 self.plan_of(checked)?.refusal.map_or(Ok(()), Err)?;
             }
-            let pending = wave
-                .iter()
-                .map(|(primary, verb, _)| begin(primary, verb.clone()));
-            for ((primary, verb, _), answer) in wave.iter().zip(Vec::from_iter(pending)) {
+            let pending = wave.iter().map(|one| begin(&one.primary, one.verb.clone()));
+            for (Move { primary, verb, .. }, answer) in wave.iter().zip(Vec::from_iter(pending)) {
                 let name = verb.resource().unwrap_or_default();
                 code = after(primary, code, end(primary, answer, name))?;
             }

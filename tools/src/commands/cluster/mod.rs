@@ -1,4 +1,5 @@
-//! Verbs about the nodes: their keys, votes, programs and files, and whether they agree.
+//! The `twinadm` commands about the nodes: their keys, standby and votes, their configuration files and notifications,
+//! and the comparison of their replicas.
 
 pub(crate) mod config_verbs;
 mod failback;

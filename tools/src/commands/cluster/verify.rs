@@ -13,7 +13,7 @@ use crate::client::orders;
 use crate::context::{Context, Failure};
 use twinblk_api::text::size;
 
-/// Gives the order; with `--wait` waits for each resource in turn.
+/// Starts or stops the verify; with `--wait` waits for each resource in turn.
 ///
 /// # Errors
 /// If the daemon cannot be reached, a selector fits nothing, or the replicas differ.

@@ -1,10 +1,10 @@
 //! `twinadm demo`: runs a pair and an arbitrator on this machine, with a writer and a fault, and judges the
 //! result.
 //!
-//! The `testkit` crate starts the programs that are installed with `twinadm`, and a writer
-//! that is a real NBD client. Knows nothing of how replication works: it uses the verbs of `twinadm`, watches
-//! `status --json`, and judges only by the writer's journal and the bytes of both backing files, never by
-//! what a daemon reports.
+//! The `testkit` crate starts the programs that are installed with `twinadm`, and a writer that is a real NBD client.
+//! The demo knows nothing of how replication works: it runs `twinadm` commands and watches `status --json`. It judges
+//! only by the writer's journal of acknowledged writes and by the bytes of both backing files, never by what a daemon
+//! reports. `story.rs` has the scenario, and `report.rs` its output.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -26,7 +26,7 @@ pub(crate) fn run(args: &crate::cli::demo::DemoArgs, json: bool) -> u8 {
         return reporter.failed(&error);
     }
     match story::tell(args, &mut reporter) {
-        Ok(outcome) if outcome.passed() => exit::OK,
+        Ok(outcome) if outcome.verdict.passed() => exit::OK,
         Ok(_) => exit::FAILED,
         Err(TestError::Interrupted) => exit::INTERRUPTED,
         Err(error) => reporter.failed(&error),

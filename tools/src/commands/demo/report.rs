@@ -16,32 +16,35 @@ use crate::cli::demo::Fault;
 use crate::context::clock::now;
 use crate::render::message::{error_json, error_text};
 
+/// Longest time that the fast timing profile promises from a failure until the volume is served again. It is the sum of
+/// the peer's wait for the old Primary's lease (650 ms from the last heartbeat), one round of voting with two fsyncs,
+/// and the delay of the client, which notices after 300 ms and tries both nodes in turn.
+const TAKEOVER_BOUND: Duration = Duration::from_millis(1500);
+
+/// What the fault did to the client's writes.
+#[derive(Clone, Debug)]
+pub(super) struct Outage {
+    /// Time from the fault to the first write that the other node acknowledged; `None` if the fault forces no takeover.
+    pub(super) takeover: Option<Duration>,
+    /// Longest time without an acknowledgement since the fault.
+    pub(super) stall: Duration,
+    /// Bytes that the resync after the fault has copied.
+    pub(super) resynced: u64,
+}
+
 /// How a run ended.
 #[derive(Clone, Debug)]
 pub(super) struct Outcome {
     pub(super) fault: Fault,
     pub(super) seed: u64,
     pub(super) verdict: Verdict,
-    /// Time from the fault to the first write that the other node acknowledged; `None` if the fault forces no takeover.
-    pub(super) takeover: Option<Duration>,
-    /// Longest takeover that the timing profile promises.
-    pub(super) takeover_bound: Duration,
-    /// Longest time without an acknowledgement since the fault.
-    pub(super) stall: Duration,
-    /// Bytes the resync after the fault copied.
-    pub(super) resynced: u64,
+    pub(super) outage: Outage,
     /// Duration of the whole run.
     pub(super) wall: Duration,
     /// The directory of the run, if it was kept.
     pub(super) dir: Option<PathBuf>,
     /// One bit was flipped on purpose (`--corrupt`).
     pub(super) corrupted: bool,
-}
-
-impl Outcome {
-    pub(super) fn passed(&self) -> bool {
-        self.verdict.passed()
-    }
 }
 
 /// Schema of [`Summary`]; within `/1` fields are only added.
@@ -150,7 +153,7 @@ fn print(stream: &mut impl Write, text: &str) {
 }
 
 fn summary(outcome: &Outcome) -> Summary<'_> {
-    let verdict = &outcome.verdict;
+    let (verdict, outage) = (&outcome.verdict, &outcome.outage);
     Summary {
         schema: SCHEMA,
         verdict: word(outcome),
@@ -165,10 +168,10 @@ fn summary(outcome: &Outcome) -> Summary<'_> {
         stale_reads: verdict.stale_reads,
         identical: verdict.identical(),
         digests: &verdict.digests,
-        takeover_seconds: outcome.takeover.map(|takeover| takeover.as_secs_f64()),
-        takeover_bound_seconds: outcome.takeover_bound.as_secs_f64(),
-        stall_seconds: outcome.stall.as_secs_f64(),
-        resynced_bytes: outcome.resynced,
+        takeover_seconds: outage.takeover.map(|takeover| takeover.as_secs_f64()),
+        takeover_bound_seconds: TAKEOVER_BOUND.as_secs_f64(),
+        stall_seconds: outage.stall.as_secs_f64(),
+        resynced_bytes: outage.resynced,
         size_bytes: DISK_LEN,
         seconds: outcome.wall.as_secs_f64(),
         corrupted: outcome.corrupted,
@@ -177,7 +180,11 @@ fn summary(outcome: &Outcome) -> Summary<'_> {
 }
 
 fn word(outcome: &Outcome) -> &'static str {
-    if outcome.passed() { "PASS" } else { "FAIL" }
+    if outcome.verdict.passed() {
+        "PASS"
+    } else {
+        "FAIL"
+    }
 }
 
 /// The verdict as a table. Pure.
@@ -204,15 +211,15 @@ fn table(outcome: &Outcome) -> String {
 
 /// The result in one sentence. Pure.
 fn sentence(outcome: &Outcome) -> String {
-    if !outcome.passed() {
+    if !outcome.verdict.passed() {
         let found = mistakes(&outcome.verdict).join("; ");
         return match outcome.corrupted {
             true => format!("{found} (one bit was flipped on purpose, and was found)"),
             false => found,
         };
     }
-    let bound = outcome.takeover_bound.as_secs_f64();
-    match outcome.takeover.map(|takeover| takeover.as_secs_f64()) {
+    let (outage, bound) = (&outcome.outage, TAKEOVER_BOUND.as_secs_f64());
+    match outage.takeover.map(|takeover| takeover.as_secs_f64()) {
         Some(takeover) if takeover <= bound => format!(
             "nothing was lost; {takeover:.2} s without the disk (fast timing; about 3 s by default)"
         ),
@@ -221,7 +228,7 @@ fn sentence(outcome: &Outcome) -> String {
         ),
         None => format!(
             "nothing was lost; no write waited longer than {:.2} s",
-            outcome.stall.as_secs_f64()
+            outage.stall.as_secs_f64()
         ),
     }
 }
@@ -288,15 +295,10 @@ fn next(outcome: &Outcome, typed: &str) -> String {
 
 /// A number with its digits in groups of three, such as `48 211`.
 pub(super) fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(' ');
-        }
-        text.push(digit);
+    match number {
+        0..1000 => number.to_string(),
+        _ => format!("{} {:03}", grouped(number / 1000), number % 1000),
     }
-    text
 }
 
 /// A size such as `18.2 MiB`.
@@ -321,10 +323,11 @@ mod tests {
                 digests: digests.map(str::to_owned).to_vec(),
                 ..Verdict::default()
             },
-            takeover: Some(Duration::from_millis(740)),
-            takeover_bound: Duration::from_millis(1500),
-            stall: Duration::from_millis(760),
-            resynced: 19_083_264,
+            outage: Outage {
+                takeover: Some(Duration::from_millis(740)),
+                stall: Duration::from_millis(760),
+                resynced: 19_083_264,
+            },
             wall: Duration::from_secs(12),
             dir: None,
             corrupted: false,
@@ -349,7 +352,7 @@ mod tests {
     #[test]
     fn a_slow_takeover_is_a_pass_that_says_so() {
         let mut slow = outcome(0, ["aa", "aa"]);
-        slow.takeover = Some(Duration::from_millis(1620));
+        slow.outage.takeover = Some(Duration::from_millis(1620));
         let text = table(&slow);
         assert!(
             text.contains(" PASS   nothing was lost, but slow: 1.62 s without the disk, 1.5 s")

@@ -18,15 +18,11 @@ use testkit::error::TestError;
 use testkit::pattern::BLOCK_LEN;
 use testkit::writer::{Plan, Writer};
 use testkit::{Random, verdict, wait};
-use twinblk_api::{LastResync, ResourceStatus, Status};
+use twinblk_api::{LastResync, Status};
 
-use super::report::{Outcome, Reporter, grouped, mebibytes};
+use super::report::{Outage, Outcome, Reporter, grouped, mebibytes};
 use crate::cli::demo::{DemoArgs, Fault};
 
-/// Longest time that the fast timing profile promises from a failure until the volume is served again. It is the sum of
-/// the peer's wait for the old Primary's lease (650 ms from the last heartbeat), one round of voting with two fsyncs,
-/// and the delay of the client, which notices after 300 ms and tries both nodes in turn.
-const TAKEOVER_BOUND: Duration = Duration::from_millis(1500);
 /// How long the writer runs before the fault, after it, and after the repair.
 const WRITE_BEFORE: Duration = Duration::from_millis(2000);
 const WRITE_DURING: Duration = Duration::from_millis(1500);
@@ -80,13 +76,6 @@ struct Story<'a> {
     run: u64,
 }
 
-/// What the fault did to the service.
-struct Outage {
-    takeover: Option<Duration>,
-    stall: Duration,
-    resynced: u64,
-}
-
 impl Story<'_> {
     fn start_writer(&mut self, seed: u64) -> Result<Writer, TestError> {
         let writer = Writer::start(Plan {
@@ -135,10 +124,7 @@ impl Story<'_> {
             fault: args.fault,
             seed,
             verdict,
-            takeover: outage.takeover,
-            takeover_bound: TAKEOVER_BOUND,
-            stall: outage.stall,
-            resynced: outage.resynced,
+            outage,
             wall: self.reporter.elapsed(),
             dir: (args.keep || is_real_failure).then(|| self.cluster.dir().to_owned()),
             corrupted: args.corrupt,
@@ -148,8 +134,7 @@ impl Story<'_> {
     fn kill(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         let at = self.announce_fault(writer, "kill -9 kvm-a");
         self.cluster.kill(A);
-        let takeover = self.wait_for_takeover(writer, B, at)?;
-        self.cluster.write_for(writer, WRITE_DURING)?;
+        let takeover = self.write_on_b(writer, at)?;
         self.cluster.start(A)?;
         self.reporter.say("kvm-a is started again");
         self.finish_outage(writer, Some(takeover))
@@ -158,8 +143,7 @@ impl Story<'_> {
     fn pause(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         let at = self.announce_fault(writer, "kvm-a is halted (SIGSTOP)");
         self.cluster.pause(A, true);
-        let takeover = self.wait_for_takeover(writer, B, at)?;
-        self.cluster.write_for(writer, WRITE_DURING)?;
+        let takeover = self.write_on_b(writer, at)?;
         self.cluster.pause(A, false);
         self.reporter.say(
             "kvm-a continues (SIGCONT), and believes that it still serves until it checks its clock",
@@ -167,13 +151,11 @@ impl Story<'_> {
         self.finish_outage(writer, Some(takeover))
     }
 
-    /// Cuts A off at the relay that carries the nodes' traffic (`true`), and reconnects it after B's takeover
-    /// (`false`).
+    /// Cuts A off at the relay that carries the nodes' traffic, and reconnects it after B's takeover.
     fn partition(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         let at = self.announce_fault(writer, "kvm-a is cut off from kvm-b and the arbitrator");
         self.cluster.isolate_by_relay(A, true);
-        let takeover = self.wait_for_takeover(writer, B, at)?;
-        self.cluster.write_for(writer, WRITE_DURING)?;
+        let takeover = self.write_on_b(writer, at)?;
         self.cluster.isolate_by_relay(A, false);
         self.reporter.say("the network works again");
         self.finish_outage(writer, Some(takeover))
@@ -277,20 +259,17 @@ impl Story<'_> {
         now()
     }
 
-    /// Waits until `node` has acknowledged a write after the fault at `since`; returns how long that took.
-    fn wait_for_takeover(
-        &mut self,
-        writer: &Writer,
-        node: usize,
-        since: Instant,
-    ) -> Result<Duration, TestError> {
-        let takeover = self.cluster.wait_for_takeover(writer, node, since)?;
+    /// Waits until B has acknowledged a write after the fault at `since`, and lets the writer go on there for a while.
+    /// Returns how long the takeover took.
+    fn write_on_b(&mut self, writer: &Writer, since: Instant) -> Result<Duration, TestError> {
+        let takeover = self.cluster.wait_for_takeover(writer, B, since)?;
         self.reporter.say(&format!(
             "{} serves it: writes waited {:.2} s, {}",
-            NAMES[node],
+            NAMES[B],
             takeover.as_secs_f64(),
             failures(writer.progress().errors)
         ));
+        self.cluster.write_for(writer, WRITE_DURING)?;
         Ok(takeover)
     }
 
@@ -350,15 +329,9 @@ impl Story<'_> {
     }
 }
 
-fn resource(status: &Status) -> Option<&ResourceStatus> {
-    status
-        .resources
-        .iter()
-        .find(|resource| resource.name == RESOURCE)
-}
-
 fn last_resync(status: &Status) -> Option<&LastResync> {
-    let volume = resource(status)?.peers.first()?.volumes.first()?;
+    let resource = status.resources.iter().find(|own| own.name == RESOURCE)?;
+    let volume = resource.peers.first()?.volumes.first()?;
     Some(&volume.last_resync)
 }
 

@@ -22,7 +22,7 @@ use twinblk_api::text::size;
 const SCHEMA: &str = "twinblk.generations/1";
 
 /// What is known besides the metadata.
-pub(super) struct Surroundings<'a> {
+pub(super) struct LiveState<'a> {
     /// The lock of the metadata is held: a daemon may know more than the disk.
     pub(super) in_use: bool,
     /// Id of this boot; `None` if the kernel does not say.
@@ -83,21 +83,17 @@ pub(super) struct Peer {
 }
 
 impl Generations {
-    pub(super) fn new(
-        wanted: &Wanted,
-        contents: &Contents,
-        surroundings: &Surroundings<'_>,
-    ) -> Self {
-        let claim = Claim::new(contents, surroundings);
-        let view = surroundings.status.and_then(View::of);
-        let peer = surroundings.status.and_then(|it| it.peers.first());
+    pub(super) fn new(wanted: &Wanted, contents: &Contents, live: &LiveState<'_>) -> Self {
+        let claim = Claim::new(contents, live);
+        let view = live.status.and_then(View::of);
+        let peer = live.status.and_then(|it| it.peers.first());
         let peer = peer.map(|peer| Peer::of(wanted, peer));
         Self {
             schema: SCHEMA,
             volume: wanted.label(),
             node: wanted.node_name.clone(),
             meta: wanted.place.path.display().to_string(),
-            in_use: surroundings.in_use,
+            in_use: live.in_use,
             replica: Replica::new(wanted, contents),
             explanation: explanation(
                 wanted,
@@ -115,27 +111,28 @@ impl Generations {
 
 impl Claim {
     /// The claim that `replicator::engine` makes after an attach.
-    fn new(contents: &Contents, surroundings: &Surroundings<'_>) -> Self {
-        let it = &contents.superblock;
-        let failed = it.state == ReplicaState::Failed;
+    fn new(contents: &Contents, live: &LiveState<'_>) -> Self {
+        let superblock = &contents.superblock;
+        let state = superblock.state;
+        let failed = state == ReplicaState::Failed;
+        // A failed disk may have lost writes that its bitmap does not mark, so the next resync must not rely on it.
+        let base = superblock
+            .bitmap_base
+            .filter(|_| !failed || superblock.is_new());
+        // `in_sync_from` is set once a resync has copied everything.
+        let is_half_copied = state == ReplicaState::SyncTarget && superblock.in_sync_from.is_none();
         Self {
-            replica: id_text(it.replica.0),
-            data_generation: it.data_generation.map(|id| id_text(id.0)),
-            size_bytes: it.size.bytes().0,
-            blank: it.state == ReplicaState::Blank,
-            // A failed disk may have lost writes that its bitmap does not mark, so the next resync must not rely on it.
-            zero_proven: it.zero_proven && !failed,
-            bitmap_base: it
-                .bitmap_base
-                .filter(|_| !failed || it.is_new())
-                .map(|id| id_text(id.0)),
+            replica: id_text(superblock.replica.0),
+            data_generation: superblock.data_generation.map(|id| id_text(id.0)),
+            size_bytes: superblock.size.bytes().0,
+            blank: state == ReplicaState::Blank,
+            zero_proven: superblock.zero_proven && !failed,
+            bitmap_base: base.map(|id| id_text(id.0)),
             dirty_blocks: contents.bitmap.marked.0,
             dirty_bytes: contents.bitmap.marked.bytes().0,
             marks_are_coarse: marks_are_coarse(contents),
-            // `in_sync_from` is set once a resync has copied everything.
-            inconsistent: failed
-                || (it.state == ReplicaState::SyncTarget && it.in_sync_from.is_none()),
-            lost_volatile: lost_volatile(contents, surroundings),
+            inconsistent: failed || is_half_copied,
+            lost_volatile: lost_volatile(contents, live),
         }
     }
 }
@@ -156,12 +153,12 @@ fn marks_are_coarse(contents: &Contents) -> bool {
 
 /// Whether completed writes may be missing: they may if the replica was left open in another boot. Below
 /// protocol C a restart of the daemon is enough, so such a replica records no boot id while it is attached.
-fn lost_volatile(contents: &Contents, surroundings: &Surroundings<'_>) -> Option<bool> {
-    let it = &contents.superblock;
-    if !it.open || (surroundings.in_use && it.boot_id == NO_BOOT) {
+fn lost_volatile(contents: &Contents, live: &LiveState<'_>) -> Option<bool> {
+    let superblock = &contents.superblock;
+    if !superblock.open || (live.in_use && superblock.boot_id == NO_BOOT) {
         return Some(false);
     }
-    surroundings.boot_id.map(|boot| boot != it.boot_id)
+    live.boot_id.map(|boot| boot != superblock.boot_id)
 }
 
 /// The boot id in a superblock whose replica loses unflushed writes already when its daemon ends.
@@ -382,8 +379,8 @@ mod tests {
         contents
     }
 
-    fn surroundings(status: Option<&ResourceStatus>) -> Surroundings<'_> {
-        Surroundings {
+    fn live(status: Option<&ResourceStatus>) -> LiveState<'_> {
+        LiveState {
             in_use: false,
             boot_id: Some(5),
             status,
@@ -391,7 +388,7 @@ mod tests {
     }
 
     fn last_words(contents: &Contents, status: Option<&ResourceStatus>) -> String {
-        let shown = Generations::new(&wanted(), contents, &surroundings(status));
+        let shown = Generations::new(&wanted(), contents, &live(status));
         shown.explanation.last().unwrap().clone()
     }
 
@@ -419,7 +416,7 @@ mod tests {
     #[test]
     fn a_failed_replica_claims_no_base_and_is_inconsistent() {
         let failed = contents(|it| it.superblock.state = ReplicaState::Failed);
-        let claim = Claim::new(&failed, &surroundings(None));
+        let claim = Claim::new(&failed, &live(None));
         assert!(claim.inconsistent && claim.bitmap_base.is_none());
     }
 
@@ -430,7 +427,7 @@ mod tests {
                 it.superblock.state = ReplicaState::SyncTarget;
                 it.superblock.in_sync_from = from;
             });
-            Claim::new(&target, &surroundings(None)).inconsistent
+            Claim::new(&target, &live(None)).inconsistent
         };
         assert!(claim(None) && !claim(Some(ViewNumber(8))));
     }
@@ -455,12 +452,12 @@ mod tests {
         let ask = |open, recorded, boot_id, in_use| {
             let found =
                 contents(|it| (it.superblock.open, it.superblock.boot_id) = (open, recorded));
-            let surroundings = Surroundings {
+            let live = LiveState {
                 boot_id,
                 in_use,
-                ..surroundings(None)
+                ..live(None)
             };
-            lost_volatile(&found, &surroundings)
+            lost_volatile(&found, &live)
         };
         assert_eq!(ask(false, 5, Some(6), false), Some(false));
         assert_eq!(ask(true, 5, Some(6), false), Some(true));

@@ -20,13 +20,13 @@ use twinblk_api::{Code, ErrorReport, exit};
 use twinblk_host::config::Config;
 use twinblk_host::wait::{Timeout, Wait};
 
-use self::generations::{Generations, Surroundings};
+use self::generations::{Generations, LiveState};
 use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::local;
 use crate::client::orders::{after, put_plan};
 use crate::client::standing::{KnownStanding, Standing, status_of};
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::tasks::replica::create_md::{failed, is_device, lock_area};
 use crate::tasks::replica::metadata::area::{self, Area};
 use crate::tasks::replica::metadata::report::{self, Metadata, Wanted};
@@ -36,58 +36,47 @@ use crate::tasks::replica::metadata::{repair, same_data, wanted, wipe};
 /// problem decides the exit code.
 ///
 /// # Errors
-/// If the configuration or a selector is wrong, or nobody reads the output.
+/// If the configuration or a selector is wrong, or stdout is closed.
 pub(crate) fn dump_md(context: &Context, arguments: &cli::Volumes) -> Result<u8, Failure> {
     for_each(context, "dump-md", &arguments.volumes, |_, wanted| {
         let seen = Area::open(&wanted.place)?.look()?;
         let metadata = Metadata::new(wanted, &seen.inspection, seen.in_use);
-        match context.output {
-            Output::Plain => context.put(&text::text(&metadata))?,
-            Output::Json => context.put_json(&metadata, true)?,
-        }
+        context.put_line_as(&metadata, &text::text(&metadata))?;
         if seen.in_use {
             let label = wanted.label();
             context.tell(&format!("{label}: it is in use, so this may be changing"));
         }
-        match report::problem(wanted, &seen.inspection) {
-            None => Ok(exit::OK),
-            Some(report) => Err(report.into()),
-        }
+        let problem = report::problem(wanted, &seen.inspection);
+        problem.map_or(Ok(exit::OK), |report| Err(report.into()))
     })
 }
 
 /// Shows what decides which replica is newest: the metadata, and if a daemon answers, also the view and the peer.
 ///
 /// # Errors
-/// If the configuration or a selector is wrong, or nobody reads the output.
+/// If the configuration or a selector is wrong, or stdout is closed.
 pub(crate) fn show_gi(context: &Context, arguments: &cli::Volumes) -> Result<u8, Failure> {
     for_each(context, "show-gi", &arguments.volumes, |_, wanted| {
         let seen = Area::open(&wanted.place)?.look()?;
         let problem = report::problem(wanted, &seen.inspection);
         if let Some(contents) = &seen.inspection.contents {
             let status = status_of(context, &wanted.resource_name);
-            let around = Surroundings {
+            let live = LiveState {
                 in_use: seen.in_use,
                 boot_id: area::boot_id(),
                 status: status.as_ref(),
             };
-            let shown = Generations::new(wanted, contents, &around);
-            match context.output {
-                Output::Plain => context.put(&text::generations(&shown))?,
-                Output::Json => context.put_json(&shown, true)?,
-            }
+            let shown = Generations::new(wanted, contents, &live);
+            context.put_line_as(&shown, &text::generations(&shown))?;
         }
-        match problem {
-            None => Ok(exit::OK),
-            Some(report) => Err(report.into()),
-        }
+        problem.map_or(Ok(exit::OK), |report| Err(report.into()))
     })
 }
 
 /// Erases the metadata of all selected volumes on this node.
 ///
 /// # Errors
-/// If the configuration or a selector is wrong, or nobody reads the output.
+/// If the configuration or a selector is wrong, or stdout is closed.
 pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, Failure> {
     for_each(context, "wipe-md", &arguments.volumes, |config, wanted| {
         if wanted.further {
@@ -141,7 +130,7 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
 /// Repairs the damaged metadata of all selected volumes on this node.
 ///
 /// # Errors
-/// If the configuration or a selector is wrong, or nobody reads the output.
+/// If the configuration or a selector is wrong, or stdout is closed.
 pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<u8, Failure> {
     let volumes = &arguments.volumes;
     for_each(context, "repair-md", volumes, |config, wanted| {

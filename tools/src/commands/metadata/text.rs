@@ -18,7 +18,7 @@ pub(super) fn text(metadata: &Metadata) -> String {
         metadata.node,
         metadata.meta,
         metadata.area_bytes,
-        yes(metadata.in_use),
+        yes_no(metadata.in_use),
         metadata.offset
     );
     for copy in &metadata.superblocks {
@@ -36,7 +36,7 @@ pub(super) fn text(metadata: &Metadata) -> String {
     text
 }
 
-/// The line for one copy of the superblock. The copy in use has `counts:yes`, and `choice` says why it was chosen.
+/// The line for one copy of the superblock. The copy in use has `counts:yes_no`, and `choice` says why it was chosen.
 fn superblock(copy: &CopyReport, choice: Option<&str>) -> String {
     let mut line = format!(
         "superblock copy:{} offset:{} content:{}",
@@ -50,7 +50,7 @@ fn superblock(copy: &CopyReport, choice: Option<&str>) -> String {
     add("format", copy.format.map(|it| it.to_string()));
     add("sequence", copy.sequence.map(|it| it.to_string()));
     add("replica", copy.replica.clone());
-    add("counts", Some(yes(copy.counts).to_owned()));
+    add("counts", Some(yes_no(copy.counts).to_owned()));
     add("because", choice.filter(|_| copy.counts).map(str::to_owned));
     line + "\n"
 }
@@ -66,7 +66,7 @@ fn replica_lines(replica: &Replica) -> String {
             replica.resource,
             replica.volume,
             replica.node_index,
-            yes(replica.ours)
+            yes_no(replica.ours)
         ),
         state_line(replica),
         format!(
@@ -82,14 +82,14 @@ fn replica_lines(replica: &Replica) -> String {
         format!(
             "flags open:{} full-sync-needed:{} bits-coarse:{} zero-proven:{} \
              unwritten-bits-set:{} may-be-ahead:{} may-be-behind:{} put-back:{}",
-            yes(flags.open),
-            yes(flags.full_sync_needed),
-            yes(flags.bits_coarse),
-            yes(flags.zero_proven),
-            yes(flags.unwritten_bits_set),
-            yes(flags.may_be_ahead),
-            yes(flags.may_be_behind),
-            yes(flags.put_back)
+            yes_no(flags.open),
+            yes_no(flags.full_sync_needed),
+            yes_no(flags.bits_coarse),
+            yes_no(flags.zero_proven),
+            yes_no(flags.unwritten_bits_set),
+            yes_no(flags.may_be_ahead),
+            yes_no(flags.may_be_behind),
+            yes_no(flags.put_back)
         ),
         format!(
             "features compat:{} ro-compat:{} incompat:{} integrity:{}",
@@ -141,7 +141,7 @@ fn bitmap_lines(bitmap: &Bitmap) -> String {
         bitmap.marked_on_disk_bytes,
         bitmap.marked_blocks,
         bitmap.marked_bytes,
-        yes(bitmap.all_marked)
+        yes_no(bitmap.all_marked)
     );
     for page in &bitmap.damaged_pages {
         let first_block = u64::from(*page) * bitmap.blocks_per_page;
@@ -150,8 +150,8 @@ fn bitmap_lines(bitmap: &Bitmap) -> String {
     text
 }
 
-fn yes(it: bool) -> &'static str {
-    if it { "yes" } else { "no" }
+fn yes_no(flag: bool) -> &'static str {
+    if flag { "yes" } else { "no" }
 }
 
 fn or_none(value: &Option<impl ToString>) -> String {
@@ -180,7 +180,7 @@ pub(super) fn generations(generations: &Generations) -> String {
             generations.volume,
             generations.node,
             generations.meta,
-            yes(generations.in_use)
+            yes_no(generations.in_use)
         ),
         format!(
             "replica id:{} generation:{} bitmap-base:{}",
@@ -192,13 +192,13 @@ pub(super) fn generations(generations: &Generations) -> String {
         format!(
             "claim blank:{} inconsistent:{} dirty-blocks:{} dirty-bytes:{} coarse:{} \
              zero-proven:{} lost-volatile:{} bitmap-base:{} size:{}",
-            yes(claim.blank),
-            yes(claim.inconsistent),
+            yes_no(claim.blank),
+            yes_no(claim.inconsistent),
             claim.dirty_blocks,
             claim.dirty_bytes,
-            yes(claim.marks_are_coarse),
-            yes(claim.zero_proven),
-            claim.lost_volatile.map_or("depends", yes),
+            yes_no(claim.marks_are_coarse),
+            yes_no(claim.zero_proven),
+            claim.lost_volatile.map_or("depends", yes_no),
             base(&claim.bitmap_base),
             claim.size_bytes
         ),

@@ -46,10 +46,9 @@ pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8,
                 printer.set_node(daemon.node);
             }
         }
-        if context.output == Output::Json {
-            context.put_json(&printer.json(&event), true)?;
-        } else {
-            context.put(&printer.line(&event))?;
+        match context.output {
+            Output::Json => context.put_json(&printer.json(&event), true)?,
+            Output::Plain => context.put(&printer.line(&event))?,
         }
         if arguments.now && event.object == "-" {
             return Ok(exit::OK);

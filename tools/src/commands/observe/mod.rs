@@ -1,4 +1,4 @@
-//! Verbs that change nothing.
+//! The read-only `twinadm` commands that show or diagnose the state of the cluster.
 
 pub(crate) mod doctor;
 pub(crate) mod events;

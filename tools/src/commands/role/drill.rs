@@ -3,13 +3,14 @@
 //! run, and reports for each resource what happened. It fails if a predicted takeover did not occur, or a guest stays
 //! down.
 //!
-//! The timings come from the *history*, the log of decisions, of the data node that was not cut off (called `left`
-//! here), so they are all on one clock. That history has the drill's request, each takeover, and each new *view* (the
-//! record of the Primary and the in-sync replicas). The isolated node itself refuses a drill that would leave a
+//! The timings come from the *history*, the log of decisions, of the data node that was not cut off (the
+//! *survivor*), so they are all on one clock. That history has the drill's request, each takeover, and each new *view*
+//! (the record of the Primary and the in-sync replicas). The isolated node itself refuses a drill that would leave a
 //! resource unserved.
 
 mod guests;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -60,31 +61,26 @@ pub(crate) fn isolate(context: &Context, node: &str, time: Duration) -> Result<u
         return Err(Code::NeedsYes.error(what, why).next(next).into());
     }
     // A drill speaks to both data nodes, whichever one `--node` names.
-    let at = |node: &str| context.at(node);
-    let left = at(&prediction.node);
-    let mut nodes = vec![left.clone()];
-    let primaries = prediction
+    let survivor = context.at(&prediction.node);
+    let mut primaries = prediction
         .resources
         .iter()
-        .filter_map(|it| it.primary_now.as_deref());
-    nodes.extend(
-        primaries
-            .filter(|it| *it != prediction.node)
-            .take(1)
-            .map(at),
-    );
+        .flat_map(|fate| &fate.primary_now);
+    let other = primaries.find(|primary| **primary != prediction.node);
+    let mut nodes = vec![survivor.clone()];
+    nodes.extend(other.map(|primary| context.at(primary)));
     let before = guests::observe(&nodes);
     context.tell(&client::send(context, Some(node), rpc::verb(verb))?.message);
     // The node cuts itself off only after `DRILL_DELAY`, so that its answer still gets out.
     sleep(DRILL_DELAY + time);
-    let over = now();
+    let ended = now();
     let deadline = Deadline::after(context.timeout.unwrap_or(Timeout::Change.get()));
-    let in_sync = wait_until_equal(&left, &prediction, over, deadline);
+    let in_sync = wait_until_in_sync(&survivor, &prediction, ended, deadline);
     let after = guests::wait_until_settled(&nodes, &before, deadline);
     let mut results = Vec::new();
     for fate in &prediction.resources {
-        let history = client::query(&left, rpc::history(&fate.resource, DECISIONS))?;
-        let equal = in_sync.iter().find(|(name, _)| *name == fate.resource);
+        let history = client::query(&survivor, rpc::history(&fate.resource, DECISIONS))?;
+        let equal = in_sync.get(&fate.resource);
         let (was, is) = (before.get(&fate.resource), after.get(&fate.resource));
         results.push(ResourceResult {
             resource: fate.resource.clone(),
@@ -92,7 +88,7 @@ pub(crate) fn isolate(context: &Context, node: &str, time: Duration) -> Result<u
                 Outcome::Unaffected if fate.fate == FateKind::Moves => Outcome::NotTakenOver,
                 outcome => outcome,
             },
-            in_sync_after_seconds: equal.and_then(|(_, after)| Some((*after)?.as_secs_f64())),
+            in_sync_after_seconds: equal.and_then(|after| Some((*after)?.as_secs_f64())),
             guest: is.map(guest_words),
             guest_killed_on: was.zip(is).and_then(|(was, is)| guests::killed_on(was, is)),
             guest_is_down: was.is_some_and(guests::runs) && !is.is_some_and(guests::runs),
@@ -106,8 +102,8 @@ pub(crate) fn isolate(context: &Context, node: &str, time: Duration) -> Result<u
     if let Some(report) = results.iter().find_map(|it| failure(it, &prediction.node)) {
         return Err(report.into());
     }
-    let is_known = |it: &ResourceResult| in_sync.iter().any(|(name, _)| *name == it.resource);
-    let Some(late) = results.iter().find(|it| !is_known(it)) else {
+    let is_late = |result: &&ResourceResult| !in_sync.contains_key(&result.resource);
+    let Some(late) = results.iter().find(is_late) else {
         return Ok(exit::OK);
     };
     let name = &late.resource;
@@ -138,43 +134,42 @@ fn check_duration(report: &WhatIfReport, time: Duration) -> Result<(), ErrorRepo
     Err(report.next(format!("twinadm drill isolate {name} --for {needed}s")))
 }
 
-/// The error for a resource that has not failed over as predicted. `left`: the node that was not cut off.
-fn failure(result: &ResourceResult, left: &str) -> Option<ErrorReport> {
+/// The error for a resource that has not failed over as predicted.
+fn failure(result: &ResourceResult, survivor: &str) -> Option<ErrorReport> {
     let name = &result.resource;
     if result.outcome == Outcome::NotTakenOver {
-        let what = format!("the drill is over, but {left} has not taken {name} over");
+        let what = format!("the drill is over, but {survivor} has not taken {name} over");
         let why = "the takeover was refused, or took longer than the drill";
         let report = Code::TimedOut.error(what, why);
-        return Some(report.next(format!("twinadm history {name} --node {left}")));
+        return Some(report.next(format!("twinadm history {name} --node {survivor}")));
     }
     result.guest_is_down.then(|| {
         let what = format!("the drill is over, but the guest of {name} does not run");
         let report = Code::GuestNotStarted.error(what, "it ran before the drill");
-        report.next(format!("twinadm status {name} --node {left}"))
+        report.next(format!("twinadm status {name} --node {survivor}"))
     })
 }
 
-/// Waits until both replicas of each resource are in sync. Returns how long after `over`
+/// Waits until both replicas of each resource are in sync. Returns how long after `ended`
 /// each resource was; `None` for one that is not resynced now, so that it was not waited for.
-fn wait_until_equal(
-    left: &Context,
+fn wait_until_in_sync(
+    survivor: &Context,
     prediction: &WhatIfReport,
-    over: std::time::Instant,
+    ended: std::time::Instant,
     deadline: Deadline,
-) -> Vec<(String, Option<Duration>)> {
-    let mut in_sync: Vec<(String, Option<Duration>)> = Vec::new();
+) -> BTreeMap<String, Option<Duration>> {
+    let mut in_sync = BTreeMap::new();
     let mut wait = Wait::new(deadline);
     loop {
         // The remaining node cannot be reached yet if this machine is the one that was cut off.
-        if let Ok(status) = client::query(left, rpc::status(None)) {
-            for resource in &status.resources {
-                let known = in_sync.iter().any(|(name, _)| *name == resource.name);
+        if let Ok(status) = client::query(survivor, rpc::status(None)) {
+            for resource in status.resources {
                 // A resource that no node serves is not resynced.
                 let is_served = resource.view_primary.is_some() && !resource.held;
                 let is_equal = resource.in_sync.len() == 2;
-                if !known && (is_equal || !is_served) {
-                    let after = now().saturating_duration_since(over);
-                    in_sync.push((resource.name.clone(), is_equal.then_some(after)));
+                if is_equal || !is_served {
+                    let after = is_equal.then(|| now() - ended);
+                    in_sync.entry(resource.name).or_insert(after);
                 }
             }
         }
@@ -215,8 +210,10 @@ enum Outcome {
 /// What the history shows since the newest request to isolate `isolated`. A `primary` entry is a takeover. A view that
 /// this node decided without one means that it dropped its peer and went on.
 fn outcome(history: &HistoryReport, isolated: &str) -> Outcome {
-    let is_order = |entry| isolates(entry, isolated);
-    let Some(request_index) = history.entries.iter().rposition(is_order) else {
+    let request = format!("drill isolate {isolated}");
+    let is_request =
+        |entry: &HistoryEntry| entry.kind == "order" && entry.text.starts_with(&request);
+    let Some(request_index) = history.entries.iter().rposition(is_request) else {
         return Outcome::Unaffected;
     };
     let delay = u64::try_from(DRILL_DELAY.as_millis()).unwrap_or(u64::MAX);
@@ -245,15 +242,15 @@ fn guest_words(guest: &GuestStatus) -> String {
     format!("{}@{node} {}", guest.domain, guest.state)
 }
 
-fn line(result: &ResourceResult, left: &str) -> String {
+fn line(result: &ResourceResult, survivor: &str) -> String {
     let what = match result.outcome {
         Outcome::TookOver { after_seconds } => {
-            format!("{left} took over after {after_seconds:.2} s")
+            format!("{survivor} took over after {after_seconds:.2} s")
         }
         Outcome::WentOn { after_seconds } => {
-            format!("{left} continued alone after {after_seconds:.2} s")
+            format!("{survivor} continued alone after {after_seconds:.2} s")
         }
-        Outcome::NotTakenOver => format!("{left} did not take over"),
+        Outcome::NotTakenOver => format!("{survivor} did not take over"),
         Outcome::Unaffected => "no failover was needed".to_owned(),
     };
     let equal = match result.in_sync_after_seconds {
@@ -272,11 +269,6 @@ fn line(result: &ResourceResult, left: &str) -> String {
         result.resource,
         guest.unwrap_or_default()
     )
-}
-
-/// Whether `entry` records the request of a drill that isolates `node`.
-fn isolates(entry: &HistoryEntry, node: &str) -> bool {
-    entry.kind == "order" && entry.text.starts_with(&format!("drill isolate {node}"))
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub(crate) fn primary(context: &Context, arguments: &cli::PrimaryArgs) -> Result
     Ok(code)
 }
 
-/// The order, with what was typed to accept the loss.
+/// The request, with what was typed to accept the loss.
 fn force(name: &str, yes_lose: Option<String>) -> Verb {
     Verb::Primary {
         resource: name.to_owned(),

@@ -21,34 +21,35 @@ use twinblk_host::wait::{Timeout, Wait};
 /// What a node reports about the resource, or why it does not.
 struct Side {
     node: String,
-    said: Result<ResourceStatus, ErrorReport>,
+    status: Result<ResourceStatus, ErrorReport>,
 }
 
 impl Side {
     /// Bytes that this side wrote and the other one never acknowledged, as far as this side knows; `None` if
     /// it does not.
     fn marked_bytes(&self) -> Option<u64> {
-        let said = self.said.as_ref().ok()?;
-        let volumes = said.peers.iter().flat_map(|peer| &peer.volumes);
+        let status = self.status.as_ref().ok()?;
+        let volumes = status.peers.iter().flat_map(|peer| &peer.volumes);
         volumes
             .map(|volume| volume.out_of_sync_bytes)
             .try_fold(0_u64, |sum, bytes| Some(sum.saturating_add(bytes?)))
     }
 
     fn is_primary(&self) -> bool {
-        self.said
+        self.status
             .as_ref()
-            .is_ok_and(|said| said.role == Some(Role::Primary))
+            .is_ok_and(|status| status.role == Some(Role::Primary))
     }
 
     fn is_diverged(&self) -> bool {
-        let has_outside_writes = |said: &ResourceStatus| {
-            (said.volumes.iter()).any(|volume| volume.disk_fault == Some(DiskFault::OutsideWrites))
+        let has_outside_writes = |status: &ResourceStatus| {
+            (status.volumes.iter())
+                .any(|volume| volume.disk_fault == Some(DiskFault::OutsideWrites))
         };
-        self.said.as_ref().is_ok_and(|said| {
-            said.problem == Some(Code::Diverged)
-                || has_outside_writes(said)
-                || said.peers.iter().any(|peer| peer.diverged)
+        self.status.as_ref().is_ok_and(|status| {
+            status.problem == Some(Code::Diverged)
+                || has_outside_writes(status)
+                || status.peers.iter().any(|peer| peer.diverged)
         })
     }
 }
@@ -67,7 +68,7 @@ fn sides(context: &Context, name: &str) -> Result<Vec<Side>, Failure> {
     let all = [(own.node.clone(), Ok(resource.clone()))]
         .into_iter()
         .chain(peers);
-    Ok(all.map(|(node, said)| Side { node, said }).collect())
+    Ok(all.map(|(node, status)| Side { node, status }).collect())
 }
 
 /// `split-brain show`.
@@ -92,9 +93,9 @@ fn text(name: &str, sides: &[Side]) -> String {
     };
     let mut text = format!("{name}: {what}\n");
     for side in sides {
-        let lines = match &side.said {
+        let lines = match &side.status {
             Err(report) => format!("  {} does not answer: {}\n", side.node, report.what),
-            Ok(said) => side_text(side, said),
+            Ok(status) => side_text(side, status),
         };
         text += &lines;
     }
@@ -105,21 +106,21 @@ fn text(name: &str, sides: &[Side]) -> String {
 }
 
 /// What a side holds, and what only it has.
-fn side_text(side: &Side, said: &ResourceStatus) -> String {
-    let disk = said.volumes.first().and_then(|volume| volume.disk);
+fn side_text(side: &Side, status: &ResourceStatus) -> String {
+    let disk = status.volumes.first().and_then(|volume| volume.disk);
     let state = format!(
         "  {} role:{} disk:{} view:{}{}",
         side.node,
-        word(said.role.as_ref()),
+        word(status.role.as_ref()),
         word(disk.as_ref()),
-        said.view.map_or("none".to_owned(), |view| view.to_string()),
-        if said.forced && side.is_primary() {
+        word(status.view.as_ref()),
+        if status.forced && side.is_primary() {
             " forced:yes"
         } else {
             ""
         }
     );
-    let other = said.peers.first().map_or("the other", |peer| &peer.node);
+    let other = status.peers.first().map_or("the other", |peer| &peer.node);
     let wrote = match side.marked_bytes() {
         Some(0) => format!("wrote nothing that {other} is known to lack"),
         Some(bytes) => format!("wrote {} that {other} may lack", size(bytes)),
@@ -131,14 +132,11 @@ fn side_text(side: &Side, said: &ResourceStatus) -> String {
 /// The commands that end the state, for each side that could be kept.
 fn ways_out(name: &str, sides: &[Side]) -> String {
     let mut text = String::new();
-    let mut left = sides.iter().filter_map(|side| side.said.as_ref().ok());
-    if let Some(left) = left.find(|said| said.removed) {
+    let mut statuses = sides.iter().flat_map(|side| &side.status);
+    if let Some(removed) = statuses.find(|status| status.removed) {
         // Not a split brain: one of the two is left over from another resource.
-        let words = [&left.status, &left.action];
-        for words in words.into_iter().flatten() {
-            writeln!(text, "{words}").unwrap_or(());
-        }
-        return text;
+        let lines = removed.status.iter().chain(&removed.action);
+        return lines.map(|line| line.clone() + "\n").collect();
     }
     for keep in sides {
         let resolve = format!("twinadm split-brain resolve {name} --keep {}", keep.node);
@@ -162,13 +160,13 @@ fn word(state: Option<&impl ToString>) -> String {
 
 fn document(name: &str, sides: &[Side]) -> Value {
     let of = |side: &Side| {
-        let said = side.said.as_ref().ok();
+        let status = side.status.as_ref().ok();
         json!({
             "node": side.node,
-            "reachable": said.is_some(),
-            "role": said.and_then(|said| said.role).map(|role| role.to_string()),
-            "view": said.and_then(|said| said.view),
-            "forced": said.map(|said| said.forced),
+            "reachable": status.is_some(),
+            "role": status.and_then(|status| status.role).map(|role| role.to_string()),
+            "view": status.and_then(|status| status.view),
+            "forced": status.map(|status| status.forced),
             "marked_bytes": side.marked_bytes(),
         })
     };
@@ -205,7 +203,9 @@ pub(crate) fn resolve(context: &Context, arguments: &cli::Resolve) -> Result<u8,
             let mut peers = resources.flat_map(|resource| &resource.peers);
             peers.any(|peer| peer.connection == ConnectionState::Connected)
         };
-        if kept.is_primary() && other.said.is_ok() && Wait::new(Timeout::Commit).until(is_connected)
+        if kept.is_primary()
+            && other.status.is_ok()
+            && Wait::new(Timeout::Commit).until(is_connected)
         {
             return context.unchanged(&format!("{name} has no split brain, and {keep} serves it"));
         }
@@ -272,15 +272,15 @@ mod tests {
     use crate::render::samples::healthy;
 
     fn side(node: &str, role: Role, forced: bool, bytes: u64) -> Side {
-        let mut said = healthy().resources.remove(1);
-        said.role = Some(role);
-        said.forced = forced;
-        said.peers[0].node = if node == "kvm-a" { "kvm-b" } else { "kvm-a" }.to_owned();
-        said.peers[0].diverged = true;
-        said.peers[0].volumes[0].out_of_sync_bytes = Some(bytes);
+        let mut status = healthy().resources.remove(1);
+        status.role = Some(role);
+        status.forced = forced;
+        status.peers[0].node = if node == "kvm-a" { "kvm-b" } else { "kvm-a" }.to_owned();
+        status.peers[0].diverged = true;
+        status.peers[0].volumes[0].out_of_sync_bytes = Some(bytes);
         Side {
             node: node.to_owned(),
-            said: Ok(said),
+            status: Ok(status),
         }
     }
 
@@ -309,7 +309,7 @@ mod tests {
     fn a_side_that_does_not_answer_is_named() {
         let gone = Side {
             node: "kvm-a".to_owned(),
-            said: Err(Code::NodeUnreachable.error("no route", "")),
+            status: Err(Code::NodeUnreachable.error("no route", "")),
         };
         let text = text("vm-web", &[side("kvm-b", Role::Primary, true, 0), gone]);
         assert!(text.contains("kvm-a does not answer: no route"), "{text}");

@@ -1,4 +1,5 @@
-//! `adjust`: applies changed configuration files to the running daemon, and prints each difference.
+//! `twinadm adjust`: makes one running daemon follow its local configuration files, and prints each difference. Unlike
+//! `apply`, it sends the files to no other node.
 
 use serde_json::json;
 use twinblk_api::{ConfigChange, ErrorReport, exit};
@@ -9,7 +10,7 @@ use crate::context::{Context, Failure};
 use crate::tasks::task::background::names_other_node;
 use twinblk_host::rpc;
 
-/// Sends the order to the daemon and prints a line for each difference.
+/// Sends the request to the daemon and prints a line for each difference.
 ///
 /// # Errors
 /// If the daemon cannot be reached, the files are not valid, or there is no such resource.

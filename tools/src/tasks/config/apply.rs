@@ -84,14 +84,13 @@ impl Outcome {
         let changes = |it: &NodeApplied| !it.files.is_empty() || !it.changes.is_empty();
         // `kept` lists files that were edited on that node, and that `apply` has therefore not replaced.
         let is_done = |it: &NodeApplied| it.delivery == Delivery::Reached && it.kept.is_empty();
-        let needs_restart = waits_for_restart;
         // A dry run does not know the changes of a node that lacks the files.
         let is_wanted = |name: &str| {
             nodes
                 .iter()
-                .any(|it| it.node == name && (needs_restart(it) || dry_run && changes(it)))
+                .any(|it| it.node == name && (waits_for_restart(it) || dry_run && changes(it)))
         };
-        match (nodes.iter().any(needs_restart), restart) {
+        match (nodes.iter().any(waits_for_restart), restart) {
             (true, true) if dry_run => self.would = rolling::plan(context, is_wanted)?,
             (true, true) => self.restarted = rolling::restart(context, is_wanted)?,
             (true, false) => match nodes

@@ -3,7 +3,7 @@
 //!
 //! A restart promises that every resource keeps its Primary and every guest keeps its process. The daemon announces the
 //! restart, so that the peer postpones its takeover. The promise is broken if the restart takes longer than the peer
-//! waits, or if the old daemon is of a version that does not announce it.
+//! waits.
 
 use replicator::types::GuestPhase;
 use twinblk_api::text::brief_list;

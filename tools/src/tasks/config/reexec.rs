@@ -116,7 +116,7 @@ pub(super) fn version(context: &Context) -> Result<VersionInfo, ErrorReport> {
 pub(super) fn plan(context: &Context) -> Result<String, ErrorReport> {
     match client::dry_run::steps(context, &Verb::Reexec) {
         Ok(_) => {}
-        // This command is the one that replaces such a daemon.
+        // A daemon of an older version cannot check this dry run, and a restart is how it gets upgraded.
         Err(report) if report.id == Code::CannotCheck => context.tell_warning(&report),
         Err(report) => return Err(report),
     }

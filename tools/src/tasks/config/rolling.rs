@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use replicator::types::Role;
+use replicator::types::{GuestPhase, Role};
 use serde_json::json;
 use twinblk_api::{Code, ConfigChange, ErrorReport, Problem, Status, TaskKind};
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
@@ -342,10 +342,12 @@ fn find_blocker(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
             return Some(RestartBlocker::NotInSync(name));
         };
         let (ran, guest) = (
-            was.guest.as_ref().filter(|it| it.state == "running")?,
+            was.guest
+                .as_ref()
+                .filter(|guest| guest.phase() == GuestPhase::Running)?,
             primary.guest.as_ref()?,
         );
-        match guest.state == "running" {
+        match guest.phase() == GuestPhase::Running {
             true => (guest.pid != ran.pid).then_some(RestartBlocker::GuestRestarted(name)),
             false => Some(RestartBlocker::GuestDown(name)),
         }

@@ -1,5 +1,5 @@
 //! Checks, while a node is set up, that this machine has the IP addresses that the configuration gives it. A mistyped
-//! address would otherwise show only when the daemon fails to bind it. A [`Place`] is the cluster's configuration
+//! address would otherwise show only when the daemon fails to bind it. A [`LocalNode`] is the cluster's configuration
 //! together with this machine's node in it.
 
 use std::io::ErrorKind;
@@ -9,19 +9,23 @@ use nix::net::if_::if_nametoindex;
 use replicator::types::NodeId;
 use twinblk_api::{Code, ErrorReport};
 
-use super::Place;
+use super::LocalNode;
 use crate::context::Context;
 use crate::render::network::single_path;
 
 /// Refuses a data node that has none of its addresses, since its daemon would not start, and otherwise warns of those
 /// that are missing. `correction` says how to change an address.
-pub(super) fn check(context: &Context, place: &Place, correction: &str) -> Result<(), ErrorReport> {
-    let missing = missing(place);
-    if !place.node.is_data() || context.yes || missing.len() < place.addresses().len() {
-        warn(context, place);
+pub(super) fn check(
+    context: &Context,
+    here: &LocalNode,
+    correction: &str,
+) -> Result<(), ErrorReport> {
+    let missing = missing(here);
+    if !here.node.is_data() || context.yes || missing.len() < here.addresses().len() {
+        warn(context, here);
         return Ok(());
     }
-    let what = format!("the daemon of {} could not start here", place.name);
+    let what = format!("the daemon of {} could not start here", here.name);
     let why = format!("this machine does not have {}", missing.join(" or "));
     Err(Code::BadValue
         .error(what, why)
@@ -31,13 +35,13 @@ pub(super) fn check(context: &Context, place: &Place, correction: &str) -> Resul
 }
 
 /// Names the addresses that are missing.
-pub(super) fn warn(context: &Context, place: &Place) {
-    let hint = match place.node.is_data() {
+pub(super) fn warn(context: &Context, here: &LocalNode) {
+    let hint = match here.node.is_data() {
         true => "bring its interface up, or correct it in twinblk.toml",
         false => "that is right only behind NAT, with this TCP and UDP port forwarded",
     };
-    for address in missing(place) {
-        let name = &place.name;
+    for address in missing(here) {
+        let name = &here.name;
         context.tell_result(&format!(
             "warning: this machine does not have {address}, an address of {name}: {hint}"
         ));
@@ -45,10 +49,10 @@ pub(super) fn warn(context: &Context, place: &Place) {
 }
 
 /// Says what it costs if a host has only one address, except in a trial on loopback.
-pub(super) fn note_single_path(context: &Context, place: &Place) {
+pub(super) fn note_single_path(context: &Context, here: &LocalNode) {
     let mut hosts = [NodeId::A, NodeId::B]
         .into_iter()
-        .filter_map(|id| place.config.node(id));
+        .filter_map(|id| here.config.node(id));
     if hosts.any(|host| matches!(host.addresses[..], [only] if !only.ip().is_loopback())) {
         let ErrorReport {
             what, why, next, ..
@@ -60,11 +64,11 @@ pub(super) fn note_single_path(context: &Context, place: &Place) {
     }
 }
 
-fn missing(place: &Place) -> Vec<String> {
-    let mut config = place.config.clone();
-    let without_interface = config.resolve_interfaces(place.node, |it| if_nametoindex(it).ok());
+fn missing(here: &LocalNode) -> Vec<String> {
+    let mut config = here.config.clone();
+    let without_interface = config.resolve_interfaces(here.node, |it| if_nametoindex(it).ok());
     let own = config
-        .node(place.node)
+        .node(here.node)
         .into_iter()
         .flat_map(|it| &it.addresses);
     let elsewhere = own.filter(|it| is_elsewhere(**it)).map(ToString::to_string);

@@ -3,7 +3,7 @@
 //! copy of its `twinblk.toml` below `clusters.d`.
 //!
 //! The running arbitrator begins to serve a cluster as soon as its configuration directory appears. So the directory is
-//! written under a hidden name, and renamed last, when the keys are there. A [`Place`] is a cluster's configuration
+//! written under a hidden name, and renamed last, when the keys are there. A [`LocalNode`] is a cluster's configuration
 //! together with this machine's node in it.
 
 use std::fs::{self, DirBuilder, File};
@@ -19,7 +19,7 @@ use twinblk_host::config_editor::ConfigEditor;
 use twinblk_host::identity::token::Token;
 use twinblk_host::{input_file, system_error};
 
-use super::{Place, first_file, get_keys};
+use super::{LocalNode, first_file, get_keys};
 use crate::context::{Context, Failure};
 
 const FILE: &str = "twinblk.toml";
@@ -31,7 +31,7 @@ const FILE_LEN_MAX: u64 = 4 << 20;
 pub(super) fn join(
     context: &Context,
     token: &Token,
-    first: &Place,
+    first: &LocalNode,
     file: &Path,
     state_dir: &Path,
 ) -> Result<u8, Failure> {
@@ -46,20 +46,20 @@ pub(super) fn join(
         .text;
     let source = first_file::source(&file.display().to_string(), &text);
     let checked = parse(&[source]).map_err(|found| context.refuse(&found))?;
-    let place = Place::within(checked.config, context)?;
-    let name = place.config.cluster.clone();
+    let here = LocalNode::within(checked.config, context)?;
+    let name = here.config.cluster.clone();
     let cluster = FurtherCluster { name };
-    check(context, first, &place, &cluster, &text)?;
+    check(context, first, &here, &cluster, &text)?;
     let config_dir = cluster.config_dir(&context.config_dir);
     let keys_at = cluster.dir(state_dir);
     if context.dry_run || config_dir.exists() {
-        return get_keys(context, token, &place, &keys_at);
+        return get_keys(context, token, &here, &keys_at);
     }
     // The directories are written first, so that a failure here does not use up the token.
     let hidden = config_dir.with_file_name(format!(".{}.new", cluster.name));
     write(&hidden, &text)?;
     create_owned_dirs(state_dir, &keys_at).map_err(unusable(&keys_at))?;
-    let exit = get_keys(context, token, &place, &keys_at).inspect_err(|_| {
+    let exit = get_keys(context, token, &here, &keys_at).inspect_err(|_| {
         // A hidden directory that stays does no harm.
         fs::remove_dir_all(&hidden).ok();
     })?;
@@ -80,14 +80,14 @@ pub(super) fn join(
 /// Refuses unless this node is the arbitrator of both clusters, and can tell the new one from all others.
 fn check(
     context: &Context,
-    first: &Place,
-    place: &Place,
+    first: &LocalNode,
+    here: &LocalNode,
     cluster: &FurtherCluster,
     text: &str,
 ) -> Result<(), ErrorReport> {
-    let (node, name) = (&place.name, &cluster.name);
+    let (node, name) = (&here.name, &cluster.name);
     let what = format!("{node} cannot join {name} as a further cluster");
-    if let Some(data) = [first, place].into_iter().find(|it| it.node.is_data()) {
+    if let Some(data) = [first, here].into_iter().find(|it| it.node.is_data()) {
         let why = format!(
             "only an arbitrator can be in several clusters, and it is a data node of {}",
             data.config.cluster

@@ -48,13 +48,13 @@ pub(crate) use self::container::container;
 pub(crate) use self::rotation::{finish, rotate};
 
 /// This node and its configuration, as `init` and `join` need them.
-struct Place {
+struct LocalNode {
     config: Config,
     node: NodeId,
     name: String,
 }
 
-impl Place {
+impl LocalNode {
     /// Loads `twinblk.toml`, and finds this node in it.
     fn find(context: &Context) -> Result<Self, Failure> {
         // The arbitrator has no files of resources, and these verbs need none.
@@ -120,56 +120,58 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
         node: own.first().map(|it| (*it).to_owned()),
         ..context.clone()
     };
-    let (place, new_file) = match arguments.cluster.as_deref().filter(|_| has_node_list) {
-        Some(cluster) => described(context, first_file::text(cluster, &hosts, arbitrator)?)?,
-        None => (Place::find(context)?, None),
+    let (here, new_file) = match arguments.cluster.as_deref().filter(|_| has_node_list) {
+        Some(cluster) => {
+            resolve_generated_file(context, first_file::text(cluster, &hosts, arbitrator)?)?
+        }
+        None => (LocalNode::find(context)?, None),
     };
     let state_dir = &arguments.state_dir.state_dir;
     if let Some(node) = &arguments.token {
-        return issue_one_token(context, &place, state_dir, node);
+        return issue_one_token(context, &here, state_dir, node);
     }
     let Some(cluster) = &arguments.cluster else {
         let what = "the name of the cluster is missing";
         return Err(Code::BadValue.error(what, "`init` needs it").into());
     };
-    if *cluster != place.config.cluster {
+    if *cluster != here.config.cluster {
         let what = format!("the configuration is not that of {cluster}");
         let why = format!(
             "[cluster] name is {} in {}",
-            place.config.cluster,
+            here.config.cluster,
             context.config_dir.display()
         );
-        let next = format!("twinadm init {}", place.config.cluster);
+        let next = format!("twinadm init {}", here.config.cluster);
         return Err(Code::BadValue.error(what, why).next(next).into());
     }
     // A user who writes the configuration by hand may not be done with it, so the daemon is not started then.
     let starts = has_node_list && !arguments.no_start;
-    let unit = service::unit(context, &place, state_dir).filter(|_| starts);
+    let unit = service::unit(context, &here, state_dir).filter(|_| starts);
     // A generated file would lack the settings of the cluster that these keys belong to.
-    if new_file.is_none() && repetition::is_member(&place, state_dir) {
-        return repetition::init(context, &place, state_dir, unit);
+    if new_file.is_none() && repetition::is_member(&here, state_dir) {
+        return repetition::init(context, &here, state_dir, unit);
     }
     refuse_existing(state_dir)?;
-    if let Some(other) = living_node(&place.config, place.node) {
+    if let Some(other) = living_node(&here.config, here.node) {
         let what = format!("{cluster} exists already");
-        let why = format!("{} runs with its keys", place.config.node_name(other));
+        let why = format!("{} runs with its keys", here.config.node_name(other));
         let report = Code::KeysExist.error(what, why);
         return Err(report
-            .steps(steps_to_join(&place.name))
+            .steps(steps_to_join(&here.name))
             .next("to form the cluster anew, first stop the daemons of all its nodes")
             .into());
     }
     match new_file {
-        Some(_) => addresses::check(context, &place, "correct it in this command")?,
-        None => addresses::warn(context, &place),
+        Some(_) => addresses::check(context, &here, "correct it in this command")?,
+        None => addresses::warn(context, &here),
     }
-    addresses::note_single_path(context, &place);
+    addresses::note_single_path(context, &here);
     let keys_dir = state_dir.join(KEYS_DIR);
-    let others = place.others();
+    let others = here.others();
     if context.dry_run {
         let step = format!(
             "create the authority of {cluster} and the keys of {} in {}, and {} tokens",
-            place.name,
+            here.name,
             keys_dir.display(),
             others.len()
         );
@@ -181,35 +183,38 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     if let Some(text) = new_file {
         first_file::write(context, &text)?;
     }
-    let (keys, authority) = new_keys(cluster, u128::from_le_bytes(random_bytes()?), &place.name)?;
+    let (keys, authority) = new_keys(cluster, u128::from_le_bytes(random_bytes()?), &here.name)?;
     keys.write(state_dir, Some(&authority))?;
     context.tell(&format!(
         "{cluster}: its authority and the keys of {} are in {}",
-        place.name,
+        here.name,
         keys_dir.display()
     ));
-    let code = issue_tokens(context, &place, state_dir, &keys, &others)?;
+    let code = issue_tokens(context, &here, state_dir, &keys, &others)?;
     unit.map_or(Ok(()), |unit| service::start(context, unit))?;
     Ok(code)
 }
 
 /// Handles the `twinblk.toml` that `init` has generated as `text`. Returns this node's place in it, and the text if the
 /// file still has to be written. An existing file is kept if it has the same nodes, and is an error otherwise.
-fn described(context: &Context, text: String) -> Result<(Place, Option<String>), Failure> {
+fn resolve_generated_file(
+    context: &Context,
+    text: String,
+) -> Result<(LocalNode, Option<String>), Failure> {
     let config = first_file::check(context, &text)?;
     if context.node.is_none() {
         first_file::check_host_name(&config, &local::named_node(context))?;
     }
-    let place = Place::within(config, context)?;
+    let here = LocalNode::within(config, context)?;
     if first_file::is_missing(context) {
-        return Ok((place, Some(text)));
+        return Ok((here, Some(text)));
     }
-    let known = Place::find(context)?;
-    let nodes = |it: &Place| {
+    let known = LocalNode::find(context)?;
+    let nodes = |it: &LocalNode| {
         let nodes = it.config.nodes.iter();
         Vec::from_iter(nodes.map(|it| (it.name.clone(), it.written_addresses.clone())))
     };
-    if nodes(&known) != nodes(&place) {
+    if nodes(&known) != nodes(&here) {
         let what = format!("{} is not overwritten", first_file::path(context).display());
         let report = Code::FileExists.error(what, "it describes other nodes");
         return Err(report
@@ -224,13 +229,13 @@ fn described(context: &Context, text: String) -> Result<(Place, Option<String>),
 /// `init --token NODE`: prints one more token, for `node`.
 fn issue_one_token(
     context: &Context,
-    place: &Place,
+    here: &LocalNode,
     state_dir: &Path,
     node: &str,
 ) -> Result<u8, Failure> {
-    let others = place.others();
+    let others = here.others();
     if !others.contains(&node) {
-        let what = format!("{node} cannot join with a token from {}", place.name);
+        let what = format!("{node} cannot join with a token from {}", here.name);
         let why = format!("the other nodes are {}", others.join(", "));
         return Err(Code::NoSuchNode.error(what, why).into());
     }
@@ -247,7 +252,7 @@ fn issue_one_token(
         }
     });
     if authority?.is_none() {
-        let what = format!("{} cannot make tokens", place.name);
+        let what = format!("{} cannot make tokens", here.name);
         let why = format!(
             "the key of the authority of {} is on another node",
             keys.cluster
@@ -257,13 +262,13 @@ fn issue_one_token(
     if context.dry_run {
         return put_plan(context, &[format!("create a token for {node}")]);
     }
-    issue_tokens(context, place, state_dir, &keys, &[node])
+    issue_tokens(context, here, state_dir, &keys, &[node])
 }
 
 /// Creates a token for each of `nodes`, and prints them. As text, stdout gets only the tokens.
 fn issue_tokens(
     context: &Context,
-    place: &Place,
+    here: &LocalNode,
     state_dir: &Path,
     keys: &NodeKeys,
     nodes: &[&str],
@@ -271,13 +276,13 @@ fn issue_tokens(
     let now = unix_millis() / 1000;
     let mut issued = Vec::new();
     for node in nodes {
-        let token = tokens::add(state_dir, keys, node, place.addresses(), now)?;
+        let token = tokens::add(state_dir, keys, node, here.addresses(), now)?;
         issued.push((node, token.encode()));
     }
-    let (issuer, minutes) = (&place.name, TOKEN_LIFE.as_secs() / 60);
+    let (issuer, minutes) = (&here.name, TOKEN_LIFE.as_secs() / 60);
     let record = |(node, token): &(_, String)| json!({ "node": node, "token": token });
     let document = json!({
-        "cluster": place.config.cluster,
+        "cluster": here.config.cluster,
         "node": issuer,
         "authority": true,
         "tokens": Vec::from_iter(issued.iter().map(record)),
@@ -303,27 +308,27 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
     let token = read_token(&arguments.token)?;
     let state_dir = &arguments.state_dir.state_dir;
     if let Some(file) = &arguments.add_cluster {
-        let place = Place::find(context)?;
-        return further::join(context, &token, &place, file, state_dir);
+        let here = LocalNode::find(context)?;
+        return further::join(context, &token, &here, file, state_dir);
     }
     let fetches_config = first_file::is_missing(context);
-    let place = match fetches_config {
+    let here = match fetches_config {
         true if context.dry_run => {
             let (issuer, file) = (&token.issuer, first_file::path(context));
             let step = format!("fetch {} from {issuer}, then join", file.display());
             return put_plan(context, &[step]);
         }
         true => fetch_first_file(context, &token)?,
-        false => Place::find(context).inspect(|it| addresses::warn(context, it))?,
+        false => LocalNode::find(context).inspect(|it| addresses::warn(context, it))?,
     };
     // A node that only gets new keys may have been stopped on purpose.
     let is_new = !files_exist(&state_dir.join(KEYS_DIR))?;
-    let is_repeated = repetition::has_joined(&place, state_dir, &token);
-    let code = get_keys(context, &token, &place, state_dir)?;
+    let is_repeated = repetition::has_joined(&here, state_dir, &token);
+    let code = get_keys(context, &token, &here, state_dir)?;
     if fetches_config {
         context.note(json!({ "changed": true }));
     }
-    match service::unit(context, &place, state_dir).filter(|_| !context.dry_run) {
+    match service::unit(context, &here, state_dir).filter(|_| !context.dry_run) {
         Some(unit) if is_new && fetches_config && !arguments.no_start => {
             service::start(context, unit)?
         }
@@ -336,19 +341,19 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
 }
 
 /// Writes the `twinblk.toml` of the token's issuer. The token stays valid.
-fn fetch_first_file(context: &Context, token: &Token) -> Result<Place, Failure> {
+fn fetch_first_file(context: &Context, token: &Token) -> Result<LocalNode, Failure> {
     let name = context.local_node();
     let fetched = until_reachable(context, || fetch_configuration(token, &name));
     let text = fetched.map_err(|error| join_report(context, &name, token, &error))?;
-    let place = Place::within(first_file::check(context, &text)?, context)?;
+    let here = LocalNode::within(first_file::check(context, &text)?, context)?;
     let correction = format!(
         "correct it in twinblk.toml on {}, and run there: twinadm apply && twinadm reexec; then repeat this command, \
          whose token is still valid",
         token.issuer
     );
-    addresses::check(context, &place, &correction)?;
+    addresses::check(context, &here, &correction)?;
     first_file::write(context, &text)?;
-    Ok(place)
+    Ok(here)
 }
 
 /// Repeats a call while the issuer does not answer: its daemon may be about to start.
@@ -364,47 +369,47 @@ fn until_reachable<T>(
 fn get_keys(
     context: &Context,
     token: &Token,
-    place: &Place,
+    here: &LocalNode,
     state_dir: &Path,
 ) -> Result<u8, Failure> {
-    let has_joined = repetition::has_joined(place, state_dir, token);
-    let renews = !has_joined && is_renewal(state_dir, token, &place.name)?;
-    let issuer = place.config.node_id(&token.issuer);
-    let Some(issuer) = issuer.filter(|issuer| *issuer != place.node) else {
-        let what = format!("{} cannot join with this token", place.name);
+    let has_joined = repetition::has_joined(here, state_dir, token);
+    let renews = !has_joined && is_renewal(state_dir, token, &here.name)?;
+    let issuer = here.config.node_id(&token.issuer);
+    let Some(issuer) = issuer.filter(|issuer| *issuer != here.node) else {
+        let what = format!("{} cannot join with this token", here.name);
         let why = format!(
             "it was issued by {}, which is not another node in the configuration here",
             token.issuer
         );
         return Err(Code::JoinRefused.error(what, why).into());
     };
-    let scoped = place.with_scopes(token, issuer);
+    let scoped = here.with_scopes(token, issuer);
     if has_joined {
-        return repetition::join(context, place, &scoped);
+        return repetition::join(context, here, &scoped);
     }
     let keys_dir = state_dir.join(KEYS_DIR);
     if context.dry_run {
         let step = format!(
             "create the key of {} in {}, and have {} certify it",
-            place.name,
+            here.name,
             keys_dir.display(),
             token.issuer
         );
         return put_plan(context, &[step]);
     }
     let joiner = Joiner {
-        cluster: &place.config.cluster,
-        node: &place.name,
-        id: place.node,
+        cluster: &here.config.cluster,
+        node: &here.name,
+        id: here.node,
         issuer,
     };
     let keys = until_reachable(context, || join_cluster(&scoped, joiner));
-    let keys = keys.map_err(|error| join_report(context, &place.name, token, &error))?;
+    let keys = keys.map_err(|error| join_report(context, &here.name, token, &error))?;
     match renews {
         true => keys.write_next(state_dir, None)?,
         false => keys.write(state_dir, None)?,
     }
-    let (name, cluster) = (&place.name, &place.config.cluster);
+    let (name, cluster) = (&here.name, &here.config.cluster);
     let text = match renews {
         true => format!(
             "{name} has the new keys of {cluster}; the old ones are deleted when all nodes have the new ones"

@@ -1,7 +1,7 @@
 //! `twinadm init` and `join` on a node that has its keys already, as when a script runs a second time.
 //!
 //! Invariant: a repetition creates no key and no token. Keys of another cluster or node are no repetition, and are
-//! refused. A [`Place`] is the cluster's configuration together with this machine's node in it.
+//! refused. A [`LocalNode`] is the cluster's configuration together with this machine's node in it.
 
 use std::path::Path;
 
@@ -12,35 +12,35 @@ use twinblk_host::identity::joining::{JoinError, fetch_configuration};
 use twinblk_host::identity::message::JoinRefusal;
 use twinblk_host::identity::token::Token;
 
-use super::{Place, join_report, service};
+use super::{LocalNode, join_report, service};
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 
-fn are_keys_of(place: &Place, keys: &NodeKeys) -> bool {
-    keys.cluster == place.config.cluster && keys.node == place.name
+fn are_keys_of(here: &LocalNode, keys: &NodeKeys) -> bool {
+    keys.cluster == here.config.cluster && keys.node == here.name
 }
 
 /// Whether this node has keys of the configured cluster.
-pub(super) fn is_member(place: &Place, state_dir: &Path) -> bool {
-    NodeKeys::open(state_dir).is_ok_and(|keys| are_keys_of(place, &keys))
+pub(super) fn is_member(here: &LocalNode, state_dir: &Path) -> bool {
+    NodeKeys::open(state_dir).is_ok_and(|keys| are_keys_of(here, &keys))
 }
 
 /// Whether this node has the keys that `token` would give it, in use or as their successors.
-pub(super) fn has_joined(place: &Place, state_dir: &Path, token: &Token) -> bool {
+pub(super) fn has_joined(here: &LocalNode, state_dir: &Path, token: &Token) -> bool {
     let own = [NodeKeys::open(state_dir), NodeKeys::open_newest(state_dir)];
     own.iter()
         .flatten()
-        .any(|keys| are_keys_of(place, keys) && fingerprint(&keys.authority) == token.authority)
+        .any(|keys| are_keys_of(here, keys) && fingerprint(&keys.authority) == token.authority)
 }
 
 /// Ends `init` on a member. `unit` is the daemon that the command is to start, which an earlier run may not have done.
 pub(super) fn init(
     context: &Context,
-    place: &Place,
+    here: &LocalNode,
     state_dir: &Path,
     unit: Option<&str>,
 ) -> Result<u8, Failure> {
-    let (name, cluster) = (&place.name, &place.config.cluster);
+    let (name, cluster) = (&here.name, &here.config.cluster);
     let authority = files::has_authority(state_dir);
     context.note(json!({ "cluster": cluster, "node": name, "authority": authority, "tokens": [] }));
     let issuer = match authority {
@@ -61,8 +61,8 @@ pub(super) fn init(
 }
 
 /// Ends `join` on a node that [`has_joined`]. The token may be used or expired, and its issuer away.
-pub(super) fn join(context: &Context, place: &Place, token: &Token) -> Result<u8, Failure> {
-    let (name, cluster) = (&place.name, &place.config.cluster);
+pub(super) fn join(context: &Context, here: &LocalNode, token: &Token) -> Result<u8, Failure> {
+    let (name, cluster) = (&here.name, &here.config.cluster);
     // Only the issuer knows whether the token is for another node, as after a paste into the wrong terminal. This
     // request does not use the token up.
     if let Err(error @ JoinError::Refused(JoinRefusal::Node)) = fetch_configuration(token, name) {

@@ -10,7 +10,7 @@ use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::Tls;
 use twinblk_host::identity::files::{self, NodeKeys};
 
-use super::{Place, issue_tokens, new_keys};
+use super::{LocalNode, issue_tokens, new_keys};
 use crate::cli;
 use crate::client::orders::put_plan;
 use crate::client::{self, local};
@@ -21,12 +21,12 @@ use crate::context::{Context, Failure};
 /// # Errors
 /// What was refused or failed.
 pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8, Failure> {
-    let place = Place::find(context)?;
+    let here = LocalNode::find(context)?;
     let state_dir = &arguments.state_dir;
     let keys = NodeKeys::open(state_dir)?;
-    refuse_unfit(&place, &keys)?;
+    refuse_unfit(&here, &keys)?;
     if files::has_next_authority(state_dir) {
-        context.note(json!({ "cluster": keys.cluster, "node": place.name, "tokens": [] }));
+        context.note(json!({ "cluster": keys.cluster, "node": here.name, "tokens": [] }));
         return context.unchanged(
             "the keys are being replaced already; for a node that lacks the new ones: twinadm init --token NODE",
         );
@@ -39,34 +39,34 @@ pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8,
             .next("for another token, where it was begun: twinadm init --token NODE")
             .into());
     }
-    let others = place.others();
+    let others = here.others();
     if context.dry_run {
         let step = format!(
             "create a new authority of {} and new keys of {}, and {} tokens",
             keys.cluster,
-            place.name,
+            here.name,
             others.len()
         );
         return put_plan(context, &[step]);
     }
     // The id stays: it says which cluster a token is for, and names the nodes in certificates.
-    let (next, authority) = new_keys(&keys.cluster, keys.cluster_id, &place.name)?;
+    let (next, authority) = new_keys(&keys.cluster, keys.cluster_id, &here.name)?;
     next.write_next(state_dir, Some(&authority))?;
     context.tell(&format!(
         "{}: new keys are made; the old ones are accepted until all nodes have the new ones",
         keys.cluster
     ));
-    issue_tokens(context, &place, state_dir, &next, &others)
+    issue_tokens(context, &here, state_dir, &next, &others)
 }
 
-fn refuse_unfit(place: &Place, keys: &NodeKeys) -> Result<(), ErrorReport> {
+fn refuse_unfit(here: &LocalNode, keys: &NodeKeys) -> Result<(), ErrorReport> {
     let what = "the keys are not replaced";
-    let why = if place.config.net.tls == Tls::Off {
+    let why = if here.config.net.tls == Tls::Off {
         "[net] tls is \"off\", so no daemon uses them".to_owned()
-    } else if keys.node != place.name || keys.cluster != place.config.cluster {
+    } else if keys.node != here.name || keys.cluster != here.config.cluster {
         format!(
             "they belong to {} in cluster {}, but this is {} in cluster {}",
-            keys.node, keys.cluster, place.name, place.config.cluster
+            keys.node, keys.cluster, here.name, here.config.cluster
         )
     } else {
         return Ok(());

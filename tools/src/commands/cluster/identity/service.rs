@@ -1,4 +1,5 @@
-//! Enables and starts the daemon of a node that has just got its first keys.
+//! Enables and starts the systemd unit of a node's daemon, after `twinadm init` or `join` has given the node its first
+//! keys. A [`LocalNode`] is the cluster's configuration together with this machine's node in it.
 
 use std::path::Path;
 
@@ -6,18 +7,18 @@ use twinblk_api::{Code, ErrorReport};
 use twinblk_host::program::{NO_TIMEOUT, Program};
 use twinblk_host::wait::Timeout;
 
-use super::Place;
+use super::LocalNode;
 use crate::cli::RUN_DIR;
 use crate::context::Context;
 
 /// The unit that runs this node's daemon. `None` without systemd, or if the unit would use other directories or another
 /// name than this command.
-pub(super) fn unit(context: &Context, place: &Place, state_dir: &Path) -> Option<&'static str> {
+pub(super) fn unit(context: &Context, here: &LocalNode, state_dir: &Path) -> Option<&'static str> {
     let is_default = context.config_dir == Path::new("/etc/twinblk")
         && context.run_dir == Path::new(RUN_DIR)
         && state_dir == Path::new("/var/lib/twinblk")
-        && nix::unistd::gethostname().is_ok_and(|it| it == *place.name);
-    let unit = match place.node.is_data() {
+        && nix::unistd::gethostname().is_ok_and(|it| it == *here.name);
+    let unit = match here.node.is_data() {
         true => "twinblkd",
         false => "twinblk-arbitrator",
     };

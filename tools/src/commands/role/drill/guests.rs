@@ -44,8 +44,8 @@ pub(super) fn runs(guest: &GuestStatus) -> bool {
     guest.phase().is_running()
 }
 
-/// The node on which the guest's process has ended between two observations. An older daemon reports no process id;
-/// then only a change of the node shows it.
+/// The node on which the guest's process has ended between two observations. Without a process id, only a change of the
+/// node shows it.
 pub(super) fn killed_on(before: &GuestStatus, after: &GuestStatus) -> Option<String> {
     let had_process = before.pid.is_some() || runs(before);
     let is_same = before.node == after.node && before.pid == after.pid;

@@ -1,4 +1,5 @@
-//! Why a key or a value on the command line is not understood.
+//! The errors of `twinadm set` about a key or a value on its command line, and their messages. A key is a dotted path,
+//! such as `vm-web.volume.0.size`, whose *words* name tables, nodes, resources and entries of arrays.
 
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::did_you_mean;

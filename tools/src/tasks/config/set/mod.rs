@@ -1,4 +1,5 @@
-//! `set`: changes keys in the files that have them, and applies those files.
+//! `twinadm set`: changes keys in this host's configuration files, and then *applies* them: the daemon sends the files
+//! to the other nodes, and all daemons follow them. With `--restart`, those that need a restart get one, in turn.
 //!
 //! Invariant: all keys change or none. The files are written only if they are valid, and get their old text back if a
 //! node would refuse them.

@@ -1,7 +1,7 @@
-//! Moves nodes to other addresses while guests run.
+//! For `twinadm set node.NAME.address … --restart`: moves nodes to other IP addresses while guests run.
 //!
-//! A node that started with only new addresses would be cut off from those that know only its old ones. So all nodes first
-//! get both, and the old ones go once the new ones answer.
+//! A node that started with only new addresses would be cut off from those that know only its old ones. So all nodes
+//! first get both, and the old ones go once the new ones answer.
 //!
 //! Invariant: after a failure, the files have addresses that are known to work.
 
