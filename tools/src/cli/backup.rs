@@ -138,7 +138,7 @@ impl BackupCreateArgs {
             ("--keep-monthly", periods.keep_monthly.map(count)),
             (
                 "--time-zone",
-                periods.time_zone.map(|it| it.name().to_owned()),
+                periods.time_zone.map(|zone| zone.name().to_owned()),
             ),
             ("--verify-every", self.verify_every.map(duration_text)),
             ("--scratch-dir", self.scratch_dir.as_ref().map(path)),

@@ -42,10 +42,10 @@ impl BackupBoot {
 
     /// The name is also that of a directory, and `virsh` must not take it for an option or an id.
     pub(crate) fn parse_name(text: &str) -> Result<String, &'static str> {
-        let is_valid = text.starts_with(|it: char| it.is_ascii_alphanumeric())
+        let is_valid = text.starts_with(|letter: char| letter.is_ascii_alphanumeric())
             && text
                 .chars()
-                .all(|it| it.is_ascii_alphanumeric() || "_.-".contains(it))
+                .all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter))
             && text.parse::<u64>().is_err();
         is_valid
             .then(|| text.to_owned())

@@ -1,4 +1,5 @@
-//! Options of `twinadm demo`.
+//! Options of `twinadm demo`, which runs two nodes and an arbitrator on this machine, injects a fault while a client
+//! writes, and ends with a *verdict*: PASS if no acknowledged write is lost.
 
 use std::fmt;
 

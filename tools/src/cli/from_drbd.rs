@@ -226,9 +226,9 @@ pub(super) fn rearranged(arguments: &[OsString]) -> Option<Vec<OsString>> {
             break word;
         }
         let long = word.strip_prefix("--");
-        let global = command.get_arguments().find(|it| match long {
-            Some(long) => it.get_long() == long.split('=').next(),
-            None => it
+        let global = command.get_arguments().find(|argument| match long {
+            Some(long) => argument.get_long() == long.split('=').next(),
+            None => argument
                 .get_short()
                 .is_some_and(|short| word[1..].starts_with(short)),
         });
@@ -268,7 +268,7 @@ pub fn with_tip(mut error: clap::Error) -> clap::Error {
         Some(ContextValue::Strings(missing)) => {
             let found = REQUIRED
                 .iter()
-                .find(|(option, _)| missing.iter().any(|it| it == option));
+                .find(|(option, _)| missing.iter().any(|name| name == option));
             found.map(|(_, tip)| *tip)
         }
         _ => None,

@@ -1,4 +1,4 @@
-//! Options of every verb.
+//! The options that every subcommand of `twinadm` accepts.
 
 use std::path::PathBuf;
 use std::time::Duration;

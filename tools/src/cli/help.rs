@@ -111,7 +111,7 @@ pub fn all() -> String {
         _ = writeln!(text, "  to {goal:<38}{command}");
     }
     let others = GROUPS.iter().map(|group| {
-        let verbs = group.verbs.iter().filter(|it| !DAILY.contains(it));
+        let verbs = group.verbs.iter().filter(|verb| !DAILY.contains(verb));
         (group.title, verbs.copied().collect())
     });
     for (title, verbs) in [("daily use", DAILY.to_vec())].into_iter().chain(others) {

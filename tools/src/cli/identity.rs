@@ -1,10 +1,11 @@
-//! The verbs for a cluster's keys and join tokens.
+//! Arguments of the `twinadm` commands that manage the nodes' TLS keys. The *authority* is the cluster's own
+//! certificate authority, and a *token* is a short-lived secret with which one node gets its certificate.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// Where the daemon of this node keeps what it must not lose.
+/// The directory with this node's keys and votes.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StateDir {
     /// The daemon's state directory

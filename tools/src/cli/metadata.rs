@@ -1,4 +1,7 @@
-//! The verbs that show or change a replica's metadata.
+//! Arguments of the `twinadm` commands that create, erase or repair a replica's on-disk metadata.
+//!
+//! A confirmation has the form `RES@VIEW`. A *view* is the numbered record of a resource's Primary and in-sync
+//! replicas, so a confirmation is valid only for the state that the user has seen.
 
 use std::path::PathBuf;
 

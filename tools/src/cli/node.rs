@@ -105,11 +105,11 @@ impl NodeReplace {
         let pool = self
             .pool
             .iter()
-            .map(|it| format!(" --pool {}", quoted(&it.place)));
+            .map(|pool| format!(" --pool {}", quoted(&pool.place)));
         let disks = self
             .yes_overwrite
             .iter()
-            .map(|it| format!(" --yes-overwrite={}", quoted(&it.to_string_lossy())));
+            .map(|path| format!(" --yes-overwrite={}", quoted(&path.to_string_lossy())));
         let decrypt = self
             .decrypt
             .yes_decrypt

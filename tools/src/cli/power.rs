@@ -1,4 +1,5 @@
-//! The verbs that start and stop workloads: single ones, or those of the whole cluster.
+//! Arguments of the `twinadm` commands that start and stop *workloads*, the guests and services that twinblk manages:
+//! single ones, or those of the whole cluster.
 
 use std::time::Duration;
 

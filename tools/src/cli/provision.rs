@@ -101,7 +101,8 @@ pub(super) fn pool(text: &str) -> Result<Pool, String> {
         _ => (None, text),
     };
     let is_group = |byte: u8| byte.is_ascii_alphanumeric() || b"+_.-".contains(&byte);
-    let is_name = |it: &str| !it.is_empty() && !it.starts_with('-') && it.bytes().all(is_group);
+    let is_name =
+        |name: &str| !name.is_empty() && !name.starts_with('-') && name.bytes().all(is_group);
     let is_place = place.starts_with('/') || place.splitn(2, '/').all(is_name);
     match is_place && node.as_deref() != Some("") {
         true => Ok(Pool {

@@ -1,4 +1,5 @@
-//! Arguments of `twinadm qualify`.
+//! Arguments of `twinadm qualify`, the acceptance test of a cluster on its own hardware. It runs in *stages*, on a
+//! temporary *scratch resource*.
 
 use std::path::PathBuf;
 

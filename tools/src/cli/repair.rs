@@ -1,4 +1,6 @@
-//! The verbs that recover from a lost disk, a lost resync source or a lost voter.
+//! Arguments of the `twinadm` commands that recover from a lost disk, a lost resync source or a lost voter. The
+//! *voters* are the two hosts and the arbitrator, who elect each resource's Primary; each records its votes in a *voter
+//! store*.
 
 use std::path::PathBuf;
 

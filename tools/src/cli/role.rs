@@ -1,4 +1,6 @@
-//! The verbs that promote and demote this node, and that resolve a split brain.
+//! Arguments of the `twinadm` commands that promote and demote this node, and that resolve a split brain. A *view* is
+//! the numbered record of a resource's Primary and in-sync replicas, on which the *voters* (both hosts and the
+//! arbitrator) agree.
 
 use clap::{Args, Subcommand};
 

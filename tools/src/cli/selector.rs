@@ -64,18 +64,18 @@ impl Selector {
     pub(crate) fn narrow(&self, status: &mut Status) -> Result<(), ErrorReport> {
         for resource in &mut status.resources {
             if let Some(peer) = &self.peer {
-                resource.peers.retain(|it| it.node == *peer);
+                resource.peers.retain(|own| own.node == *peer);
             }
             if let Some(volume) = self.volume {
-                resource.volumes.retain(|it| it.volume == volume);
+                resource.volumes.retain(|own| own.volume == volume);
                 for peer in &mut resource.peers {
-                    peer.volumes.retain(|it| it.volume == volume);
+                    peer.volumes.retain(|own| own.volume == volume);
                 }
             }
         }
-        let fits = |it: &ResourceStatus| {
-            (self.peer.is_none() || !it.peers.is_empty())
-                && (self.volume.is_none() || !it.volumes.is_empty())
+        let fits = |resource: &ResourceStatus| {
+            (self.peer.is_none() || !resource.peers.is_empty())
+                && (self.volume.is_none() || !resource.volumes.is_empty())
         };
         if let Some(name) = &self.resource
             && !status.resources.iter().all(fits)
@@ -150,7 +150,7 @@ impl<'a> VolumeName<'a> {
     ) -> Result<usize, ErrorReport> {
         let Self { resource, number } = self;
         numbers
-            .position(|it| number.is_none_or(|own| own == it))
+            .position(|found| number.is_none_or(|own| own == found))
             .ok_or_else(|| {
                 no_such_part(
                     resource,

@@ -1,4 +1,4 @@
-//! The verbs for snapshots, and those that suspend writes for an external snapshot.
+//! Arguments of the subcommands of `twinadm snapshot`.
 
 use clap::{Args, Subcommand};
 use twinblk_api::{SNAPSHOT_NAME_LEN_MAX, is_snapshot_name};

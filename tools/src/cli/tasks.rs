@@ -1,4 +1,5 @@
-//! The verbs for long-running tasks, and the daemon's worker.
+//! Arguments of `twinadm tasks` and of the hidden `twinadm worker`. A *task* is a long command of which the daemon
+//! keeps a record. The *worker* is a `twinadm` process that the daemon starts for a *job*, such as a scheduled backup.
 
 use clap::Args;
 

@@ -53,8 +53,8 @@ fn node_name_without_daemon(context: &Context, verb: &str) -> Result<String, Err
     let named = context.local_node();
     let host = context.here().local_node();
     let config = context.load_usable().ok();
-    let config = config.map(|it| it.checked.config);
-    let host_is_a_node = |it: &Config| !it.is_loopback() && it.node_id(&host).is_some();
+    let config = config.map(|usable| usable.checked.config);
+    let host_is_a_node = |config: &Config| !config.is_loopback() && config.node_id(&host).is_some();
     // A `--run-dir` other than the default shows that the user means a further node on this machine.
     let is_local_node = named == host || context.run_dir != Path::new(cli::RUN_DIR);
     if is_local_node || !config.as_ref().is_some_and(host_is_a_node) {
@@ -139,7 +139,7 @@ pub(crate) fn replicas<'c>(
             let further = found.id != first.id;
             match targets
                 .iter_mut()
-                .find(|it| it.resource.name == resource.name)
+                .find(|target| target.resource.name == resource.name)
             {
                 Some(known) => known.further &= further,
                 None => targets.push(Replica {

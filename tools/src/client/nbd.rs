@@ -1,7 +1,7 @@
 //! A blocking, pipelined NBD client on a Unix socket, for the exports of twinblkd and of QEMU.
 //!
-//! It receives while it sends, since a server stops reading when its replies are not taken. Signals and job control
-//! interrupt nothing.
+//! It receives while it sends, since a server stops reading when its replies are not taken. A system call that a
+//! signal interrupts, as after Ctrl-Z, is repeated.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};
@@ -64,7 +64,7 @@ impl Nbd {
     }
 
     pub(crate) fn size(&self) -> u64 {
-        self.client.export().map_or(0, |it| it.size)
+        self.client.export().map_or(0, |export| export.size)
     }
 
     /// Fills `buffer` from `offset`, after all queued writes have been acknowledged.
@@ -93,7 +93,7 @@ impl Nbd {
             let piece = pending
                 .remove(&reply.cookie)
                 .ok_or(ErrorKind::InvalidData)?;
-            result = result.and(reply.result.map(|it| piece.copy_from_slice(&it)));
+            result = result.and(reply.result.map(|data| piece.copy_from_slice(&data)));
         }
     }
 
@@ -106,7 +106,7 @@ impl Nbd {
             if !self.mapped.contains(&offset) {
                 self.map_from(offset)?;
             }
-            let passed = self.data.partition_point(|it| it.end <= offset);
+            let passed = self.data.partition_point(|range| range.end <= offset);
             match self.data.get(passed) {
                 Some(data) => return Ok(Some(data.start.max(offset)..data.end)),
                 None => offset = self.mapped.end,

@@ -24,7 +24,7 @@ use twinblk_policy::move_waves::WAVE_LEN_MAX;
 /// between nodes.
 const CONCURRENT_ORDERS_MAX: usize = 4;
 
-/// `resync`: sets the rate limit, or which resources are copied first.
+/// `twinadm resync`: sets the rate limit, or which resources are copied first.
 ///
 /// # Errors
 /// As [`give`].
@@ -58,6 +58,7 @@ pub(crate) fn give(
     make: impl Fn(String, &Selector) -> Verb,
 ) -> Result<u8, Failure> {
     let mut code = exit::OK;
+    // Each order that was sent: its pending answer, its resource, and the concurrency that it allows.
     let mut under_way: VecDeque<(_, String, usize)> = VecDeque::new();
     for (name, selector, is_bare) in expand(context, selectors)? {
         let verb = make(name.clone(), selector);
@@ -119,7 +120,7 @@ pub(crate) fn first_failure(before: u8, this: u8) -> u8 {
     }
 }
 
-/// Gives an order for the resource `name`.
+/// Sends one order for the resource `name`, and prints its result, or its plan in a dry run.
 ///
 /// # Errors
 /// The error that the daemon reports, or if it cannot be reached.
@@ -154,7 +155,7 @@ fn expand<'s>(
                 let all = snapshot(context, None)?.resources;
                 targets.extend(
                     all.into_iter()
-                        .map(|it| (it.name, selector, it.guest.is_none())),
+                        .map(|resource| (resource.name, selector, resource.guest.is_none())),
                 );
             }
         }

@@ -50,7 +50,7 @@ impl Standing {
         let name = config.node_name(node);
         // A daemon that has just started knows no view yet, but its store does.
         let status = status_of(context, &resource.name);
-        let from_daemon = status.and_then(|it| Self::of_status(&it, &resource.row(), name));
+        let from_daemon = status.and_then(|status| Self::of_status(&status, &resource.row(), name));
         if from_daemon.is_some() {
             return from_daemon;
         }
@@ -89,7 +89,7 @@ impl Standing {
             // size includes it.
             None => Some(row.last_start().0),
         };
-        let counts = status.in_sync.iter().any(|it| it == node);
+        let counts = status.in_sync.iter().any(|name| name == node);
         Some(Self {
             view: ViewNumber(status.view?),
             replica: ReplicaId(id(&status.replica)?),
@@ -196,7 +196,7 @@ pub(crate) fn was_ever_served(
     (resource, node): (&ResourceConfig, NodeId),
 ) -> bool {
     // A daemon that has just started knows no view yet, but its store does.
-    status_of(context, &resource.name).is_some_and(|it| it.view.is_some())
+    status_of(context, &resource.name).is_some_and(|status| status.view.is_some())
         || stored_size(state_dir, config, (resource, node)).is_some()
 }
 
@@ -220,7 +220,7 @@ pub(crate) fn stored_size(
 pub(crate) fn agreed_size(context: &Context, resource: &str) -> Option<ByteLen> {
     let status = status_of(context, resource)?;
     status.view?;
-    let sizes = status.volumes.iter().map(|it| it.size_bytes);
+    let sizes = status.volumes.iter().map(|volume| volume.size_bytes);
     sizes.sum::<Option<u64>>().map(ByteLen)
 }
 

@@ -52,9 +52,9 @@ pub(crate) fn explained(context: &Context, name: &str, report: ErrorReport) -> E
         return report;
     };
     let is_own_file = |path: &&String| {
-        let file = Path::new(path).file_name().and_then(|it| it.to_str());
-        let rest = file.and_then(|it| it.strip_prefix(name));
-        rest.is_some_and(|it| it.is_empty() || it.starts_with('.'))
+        let file = Path::new(path).file_name().and_then(|name| name.to_str());
+        let rest = file.and_then(|file| file.strip_prefix(name));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     };
     let refused = usable.refusal_of(name).map(|file| {
         let why = format!("{} is not valid: {}", file.path, file.reason());
@@ -80,7 +80,7 @@ pub(crate) fn explained(context: &Context, name: &str, report: ErrorReport) -> E
         };
     }
     let resources = config.resources.iter();
-    let names: Vec<&str> = resources.map(|it| it.name.as_str()).collect();
+    let names: Vec<&str> = resources.map(|resource| resource.name.as_str()).collect();
     completed(name, &names, context.node.as_deref(), report)
 }
 

@@ -17,9 +17,9 @@ use twinblk_host::wait::{Timeout, Wait};
 pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failure> {
     let dry_run = context.dry_run;
     let (action, names, force) = match verb {
-        PowerCommand::Start(it) => (PowerAction::Start, &it.names, false),
-        PowerCommand::Stop(it) => (PowerAction::Stop, &it.workloads.names, it.force),
-        PowerCommand::Restart(it) => (PowerAction::Restart, &it.workloads.names, it.force),
+        PowerCommand::Start(args) => (PowerAction::Start, &args.names, false),
+        PowerCommand::Stop(args) => (PowerAction::Stop, &args.workloads.names, args.force),
+        PowerCommand::Restart(args) => (PowerAction::Restart, &args.workloads.names, args.force),
         PowerCommand::Cluster(ClusterSubcommand::Start) => {
             return send(context, None, PowerRequest::ClusterStart { dry_run });
         }
@@ -68,18 +68,18 @@ fn resources(
     let report = snapshot(context, None)?;
     let all = &report.resources;
     let stays_off = |name: &String| {
-        let mut stopped = report.workloads.iter().filter(|it| it.stopped);
-        action == PowerAction::Restart && stopped.any(|it| it.resource == *name)
+        let mut stopped = report.workloads.iter().filter(|workload| workload.stopped);
+        action == PowerAction::Restart && stopped.any(|workload| workload.resource == *name)
     };
     let managed = || {
         all.iter()
-            .filter_map(|it| Some((&it.name, &it.guest.as_ref()?.domain)))
+            .filter_map(|resource| Some((&resource.name, &resource.guest.as_ref()?.domain)))
     };
     let mut found = Vec::new();
     for name in names {
         let named = managed()
-            .find(|it| it.0 == name)
-            .or_else(|| managed().find(|it| it.1 == name));
+            .find(|pair| pair.0 == name)
+            .or_else(|| managed().find(|pair| pair.1 == name));
         match named {
             _ if name == "all" => {
                 found.extend(managed().map(|it| it.0.clone()).filter(|it| !stays_off(it)))

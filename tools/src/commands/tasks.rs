@@ -56,7 +56,7 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
         ),
         (_, Some(id)) => abandon(context, &list, find(&list, id)?),
         _ => {
-            let ids: Vec<_> = started.iter().map(|it| it.id.clone()).collect();
+            let ids: Vec<_> = started.iter().map(|task| task.id.clone()).collect();
             let resource = arguments.resource.as_deref().filter(|name| *name != "all");
             show(context, with_started(list, started), &ids, resource)
         }
@@ -82,7 +82,7 @@ fn find_started<'a>(
     started: &'a [TaskRecord],
     id: &str,
 ) -> Result<&'a TaskRecord, ErrorReport> {
-    started.iter().find(|it| it.id == id).ok_or_else(|| {
+    started.iter().find(|task| task.id == id).ok_or_else(|| {
         let why = match &list.peer_error {
             Some(why) => format!("it may be one of {why}"),
             None => "only the recent tasks of --start and of the console are kept".to_owned(),
@@ -103,7 +103,7 @@ fn log(context: &Context, task: &TaskRecord) -> Result<u8, Failure> {
 fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
     let refused =
         |why: String| Code::TaskNotCancelled.error(format!("task {id} is not cancelled"), why);
-    if list.deliveries.iter().any(|it| it.id == id) {
+    if list.deliveries.iter().any(|delivery| delivery.id == id) {
         let why = "nothing runs; applied files wait for a node that does not have them yet";
         return Err(refused(why.to_owned())
             .next("bring that node back, or apply other files; twinadm status names it")
@@ -138,17 +138,17 @@ fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
 
 /// Prints the outcome of a cancellation. `task` is the record after the daemon has answered.
 fn tell_cancelled(context: &Context, id: &str, task: Option<&TaskRecord>) {
-    context.tell_result(&match task.map(|it| &it.state) {
+    context.tell_result(&match task.map(|task| &task.state) {
         Some(TaskState::Running) => {
             format!("task {id} is being interrupted; what it has changed stays")
         }
         Some(TaskState::Done) => format!("task {id} has ended already"),
-        _ if task.is_some_and(|it| MOVES.contains(&it.kind.word())) => {
+        _ if task.is_some_and(|task| MOVES.contains(&task.kind.word())) => {
             format!("task {id} is cancelled; the daemon completes a move that has begun")
         }
         _ => format!("task {id} is cancelled; what it has changed stays"),
     });
-    if let Some(task) = task.filter(|it| it.is_interrupted()) {
+    if let Some(task) = task.filter(|task| task.is_interrupted()) {
         context.tell(task_status(task).trim_end());
     }
 }
@@ -156,7 +156,7 @@ fn tell_cancelled(context: &Context, id: &str, task: Option<&TaskRecord>) {
 fn find<'a>(list: &'a TaskList, id: &str) -> Result<&'a TaskRecord, ErrorReport> {
     list.operations
         .iter()
-        .find(|it| it.id == id)
+        .find(|task| task.id == id)
         .ok_or_else(|| {
             let why = format!("{} has no record with that id", list.node);
             Code::NoSuchTask.error(format!("there is no task {id:?}"), why)
@@ -173,19 +173,19 @@ fn show(
     let mut all = [list.operations, list.deliveries].concat();
     if let Some(name) = resource {
         // A resource that is removed, or not created yet, is known only by its operations.
-        if !all.iter().any(|it| it.resource == name) {
+        if !all.iter().any(|task| task.resource == name) {
             snapshot(context, resource)?;
         }
-        all.retain(|it| it.concerns(name));
+        all.retain(|task| task.concerns(name));
     }
-    all.sort_by_key(|it| (it.is_unfinished(), it.started_unix_millis));
+    all.sort_by_key(|task| (task.is_unfinished(), task.started_unix_millis));
     if context.output == Output::Json {
         let document = json!({ "schema": SCHEMA, "node": list.node, "peer_error": list.peer_error, "operations": all, "background": background });
         return context.put_json(&document, false).map(|()| exit::OK);
     }
     let verbose = context.verbose > 0;
     if !verbose {
-        let finished = all.partition_point(|it| !it.is_unfinished());
+        let finished = all.partition_point(|task| !task.is_unfinished());
         all.drain(..finished.saturating_sub(RECENT_MAX));
     }
     match all.is_empty() {
@@ -234,7 +234,7 @@ fn resume(context: &Context, here: &str, task: &TaskRecord) -> Result<u8, Failur
             .into());
     }
     context.tell(&task.command_line());
-    let error = command_of(context, task).map_or_else(|error| error, |mut it| it.exec());
+    let error = command_of(context, task).map_or_else(|error| error, |mut command| command.exec());
     Err(refused(Code::SystemRefused, error.to_string()).into())
 }
 

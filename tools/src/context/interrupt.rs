@@ -29,12 +29,12 @@ pub(crate) fn exit_on_interrupt() {
 /// Also treats SIGTERM and the end of the terminal like Ctrl-C, except under `nohup`.
 pub(crate) fn exit_on_termination() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|it| it.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|it| u64::from_str_radix(it.trim(), 16).ok());
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     let mut signals = ctrl_c();
     for signal in [Signal::SIGHUP, Signal::SIGTERM] {
         // A signal that is blocked arrives even if it is ignored.
-        if ignored.is_some_and(|it| it & (1 << (signal as u32 - 1)) == 0) {
+        if ignored.is_some_and(|mask| mask & (1 << (signal as u32 - 1)) == 0) {
             signals.add(signal);
         }
     }

@@ -23,7 +23,7 @@ pub(crate) fn register(lock_file: &Path) {
 }
 
 pub(crate) fn unregister(lock_file: &Path) {
-    lock_files().retain(|it| it != lock_file);
+    lock_files().retain(|path| path != lock_file);
 }
 
 /// Notes a sign of life, such as a progress line of a daemon that works for this process.

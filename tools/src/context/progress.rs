@@ -39,7 +39,7 @@ impl<'a> CopyProgress<'a> {
         let (began, before) = *self.first.get_or_insert((now, done));
         let bytes = u128::from(done.saturating_sub(before));
         let rate = (bytes * 1000).checked_div((now - began).as_millis());
-        let rate = rate.and_then(|it| u64::try_from(it).ok());
+        let rate = rate.and_then(|rate| u64::try_from(rate).ok());
         if let Some(observe) = OBSERVER.get() {
             let mut progress = TaskProgress::default();
             (progress.done_bytes, progress.total_bytes) = (done, total);

@@ -18,7 +18,7 @@ use statement::{ParseError, Statement};
 /// Reads a file in either form: only XML begins with `<`.
 ///
 /// # Errors
-/// The first mistake in the file.
+/// The first error in the file.
 pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, ParseError> {
     if text.trim_ascii_start().starts_with('<') {
         xml::parse(file, text)

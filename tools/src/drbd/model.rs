@@ -152,7 +152,7 @@ impl Drbd {
 
     fn add(&mut self, resource: Resource) -> Result<(), ParseError> {
         let Word { text: name, at } = &resource.name;
-        if self.resources.iter().any(|it| it.name.text == *name) {
+        if self.resources.iter().any(|other| other.name.text == *name) {
             return Err(twice(*at, &format!("resource {}", short(name))));
         }
         if self.resources.len() == RESOURCES_MAX {
@@ -212,7 +212,7 @@ pub(crate) fn read_common(statement: &Statement) -> Result<Vec<Setting>, ParseEr
 
 fn check_sections_are_unique(parent: &Statement) -> Result<(), ParseError> {
     for name in ["net", "disk", "syncer", "options", "startup", "handlers"] {
-        let is_named = |it: &&Statement| it.block.is_some() && it.name() == name;
+        let is_named = |inner: &&Statement| inner.block.is_some() && inner.name() == name;
         if let Some(second) = parent.inner().iter().filter(is_named).nth(1) {
             return Err(twice(second.at(), &format!("`{name}`")));
         }
@@ -280,7 +280,7 @@ fn read_host(
     if resource
         .hosts
         .iter()
-        .any(|it| it.name.text == host.name.text)
+        .any(|other| other.name.text == host.name.text)
     {
         return Err(twice(at, &format!("host {name}")));
     }
@@ -354,7 +354,7 @@ fn read_part(
         // The name or minor by which guests found DRBD's device; they get another one.
         "device" => {
             let words = statement.arguments();
-            let minor = words.iter().take(2).position(|it| it.text == "minor");
+            let minor = words.iter().take(2).position(|word| word.text == "minor");
             check_ends_before(statement, minor.map_or(1, |at| at + 2))?;
             drafts.entry(volume).or_default().has_device = true;
         }
@@ -409,7 +409,7 @@ impl Host {
             self.addresses.push(address);
         }
         self.interfaces
-            .extend(interface.map(|it| (address.ip(), it)));
+            .extend(interface.map(|name| (address.ip(), name)));
         match self.addresses.len() > ADDRESSES_MAX {
             true => Err(ParseError::too_many(
                 at,
@@ -426,7 +426,7 @@ fn read_connections(connections: &[&Statement], resource: &mut Resource) -> Resu
     // For each host, the addresses by which data are replicated.
     let mut replicating = vec![Vec::new(); resource.hosts.len()];
     let hosts = resource.hosts.iter();
-    let own: Vec<_> = hosts.map(|it| it.addresses.first().copied()).collect();
+    let own: Vec<_> = hosts.map(|host| host.addresses.first().copied()).collect();
     for connection in connections {
         let paths = connection.inner().iter().filter(|it| it.name() == "path");
         let (mut hosts, mut ends) = (0_u64, Vec::new());
@@ -469,9 +469,9 @@ fn read_connections(connections: &[&Statement], resource: &mut Resource) -> Resu
     }
     // Each host's addresses that carry data come first, since twinblk prefers paths in their order.
     for (host, first) in resource.hosts.iter_mut().zip(replicating) {
-        let rank = |address: &SocketAddr| first.iter().position(|it| it == address);
+        let rank = |address: &SocketAddr| first.iter().position(|other| other == address);
         host.addresses
-            .sort_by_cached_key(|it| rank(it).unwrap_or(usize::MAX));
+            .sort_by_cached_key(|address| rank(address).unwrap_or(usize::MAX));
     }
     Ok(())
 }
@@ -499,8 +499,9 @@ fn read_end(
     if statement.name() == "address" {
         let address = read_address(statement.arguments(), &mut resource.settings)?;
         let address = address.map(|(address, _)| address);
-        let has_it = |host: &Host| address.is_some_and(|it| host.addresses.contains(&it));
-        let host = resource.hosts.iter().position(has_it);
+        let has_address =
+            |host: &Host| address.is_some_and(|address| host.addresses.contains(&address));
+        let host = resource.hosts.iter().position(has_address);
         let unknown = || {
             ParseError::new(
                 at,

@@ -11,7 +11,7 @@ pub const DEPTH_MAX: usize = 8;
 /// Reads a file.
 ///
 /// # Errors
-/// The first mistake.
+/// The first error.
 pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, ParseError> {
     let mut reader = Reader {
         file,

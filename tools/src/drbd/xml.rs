@@ -16,7 +16,7 @@ const ATTRIBUTES_MAX: usize = 8;
 /// Reads a document.
 ///
 /// # Errors
-/// The first mistake, or if it is no dump of DRBD's configuration.
+/// The first error, or if it is no dump of DRBD's configuration.
 pub fn parse(file: usize, text: &str) -> Result<Vec<Statement>, ParseError> {
     let dump = Dump { file };
     let text = close_templates(text);
@@ -198,7 +198,7 @@ impl Dump {
                     true => format!("[{text}]:{port}"),
                     false => format!("{text}:{port}"),
                 };
-                let family = attribute("family").filter(|it| !it.starts_with("ipv"));
+                let family = attribute("family").filter(|family| !family.starts_with("ipv"));
                 self.words(
                     element,
                     [Some(name), family, Some(&address)].into_iter().flatten(),

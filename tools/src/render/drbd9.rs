@@ -23,7 +23,7 @@ pub fn drbd9(status: &Status) -> Value {
 pub(crate) fn statistics(status: &Status) -> String {
     let mut text = String::new();
     let events = Event::snapshot(status, 0);
-    for event in events.iter().filter(|it| !it.statistics.is_empty()) {
+    for event in events.iter().filter(|event| !event.statistics.is_empty()) {
         for (name, value) in &event.fields {
             match name.as_str() {
                 "name" => text += &format!("{value} {}", event.object),

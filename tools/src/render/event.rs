@@ -137,7 +137,7 @@ fn value_of<'f>(fields: &'f Fields, name: &str) -> Option<&'f str> {
 
 /// The statistics of an event in DRBD's units: sizes in KiB, and `done` in percent. The daemon sends bytes.
 pub(super) fn statistics_as_drbd(event: &Event) -> Fields {
-    let total = value_of(&event.statistics, "total").and_then(|it| it.parse::<u128>().ok());
+    let total = value_of(&event.statistics, "total").and_then(|total| total.parse::<u128>().ok());
     let converted = |(name, value): &(String, String)| {
         let value = match (name.as_str(), value.parse::<u128>()) {
             ("size" | "read" | "written" | "out-of-sync" | "total", Ok(bytes)) => {

@@ -15,8 +15,8 @@ pub fn nagios(status: &Status) -> (String, u8) {
     };
     let mut problems = status.problems_by_cause();
     // Long lines are cut off, so the worst comes first.
-    problems.sort_by_key(|it| std::cmp::Reverse(it.severity));
-    let mut sentences: Vec<String> = problems.into_iter().map(|it| it.what).collect();
+    problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+    let mut sentences: Vec<String> = problems.into_iter().map(|problem| problem.what).collect();
     if sentences.is_empty() {
         sentences.push(format!("{} resources", status.resources.len()));
     }

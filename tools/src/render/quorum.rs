@@ -23,7 +23,7 @@ pub fn quorum_text(report: &QuorumReport) -> String {
     let mut lines = vec![format!(
         "{cluster}  node:{node}  quorum:{quorum}({votes_seen}/{count})  needed:{votes_needed}"
     )];
-    lines.extend(report.voters.iter().map(|it| voter_line(it, node)));
+    lines.extend(report.voters.iter().map(|voter| voter_line(voter, node)));
     lines.extend(wrapped("then:", &format!("{}.", report.outlook)));
     if let Some(why) = &report.store_error {
         lines.extend(wrapped("status:", &format!("{node} has no vote: {why}.")));

@@ -58,10 +58,10 @@ fn value_of(line: &str, name: &str) -> Option<usize> {
     // Has the same length in bytes as the line.
     let plain = line.to_ascii_lowercase().replace('_', "-");
     plain.match_indices(name).find_map(|(begin, _)| {
-        let in_name = |it: char| it.is_ascii_alphanumeric() || matches!(it, '-' | '.');
-        let end = begin + plain[begin..].find(|it| !in_name(it))?;
-        let head = plain[..begin].rsplit(|it| !in_name(it)).next();
-        let is_option = head.is_some_and(|it| it.starts_with("--"));
+        let in_name = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '.');
+        let end = begin + plain[begin..].find(|letter| !in_name(letter))?;
+        let head = plain[..begin].rsplit(|letter| !in_name(letter)).next();
+        let is_option = head.is_some_and(|word| word.starts_with("--"));
         let rest = plain[end..].trim_start_matches(['"', '\'', '\\', ' ', '\t']);
         let at = plain.len() - rest.len();
         match rest.starts_with(['=', ':']) {
@@ -78,7 +78,7 @@ fn without_urls(line: &str) -> String {
         let lower = word.to_ascii_lowercase();
         match ["http://", "https://"]
             .iter()
-            .filter_map(|it| lower.find(it))
+            .filter_map(|scheme| lower.find(scheme))
             .min()
         {
             Some(at) => out.extend([&word[..at], REMOVED, &word[word.trim_end().len()..]]),
@@ -92,8 +92,8 @@ fn without_tokens(line: &str) -> String {
     let mut parts = line.split(TOKEN);
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let end = part.find(|it: char| {
-            !it.is_ascii_alphanumeric() && !matches!(it, '-' | '_' | '.' | '+' | '/' | '=')
+        let end = part.find(|letter: char| {
+            !letter.is_ascii_alphanumeric() && !matches!(letter, '-' | '_' | '.' | '+' | '/' | '=')
         });
         out.push_str(REMOVED);
         out.push_str(&part[end.unwrap_or(part.len())..]);

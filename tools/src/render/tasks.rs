@@ -11,7 +11,7 @@ const HEAD: [&str; 7] = [
 
 /// A table of operations. Unfinished and failed ones have details below their row, and with `verbose` all do.
 pub(crate) fn tasks_text(operations: &[TaskRecord], unix_millis: u64, verbose: bool) -> String {
-    let rows = (operations.iter()).map(|it| (row(it, unix_millis), details(it, verbose)));
+    let rows = (operations.iter()).map(|task| (row(task, unix_millis), details(task, verbose)));
     table(HEAD, rows)
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn table<const N: usize>(
     rows.extend(body);
     let widths: [usize; N] = std::array::from_fn(|column| {
         rows.iter()
-            .map(|it| it.0[column].chars().count())
+            .map(|row| row.0[column].chars().count())
             .max()
             .unwrap_or(0)
     });
@@ -119,7 +119,7 @@ fn details(record: &TaskRecord, verbose: bool) -> Vec<String> {
             record
                 .waiting_for
                 .iter()
-                .map(|it| format!("waiting for {it}")),
+                .map(|what| format!("waiting for {what}")),
         );
     }
     if !record.incomplete.is_empty() {

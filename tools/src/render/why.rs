@@ -17,7 +17,7 @@ pub fn why_text(report: &WhyReport, shows_met: bool) -> String {
     let serves = report.verdict == NodeRelation::Primary;
     let mut lines = vec![format!("{}.", report.summary)];
     let checks = report.preconditions.iter();
-    let checks = checks.filter(|it| shows_met || it.met == Some(false));
+    let checks = checks.filter(|check| shows_met || check.met == Some(false));
     lines.extend(checks.filter_map(precondition_line));
     lines.push(label("view", &view_words(report.view.as_ref())));
     lines.push(label("votes", &votes_words(report)));
@@ -43,9 +43,9 @@ pub fn why_text(report: &WhyReport, shows_met: bool) -> String {
         &report.failover.to_string().to_lowercase(),
     ));
     lines.extend(report.placement.as_ref().map(|it| label("place", &it.text)));
-    let noun = report.guest.as_ref().map_or("guest", |it| it.noun());
+    let noun = report.guest.as_ref().map_or("guest", |guest| guest.noun());
     lines.extend(guest_words(report).map(|words| label(noun, &words)));
-    let rules = report.guest.iter().flat_map(|it| &it.rules);
+    let rules = report.guest.iter().flat_map(|guest| &guest.rules);
     lines.extend(labelled("rules", rules.cloned()));
     for (name, value) in [
         ("order", &report.order),

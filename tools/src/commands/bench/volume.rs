@@ -80,7 +80,7 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
     let status = snapshot(context, Some(name))?;
     let resource = only_resource(&status)?;
     let selected =
-        &resource.volumes[named.index_in(resource.volumes.iter().map(|it| it.volume))?];
+        &resource.volumes[named.index_in(resource.volumes.iter().map(|volume| volume.volume))?];
     let peer = check(resource, &status.node)?;
     if context.dry_run {
         return put_plan(context, &plan(&label, &peer));
@@ -239,8 +239,8 @@ fn link_of(context: &Context, peer: &str) -> Option<f64> {
 /// Bytes of the resource that have not crossed the link, since they were zeroes or were compressed.
 fn saved_bytes(context: &Context, name: &str) -> u64 {
     let all = snapshot(context, Some(name)).map_or_else(|_| Vec::new(), |it| it.compression);
-    let own = all.iter().find(|it| it.resource == name);
-    let saved = own.map(|it| it.saved).unwrap_or_default();
+    let own = all.iter().find(|entry| entry.resource == name);
+    let saved = own.map(|entry| entry.saved).unwrap_or_default();
     saved.zero_bytes + saved.input_bytes.saturating_sub(saved.output_bytes)
 }
 
@@ -331,7 +331,7 @@ fn chart(report: &Report) -> String {
     for job in &JOBS {
         let [alone, replicated] =
             [Leg::Alone, Leg::Replicated].map(|leg| rate(&report.cases, leg, job.name));
-        if let Some((alone, replicated)) = alone.filter(|it| *it > 0.0).zip(replicated) {
+        if let Some((alone, replicated)) = alone.filter(|rate| *rate > 0.0).zip(replicated) {
             let part = replicated / alone;
             let is_filled = |nr| f64::from(nr) + 0.5 <= part * f64::from(WIDTH);
             let bar = (0..WIDTH).map(|nr| if is_filled(nr) { '#' } else { '.' });

@@ -44,8 +44,8 @@ fn sizes_that_differ(context: &Context, config: &Config) -> Vec<Diagnostic> {
             continue;
         };
         for volume in &resource.volumes {
-            let of_files = known.volumes.iter().find(|it| it.id.0 == volume.volume);
-            let written = of_files.and_then(|it| it.size).map(|size| size.0);
+            let of_files = known.volumes.iter().find(|own| own.id.0 == volume.volume);
+            let written = of_files.and_then(|volume| volume.size).map(|size| size.0);
             if let (Some(written), Some(actual)) = (written, volume.size_bytes)
                 && written != actual
             {

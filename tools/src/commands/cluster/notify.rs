@@ -21,7 +21,7 @@ pub(crate) fn test(context: &Context) -> Result<u8, Failure> {
         .filter(|_| context.node.is_none());
     let nodes = [&status.node].into_iter().chain(others.map(|it| &it.node));
     if context.dry_run {
-        let steps = nodes.map(|it| format!("{it} would send a test message to each receiver"));
+        let steps = nodes.map(|node| format!("{node} would send a test message to each receiver"));
         return put_plan(context, &Vec::from_iter(steps));
     }
     let mut all = Vec::new();
@@ -31,10 +31,10 @@ pub(crate) fn test(context: &Context) -> Result<u8, Failure> {
         {
             Ok(deliveries) => deliveries,
             Err(report) if *node == status.node => return Err(report.into()),
-            Err(it) => vec![TestDelivery::new(
+            Err(ErrorReport { what, why, .. }) => vec![TestDelivery::new(
                 node,
                 None,
-                Some(format!("{}: {}", it.what, it.why)),
+                Some(format!("{what}: {why}")),
             )],
         };
         if deliveries.is_empty() {
@@ -53,9 +53,9 @@ pub(crate) fn test(context: &Context) -> Result<u8, Failure> {
     if context.output == Output::Json {
         context.put_json(&json!({ "schema": SCHEMA, "deliveries": all }), true)?;
     }
-    let failed = Vec::from_iter(all.iter().filter(|it| it.error.is_some()));
+    let failed = Vec::from_iter(all.iter().filter(|delivery| delivery.error.is_some()));
     let Some(first) = failed.first() else {
-        context.tell(match all.iter().any(|it| it.advice.is_some()) {
+        context.tell(match all.iter().any(|delivery| delivery.advice.is_some()) {
             true => {
                 "all messages were accepted, but some need another format; set it, and test again"
             }

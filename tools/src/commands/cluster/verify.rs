@@ -98,7 +98,7 @@ fn conclude(name: &str, found: &[(u16, LastVerify)]) -> Result<String, ErrorRepo
     if why != VERIFY_DONE {
         return Err(unfinished(name, why));
     }
-    let compared = size(sum(found, |it| it.checked_bytes));
+    let compared = size(sum(found, |result| result.checked_bytes));
     if sum(found, LastVerify::unrepaired_bytes) > 0 {
         let what = format!("the replicas of {name} differ");
         let report = Code::ReplicasDiffer.error(what, difference(found));
@@ -107,7 +107,7 @@ fn conclude(name: &str, found: &[(u16, LastVerify)]) -> Result<String, ErrorRepo
              NODE"
         )));
     }
-    let repaired = match sum(found, |it| it.repaired_bytes) {
+    let repaired = match sum(found, |result| result.repaired_bytes) {
         0 => "nothing differs".to_owned(),
         bytes => format!("{} differed and were repaired", size(bytes)),
     };
@@ -116,17 +116,17 @@ fn conclude(name: &str, found: &[(u16, LastVerify)]) -> Result<String, ErrorRepo
 
 /// The sum over all volumes of the resource, which are compared as one.
 fn sum(found: &[(u16, LastVerify)], of: impl Fn(&LastVerify) -> u64) -> u64 {
-    found.iter().map(|(_, it)| of(it)).sum()
+    found.iter().map(|(_, result)| of(result)).sum()
 }
 
 /// How much differs, and where.
 fn difference(found: &[(u16, LastVerify)]) -> String {
-    let place = |(volume, it): &(u16, LastVerify)| {
+    let place = |(volume, result): &(u16, LastVerify)| {
         let of_volume = match volume {
             0 => String::new(),
             volume => format!(" of volume {volume}"),
         };
-        let ranges = it.ranges.iter();
+        let ranges = result.ranges.iter();
         let ranges = ranges.map(move |range| {
             let len = size(range.len_bytes);
             format!("{len} at {}{of_volume}", range.offset_bytes)
@@ -134,21 +134,21 @@ fn difference(found: &[(u16, LastVerify)]) -> String {
         ranges.collect::<Vec<_>>()
     };
     let mut places: Vec<String> = found.iter().flat_map(place).collect();
-    let listed_bytes = sum(found, |it| {
-        it.ranges.iter().map(|range| range.len_bytes).sum()
+    let listed_bytes = sum(found, |result| {
+        result.ranges.iter().map(|range| range.len_bytes).sum()
     });
-    let differing = sum(found, |it| it.differing_bytes);
+    let differing = sum(found, |result| result.differing_bytes);
     if listed_bytes < differing {
         places.push("and more".to_owned());
     }
-    let unreadable = match sum(found, |it| it.unreadable_bytes) {
+    let unreadable = match sum(found, |result| result.unreadable_bytes) {
         0 => String::new(),
         bytes => format!(", {} could not be read", size(bytes)),
     };
     format!(
         "{} of {} differ{unreadable}: {}",
         size(differing),
-        size(sum(found, |it| it.checked_bytes)),
+        size(sum(found, |result| result.checked_bytes)),
         places.join(", ")
     )
 }

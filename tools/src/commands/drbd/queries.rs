@@ -51,8 +51,8 @@ pub(crate) fn addresses(context: &Context, arguments: &cli::Resources) -> Result
     let node = config.node(local::data_node(&config, &local::named_node(context))?);
     let ips = || {
         node.iter()
-            .flat_map(|it| &it.addresses)
-            .map(|it| it.ip().to_string())
+            .flat_map(|node| &node.addresses)
+            .map(|address| address.ip().to_string())
     };
     let replicas = local::replicas(&config, &arguments.resources)?;
     let lines: Vec<_> = replicas.iter().flat_map(|_| ips()).collect();
@@ -105,7 +105,7 @@ fn put_words(context: &Context, words: &[String], separator: &str) -> Result<u8,
 pub(crate) fn cstate(context: &Context, arguments: &cli::Selected) -> Result<u8, Failure> {
     let status = put_states(context, arguments, words::cstate)?;
     match &arguments.selector.resource {
-        Some(name) if status.resources.iter().any(|it| !it.up) => {
+        Some(name) if status.resources.iter().any(|resource| !resource.up) => {
             let what = format!("{name} is not up on {}", status.node);
             let report = Code::NotUp.error(what, "it has no connection here");
             Err(report.next(format!("twinadm up {name}")).into())

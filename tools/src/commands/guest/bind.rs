@@ -3,8 +3,8 @@
 //!
 //! No data are copied, unlike with `guest migrate-in` and `migrate-out`: the new storage must already hold the disk's
 //! contents. So most of this file checks that the new storage is not in use by another guest, and is not the target of
-//! an interrupted copy. `LibvirtDisk` is the guest's disk as libvirt defines it now, and a `Backing` is the XML that replaces
-//! its source.
+//! an interrupted copy. `LibvirtDisk` is the guest's disk as libvirt defines it now, and a `Backing` is the XML that
+//! replaces its source.
 
 use std::fs::File;
 
@@ -44,7 +44,7 @@ pub(crate) fn bind(
     let resource = local::resource(&config, name)?;
     let found = LibvirtDisk::here(context, &config, &arguments.disk)?;
     let node = found.node;
-    let index = named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
+    let index = named.index_in(resource.volumes.iter().map(|volume| volume.id.0))?;
     let volume = &resource.volumes[index];
     let endpoint = Endpoint::of(context, &config, resource, volume.id, transport)?;
     let backing = |format: &str| endpoint.backing(format, " error_policy='stop'");
@@ -73,7 +73,7 @@ pub(crate) fn bind(
         .defined
         .read_error_policy
         .as_ref()
-        .filter(|it| *it != "stop")
+        .filter(|policy| *policy != "stop")
     {
         context.tell_result(&format!(
             "it keeps rerror_policy='{other}', so reads may fail while its volume is not served"

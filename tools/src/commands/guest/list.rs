@@ -132,7 +132,8 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
 fn guest(config: &Config, condition: Condition, definition: &str) -> Option<Guest> {
     let Inventory { name, disks, .. } = Inventory::of(definition).ok()?;
     let resource = config.resources.iter().find(|resource| {
-        (resource.guest.as_ref()).is_some_and(|it| it.domain == name && it.service.is_none())
+        (resource.guest.as_ref())
+            .is_some_and(|guest| guest.domain == name && guest.service.is_none())
     });
     let disks = disks.into_iter().map(|disk| Disk {
         target: disk.target,
@@ -142,7 +143,7 @@ fn guest(config: &Config, condition: Condition, definition: &str) -> Option<Gues
         }),
     });
     Some(Guest {
-        resource: resource.map(|it| it.name.clone()),
+        resource: resource.map(|resource| resource.name.clone()),
         domain: name,
         state: libvirt_word(condition),
         condition: condition.word(),
@@ -207,7 +208,7 @@ fn rows_of_peer(host: &UnprotectedGuests) -> impl Iterator<Item = Row> {
 }
 
 fn row(guest: &Guest) -> Row {
-    let disks = (guest.disks.iter()).map(|it| it.source.as_deref().unwrap_or(&it.target));
+    let disks = (guest.disks.iter()).map(|disk| disk.source.as_deref().unwrap_or(&disk.target));
     let resource = guest.resource.as_deref().unwrap_or(UNPROTECTED);
     let state = match &guest.elsewhere {
         Some(Elsewhere { node, state }) => {

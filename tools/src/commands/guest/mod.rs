@@ -1,4 +1,5 @@
-//! `guest`: what a libvirt domain needs to use a resource as its disk, and how it gets it.
+//! Dispatches the subcommands of `twinadm guest`, which put a libvirt guest's disks on replicated volumes, or take them
+//! off again. The quick ones are the submodules; those that copy or delete data are in `crate::tasks`.
 
 mod bind;
 mod list;
@@ -10,10 +11,6 @@ use crate::cli::GuestSubcommand;
 use crate::context::{Context, Failure};
 use crate::tasks::{migrate, protect, remove, transport};
 
-/// `guest`.
-///
-/// # Errors
-/// See each verb.
 pub(crate) fn guest(context: &Context, verb: &GuestSubcommand) -> Result<u8, Failure> {
     match verb {
         GuestSubcommand::Protect(arguments) => protect::protect(context, arguments),

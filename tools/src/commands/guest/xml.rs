@@ -31,7 +31,7 @@ pub(super) fn xml(context: &Context, GuestXml { over, queue }: &GuestXml) -> Res
     let config = context.load_config()?.config;
     let named = VolumeName::parse(&over.arguments.resource)?;
     let resource = local::resource(&config, named.resource)?;
-    let index = named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
+    let index = named.index_in(resource.volumes.iter().map(|volume| volume.id.0))?;
     let count = named.number.map_or(resource.volumes.len(), |_| 1);
     let target = resource.guest.as_ref().and_then(|it| it.target.as_deref());
     let first = target.unwrap_or(TARGET);

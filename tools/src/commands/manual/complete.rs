@@ -45,7 +45,7 @@ pub(crate) fn names(context: &Context, words: &[String]) -> Result<u8, Failure> 
 fn names_of(config: &Config, wanted: Names) -> Vec<&str> {
     match wanted {
         Names::Resources => config.resources.iter().map(|it| it.name.as_str()).collect(),
-        Names::Nodes => config.nodes.iter().map(|it| it.name.as_str()).collect(),
+        Names::Nodes => config.nodes.iter().map(|node| node.name.as_str()).collect(),
     }
 }
 
@@ -98,9 +98,9 @@ fn expected(words: &[String]) -> (Option<Names>, Option<PathBuf>) {
 fn option(command: &Command, word: &str) -> Option<Arg> {
     let found = command
         .get_arguments()
-        .find(|it| match word.strip_prefix("--") {
-            Some(long) => it.get_long() == Some(long),
-            None => it.get_short().is_some() && it.get_short() == word.chars().last(),
+        .find(|argument| match word.strip_prefix("--") {
+            Some(long) => argument.get_long() == Some(long),
+            None => argument.get_short().is_some() && argument.get_short() == word.chars().last(),
         });
     found.filter(|it| it.get_action().takes_values()).cloned()
 }
@@ -135,7 +135,7 @@ fn script(shell: Shell) -> String {
 /// Removes the hidden verbs, which clap offers as well.
 fn without_hidden(script: &str) -> String {
     let command = CommandLine::command();
-    let hidden = command.get_subcommands().filter(|it| it.is_hide_set());
+    let hidden = command.get_subcommands().filter(|verb| verb.is_hide_set());
     let hidden: Vec<&str> = hidden.map(Command::get_name).collect();
     let offers = |line: &str, name: &str| {
         line.starts_with(&format!("'{name}:")) || line.contains(&format!("-a \"{name}\""))
@@ -197,7 +197,7 @@ fn fish() -> String {
 /// The options of all verbs whose value is the name of a resource or node.
 fn options_with_names(command: &Command) -> BTreeSet<String> {
     let own = command.get_arguments().filter(|it| names_in(it).is_some());
-    let own = own.filter_map(|it| it.get_long().map(str::to_owned));
+    let own = own.filter_map(|argument| argument.get_long().map(str::to_owned));
     let others = command.get_subcommands().flat_map(options_with_names);
     own.chain(others).collect()
 }

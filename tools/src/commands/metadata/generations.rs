@@ -86,7 +86,7 @@ impl Generations {
     pub(super) fn new(wanted: &Wanted, contents: &Contents, live: &LiveState<'_>) -> Self {
         let claim = Claim::new(contents, live);
         let view = live.status.and_then(View::of);
-        let peer = live.status.and_then(|it| it.peers.first());
+        let peer = live.status.and_then(|status| status.peers.first());
         let peer = peer.map(|peer| Peer::of(wanted, peer));
         Self {
             schema: SCHEMA,
@@ -181,12 +181,12 @@ impl Peer {
             .iter()
             .find(|volume| volume.volume == wanted.volume.0);
         // The marks of all volumes are in one bitmap.
-        let marked = status.volumes.iter().map(|it| it.out_of_sync_bytes);
+        let marked = status.volumes.iter().map(|volume| volume.out_of_sync_bytes);
         Self {
             node: status.node.clone(),
             connection: status.connection,
             role: status.role,
-            disk: volume.map(|it| it.disk),
+            disk: volume.map(|volume| volume.disk),
             out_of_sync_bytes: marked.sum(),
             refused: status.refused.clone(),
         }

@@ -168,7 +168,7 @@ pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<
                 context.tell_result(&format!("{label} on {node}: nothing to repair"));
             }
             _ => {
-                let is_only_copy = standing.as_ref().is_some_and(|it| it.alone);
+                let is_only_copy = standing.as_ref().is_some_and(|standing| standing.alone);
                 repair::repair(&lock, wanted, &seen, is_only_copy).map_err(failed)?;
             }
         }

@@ -47,7 +47,7 @@ fn superblock(copy: &CopyReport, choice: Option<&str>) -> String {
             line += &format!(" {key}:{value}");
         }
     };
-    add("format", copy.format.map(|it| it.to_string()));
+    add("format", copy.format.map(|format| format.to_string()));
     add("sequence", copy.sequence.map(|it| it.to_string()));
     add("replica", copy.replica.clone());
     add("counts", Some(yes_no(copy.counts).to_owned()));

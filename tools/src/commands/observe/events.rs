@@ -36,7 +36,7 @@ pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8,
     let mut is_node_asked = false;
     loop {
         let event = events.next_reply(|_| {})?;
-        if selector.is_some_and(|it| !it.takes(&event)) {
+        if selector.is_some_and(|selector| !selector.takes(&event)) {
             continue;
         }
         // The printer needs this node's name to derive DRBD's `peer-node-id`.

@@ -83,7 +83,7 @@ fn shown_tasks(report: &Status, problems_only: bool) -> impl Iterator<Item = &Ta
     report
         .operations
         .iter()
-        .filter(move |it| !problems_only || it.is_interrupted())
+        .filter(move |task| !problems_only || task.is_interrupted())
 }
 
 /// Prints the status as JSON; `one_line` is for the stream of `--watch`.
@@ -196,7 +196,7 @@ impl Shown {
             .map(|resource| (resource.name.clone(), resource_line(resource)))
             .chain(
                 shown_tasks(status, problems_only)
-                    .map(|it| (format!("task {}", it.id), task_line(it))),
+                    .map(|task| (format!("task {}", task.id), task_line(task))),
             )
             .collect();
         let at = rfc3339_seconds(unix_millis());

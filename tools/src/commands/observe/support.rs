@@ -60,7 +60,7 @@ pub(crate) fn bundle(context: &Context, file: Option<&Path>) -> Result<u8, Failu
     let now = rfc3339_seconds(unix_millis());
     let node = status
         .as_ref()
-        .map_or_else(|| context.local_node(), |it| it.node.clone());
+        .map_or_else(|| context.local_node(), |status| status.node.clone());
     let name = format!("twinblk-support-{node}-{}", now.replace([':', '-'], ""));
     let mut pieces = config_files(&context.config_dir);
     for (file, arguments) in twinadm_commands(status.as_ref()) {
@@ -168,7 +168,7 @@ fn config_files(dir: &Path) -> Vec<Piece> {
         .into_iter()
         .flatten()
         .flatten()
-        .map(|it| it.path())
+        .map(|entry| entry.path())
         .collect();
     more.retain(|path| path.extension().is_some_and(|it| it == "toml"));
     more.sort();
@@ -177,7 +177,7 @@ fn config_files(dir: &Path) -> Vec<Piece> {
         let name = path.strip_prefix(dir).ok()?.display().to_string();
         // As UTF-8, so that secrets are found in it whatever its encoding.
         let text = twinblk_host::input_file::read_text(&path, CONFIG_LEN_MAX);
-        let text = text.map_or_else(|error| format!("({})\n", error.cause), |it| it.text);
+        let text = text.map_or_else(|error| format!("({})\n", error.cause), |file| file.text);
         let bytes = text.into_bytes();
         Some(Piece {
             name: format!("config/{name}"),

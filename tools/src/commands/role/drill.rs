@@ -118,8 +118,8 @@ fn check_duration(report: &WhatIfReport, time: Duration) -> Result<(), ErrorRepo
     let moves = report
         .resources
         .iter()
-        .filter(|it| it.fate == FateKind::Moves);
-    let takeovers = moves.filter_map(|it| Duration::try_from_secs_f64(it.after_seconds?).ok());
+        .filter(|fate| fate.fate == FateKind::Moves);
+    let takeovers = moves.filter_map(|fate| Duration::try_from_secs_f64(fate.after_seconds?).ok());
     let Some(takeover) = takeovers.max().filter(|it| time < shortest_drill(*it)) else {
         return Ok(());
     };
@@ -260,9 +260,9 @@ fn line(result: &ResourceResult, survivor: &str) -> String {
     let guest = result
         .guest
         .as_ref()
-        .map(|it| match &result.guest_killed_on {
-            Some(node) => format!("; guest killed on {node}, now {it}"),
-            None => format!("; guest {it}"),
+        .map(|guest| match &result.guest_killed_on {
+            Some(node) => format!("; guest killed on {node}, now {guest}"),
+            None => format!("; guest {guest}"),
         });
     format!(
         "{}  {what}; {equal}{}\n",

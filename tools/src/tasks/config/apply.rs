@@ -25,7 +25,7 @@ use crate::context::{Context, Failure, Output};
 /// Applies the files, and prints what changes on each node.
 pub(crate) fn apply(context: &Context, arguments: &ApplyArgs) -> Result<u8, Failure> {
     let resource = arguments.resource.as_ref();
-    let resource = resource.and_then(|it| it.resource.as_deref());
+    let resource = resource.and_then(|selector| selector.resource.as_deref());
     // Check the local files here first. The daemon also refuses invalid files, but names only the first mistake.
     if resource.is_none() && context.node.is_none() && context.config_dir.is_dir() {
         load(&context.config_dir, Scope::All).map_err(|found| context.refuse(&found))?;
@@ -81,28 +81,29 @@ impl Outcome {
     pub(super) fn finish(mut self, context: &Context, restart: bool) -> Result<u8, Failure> {
         self.put_text(context)?;
         let (nodes, dry_run) = (&self.report.nodes, self.report.dry_run);
-        let changes = |it: &NodeApplied| !it.files.is_empty() || !it.changes.is_empty();
+        let changes = |node: &NodeApplied| !node.files.is_empty() || !node.changes.is_empty();
         // `kept` lists files that were edited on that node, and that `apply` has therefore not replaced.
-        let is_done = |it: &NodeApplied| it.delivery == Delivery::Reached && it.kept.is_empty();
+        let is_done =
+            |node: &NodeApplied| node.delivery == Delivery::Reached && node.kept.is_empty();
         // A dry run does not know the changes of a node that lacks the files.
         let is_wanted = |name: &str| {
-            nodes
-                .iter()
-                .any(|it| it.node == name && (waits_for_restart(it) || dry_run && changes(it)))
+            nodes.iter().any(|node| {
+                node.node == name && (waits_for_restart(node) || dry_run && changes(node))
+            })
         };
         match (nodes.iter().any(waits_for_restart), restart) {
             (true, true) if dry_run => self.would = rolling::plan(context, is_wanted)?,
             (true, true) => self.restarted = rolling::restart(context, is_wanted)?,
             (true, false) => match nodes
                 .iter()
-                .try_for_each(|it| rolling::check_rolling_restart_possible(&it.changes))
+                .try_for_each(|node| rolling::check_rolling_restart_possible(&node.changes))
             {
                 Ok(()) => context.tell(
                     "to restart the daemons one by one, while guests run: twinadm apply --restart",
                 ),
                 Err(report) => context.tell_warning(&report),
             },
-            _ if nodes.iter().all(|it| is_done(it) && !changes(it)) => {
+            _ if nodes.iter().all(|node| is_done(node) && !changes(node)) => {
                 context.tell("all nodes run with these files already")
             }
             _ => {}
@@ -116,7 +117,7 @@ impl Outcome {
             true => format!("{} would be edited\n{}", file.name, changed_lines(file)),
             false => format!("{} is edited\n", file.name),
         });
-        let applied = self.report.nodes.iter().map(|it| text_of(it, dry_run));
+        let applied = self.report.nodes.iter().map(|node| text_of(node, dry_run));
         match context.output {
             Output::Plain => context.put(&String::from_iter(edited.chain(applied))),
             Output::Json => Ok(()),
@@ -158,7 +159,7 @@ pub(crate) fn check_resource(context: &Context, resource: &str) -> Result<(), Er
 /// The arbitrator's copy does not matter here.
 fn send_file(context: &Context, resource: &str, dry_run: bool) -> Result<(), ErrorReport> {
     let report = ask(&context.here(), Some(resource), dry_run, false)?;
-    for peer in report.nodes.iter().filter(|it| !it.arbitrator) {
+    for peer in report.nodes.iter().filter(|node| !node.arbitrator) {
         let node = &peer.node;
         let what = format!("the file of {resource} cannot be sent to {node}");
         if peer.delivery != Delivery::Reached {
@@ -189,6 +190,14 @@ pub(super) fn ask(
 ) -> Result<ApplyReport, ErrorReport> {
     let request = rpc::apply(resource, dry_run, force);
     Ok(client::query(context, request.with_time(context.timeout))?)
+}
+
+/// A dry run of [`ask`], without `force`.
+pub(super) fn preview(
+    context: &Context,
+    resource: Option<&str>,
+) -> Result<ApplyReport, ErrorReport> {
+    ask(context, resource, true, false)
 }
 
 /// The printed lines for one node: its changed files, the local edits that it keeps, and its changed settings.
@@ -225,7 +234,7 @@ fn text_of(applied: &NodeApplied, dry_run: bool) -> String {
 
 /// The lines from the first one that differs to the last one: the old ones, then the new ones.
 fn changed_lines(file: &FileChange) -> String {
-    let [from, to] = [&file.from, &file.to].map(|it| it.as_deref().unwrap_or_default());
+    let [from, to] = [&file.from, &file.to].map(|text| text.as_deref().unwrap_or_default());
     let is_same = |(old, new): &(&str, &str)| old == new;
     let head = zip(from.lines(), to.lines()).take_while(is_same).count();
     let [from, to] = [from, to].map(|text| Vec::from_iter(text.lines().skip(head)).into_iter());
@@ -239,7 +248,7 @@ fn changed_lines(file: &FileChange) -> String {
 
 pub(super) fn waits_for_restart(node: &NodeApplied) -> bool {
     let mut changes = node.changes.iter();
-    changes.any(|it| it.effect == ChangeEffect::WaitsForRestart)
+    changes.any(|change| change.effect == ChangeEffect::WaitsForRestart)
 }
 
 /// Whether `apply` puts the change in force at once.

@@ -40,7 +40,7 @@ impl Segment {
 
 pub(super) fn get<'a>(document: &'a DocumentMut, path: &[Segment]) -> Option<&'a Item> {
     path.iter()
-        .try_fold(document.as_item(), |item, it| it.of(item))
+        .try_fold(document.as_item(), |item, segment| segment.of(item))
 }
 
 pub(super) fn get_mut<'a>(document: &'a mut DocumentMut, path: &[Segment]) -> Option<&'a mut Item> {
@@ -101,11 +101,11 @@ pub(super) fn remove(document: &mut DocumentMut, path: &[Segment]) -> Option<()>
 
 /// Sets a key of `table`. The blanks and the comment around an old value stay.
 fn put(table: &mut dyn TableLike, key: &str, mut value: Value) {
-    let is_dotted = |it: &Value| it.as_inline_table().is_some_and(InlineTable::is_dotted);
+    let is_dotted = |value: &Value| value.as_inline_table().is_some_and(InlineTable::is_dotted);
     match table
         .get_mut(key)
         .and_then(Item::as_value_mut)
-        .filter(|it| !is_dotted(it))
+        .filter(|old| !is_dotted(old))
     {
         Some(old) if old.is_str() && old.as_str() == value.as_str() => {}
         Some(old) => {
@@ -130,7 +130,7 @@ fn respace(item: &mut Item) {
 /// `toml_edit` removes the comments above a key together with the key, although they may be about something else.
 fn restore_comments(document: &mut DocumentMut, before: &str) {
     let after = document.to_string();
-    let [before, after] = [before, &after].map(|it| Vec::from_iter(it.split_inclusive('\n')));
+    let [before, after] = [before, &after].map(|text| Vec::from_iter(text.split_inclusive('\n')));
     let same = before.iter().zip(&after).take_while(|(a, b)| a == b);
     let (head, tail) = after.split_at(same.count());
     let is_lost = |line: &&&str| line.trim_start().starts_with('#') && !tail.contains(line);

@@ -296,7 +296,7 @@ fn is_table_of(header: &str, name: &str) -> bool {
 /// The `id` of each volume, in the order of the file.
 pub(super) fn ids(volumes: &Item) -> impl Iterator<Item = i64> {
     let each = (0_usize..).map_while(|at| volumes.get(at));
-    each.map(|it| it.get("id").and_then(Item::as_integer).unwrap_or(0))
+    each.map(|volume| volume.get("id").and_then(Item::as_integer).unwrap_or(0))
 }
 
 /// A value for each data node, written once if it is the same for both.
@@ -309,7 +309,7 @@ pub(crate) fn per_node(values: [(&str, &str); 2]) -> Value {
 
 /// The first diagnostic that is not a warning, as an error report.
 pub(crate) fn first_error(found: &[Diagnostic]) -> ErrorReport {
-    let error = found.iter().find(|it| !it.id.is_warning());
+    let error = found.iter().find(|diagnostic| !diagnostic.id.is_warning());
     let unnamed = || {
         let what = "the configuration is not valid";
         Code::ConfigSyntax.error(what, "twinadm check says why")

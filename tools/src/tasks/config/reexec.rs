@@ -103,7 +103,7 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
 /// their leases come from this node or the arbitrator.
 fn status_of_peer(context: &Context, own: &Status) -> Option<Status> {
     let with_guests = own.resources.iter().filter(|it| it.guest.is_some());
-    let mut peers = with_guests.flat_map(|it| &it.peers);
+    let mut peers = with_guests.flat_map(|resource| &resource.peers);
     let peer = peers.find(|peer| peer.role == Role::Primary)?;
     snapshot(&context.at(&peer.node), None).ok()
 }
@@ -145,7 +145,7 @@ impl ServingNodes {
         Self {
             here,
             taken_over,
-            peer: peer.map(|it| it.node.clone()).unwrap_or_default(),
+            peer: peer.map(|peer| peer.node.clone()).unwrap_or_default(),
         }
     }
 
@@ -235,9 +235,9 @@ fn not_served(missing: &[String]) -> ErrorReport {
 
 /// The resources that have no Primary. One that does not exist any more is among them.
 fn unserved(status: &Status, served: &[String]) -> Vec<String> {
-    let serves = |it: &ResourceStatus| {
-        let by_peer = it.peers.iter().any(|peer| peer.role == Role::Primary);
-        it.role == Some(Role::Primary) || by_peer
+    let serves = |resource: &ResourceStatus| {
+        let by_peer = resource.peers.iter().any(|peer| peer.role == Role::Primary);
+        resource.role == Some(Role::Primary) || by_peer
     };
     let mut waiting = served.to_vec();
     waiting.retain(|name| !find(status, name).is_some_and(serves));

@@ -121,9 +121,9 @@ pub(crate) fn plan(
 ) -> Result<Vec<String>, Failure> {
     task::run(context, Intent::new(TaskKind::Reexec, ""), |_| {
         let nodes = survey(context)?;
-        let wanted = nodes.iter().filter(|it| is_wanted(&it.node));
+        let wanted = nodes.iter().filter(|status| is_wanted(&status.node));
         wanted
-            .map(|it| Ok(reexec::plan(&context.at(&it.node))?))
+            .map(|status| Ok(reexec::plan(&context.at(&status.node))?))
             .collect()
     })
 }
@@ -137,8 +137,8 @@ pub(crate) fn restart(
         let before = survey(context)?;
         let order: Vec<_> = before
             .iter()
-            .map(|it| it.node.as_str())
-            .filter(|it| is_wanted(it))
+            .map(|status| status.node.as_str())
+            .filter(|node| is_wanted(node))
             .collect();
         let (mut restarted, mut is_upgrade) = (Vec::new(), false);
         for (nr, node) in order.iter().enumerate() {
@@ -216,7 +216,7 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
         .cluster
         .other_nodes
         .iter()
-        .map(|it| snapshot(&context.at(&it.node), None));
+        .map(|other| snapshot(&context.at(&other.node), None));
     let mut nodes = others.collect::<Result<Vec<_>, _>>().map_err(refused)?;
     nodes.push(own);
     if nodes.iter().any(Status::is_cluster_stopped) {
@@ -275,8 +275,8 @@ fn splits_cluster(change: &ConfigChange) -> bool {
     let old = change
         .from
         .as_ref()
-        .and_then(|it| it.parse::<toml_edit::Value>().ok());
-    let mut addresses = old.iter().filter_map(|it| it.as_array());
+        .and_then(|value| value.parse::<toml_edit::Value>().ok());
+    let mut addresses = old.iter().filter_map(|value| value.as_array());
     let loses_all = addresses.any(|all| all.iter().all(|it| !new.contains(it.to_string().trim())));
     matches!(key, "net.tls" | "cluster.name")
         || key.starts_with("node.") && key.ends_with(".address") && loses_all
@@ -284,7 +284,7 @@ fn splits_cluster(change: &ConfigChange) -> bool {
 
 /// The present status of each of these nodes.
 fn statuses(context: &Context, nodes: &[Status]) -> Result<Vec<Status>, ErrorReport> {
-    let ask = |it: &Status| snapshot(&context.at(&it.node), None);
+    let ask = |status: &Status| snapshot(&context.at(&status.node), None);
     nodes.iter().map(ask).collect()
 }
 
@@ -322,7 +322,7 @@ fn find_blocker(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
     for status in now {
         let mut others = status.cluster.other_nodes.iter();
         if let Some(other) =
-            others.find(|other| !other.seen && now.iter().any(|it| it.node == other.node))
+            others.find(|other| !other.seen && now.iter().any(|status| status.node == other.node))
         {
             return Some(RestartBlocker::Unheard {
                 node: other.node.clone(),
@@ -336,9 +336,9 @@ fn find_blocker(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
         let known = now.iter().filter_map(|node| find(node, &was.name));
         let mut replicas = known.filter(|replica| replica.role.is_some());
         let is_mirrored = replicas.clone().all(is_in_sync);
-        let Some(primary) = replicas
-            .find(|it| is_mirrored && it.role == Some(Role::Primary) && it.suspended.is_none())
-        else {
+        let Some(primary) = replicas.find(|replica| {
+            is_mirrored && replica.role == Some(Role::Primary) && replica.suspended.is_none()
+        }) else {
             return Some(RestartBlocker::NotInSync(name));
         };
         let (ran, guest) = (
@@ -360,27 +360,27 @@ fn new_problem(before: &[Status], now: &[Status], excused: &[Code]) -> Option<Re
         // Problems are matched by id, resource and severity. Their text may differ, as in a count of seconds.
         let mut known = before.problems();
         let mut is_known = |problem: &Problem| {
-            let is_same = |it: &Problem| {
-                it.id == problem.id
-                    && it.resource == problem.resource
-                    && it.severity >= problem.severity
+            let is_same = |old: &Problem| {
+                old.id == problem.id
+                    && old.resource == problem.resource
+                    && old.severity >= problem.severity
             };
             let found = known.iter().position(is_same);
             found.map(|at| known.remove(at)).is_some()
         };
         // Timing profiles differ until the last restart.
-        let counts = |it: &Problem| {
-            it.is_alarm()
-                && !it.is(Code::OtherTiming)
+        let counts = |problem: &Problem| {
+            problem.is_alarm()
+                && !problem.is(Code::OtherTiming)
                 // This only repeats a problem of the peer, which is checked there.
-                && !it.is(Code::PeerProblem)
-                && !excused.iter().chain(&GUEST_START_WARNINGS).any(|id| it.is(*id))
+                && !problem.is(Code::PeerProblem)
+                && !excused.iter().chain(&GUEST_START_WARNINGS).any(|id| problem.is(*id))
         };
         let problem = now
             .problems()
             .into_iter()
             .filter(counts)
-            .find(|it| !is_known(it))?;
+            .find(|problem| !is_known(problem))?;
         Some(RestartBlocker::NewProblem {
             node: now.node.clone(),
             problem: Box::new(problem),

@@ -86,7 +86,7 @@ pub(super) fn remove(
     Ok(task.set_undo(&[])?)
 }
 
-/// The daemon's attempt after a run that has not cleaned up.
+/// One attempt at the cleanup of an `interrupted` run. The daemon calls this in a worker process.
 pub(crate) fn recover(context: &Context, interrupted: &TaskRecord) -> Result<u8, Failure> {
     let hosts = ClusterUnderTest::of(context)?;
     task::run(context, Intent::recovery(interrupted), |task| {
@@ -148,7 +148,7 @@ fn send_verb(
 
 /// Makes `node` Secondary if it is Primary, which kills the test guest.
 fn demote(hosts: &ClusterUnderTest, node: &str) -> Result<(), Failure> {
-    if status(hosts, node)?.is_some_and(|it| it.role == Some(Role::Primary)) {
+    if status(hosts, node)?.is_some_and(|status| status.role == Some(Role::Primary)) {
         let force = true;
         send_verb(hosts, node, |resource| Verb::Secondary { resource, force })?;
     }
@@ -170,12 +170,12 @@ fn end_resource(hosts: &ClusterUnderTest, claimed: &[&str]) -> Result<(), Failur
         }
     }
     // Only the last Primary can prove that no node serves.
-    let last = (found.iter()).find(|(node, it)| it.view_primary.as_deref() == Some(*node));
+    let last = (found.iter()).find(|(node, status)| status.view_primary.as_deref() == Some(*node));
     if let Some((node, _)) = last.or(found.first()) {
         send_verb(hosts, node, |resource| Verb::End { resource })?;
     }
     for (node, _) in &found {
-        if status(hosts, node)?.is_some_and(|it| it.up) {
+        if status(hosts, node)?.is_some_and(|status| status.up) {
             let force = true;
             send_verb(hosts, node, |resource| Verb::Down { resource, force })?;
         }

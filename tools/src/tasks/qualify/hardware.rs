@@ -101,16 +101,16 @@ fn machine(root: &Path) -> Hardware {
     let text = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let cpuinfo = text("proc/cpuinfo");
     let memory = value_of(&text("proc/meminfo"), "MemTotal", ':');
-    let kibibytes = memory.and_then(|it| it.strip_suffix(" kB")?.parse::<u64>().ok());
+    let kibibytes = memory.and_then(|text| text.strip_suffix(" kB")?.parse::<u64>().ok());
     let dmi = |name: &str| line_of(&root.join("sys/class/dmi/id").join(name));
     Hardware {
         machine: joined([dmi("sys_vendor"), dmi("product_name")]),
         processor: value_of(&cpuinfo, "model name", ':'),
         processor_count: cpuinfo
             .lines()
-            .filter(|it| it.starts_with("processor"))
+            .filter(|line| line.starts_with("processor"))
             .count(),
-        memory_bytes: kibibytes.map(|it| it.saturating_mul(1024)),
+        memory_bytes: kibibytes.map(|kib| kib.saturating_mul(1024)),
         distribution: value_of(&text("etc/os-release"), "PRETTY_NAME", '='),
         kernel: line_of(&root.join("proc/sys/kernel/osrelease")),
         has_kvm: root.join("dev/kvm").exists(),
@@ -122,7 +122,7 @@ impl Hardware {
     /// Adds what the configuration points to: the versions of libvirt and QEMU, the cluster's network links, and the
     /// disks.
     fn add_configured(&mut self, config: &Config, resource: &str) {
-        let id = config.node_id(&self.node).filter(|it| it.is_data());
+        let id = config.node_id(&self.node).filter(|id| id.is_data());
         let Some((id, node)) = id.and_then(|id| Some((id, config.node(id)?))) else {
             return;
         };
@@ -133,16 +133,16 @@ impl Hardware {
         let interfaces = node
             .addresses
             .iter()
-            .filter_map(|it| interface_with(it.ip()));
+            .filter_map(|address| interface_with(address.ip()));
         self.links = interfaces
-            .map(|it| link(Path::new("/sys/class/net"), it))
+            .map(|name| link(Path::new("/sys/class/net"), name))
             .collect();
         let exists = config.resource(resource).is_some();
         let resources = config
             .resources
             .iter()
             .filter(|it| !exists || it.name == resource);
-        for volume in resources.flat_map(|it| &it.volumes) {
+        for volume in resources.flat_map(|resource| &resource.volumes) {
             if let Some(device) = self.device_below(&volume.replica(id).disk) {
                 self.add_disks(&place_of(device), 0);
             }
@@ -180,7 +180,7 @@ impl Hardware {
             self.add_disks(lower, depth + 1);
         }
         let disk = below.is_empty().then(|| disk(&sysfs_dir));
-        if let Some(disk) = disk.filter(|it| !self.disks.contains(it)) {
+        if let Some(disk) = disk.filter(|disk| !self.disks.contains(disk)) {
             self.disks.push(disk);
         }
     }
@@ -209,18 +209,19 @@ fn layer(sysfs_dir: &Path) -> Option<String> {
 fn disk(sysfs_dir: &Path) -> Disk {
     let line = |name: &str| line_of(&sysfs_dir.join(name));
     // Every SATA disk is made by "ATA", and virtio gives a number.
-    let vendor = line("device/vendor").filter(|it| it != "ATA" && !it.starts_with("0x"));
-    let sectors = line("size").and_then(|it| it.parse::<u64>().ok());
+    let vendor =
+        line("device/vendor").filter(|vendor| vendor != "ATA" && !vendor.starts_with("0x"));
+    let sectors = line("size").and_then(|size| size.parse::<u64>().ok());
     let model = joined([vendor, line("device/model")]);
     Disk {
         name: name_of(sysfs_dir),
         firmware: line("device/firmware_rev").or_else(|| line("device/rev")),
-        size_bytes: sectors.map(|it| it.saturating_mul(SECTOR_LEN)),
+        size_bytes: sectors.map(|sectors| sectors.saturating_mul(SECTOR_LEN)),
         // A virtual disk has no model, and claims to rotate whatever is behind it.
         is_rotational: model
             .as_ref()
             .and(line("queue/rotational"))
-            .map(|it| it == "1"),
+            .map(|flag| flag == "1"),
         model,
         write_cache: line("queue/write_cache"),
     }
@@ -230,7 +231,7 @@ fn link(interfaces: &Path, interface: String) -> Link {
     let sysfs_dir = interfaces.join(&interface);
     Link {
         interface,
-        mtu: line_of(&sysfs_dir.join("mtu")).and_then(|it| it.parse().ok()),
+        mtu: line_of(&sysfs_dir.join("mtu")).and_then(|mtu| mtu.parse().ok()),
         cards: cards(&sysfs_dir)
             .iter()
             .map(|sysfs_dir| card(sysfs_dir))
@@ -241,7 +242,7 @@ fn link(interfaces: &Path, interface: String) -> Link {
 fn card(sysfs_dir: &Path) -> Card {
     let driver = fs::read_link(sysfs_dir.join("device/driver"));
     Card {
-        driver: driver.ok().map(|it| name_of(&it)),
+        driver: driver.ok().map(|path| name_of(&path)),
         megabits_per_second: card_speed(sysfs_dir),
     }
 }
@@ -274,7 +275,7 @@ fn name_of(path: &Path) -> String {
 
 fn entries(directory: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut all: Vec<_> = all.map(|it| it.path()).collect();
+    let mut all: Vec<_> = all.map(|entry| entry.path()).collect();
     all.sort();
     all
 }

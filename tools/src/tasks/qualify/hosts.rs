@@ -43,7 +43,7 @@ impl ClusterUnderTest {
         let quiet = quiet(context);
         let node = answering(&quiet)?;
         let config = quiet.load_config()?.config;
-        let name = |id| config.node(id).map(|it| it.name.clone());
+        let name = |id| config.node(id).map(|node| node.name.clone());
         let own = config.node_id(&node).filter(|id| id.is_data());
         let Some(peer) = own.and_then(|id| name(id.peer())) else {
             let what = format!("qualify does not run on {node}");
@@ -61,7 +61,7 @@ impl ClusterUnderTest {
 
     /// Refuses a `--node` that names another node.
     pub(super) fn check_node_option(&self, context: &Context) -> Result<(), ErrorReport> {
-        let Some(other) = context.node.as_ref().filter(|it| **it != self.node) else {
+        let Some(other) = context.node.as_ref().filter(|node| **node != self.node) else {
             return Ok(());
         };
         let what = format!("qualify is not run for {other} from here");
@@ -175,7 +175,7 @@ impl ClusterUnderTest {
     fn is_peer_silent(&self) -> bool {
         self.status(&self.node).is_ok_and(|report| {
             let peer = report.cluster.other_node(&self.peer);
-            peer.is_some_and(|it| !it.seen)
+            peer.is_some_and(|peer| !peer.seen)
         })
     }
 }

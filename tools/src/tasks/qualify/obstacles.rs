@@ -72,9 +72,9 @@ fn risk_of_load(stage: StageName, status: &Status) -> Option<Check> {
     let mut others = status
         .resources
         .iter()
-        .filter(|it| it.up && it.name != NAME);
-    let at_risk =
-        others.find(|it| !arbitrator.seen || it.without_vote.contains(&arbitrator.node))?;
+        .filter(|resource| resource.up && resource.name != NAME);
+    let at_risk = others
+        .find(|resource| !arbitrator.seen || resource.without_vote.contains(&arbitrator.node))?;
     let why = format!(
         "{} does not vote, so {} would stop if the load separated the hosts",
         arbitrator.node, at_risk.name

@@ -182,7 +182,7 @@ fn stages(arguments: &cli::Qualify) -> Vec<StageName> {
 fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> {
     let here = hosts.on(&hosts.node);
     let config = here.load_config()?.config;
-    for node in named.iter().filter_map(|it| it.node.as_deref()) {
+    for node in named.iter().filter_map(|pool| pool.node.as_deref()) {
         data_node(&config, node)?;
     }
     let mut has_remains = false;
@@ -203,8 +203,8 @@ fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> 
 }
 
 fn pool_on(hosts: &ClusterUnderTest, node: &str, named: &[Pool]) -> Result<String, Failure> {
-    let own = named.iter().find(|it| it.node.as_deref() == Some(node));
-    if let Some(pool) = own.or_else(|| named.iter().find(|it| it.node.is_none())) {
+    let own = named.iter().find(|pool| pool.node.as_deref() == Some(node));
+    if let Some(pool) = own.or_else(|| named.iter().find(|pool| pool.node.is_none())) {
         return Ok(pool.place.clone());
     }
     let pool: Option<String> = hosts.ask(node, Probe::Scratch(scratch::Probe::DefaultPool))?;

@@ -84,13 +84,13 @@ fn judge(all: &[DoctorCheck], needs_drain: bool) -> Vec<Check> {
     for examined in all {
         let name = examined.check.as_str();
         let id = format!("doctor-{}", name.to_lowercase().replace(' ', "-"));
-        if checks.iter().any(|it| it.id == id) {
+        if checks.iter().any(|check| check.id == id) {
             continue;
         }
-        let same = all.iter().filter(|it| it.check == name);
+        let same = all.iter().filter(|other| other.check == name);
         let mut found: Vec<&DoctorFinding> = Vec::new();
-        for finding in same.flat_map(|it| &it.found) {
-            if found.iter().all(|it| it.what != finding.what) {
+        for finding in same.flat_map(|other| &other.found) {
+            if found.iter().all(|known| known.what != finding.what) {
                 found.push(finding);
             }
         }
@@ -100,7 +100,7 @@ fn judge(all: &[DoctorCheck], needs_drain: bool) -> Vec<Check> {
         checks.extend(found.into_iter().map(|finding| {
             let message = format!("{}: {}", finding.what, finding.why);
             let check = match finding.severity {
-                _ if needs_drain && DRAIN_WARNINGS.iter().any(|it| it.code() == finding.id) => {
+                _ if needs_drain && DRAIN_WARNINGS.iter().any(|code| code.code() == finding.id) => {
                     return Check::passed(
                         &id,
                         format!("as the power cut requires, {}", finding.what),

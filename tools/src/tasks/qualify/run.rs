@@ -212,7 +212,7 @@ impl<'a> Run<'a> {
                 let report = Code::TimedOut.error(what, resource_line(&scratch));
                 return Err(report.next("twinadm doctor").into());
             }
-            if is_mirrored && scratch.peers.iter().any(|it| it.role == Role::Primary) {
+            if is_mirrored && scratch.peers.iter().any(|peer| peer.role == Role::Primary) {
                 self.twinadm(&["move", NAME, &self.node, "--restart"])?;
             }
             self.check_in()?;
@@ -234,7 +234,7 @@ impl<'a> Run<'a> {
 
     pub(super) fn suggest(&self, suggestion: Suggestion) {
         let all = &mut self.state().suggestions;
-        if all.iter().all(|it| it.command != suggestion.command) {
+        if all.iter().all(|known| known.command != suggestion.command) {
             all.push(suggestion);
         }
     }

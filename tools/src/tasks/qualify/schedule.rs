@@ -40,7 +40,7 @@ pub(super) struct Schedule(pub(super) Vec<StageName>);
 
 impl Schedule {
     fn after(&self, stage: StageName) -> Duration {
-        let later = self.0.iter().skip_while(|it| **it != stage).skip(1);
+        let later = self.0.iter().skip_while(|other| **other != stage).skip(1);
         later.copied().map(budget).sum()
     }
 

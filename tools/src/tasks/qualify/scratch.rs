@@ -154,7 +154,7 @@ fn configured_disks(context: &Context) -> Result<Option<Vec<PathBuf>>, Failure> 
         return Ok(usable.refusal_of(NAME).map(|_| Vec::new()));
     };
     let node = data_node(config, &answering(context)?)?;
-    let disks = (resource.volumes.iter()).map(|it| it.replica(node).disk.clone());
+    let disks = (resource.volumes.iter()).map(|volume| volume.replica(node).disk.clone());
     Ok(Some(disks.collect()))
 }
 
@@ -162,7 +162,7 @@ fn configured_disks(context: &Context) -> Result<Option<Vec<PathBuf>>, Failure> 
 fn default_pool(context: &Context) -> Result<Option<String>, Failure> {
     let (config, node) = (context.load_config()?.config, answering(context)?);
     let others = config.resources.iter().filter(|it| it.name != NAME);
-    let mut pools = others.filter_map(|it| pool_with(&config, &it.name, &node));
+    let mut pools = others.filter_map(|resource| pool_with(&config, &resource.name, &node));
     Ok(pools.next().or_else(|| {
         let mut groups = lvm::groups().ok().filter(|all| all.len() == 1)?;
         groups.pop()
@@ -174,7 +174,7 @@ fn pool_with(config: &Config, resource: &str, node: &str) -> Option<String> {
     let pool = pool_of(config, resource, node)?;
     let volume = config.resource(resource)?.volumes.first()?;
     let disk = &volume.replica(config.node_id(node)?).disk;
-    let thin = lvm::Volume::of(disk).and_then(|it| it.thin_pool().ok()?);
+    let thin = lvm::Volume::of(disk).and_then(|volume| volume.thin_pool().ok()?);
     Some(thin.map_or(pool.clone(), |thin| format!("{pool}/{thin}")))
 }
 

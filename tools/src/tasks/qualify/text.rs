@@ -23,7 +23,7 @@ const PROVING: [StageName; 5] = [
 
 /// The key figures, all stages, the suggestions, and the verdict in the last line.
 pub(super) fn whole(result: &Qualification, verbose: bool, color: bool) -> String {
-    let stages = String::from_iter(result.stages.iter().map(|it| stage(it, verbose, color)));
+    let stages = String::from_iter(result.stages.iter().map(|one| stage(one, verbose, color)));
     figures(result) + &stages + &ending(result, color)
 }
 
@@ -43,14 +43,14 @@ fn figures(result: &Qualification) -> String {
 /// One stage with its checks. Passed checks are only counted, unless `verbose` is set.
 pub(super) fn stage(stage: &Stage, verbose: bool, color: bool) -> String {
     let checks = stage.checks.iter();
-    let shown = Vec::from_iter(checks.filter(|it| verbose || it.verdict != Verdict::Passed));
+    let shown = Vec::from_iter(checks.filter(|check| verbose || check.verdict != Verdict::Passed));
     let folded = match stage.checks.len() - shown.len() {
         0 => String::new(),
         count => format!(": {} passed", counted(count, "check")),
     };
-    let lens = shown.iter().map(|it| it.id.len());
+    let lens = shown.iter().map(|check| check.id.len());
     let width = lens.fold(ID_WIDTH_MIN, usize::max);
-    let lines = String::from_iter(shown.iter().map(|it| check(it, width, color)));
+    let lines = String::from_iter(shown.iter().map(|one| check(one, width, color)));
     let (name, took) = (stage.name.word(), time(stage.seconds));
     let when = (stage.earlier_run_unix_millis).map_or("", |_| ", in an earlier run");
     format!("{name} ({took}{when}){folded}\n{lines}")
@@ -72,7 +72,7 @@ fn check(check: &Check, id_width: usize, color: bool) -> String {
         check.id,
         one_line(&seen)
     );
-    for step in check.next.iter().flat_map(|it| it.lines()) {
+    for step in check.next.iter().flat_map(|next| next.lines()) {
         text += &format!("{:11}{:>id_width$}  {}\n", "", "next", one_line(step));
     }
     text
@@ -126,7 +126,7 @@ pub(super) fn summary(result: &Qualification) -> Vec<String> {
         let checks = ids(stage
             .checks
             .iter()
-            .filter(|it| it.verdict == Verdict::Skipped));
+            .filter(|check| check.verdict == Verdict::Skipped));
         match stage.made().next() {
             None => Some(name.to_owned()),
             Some(_) => (!checks.is_empty()).then(|| format!("part of {name} ({checks})")),

@@ -66,11 +66,11 @@ pub(super) fn note_single_path(context: &Context, here: &LocalNode) {
 
 fn missing(here: &LocalNode) -> Vec<String> {
     let mut config = here.config.clone();
-    let without_interface = config.resolve_interfaces(here.node, |it| if_nametoindex(it).ok());
+    let without_interface = config.resolve_interfaces(here.node, |name| if_nametoindex(name).ok());
     let own = config
         .node(here.node)
         .into_iter()
-        .flat_map(|it| &it.addresses);
+        .flat_map(|node| &node.addresses);
     let elsewhere = own.filter(|it| is_elsewhere(**it)).map(ToString::to_string);
     elsewhere
         .chain(without_interface.iter().map(ToString::to_string))
@@ -80,5 +80,5 @@ fn missing(here: &LocalNode) -> Vec<String> {
 /// Whether no interface of this machine has the address, as a trial `bind` shows.
 fn is_elsewhere(mut address: SocketAddr) -> bool {
     address.set_port(0);
-    UdpSocket::bind(address).is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable)
+    UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }

@@ -72,7 +72,7 @@ pub(crate) fn container(context: &Context, arguments: &cli::StateDir) -> Result<
 
 fn variable(name: &str) -> Option<String> {
     let value = std::env::var(name).ok()?;
-    Some(value.trim().to_owned()).filter(|it| !it.is_empty())
+    Some(value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
 fn is_volume(table: &[MountEntry], dir: &Path) -> bool {

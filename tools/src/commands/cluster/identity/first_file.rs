@@ -22,7 +22,7 @@ pub(super) fn path(context: &Context) -> PathBuf {
 }
 
 pub(super) fn is_missing(context: &Context) -> bool {
-    fs::symlink_metadata(path(context)).is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+    fs::symlink_metadata(path(context)).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 /// The text of the file. Each of `hosts`, and the `arbitrator`, is given as `NAME=ADDRESS[,ADDRESS]`.
@@ -45,23 +45,23 @@ pub(super) fn text(
     }
     let name = toml_text(&Value::Text(cluster.to_owned()));
     let mut text = format!("config-version = 1\n\n[cluster]\nname = {name}\n");
-    let hosts = hosts.iter().map(|it| (*it, ""));
-    for (node, role) in hosts.chain(arbitrator.map(|it| (it, "role = \"arbitrator\"\n"))) {
+    let hosts = hosts.iter().map(|host| (*host, ""));
+    for (node, role) in hosts.chain(arbitrator.map(|node| (node, "role = \"arbitrator\"\n"))) {
         let Some((name, addresses)) = node.split_once('=') else {
             return Err(refusal(format!("{node} has no address")));
         };
-        let with_port = |it: &str| match it.parse::<IpAddr>() {
+        let with_port = |address: &str| match address.parse::<IpAddr>() {
             Ok(ip) => SocketAddr::new(ip, PORT).to_string(),
-            Err(_) => it.to_owned(),
+            Err(_) => address.to_owned(),
         };
         let addresses = toml_text(&Value::List(addresses.split(',').map(with_port).collect()));
         text += &format!("\n[node.{}]\n{role}address = {addresses}\n", key_text(name));
     }
     // The user has no file to look at, so a mistake is named without its line.
     let found = parse(&[source("", &text)]).err().unwrap_or_default();
-    match found.iter().find(|it| !it.id.is_warning()) {
-        Some(it) if it.label.is_empty() => Err(refusal(it.message.clone())),
-        Some(it) => Err(refusal(format!("{} ({})", it.message, it.label))),
+    match found.iter().find(|diagnostic| !diagnostic.id.is_warning()) {
+        Some(error) if error.label.is_empty() => Err(refusal(error.message.clone())),
+        Some(error) => Err(refusal(format!("{} ({})", error.message, error.label))),
         None => Ok(text),
     }
 }

@@ -87,7 +87,7 @@ fn check(
 ) -> Result<(), ErrorReport> {
     let (node, name) = (&here.name, &cluster.name);
     let what = format!("{node} cannot join {name} as a further cluster");
-    if let Some(data) = [first, here].into_iter().find(|it| it.node.is_data()) {
+    if let Some(data) = [first, here].into_iter().find(|node| node.node.is_data()) {
         let why = format!(
             "only an arbitrator can be in several clusters, and it is a data node of {}",
             data.config.cluster
@@ -103,8 +103,8 @@ fn check(
     };
     let others = all
         .iter()
-        .filter(|it| !is_same_cluster(it))
-        .map(|it| &it.name);
+        .filter(|other| !is_same_cluster(other))
+        .map(|other| &other.name);
     // Datagrams name their cluster by this hash.
     let has_same_hash = |other: &&String| ResourceId::of_name(other) == ResourceId::of_name(name);
     match others.chain([&first.config.cluster]).find(has_same_hash) {

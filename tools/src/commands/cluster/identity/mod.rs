@@ -93,7 +93,7 @@ impl LocalNode {
         for address in &mut token.addresses {
             let written = known
                 .next()
-                .filter(|it| (it.ip(), it.port()) == (address.ip(), address.port()));
+                .filter(|known| (known.ip(), known.port()) == (address.ip(), address.port()));
             *address = *written.unwrap_or(address);
         }
         token
@@ -113,11 +113,11 @@ impl LocalNode {
 pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failure> {
     let nodes = arguments.nodes.iter().map(String::as_str);
     // `--node NAME=ADDRESS` describes a host for a new `twinblk.toml`; a bare `--node NAME` names this node.
-    let (hosts, own): (Vec<_>, Vec<_>) = nodes.partition(|it| it.contains('='));
+    let (hosts, own): (Vec<_>, Vec<_>) = nodes.partition(|word| word.contains('='));
     let arbitrator = arguments.arbitrator.as_deref();
     let has_node_list = !hosts.is_empty() || arbitrator.is_some() || own.len() > 1;
     let context = &Context {
-        node: own.first().map(|it| (*it).to_owned()),
+        node: own.first().map(|name| (*name).to_owned()),
         ..context.clone()
     };
     let (here, new_file) = match arguments.cluster.as_deref().filter(|_| has_node_list) {
@@ -210,9 +210,9 @@ fn resolve_generated_file(
         return Ok((here, Some(text)));
     }
     let known = LocalNode::find(context)?;
-    let nodes = |it: &LocalNode| {
-        let nodes = it.config.nodes.iter();
-        Vec::from_iter(nodes.map(|it| (it.name.clone(), it.written_addresses.clone())))
+    let nodes = |here: &LocalNode| {
+        let nodes = here.config.nodes.iter();
+        Vec::from_iter(nodes.map(|node| (node.name.clone(), node.written_addresses.clone())))
     };
     if nodes(&known) != nodes(&here) {
         let what = format!("{} is not overwritten", first_file::path(context).display());
@@ -319,7 +319,7 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
             return put_plan(context, &[step]);
         }
         true => fetch_first_file(context, &token)?,
-        false => LocalNode::find(context).inspect(|it| addresses::warn(context, it))?,
+        false => LocalNode::find(context).inspect(|here| addresses::warn(context, here))?,
     };
     // A node that only gets new keys may have been stopped on purpose.
     let is_new = !files_exist(&state_dir.join(KEYS_DIR))?;

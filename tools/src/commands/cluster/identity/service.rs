@@ -17,7 +17,7 @@ pub(super) fn unit(context: &Context, here: &LocalNode, state_dir: &Path) -> Opt
     let is_default = context.config_dir == Path::new("/etc/twinblk")
         && context.run_dir == Path::new(RUN_DIR)
         && state_dir == Path::new("/var/lib/twinblk")
-        && nix::unistd::gethostname().is_ok_and(|it| it == *here.name);
+        && nix::unistd::gethostname().is_ok_and(|host| host == *here.name);
     let unit = match here.node.is_data() {
         true => "twinblkd",
         false => "twinblk-arbitrator",

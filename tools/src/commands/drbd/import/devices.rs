@@ -60,7 +60,7 @@ fn size(volume: &Volume) -> Option<Size> {
         MetaDisk::Indexed(_) => None,
         MetaDisk::External(device) => {
             let found = open(device).and_then(|(meta, _)| superblock(&meta, 0));
-            let agreed = found.and_then(|it| it.agreed);
+            let agreed = found.and_then(|found| found.agreed);
             let size = agreed.unwrap_or(len).min(len);
             Some(found.map_or(Size::Metadata(size.0), |found| known(&found, size)))
         }

@@ -195,7 +195,7 @@ impl Files {
         let Some(template) = drbd
             .resources
             .last_mut()
-            .and_then(|it| it.template.as_mut())
+            .and_then(|resource| resource.template.as_mut())
         else {
             return Ok(());
         };
@@ -206,7 +206,7 @@ impl Files {
         if index == new {
             let statements = self.parse(&path, read_text(&path, LEN_MAX))?;
             // drbdadm reads nothing after the first section.
-            let settings = match statements.first().filter(|it| it.name() == "common") {
+            let settings = match statements.first().filter(|first| first.name() == "common") {
                 Some(common) => read_common(common),
                 None => Err(ParseError::new(
                     template.path.at,

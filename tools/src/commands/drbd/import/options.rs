@@ -184,7 +184,7 @@ impl<'d> ResourceOptions<'d> {
         // Without the log a crash costs a full resync, so it stays on if any volume has it.
         let is_off = updates
             .iter()
-            .all(|it| it.is_some_and(|set| set.value == "no"));
+            .all(|update| update.is_some_and(|set| set.value == "no"));
         for set in updates.into_iter().flatten() {
             self.effects.push(match is_off || set.value != "no" {
                 true => (set, Effect::Applied),
@@ -198,15 +198,15 @@ impl<'d> ResourceOptions<'d> {
         };
         let extents = self.first(options.each("disk", "al-extents"), effect);
         let wanted = extents.and_then(|set| number(&set.value, 1));
-        let slots = wanted.map(|it| u16::try_from(it).unwrap_or(u16::MAX));
-        let slots = slots.map(|it| it.clamp(SLOTS_MIN, SLOTS_MAX));
+        let slots = wanted.map(|count| u16::try_from(count).unwrap_or(u16::MAX));
+        let slots = slots.map(|count| count.clamp(SLOTS_MIN, SLOTS_MAX));
         self.clamped = extents.filter(|_| slots.map(u64::from) != wanted);
         self.al_slots = is_off.then_some(0).or(slots);
 
         // In tenths of a second; 0 means no timeout, as in twinblk.
         let timeout = self.first(options.each("disk", "disk-timeout"), Effect::Applied);
         let tenths = timeout.and_then(|set| number(&set.value, 1));
-        self.disk_timeout = tenths.map(|it| Duration::from_millis(it.saturating_mul(100)));
+        self.disk_timeout = tenths.map(|tenths| Duration::from_millis(tenths.saturating_mul(100)));
     }
 
     /// DRBD's controller is on unless `c-plan-ahead` is 0. Only without it is `resync-rate` a limit.
@@ -272,11 +272,11 @@ impl<'d> ClusterOptions<'d> {
     /// Takes the highest limit, so that no resync gets slower, and fails requests only if every resource asks for
     /// that. Completes the effects of each resource.
     pub(super) fn settle(all: &mut [&mut ResourceOptions<'d>]) -> Self {
-        let rates = all.iter().map(|it| it.rate);
+        let rates = all.iter().map(|resource| resource.rate);
         let highest = rates.max_by_key(|(rate, set)| (*rate, set.is_some()));
         let (rate, limit) = highest.unwrap_or_default();
-        let io_error = all.iter().all(|it| !it.io_error.is_empty());
-        for (set, effect) in all.iter_mut().flat_map(|it| &mut it.effects) {
+        let io_error = all.iter().all(|resource| !resource.io_error.is_empty());
+        for (set, effect) in all.iter_mut().flat_map(|resource| &mut resource.effects) {
             let is_cluster_value = match set.name() {
                 "on-no-quorum" => io_error,
                 _ => limit.is_some() && rate_of(set) == rate,
@@ -288,7 +288,7 @@ impl<'d> ClusterOptions<'d> {
         Self {
             rate: limit.filter(|_| rate < u64::MAX).map(|set| (rate, set)),
             io_error,
-            checksums: all.iter().any(|it| it.checksums),
+            checksums: all.iter().any(|resource| resource.checksums),
         }
     }
 }

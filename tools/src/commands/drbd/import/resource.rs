@@ -272,7 +272,7 @@ impl<'d> Draft<'d> {
         let place = self.usual_metadata_place(disk, size, facts);
         let mut volumes = self.hosts.iter().flat_map(|host| host.volumes.values());
         let is_used_by_drbd = volumes.any(|volume| {
-            matches!(&volume.meta, MetaDisk::External(it) | MetaDisk::Indexed(it) if *it == place.path)
+            matches!(&volume.meta, MetaDisk::External(path) | MetaDisk::Indexed(path) if *path == place.path)
         });
         if !is_used_by_drbd {
             return place;
@@ -302,7 +302,7 @@ impl<'d> Draft<'d> {
         let name = &self.resource.name.text;
         let is_plain = disk
             .bytes()
-            .all(|it| it.is_ascii_alphanumeric() || b"/+_.-".contains(&it));
+            .all(|byte| byte.is_ascii_alphanumeric() || b"/+_.-".contains(&byte));
         let may_not_be_lvm = lvm::split_path(disk).is_some_and(|(group, _)| {
             let is_mapped =
                 disk.starts_with("/dev/mapper/") && !facts.mapped_volumes.contains(disk);

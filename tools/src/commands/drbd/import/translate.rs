@@ -82,12 +82,12 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
     let options: Vec<_> = drbd
         .resources
         .iter()
-        .map(|it| supported(drbd, it))
+        .map(|resource| supported(drbd, resource))
         .collect();
     let all = || drbd.resources.iter().zip(&options);
     let supported_resources: Vec<_> = all()
-        .filter(|(_, it)| it.is_ok())
-        .map(|(it, _)| it)
+        .filter(|(_, options)| options.is_ok())
+        .map(|(resource, _)| resource)
         .collect();
     let pair = pair::find(&supported_resources);
     let drafts = all().map(|(resource, options)| {
@@ -108,7 +108,7 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
     let mut options: Vec<_> = drafts
         .iter_mut()
         .flatten()
-        .map(|it| &mut it.options)
+        .map(|draft| &mut draft.options)
         .collect();
     import.cluster += &shared_tables(&ClusterOptions::settle(&mut options));
     import.report_shared_settings(drbd, &drafts, pair.as_ref());
@@ -147,7 +147,7 @@ impl Import {
         self.note_settings("common", &drbd.common, &effects);
         let templates = drbd.resources.iter().filter_map(|it| it.template.as_ref());
         let paths: BTreeMap<_, _> = templates
-            .filter_map(|it| Some((it.index?, &it.path.text)))
+            .filter_map(|template| Some((template.index?, &template.path.text)))
             .collect();
         for (settings, path) in drbd.templates.iter().zip(paths.values()) {
             self.note_settings(&format!("template {path}"), settings, &effects);
@@ -317,7 +317,7 @@ fn refuse_invalid_by_bisection(
     drafts: &mut [Result<Draft<'_>, ImportBlocker>],
 ) {
     let mut texts = accepted.as_deref().cloned().unwrap_or_default();
-    texts.extend(drafts.iter().flatten().map(|it| it.text.clone()));
+    texts.extend(drafts.iter().flatten().map(|draft| draft.text.clone()));
     let found = errors(cluster, &texts);
     match drafts {
         _ if found.is_empty() => {
@@ -339,7 +339,7 @@ fn refuse(draft: &mut Result<Draft<'_>, ImportBlocker>, what: &str, errors: &[Di
     if let Ok(Draft { resource, .. }) = draft {
         let quoted = errors.iter().take(ERRORS_MAX);
         let why: Vec<_> = quoted
-            .map(|it| format!("{} ({})", it.message, it.label))
+            .map(|error| format!("{} ({})", error.message, error.label))
             .collect();
         *draft = Err(ImportBlocker::new(what, why.join("; "), resource.name.at));
     }
@@ -353,7 +353,7 @@ fn errors(cluster: &str, resources: &[String]) -> Vec<Diagnostic> {
         text: format!("{cluster}\n{}", resources.join("\n")),
     };
     let mut found = parse(&[file]).err().unwrap_or_default();
-    found.retain(|it| !it.id.is_warning());
+    found.retain(|error| !error.id.is_warning());
     found
 }
 

@@ -78,7 +78,7 @@ pub(super) fn definitions(hosts: &[&HostReport]) -> Option<Check> {
     };
     let mut findings = Vec::new();
     for guest in &one.guests {
-        let same = |it: &&GuestReport| it.domain == guest.domain;
+        let same = |twin: &&GuestReport| twin.domain == guest.domain;
         let Some(twin) = other.guests.iter().find(same) else {
             continue;
         };

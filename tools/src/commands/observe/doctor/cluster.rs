@@ -8,7 +8,7 @@ use super::judge::{Check, Facts};
 
 /// The problems of resources, on all data nodes that answer.
 pub(super) fn resources(facts: &Facts) -> Check {
-    let count = facts.statuses().map(|it| it.resources.len()).max();
+    let count = facts.statuses().map(|status| status.resources.len()).max();
     let summary = format!("{} without a problem", count.unwrap_or(0));
     let found = findings(facts, |problem| !problem.resources.is_empty());
     Check::new("resources", summary, found)

@@ -28,12 +28,12 @@ pub(super) fn check(context: &Context, facts: &Facts) -> Option<Check> {
 }
 
 fn compare(hosts: &[Host<'_>]) -> Option<Check> {
-    let volumes = BTreeSet::from_iter(hosts.iter().flat_map(|it| it.volumes.keys()));
+    let volumes = BTreeSet::from_iter(hosts.iter().flat_map(|host| host.volumes.keys()));
     let (mut both, mut neither, mut unknown, mut findings) = (0, 0, 0, Vec::new());
     for &volume in &volumes {
         let hosts_where = |is_encrypted: bool| {
-            let has_it = |host: &&Host<'_>| host.volumes.get(volume) == Some(&Some(is_encrypted));
-            Vec::from_iter(hosts.iter().filter(has_it).map(|it| it.name))
+            let is_match = |host: &&Host<'_>| host.volumes.get(volume) == Some(&Some(is_encrypted));
+            Vec::from_iter(hosts.iter().filter(is_match).map(|host| host.name))
         };
         match (hosts_where(true).as_slice(), hosts_where(false).as_slice()) {
             ([_, _], []) => both += 1,
@@ -47,7 +47,7 @@ fn compare(hosts: &[Host<'_>]) -> Option<Check> {
         (neither, "in clear text on both hosts"),
         (unknown, "not known for one host or both"),
     ];
-    let shown = counts.iter().filter(|it| it.0 > 0);
+    let shown = counts.iter().filter(|entry| entry.0 > 0);
     let shown = Vec::from_iter(shown.map(|(count, words)| format!("{count} {words}")));
     let summary = format!("volumes: {}", shown.join(", "));
     (!volumes.is_empty()).then(|| Check::new("encryption", summary, findings))

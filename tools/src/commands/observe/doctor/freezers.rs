@@ -11,9 +11,9 @@ use super::judge::Check;
 /// Counts the guests for each mechanism, and names those that only get a signal; `None` if no guest runs. It reports no
 /// problem: with any mechanism a guest is halted before it runs elsewhere.
 pub(super) fn freezers<'a>(statuses: impl Iterator<Item = &'a Status>) -> Option<Check> {
-    let resources = statuses.flat_map(|it| &it.resources);
+    let resources = statuses.flat_map(|status| &status.resources);
     let mut ways = BTreeMap::<&str, Vec<&str>>::new();
-    for guest in resources.filter_map(|it| it.guest.as_ref()) {
+    for guest in resources.filter_map(|resource| resource.guest.as_ref()) {
         if let Some(way) = &guest.freezer {
             ways.entry(way).or_default().push(&guest.domain);
         }

@@ -205,7 +205,7 @@ fn nodes(facts: &Facts) -> Check {
         let report = node.host_answer.as_ref().err()?;
         let known = facts.status.cluster.other_node(&node.name);
         let id = match facts.status.cluster.is_arbitrator(&node.name) {
-            _ if known.is_some_and(|it| it.tcp_error.is_some()) => Code::TcpBlocked,
+            _ if known.is_some_and(|known| known.tcp_error.is_some()) => Code::TcpBlocked,
             true => Code::ArbitratorLost,
             false => Code::NodeUnreachable,
         };
@@ -273,7 +273,7 @@ fn kernels(status: &Status, hosts: &[&HostReport]) -> Check {
         let node = &host.daemon.node;
         let release = host.kernel.as_deref().unwrap_or_default();
         // The sysctl's value 2 disables io_uring for all processes; 1 only for unprivileged ones.
-        if let Some(disabled) = host.io_uring_disabled.filter(|it| *it > 1) {
+        if let Some(disabled) = host.io_uring_disabled.filter(|level| *level > 1) {
             let what = format!("io_uring is disabled on {node}");
             let why = format!(
                 "kernel.io_uring_disabled is {disabled}: each operation costs a system call"
@@ -281,7 +281,7 @@ fn kernels(status: &Status, hosts: &[&HostReport]) -> Check {
             let next =
                 format!("on {node}: sysctl kernel.io_uring_disabled=0, then: twinadm reexec");
             findings.push(Code::NoRing.error(what, why).next(next));
-        } else if kernel_version(release).is_some_and(|it| it < KERNEL_MIN) {
+        } else if kernel_version(release).is_some_and(|version| version < KERNEL_MIN) {
             let what = format!("the kernel of {node} is {release}");
             let why = "writes cost less from 6.1 on";
             // Only a note: nothing is wrong with this kernel.
@@ -293,7 +293,7 @@ fn kernels(status: &Status, hosts: &[&HostReport]) -> Check {
     let mut portable = status
         .resources
         .iter()
-        .filter(|it| it.io_backend.as_deref() == Some("portable"));
+        .filter(|resource| resource.io_backend.as_deref() == Some("portable"));
     if let Some(resource) = portable.next().filter(|_| findings.is_empty()) {
         let what = format!("{} does not use io_uring on {}", resource.name, status.node);
         let why = "the kernel refused io_uring when the daemon started: a seccomp filter, a security module or a \
@@ -311,7 +311,7 @@ fn kernels(status: &Status, hosts: &[&HostReport]) -> Check {
 
 /// Major and minor version of a kernel release: `(6, 1)` of `6.1.0-18-amd64`.
 fn kernel_version(release: &str) -> Option<(u32, u32)> {
-    let mut numbers = release.split(|it: char| !it.is_ascii_digit());
+    let mut numbers = release.split(|letter: char| !letter.is_ascii_digit());
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
@@ -365,11 +365,11 @@ fn state_space(hosts: &[&HostReport]) -> Check {
 /// Whether a disk has a write cache that the kernel never flushes. Takes the problems from each node's status, or else
 /// from its host report.
 fn caches(facts: &Facts, hosts: &[&HostReport]) -> Check {
-    let is_cache = |it: &Problem| it.is(Code::CacheNotFlushed);
+    let is_cache = |problem: &Problem| problem.is(Code::CacheNotFlushed);
     // The arbitrator's status is not among the facts, and a data node's may not list the problem yet.
     let reports_them = |node: &str| {
         let mut statuses = facts.statuses();
-        statuses.any(|it| it.node == node && it.problems().iter().any(is_cache))
+        statuses.any(|status| status.node == node && status.problems().iter().any(is_cache))
     };
     let others = hosts.iter().filter(|host| !reports_them(&host.daemon.node));
     let of_others = others.flat_map(|host| { let node = &host.daemon.node; host.unflushed_disks.iter().map(move |disk| {
@@ -391,7 +391,7 @@ fn watchdogs(facts: &Facts, hosts: &[&HostReport]) -> Option<Check> {
         .iter()
         .filter_map(|host| Some((&host.daemon.node, host.watchdog.as_ref()?)));
     let known: Vec<_> = known.collect();
-    let findings = findings(facts, |it| it.is(Code::NoWatchdog));
+    let findings = findings(facts, |problem| problem.is(Code::NoWatchdog));
     let shown = known.iter().map(|(node, watchdog)| match &watchdog.why {
         Some(why) => format!("{node} uses none ({why})"),
         None if watchdog.armed => format!("{node} armed"),
@@ -402,8 +402,8 @@ fn watchdogs(facts: &Facts, hosts: &[&HostReport]) -> Option<Check> {
 }
 
 fn sockets(denied_sockets: &[InaccessibleSocket]) -> Check {
-    let findings = denied_sockets.iter().map(|it| {
-        let what = format!("{} may not open {}", it.user, it.path);
+    let findings = denied_sockets.iter().map(|socket| {
+        let what = format!("{} may not open {}", socket.user, socket.path);
         let why = "guests of libvirt run as that user";
         Code::SocketNotForQemu.error(what, why)
     });
@@ -414,7 +414,7 @@ fn sockets(denied_sockets: &[InaccessibleSocket]) -> Check {
 fn guests(all: &Guests) -> Check {
     let guests = &all.checked;
     let not_waiting = guests.iter().filter_map(reconnect_finding);
-    let started = guests.iter().filter(|it| it.autostart).map(|guest| {
+    let started = guests.iter().filter(|guest| guest.autostart).map(|guest| {
         let domain = &guest.domain;
         let what = format!("libvirt starts {domain} when this host boots");
         let why = "it may run on the other host by then; only twinblk may start it";

@@ -52,7 +52,7 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
     };
     let mut guests = Guests::default();
     for resource in &status.resources {
-        let Some(guest) = resource.guest.as_ref().filter(|it| !it.service) else {
+        let Some(guest) = resource.guest.as_ref().filter(|guest| !guest.service) else {
             continue;
         };
         let home = resource

@@ -95,7 +95,7 @@ fn text(checks: &[Check], is_verbose: bool) -> String {
             }
         }
     }
-    let count: usize = checks.iter().map(|it| it.findings.len()).sum();
+    let count: usize = checks.iter().map(|check| check.findings.len()).sum();
     text + &match count {
         0 => "nothing to do\n".to_owned(),
         1 => "1 thing to do\n".to_owned(),
@@ -105,13 +105,13 @@ fn text(checks: &[Check], is_verbose: bool) -> String {
 
 fn as_json(checks: &[Check]) -> Vec<serde_json::Value> {
     let all = checks.iter().map(|check| {
-        let found = check.findings.iter().map(|it| {
-            let severity = match it.exit {
+        let found = check.findings.iter().map(|finding| {
+            let severity = match finding.exit {
                 exit::OK => Severity::Note,
                 exit::UNAVAILABLE => Severity::Critical,
                 _ => Severity::Warning,
             };
-            json!({ "id": it.id, "severity": severity, "what": it.what, "why": it.why, "next": it.next })
+            json!({ "id": finding.id, "severity": severity, "what": finding.what, "why": finding.why, "next": finding.next })
         });
         let is_ok = check.findings.is_empty();
         json!({

@@ -45,7 +45,7 @@ pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
         Check::new("LVM", "holds no replica's disk", lvm),
     ];
     // Without a finding, it is not known whether the daemons have checked this.
-    let libvirt = Some(reported(Code::LibvirtUnguarded)).filter(|it| !it.is_empty());
+    let libvirt = Some(reported(Code::LibvirtUnguarded)).filter(|findings| !findings.is_empty());
     let libvirt = libvirt.map(|findings| Check::new("libvirt", "", findings));
     checks
         .into_iter()
@@ -58,17 +58,18 @@ pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
 /// which it has done so.
 fn scanned_disks(config: &Config, node: NodeId) -> Vec<ErrorReport> {
     let volumes = config.resources.iter().flat_map(|it| &it.volumes);
-    let disks = volumes.map(|it| it.replica(node).disk.as_path());
+    let disks = volumes.map(|volume| volume.replica(node).disk.as_path());
     // A disk on which a volume group is already active is left to the daemon's report.
-    let disks = disks.filter(|it| may_be_scanned_by_lvm(it) && !Holders::of(it).has_volume_group());
+    let disks =
+        disks.filter(|disk| may_be_scanned_by_lvm(disk) && !Holders::of(disk).has_volume_group());
     let disks: Vec<_> = disks.collect();
     // Without LVM, or without the right to ask it, nothing is known.
     let Some(Ok(physical)) = (!disks.is_empty()).then(lvm::physical_volumes) else {
         return Vec::new();
     };
     let finding = |disk: &Path| {
-        let mut on_it = physical.iter();
-        let found = on_it.find(|(path, _)| is_same(path, disk) || is_partition_of(path, disk));
+        let mut all = physical.iter();
+        let found = all.find(|(path, _)| is_same(path, disk) || is_partition_of(path, disk));
         let what = format!("LVM on {} scans {}", config.node_name(node), disk.display());
         let report = |why| {
             Code::DiskVisibleToLvm
@@ -102,13 +103,13 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
     let sockets = config
         .resources
         .iter()
-        .map(|it| config.nbd_socket(node, &context.run_dir, &it.name));
+        .map(|resource| config.nbd_socket(node, &context.run_dir, &resource.name));
     let of_vhost = config.resources.iter().filter(|resource| {
         resource.vhost_user || vhost_user::is_defined(&libvirt, resource).unwrap_or(false)
     });
     let sockets = sockets.chain(of_vhost.map(|resource| vhost_path(resource, &context.run_dir)));
     // Policies see the path with its links resolved.
-    let mut sockets = sockets.filter_map(|it| it.canonicalize().ok());
+    let mut sockets = sockets.filter_map(|socket| socket.canonicalize().ok());
     let (module, denial) = match security_label(&capabilities, "selinux") {
         Some(qemu) => {
             let denied = |socket: std::path::PathBuf| {
@@ -119,7 +120,7 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
         None => {
             security_label(&capabilities, "apparmor")?;
             let profile = apparmor::Profile::of_guests(root);
-            let denied = sockets.find(|it| !profile.allows(it));
+            let denied = sockets.find(|socket| !profile.allows(socket));
             (
                 "AppArmor",
                 denied.map(|socket| (profile.denial(&socket), socket)),

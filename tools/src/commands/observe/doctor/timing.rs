@@ -42,8 +42,8 @@ pub(super) fn pauses(hosts: &[&HostReport]) -> Check {
         [one, other] => one.boot_id.is_some() && one.boot_id == other.boot_id,
         _ => false,
     };
-    let uses_kvm_clock = |it: &&&HostReport| it.clock_source.as_deref() == Some("kvm-clock");
-    let blind = data.iter().filter(|it| uses_kvm_clock(it) && !is_trial);
+    let uses_kvm_clock = |host: &&&HostReport| host.clock_source.as_deref() == Some("kvm-clock");
+    let blind = data.iter().filter(|host| uses_kvm_clock(host) && !is_trial);
     let findings = blind.map(|host| {
         let node = &host.daemon.node;
         let what = format!("{node} is a virtual machine, and does not notice when it is paused");
@@ -61,11 +61,13 @@ pub(super) fn votes(hosts: &[&HostReport]) -> Option<Check> {
         .iter()
         .filter_map(|host| Some((&host.daemon.node, host.votes?)));
     let known: Vec<_> = known.collect();
-    let slow = known.iter().filter(|(_, it)| it.seconds > it.seconds_max);
-    let findings = slow.map(|(node, it)| {
+    let slow = known
+        .iter()
+        .filter(|(_, votes)| votes.seconds > votes.seconds_max);
+    let findings = slow.map(|(node, votes)| {
         let what = format!(
             "{node} needs {:.1} s to record a vote on all resources, and has {:.1} s for it",
-            it.seconds, it.seconds_max
+            votes.seconds, votes.seconds_max
         );
         let why = "if a data host dies, guests on the other one may be killed, too, and boot again";
         Code::VotesSlow.error(what, why)
@@ -77,20 +79,21 @@ pub(super) fn votes(hosts: &[&HostReport]) -> Option<Check> {
 
 /// Whether `[quorum] timing` fits what each data node measured; `None` before one of them has served.
 pub(super) fn leases<'a>(all: impl Iterator<Item = &'a Status>) -> Option<Check> {
-    let known = all.filter_map(|it| Some((it.node.as_str(), it.cluster.leases.as_ref()?)));
+    let known =
+        all.filter_map(|status| Some((status.node.as_str(), status.cluster.leases.as_ref()?)));
     let known: Vec<_> = known.collect();
     let findings = known
         .iter()
         .filter_map(|(node, leases)| timing_too_short(node, leases));
-    let words = known.iter().map(|(node, it)| {
-        let suggested = match &it.suggested {
-            Some(timing) if *timing == it.timing => "; it fits".to_owned(),
+    let words = known.iter().map(|(node, leases)| {
+        let suggested = match &leases.suggested {
+            Some(timing) if *timing == leases.timing => "; it fits".to_owned(),
             Some(timing) => format!("; {timing} would be enough"),
             None => String::new(),
         };
         format!(
             "{node}: at least {:.2} s of {:.1} s were left during the last day, with \"{}\"{suggested}",
-            it.least_day_seconds, it.lease_seconds, it.timing
+            leases.least_day_seconds, leases.lease_seconds, leases.timing
         )
     });
     let summary = words.collect::<Vec<_>>().join("; ");
@@ -100,7 +103,7 @@ pub(super) fn leases<'a>(all: impl Iterator<Item = &'a Status>) -> Option<Check>
 /// A finding if the node suggests a slower timing profile than the configured one, because of the delays it has
 /// measured.
 fn timing_too_short(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
-    let rank = |word: &str| TIMINGS.iter().position(|it| *it == word);
+    let rank = |word: &str| TIMINGS.iter().position(|timing| *timing == word);
     let suggested = leases.suggested.as_deref()?;
     let is_slower = rank(suggested)? > rank(&leases.timing)?;
     let gap = leases.gap_p9999_seconds?;
@@ -125,10 +128,10 @@ pub(super) fn arbitrator(hosts: &[&HostReport]) -> Option<Check> {
     let data = data_hosts(hosts);
     let arbitrator = hosts.iter().find(|host| host.daemon.program != "twinblkd");
     let arbitrator = arbitrator.filter(|host| host.boot_id.is_some())?;
-    let shares_kernel = |it: &HostReport| it.boot_id == arbitrator.boot_id;
+    let shares_kernel = |host: &HostReport| host.boot_id == arbitrator.boot_id;
     let mut beside = data
         .iter()
-        .filter(|it| shares_kernel(it) || has_guest(it, arbitrator));
+        .filter(|host| shares_kernel(host) || has_guest(host, arbitrator));
     let (first, second) = (beside.next(), beside.next());
     let name = &arbitrator.daemon.node;
     // With everything on one machine this is a trial, on which no real guests depend.
@@ -158,7 +161,7 @@ pub(super) fn arbitrator(hosts: &[&HostReport]) -> Option<Check> {
 /// interface with the card's MAC address, except that it begins with `fe`.
 fn has_guest(host: &HostReport, guest: &HostReport) -> bool {
     let ends = host.cards.iter().filter_map(|it| it.strip_prefix("fe:"));
-    let mut cards = guest.cards.iter().filter_map(|it| it.split_once(':'));
+    let mut cards = guest.cards.iter().filter_map(|card| card.split_once(':'));
     // An address with `fe` in the guest belongs to a guest of its own.
     cards.any(|(first, rest)| first != "fe" && ends.clone().any(|end| end == rest))
 }
@@ -168,7 +171,7 @@ pub(super) fn shared_paths(hosts: &[&HostReport]) -> Check {
     let findings = hosts.iter().flat_map(|host| {
         let mut by_interface = BTreeMap::<&str, Vec<&str>>::new();
         for address in &host.addresses {
-            if let Some(interface) = address.interface.as_deref().filter(|it| *it != "lo") {
+            if let Some(interface) = address.interface.as_deref().filter(|name| *name != "lo") {
                 let all = by_interface.entry(interface).or_default();
                 all.push(&address.address);
             }

@@ -219,7 +219,7 @@ fn start(
 fn run_command(arguments: Vec<String>, sender: &Sender<LoopEvent>) -> Result<(), Failure> {
     start("command", sender, move |events| {
         let program = std::env::current_exe().map_err(Into::into);
-        let output = program.and_then(|it| Program::new(it).args(&arguments).run(NO_TIMEOUT));
+        let output = program.and_then(|path| Program::new(path).args(&arguments).run(NO_TIMEOUT));
         let output_text = match output {
             Ok(output) => [output.stdout, output.stderr].concat(),
             Err(error) => error.to_string().into_bytes(),

@@ -136,8 +136,8 @@ impl Model {
             self.rates.note(at.since_start, peer);
         }
         let serves = |status: &Status, name: &str| {
-            let one = status.resources.iter().find(|it| it.name == name);
-            one.is_some_and(|it| it.role == Some(Role::Primary))
+            let one = status.resources.iter().find(|own| own.name == name);
+            one.is_some_and(|own| own.role == Some(Role::Primary))
         };
         self.rates
             .keep(|name| serves(&status, name) || peer.is_some_and(|peer| serves(peer, name)));
@@ -163,13 +163,13 @@ impl Model {
     /// The resources that are listed.
     pub(super) fn rows(&self) -> Vec<&ResourceStatus> {
         let all = self.status.iter().flat_map(|status| &status.resources);
-        let wanted = all.filter(|it| !self.problems_only || it.problem.is_some());
-        wanted.filter(|it| self.matches(it)).collect()
+        let wanted = all.filter(|resource| !self.problems_only || resource.problem.is_some());
+        wanted.filter(|resource| self.matches(resource)).collect()
     }
 
     /// Whether the filter matches the resource's name, its guest, or the node that serves it.
     fn matches(&self, resource: &ResourceStatus) -> bool {
-        let guest = resource.guest.as_ref().map(|it| it.domain.as_str());
+        let guest = resource.guest.as_ref().map(|guest| guest.domain.as_str());
         let texts = [
             Some(resource.name.as_str()),
             guest,
@@ -179,13 +179,13 @@ impl Model {
         texts
             .iter()
             .flatten()
-            .any(|it| it.to_lowercase().contains(&wanted))
+            .any(|text| text.to_lowercase().contains(&wanted))
     }
 
     /// The resource under the cursor.
     pub(super) fn resource(&self) -> Option<&ResourceStatus> {
         let name = self.selected.as_deref()?;
-        self.rows().into_iter().find(|it| it.name == name)
+        self.rows().into_iter().find(|row| row.name == name)
     }
 
     /// The logged decisions about `resource`, newest first; none until the feed has fetched them.
@@ -207,7 +207,7 @@ impl Model {
             if self.page == Page::Detail {
                 self.page = Page::List;
             }
-            let first = self.rows().first().map(|it| it.name.clone());
+            let first = self.rows().first().map(|row| row.name.clone());
             self.selected = first;
         }
     }
@@ -222,10 +222,10 @@ impl Model {
         let rows = self.rows();
         let at = rows
             .iter()
-            .position(|it| Some(&it.name) == self.selected.as_ref());
+            .position(|row| Some(&row.name) == self.selected.as_ref());
         let last = rows.len().saturating_sub(1);
         let next = at.unwrap_or(0).saturating_add_signed(by).min(last);
-        let selected = rows.get(next).map(|it| it.name.clone());
+        let selected = rows.get(next).map(|row| row.name.clone());
         self.selected = selected;
     }
 
@@ -346,13 +346,13 @@ impl Model {
             return Err(format!("{name} is not up: twinadm up {name}"));
         }
         let here = self.status.as_ref().map_or("", |it| it.node.as_str());
-        let peer = resource.peers.first().map(|it| it.node.as_str());
+        let peer = resource.peers.first().map(|peer| peer.node.as_str());
         let serves = resource.role == Some(Role::Primary);
         let words: &[&str] = match letter {
             'p' if serves => return Err(format!("{name} is Primary on {here} already")),
             'p' => &["primary", name],
             'm' => {
-                let peer_serves = resource.peers.iter().any(|it| it.role == Role::Primary);
+                let peer_serves = resource.peers.iter().any(|peer| peer.role == Role::Primary);
                 match peer {
                     Some(peer) if serves => &["move", name, peer],
                     _ if peer_serves => &["move", name, here],
@@ -370,12 +370,12 @@ impl Model {
     /// Whether the whole command fits on the line: nobody must confirm what the edge of the screen hides. Only
     /// the daemon's directory may be cut off, since the user typed it.
     fn fits_on_screen(&self, command: &[String]) -> bool {
-        let globals = self.globals.iter().take_while(|it| *it != "--run-dir");
+        let globals = self.globals.iter().take_while(|word| *word != "--run-dir");
         // Each word may need a space and two quotes.
         let words = command
             .iter()
             .chain(globals)
-            .map(|it| it.chars().count() + 3);
+            .map(|word| word.chars().count() + 3);
         QUESTION.len() + words.sum::<usize>() <= self.size.0
     }
 

@@ -62,8 +62,8 @@ fn detail(model: &Model, status: &Status, resource: &ResourceStatus) -> Vec<Stri
     for peer in &resource.peers {
         let rtt = peer
             .rtt_seconds
-            .map(|it| millis(Duration::from_secs_f64(it.clamp(0.0, 1e6))));
-        let rtt = rtt.map_or_else(String::new, |it| format!("  rtt {it} ms"));
+            .map(|seconds| millis(Duration::from_secs_f64(seconds.clamp(0.0, 1e6))));
+        let rtt = rtt.map_or_else(String::new, |rtt| format!("  rtt {rtt} ms"));
         let paths: Vec<_> = peer.paths.iter().map(path_text).collect();
         let (node, paths) = (&peer.node, paths.join(", "));
         lines.push(format!(
@@ -99,7 +99,7 @@ pub(super) fn stages_text(stages: Stages) -> String {
     ];
     let known = all
         .iter()
-        .filter_map(|(name, it)| Some(format!("{name} {}", millis((*it)?))));
+        .filter_map(|(name, time)| Some(format!("{name} {}", millis((*time)?))));
     let known: Vec<_> = known.collect();
     match known.is_empty() {
         true => "no writes lately".to_owned(),

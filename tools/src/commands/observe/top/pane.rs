@@ -39,7 +39,7 @@ pub(super) fn rows(model: &Model, theme: Theme, width: usize) -> Vec<Row<'static
         rows.push(Row::from(format!(" action     {action}")));
     }
     rows.extend(rate_rows(model, resource, theme));
-    let peer = resource.peers.first().filter(|it| !it.paths.is_empty());
+    let peer = resource.peers.first().filter(|peer| !peer.paths.is_empty());
     if let Some(peer) = peer {
         let paths: Vec<_> = peer.paths.iter().map(path_text).collect();
         let dot = theme.sign(" · ", ", ");
@@ -65,11 +65,11 @@ fn rate_rows(model: &Model, resource: &ResourceStatus, theme: Theme) -> Vec<Row<
         .map(|latency| u64::try_from(latency.as_micros()).unwrap_or(u64::MAX))
         .collect();
     let mut text = format!(" write p99  {}", stages_text(rates.stages()));
-    if latencies.len() > 1 && latencies.iter().any(|it| *it > 0) {
+    if latencies.len() > 1 && latencies.iter().any(|latency| *latency > 0) {
         text += &format!("  {}", sparkline(&latencies, theme));
     }
     let mut rows = vec![Row::from(text)];
-    if let Some(rate) = rates.resync.back().filter(|it| **it > 0) {
+    if let Some(rate) = rates.resync.back().filter(|rate| **rate > 0) {
         let all: Vec<u64> = rates.resync.iter().copied().filter(|it| *it > 0).collect();
         let text = format!(" resync     {}/s  {}", size(*rate), sparkline(&all, theme));
         rows.push(Row::from(text));

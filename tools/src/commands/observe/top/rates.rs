@@ -47,7 +47,7 @@ impl Rates {
         let counted = resource.volumes.iter().filter_map(|it| it.statistics);
         let sample = Sample {
             at,
-            written: counted.map(|it| it.written_bytes).sum(),
+            written: counted.map(|counters| counters.written_bytes).sum(),
             waits: resource.waits.clone().unwrap_or_default(),
         };
         if self
@@ -68,7 +68,7 @@ impl Rates {
         }
         push(&mut self.recent, sample, SAMPLES_MAX);
         let volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-        let rate = volumes.filter_map(|it| it.resync.as_ref()?.rate_bytes_per_second);
+        let rate = volumes.filter_map(|volume| volume.resync.as_ref()?.rate_bytes_per_second);
         push(&mut self.resync, rate.sum(), SPARKLINE_LEN);
     }
 
@@ -88,10 +88,10 @@ impl Rates {
             of(&last.waits).since(of(&first.waits)).per_mille(990)
         };
         Stages {
-            total: p99(|it| &it.total),
-            local: p99(|it| &it.local),
-            wire: p99(|it| &it.wire),
-            peer_disk: p99(|it| &it.peer_disk),
+            total: p99(|waits| &waits.total),
+            local: p99(|waits| &waits.local),
+            wire: p99(|waits| &waits.wire),
+            peer_disk: p99(|waits| &waits.peer_disk),
         }
     }
 }
@@ -111,7 +111,7 @@ pub(super) struct AllRates(BTreeMap<String, Rates>);
 impl AllRates {
     /// Takes a sample of each resource that the node serves.
     pub(super) fn note(&mut self, at: Duration, status: &Status) {
-        let serves = |it: &&ResourceStatus| it.role == Some(Role::Primary);
+        let serves = |resource: &&ResourceStatus| resource.role == Some(Role::Primary);
         for resource in status.resources.iter().filter(serves) {
             let rates = self.0.entry(resource.name.clone()).or_default();
             rates.note(at, resource);

@@ -72,11 +72,11 @@ pub(super) fn rows(model: &Model, theme: Theme, width: usize, lines: usize) -> V
     }
     let selected = resources
         .iter()
-        .position(|it| Some(&it.name) == model.selected.as_ref());
+        .position(|resource| Some(&resource.name) == model.selected.as_ref());
     let selected = selected.unwrap_or(0);
     let first = (selected + 1).saturating_sub(lines.max(1));
     let shown = resources.iter().enumerate().skip(first).take(lines.max(1));
-    rows.extend(shown.map(|(nr, it)| row(model, it, nr == selected, &columns, theme)));
+    rows.extend(shown.map(|(nr, resource)| row(model, resource, nr == selected, &columns, theme)));
     rows
 }
 
@@ -90,7 +90,10 @@ fn empty_words(model: &Model) -> &'static str {
 
 /// The columns that fit, with their widths.
 fn fitting(width: usize, names: usize) -> Vec<(Column, usize)> {
-    let mut columns: Vec<_> = COLUMNS.iter().map(|it| (*it, it.width(names))).collect();
+    let mut columns: Vec<_> = COLUMNS
+        .iter()
+        .map(|column| (*column, column.width(names)))
+        .collect();
     let needed = |columns: &[(Column, usize)]| columns.iter().map(|it| it.1 + 1).sum::<usize>();
     // The least important columns are on the right. The name always stays.
     while columns.len() > 1 && needed(&columns) > width {
@@ -111,7 +114,7 @@ fn heading(
 ) -> Row<'static> {
     let mut peers: Vec<_> = resources
         .iter()
-        .flat_map(|it| it.peers.iter().map(|peer| peer.node.as_str()))
+        .flat_map(|resource| resource.peers.iter().map(|peer| peer.node.as_str()))
         .collect();
     peers.dedup();
     let peer = match peers.as_slice() {
@@ -191,18 +194,18 @@ fn content(
             Some(role) => (Tone::Plain, role.to_string()),
         },
         Column::Local => {
-            let worst = resource.volumes.iter().filter_map(|it| it.disk);
+            let worst = resource.volumes.iter().filter_map(|volume| volume.disk);
             worst
-                .max_by_key(|it| disk_tone(*it) as u8)
+                .max_by_key(|disk| disk_tone(*disk) as u8)
                 .map_or(nothing, disk_cell)
         }
         Column::Peer => resource.peers.first().map_or(nothing, peer_cell),
         Column::Sync => sync_cell(resource, theme),
-        Column::Written => match rates.and_then(|it| it.written_per_second()) {
+        Column::Written => match rates.and_then(|rates| rates.written_per_second()) {
             Some(rate) => (Tone::Plain, format!("{:.1}", rate / 1_048_576.0)),
             None => nothing,
         },
-        Column::Latency => match rates.and_then(|it| it.stages().total) {
+        Column::Latency => match rates.and_then(|rates| rates.stages().total) {
             Some(p99) if p99 >= Duration::from_millis(100) => (Tone::Warn, millis(p99)),
             Some(p99) => (Tone::Plain, millis(p99)),
             None => nothing,
@@ -211,7 +214,7 @@ fn content(
             let node = guest
                 .node
                 .as_ref()
-                .map_or_else(String::new, |it| format!("@{it}"));
+                .map_or_else(String::new, |node| format!("@{node}"));
             match guest.phase() {
                 GuestPhase::Running => (Tone::Plain, format!("{}{node}", guest.domain)),
                 _ if guest.is_unknown() => (Tone::Plain, format!("{}{node}(?)", guest.domain)),
@@ -237,10 +240,10 @@ fn disk_cell(disk: DiskState) -> (Tone, String) {
 }
 
 fn peer_cell(peer: &PeerStatus) -> (Tone, String) {
-    let disks = peer.volumes.iter().map(|it| it.disk);
+    let disks = peer.volumes.iter().map(|volume| volume.disk);
     match peer.connection {
         ConnectionState::Connected => disks
-            .max_by_key(|it| disk_tone(*it) as u8)
+            .max_by_key(|disk| disk_tone(*disk) as u8)
             .map_or((Tone::Quiet, "-".to_owned()), disk_cell),
         connection => (Tone::Warn, connection.to_string()),
     }
@@ -249,7 +252,7 @@ fn peer_cell(peer: &PeerStatus) -> (Tone, String) {
 /// The state of replication: `███░░░ 37% 2m01s`, `paused 37%`, `verify 12%`, `behind 1.2GiB`, `ok`.
 fn sync_cell(resource: &ResourceStatus, theme: Theme) -> (Tone, String) {
     let volumes = || resource.peers.iter().flat_map(|peer| &peer.volumes);
-    if let Some(resync) = volumes().find_map(|it| it.resync.as_ref()) {
+    if let Some(resync) = volumes().find_map(|volume| volume.resync.as_ref()) {
         let percent = percent(resync);
         return match (resync.standstill(), resync.eta_seconds) {
             (Some(word), _) => (Tone::Warn, format!("{word} {percent}%")),
@@ -262,7 +265,7 @@ fn sync_cell(resource: &ResourceStatus, theme: Theme) -> (Tone, String) {
             }
         };
     }
-    if let Some(verify) = volumes().find_map(|it| it.verify.as_ref()) {
+    if let Some(verify) = volumes().find_map(|volume| volume.verify.as_ref()) {
         return (
             Tone::Plain,
             format!("verify {}%", percent(&verify.progress)),
@@ -272,7 +275,7 @@ fn sync_cell(resource: &ResourceStatus, theme: Theme) -> (Tone, String) {
     if behind > 0 {
         return (Tone::Warn, format!("behind {}", size_word(behind)));
     }
-    let connected = |it: &PeerStatus| it.connection == ConnectionState::Connected;
+    let connected = |peer: &PeerStatus| peer.connection == ConnectionState::Connected;
     match resource.peers.iter().any(connected) {
         true => (Tone::Plain, "ok".to_owned()),
         false => (Tone::Quiet, "-".to_owned()),

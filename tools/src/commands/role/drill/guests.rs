@@ -19,9 +19,11 @@ pub(super) fn observe(nodes: &[Context]) -> Guests {
     let statuses = nodes
         .iter()
         .filter_map(|node| client::query(node, rpc::status(None)).ok());
-    let resources = statuses.flat_map(|it| it.resources);
-    let served = resources.filter(|it| it.role == Some(Role::Primary));
-    served.filter_map(|it| Some((it.name, it.guest?))).collect()
+    let resources = statuses.flat_map(|status| status.resources);
+    let served = resources.filter(|resource| resource.role == Some(Role::Primary));
+    served
+        .filter_map(|resource| Some((resource.name, resource.guest?)))
+        .collect()
 }
 
 /// Waits until each guest that ran `before` runs again or has been given up.
@@ -31,7 +33,7 @@ pub(super) fn wait_until_settled(nodes: &[Context], before: &Guests, deadline: D
         let now = observe(nodes);
         let is_settled = |name| {
             now.get(name)
-                .is_some_and(|it| runs(it) || it.phase() == GuestPhase::Blocked)
+                .is_some_and(|guest| runs(guest) || guest.phase() == GuestPhase::Blocked)
         };
         let mut ran = before.iter().filter(|(_, guest)| runs(guest));
         if ran.all(|(name, _)| is_settled(name)) || wait.pause().is_err() {

@@ -34,7 +34,7 @@ impl KeyLocation {
     fn words(&self) -> Vec<&str> {
         self.path
             .iter()
-            .map(|it| it.key().unwrap_or_default())
+            .map(|segment| segment.key().unwrap_or_default())
             .collect()
     }
 }
@@ -52,17 +52,17 @@ impl Files {
 
     /// The new text of a file, if it has one.
     pub(super) fn edited(&self, file: usize) -> Option<String> {
-        Some(self.documents[file].to_string()).filter(|it| *it != self.unedited[file])
+        Some(self.documents[file].to_string()).filter(|text| *text != self.unedited[file])
     }
 
     /// The resource to which all changed keys belong, if there is one.
     pub(super) fn only_resource(&self) -> Option<String> {
-        let mut owners = self.touched.iter().map(|it| match it.words()[..] {
+        let mut owners = self.touched.iter().map(|place| match place.words()[..] {
             ["resource", name, ..] => Some(name.to_owned()),
             _ => None,
         });
         let first = owners.next()?;
-        owners.all(|it| it == first).then_some(first)?
+        owners.all(|owner| owner == first).then_some(first)?
     }
 
     /// Gives `key` the value that is typed as `text`, or removes it.
@@ -71,7 +71,7 @@ impl Files {
         if matches!(place.words()[..], ["resource"] | ["resource", _]) {
             return Err(KeyError::WholeResource);
         }
-        if self.touched.iter().any(|it| it.path == place.path) {
+        if self.touched.iter().any(|other| other.path == place.path) {
             return Err(KeyError::Repeated);
         }
         self.split_by_node(&place);
@@ -81,7 +81,7 @@ impl Files {
                 let value = place
                     .schema
                     .value(text)
-                    .map_err(|it| KeyError::NotToml(it.message().to_owned()))?;
+                    .map_err(|error| KeyError::NotToml(error.message().to_owned()))?;
                 let is_entry = matches!(place.path.last(), Some(Segment::Index(_)));
                 let keys = place.schema.keys();
                 if is_entry || !keys.is_empty() && !value.is_inline_table() {
@@ -123,9 +123,9 @@ impl Files {
             .documents
             .iter()
             .enumerate()
-            .filter_map(|(file, it)| Some((file, it.get(table)?.as_table_like()?)));
+            .filter_map(|(file, document)| Some((file, document.get(table)?.as_table_like()?)));
         tables
-            .flat_map(|(file, it)| it.iter().map(move |(name, _)| (name.to_owned(), file)))
+            .flat_map(|(file, table)| table.iter().map(move |(name, _)| (name.to_owned(), file)))
             .collect()
     }
 
@@ -138,7 +138,7 @@ impl Files {
         let words: Vec<_> = keys.iter().map(Key::get).collect();
         let is_table = words
             .first()
-            .is_some_and(|it| Schema::root().key(it).is_some());
+            .is_some_and(|word| Schema::root().key(word).is_some());
         self.walk(&words).or_else(
             |error| match self.walk(&[&["resource"], &words[..]].concat()) {
                 Err(_) if is_table => Err(error),
@@ -208,7 +208,7 @@ impl Files {
             (["node"], [name @ .., "address" | "role"]) if !name.is_empty() => {
                 Ok((name.join("."), 0, name.len()))
             }
-            _ => Err(unknown(kind, words[0], names.iter().map(|it| &it.0))),
+            _ => Err(unknown(kind, words[0], names.iter().map(|entry| &entry.0))),
         }
     }
 
@@ -221,7 +221,7 @@ impl Files {
             .map(|(id, at)| if is_by_id { id } else { at })
             .collect();
         let wanted = word.trim_matches(['[', ']']).parse().ok();
-        (numbers.iter().position(|it| Some(*it) == wanted))
+        (numbers.iter().position(|number| Some(*number) == wanted))
             .ok_or_else(|| unknown(Part::Entry, word, &numbers))
     }
 }
@@ -237,7 +237,7 @@ fn unset(document: &mut DocumentMut, place: &KeyLocation) {
         )
         && document::get(document, table)
             .and_then(Item::as_table_like)
-            .is_some_and(|it| it.is_empty())
+            .is_some_and(|table| table.is_empty())
     {
         document::remove(document, table);
     }
@@ -247,6 +247,6 @@ fn unknown(kind: Part, word: &str, known: impl IntoIterator<Item = impl ToString
     KeyError::Unknown {
         kind,
         word: word.to_owned(),
-        known: known.into_iter().map(|it| it.to_string()).collect(),
+        known: known.into_iter().map(|name| name.to_string()).collect(),
     }
 }

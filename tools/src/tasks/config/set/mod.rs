@@ -98,12 +98,12 @@ fn carry_out(
     });
     super::backup_schedules::check(context, &planned.after, &Vec::from_iter(keys))?;
     // `vhost-user` may be turned off only for a resource whose guest does not need its sockets.
-    for old in planned.before.iter().flat_map(|it| &it.resources) {
+    for old in planned.before.iter().flat_map(|config| &config.resources) {
         if old.vhost_user
             && planned
                 .after
                 .resource(&old.name)
-                .is_some_and(|it| !it.vhost_user)
+                .is_some_and(|new| !new.vhost_user)
         {
             check_unused(context, &planned.after, old)?;
         }
@@ -122,7 +122,7 @@ fn carry_out(
         |(key, _): &Assignment<'_>| key.starts_with("node.") && key.ends_with(".address");
     let before = before
         .filter(|_| arguments.restart && !context.dry_run && assignments.iter().all(is_address));
-    match before.and_then(|it| Renumbering::of(it, &planned.after)) {
+    match before.and_then(|before| Renumbering::of(before, &planned.after)) {
         Some(renumbering) => renumbering.around(context, || change(&plan(context, assignments)?)),
         None => change(planned),
     }
@@ -152,7 +152,7 @@ fn edit_and_apply(
                 .map_err(|error| without_edits(error.of_dry_run()))?;
             return Ok((edited, None));
         }
-        let checked = apply::ask(context, resource, true, false).and_then(|preview| {
+        let checked = apply::preview(context, resource).and_then(|preview| {
             // The dry run cannot tell whether another node needs a restart for one of its own keys, so assume it does.
             let is_of_node = assignments.iter().any(|(key, _)| key.starts_with("node."));
             match will_restart && (is_of_node || preview.nodes.iter().any(apply::waits_for_restart))
@@ -175,7 +175,7 @@ fn assignments(arguments: &Set) -> Result<Vec<Assignment<'_>>, ErrorReport> {
     let mut all: Vec<_> = arguments
         .unset
         .iter()
-        .map(|it| (it.as_str(), None))
+        .map(|key| (key.as_str(), None))
         .collect();
     let mut words = arguments.pairs.iter().map(String::as_str);
     while let Some(word) = words.next() {
@@ -190,8 +190,8 @@ fn assignments(arguments: &Set) -> Result<Vec<Assignment<'_>>, ErrorReport> {
 /// one.
 fn local_context(context: &Context) -> Result<Context, ErrorReport> {
     let here = context.here();
-    let daemon = version(&here).map_err(|it| {
-        it.next("start the daemon, or add --no-apply to edit only this node's files")
+    let daemon = version(&here).map_err(|report| {
+        report.next("start the daemon, or add --no-apply to edit only this node's files")
     })?;
     if context.node.as_ref().is_some_and(|it| *it != daemon.node) {
         let why = "all nodes have the same files, and set changes them on all";
@@ -213,16 +213,16 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
         }
         Err(_) => (None, Vec::new()),
     };
-    let is_refused = |file: &SourceFile| refused.iter().any(|it| it.path == file.path);
+    let is_refused = |file: &SourceFile| refused.iter().any(|broken| broken.path == file.path);
     sources.sort_by_key(is_refused);
     let mut files = Files::of(&sources);
     for (key, value) in assignments {
         files.change(key, *value).map_err(|error| {
             let broken = refused.iter().filter(|it| it.id() == Code::ConfigSyntax);
-            broken.fold(error.report(key), |report, it| {
+            broken.fold(error.report(key), |report, file| {
                 report.next(format!(
                     "if {} defines it, correct that file first: twinadm check",
-                    it.path
+                    file.path
                 ))
             })
         })?;
@@ -247,7 +247,7 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
         edited.push(source);
     }
     let refuse = |mut found: Vec<Diagnostic>| {
-        found.retain(|it| !it.id.is_warning());
+        found.retain(|diagnostic| !diagnostic.id.is_warning());
         // If the files were valid, a bad value is on the command line, and no file has it.
         let were_valid = before.is_some() && refused.is_empty();
         for typed in found
@@ -269,8 +269,8 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
     warnings.retain(|new| {
         before
             .iter()
-            .flat_map(|it| &it.warnings)
-            .all(|it| it.message != new.message)
+            .flat_map(|checked| &checked.warnings)
+            .all(|old| old.message != new.message)
     });
     // A reference to an unknown guest is an error here, as in `twinadm check`: no other file can define the guest.
     if let Some(unknown) = warnings.iter().find(|it| it.id == Code::UnknownGuest) {
@@ -282,7 +282,7 @@ fn plan(context: &Context, assignments: &[Assignment<'_>]) -> Result<Plan, Failu
     Ok(Plan {
         edits,
         resource: files.only_resource(),
-        before: before.map(|it| it.config),
+        before: before.map(|checked| checked.config),
         after: after.config,
         warnings,
     })
@@ -296,12 +296,12 @@ fn check_no_other_edits(
 ) -> Result<(), ErrorReport> {
     // A refusal of this dry run is ignored: the edits may correct its cause, and otherwise the later `apply` refuses
     // too.
-    let Ok(report) = apply::ask(context, resource, true, false) else {
+    let Ok(report) = apply::preview(context, resource) else {
         return Ok(());
     };
     let refusal = |why: String| Code::FilesConflict.error("no key is changed", why);
-    for peer in report.nodes.iter().filter(|it| !it.arbitrator) {
-        if let Some(file) = edits.iter().find(|it| peer.kept.contains(&it.name)) {
+    for peer in report.nodes.iter().filter(|node| !node.arbitrator) {
+        if let Some(file) = edits.iter().find(|edit| peer.kept.contains(&edit.name)) {
             return Err(refusal(format!(
                 "{} was edited on {}, and not applied",
                 file.name, peer.node
@@ -315,9 +315,9 @@ fn check_no_other_edits(
         }
     }
     // The local node is the first in the report.
-    let own = report.nodes.iter().take(1).flat_map(|it| &it.changes);
+    let own = report.nodes.iter().take(1).flat_map(|node| &node.changes);
     let pending = own.filter(|change| apply::is_immediate(change));
-    let pending: Vec<_> = pending.map(|it| it.key.as_str()).collect();
+    let pending: Vec<_> = pending.map(|change| change.key.as_str()).collect();
     if pending.is_empty() || context.yes {
         return Ok(());
     }
@@ -336,10 +336,10 @@ fn write(context: &Context, assignments: &[Assignment<'_>]) -> Result<Vec<FileCh
     }
     let editor = ConfigEditor::lock(&context.config_dir).map_err(ErrorReport::from)?;
     let edits = plan(context, assignments)?.edits;
-    let written = edits.iter().try_for_each(|it| {
+    let written = edits.iter().try_for_each(|edit| {
         editor.write(
-            &context.config_dir.join(&it.name),
-            it.to.as_deref().unwrap_or_default(),
+            &context.config_dir.join(&edit.name),
+            edit.to.as_deref().unwrap_or_default(),
         )
     });
     drop(editor);
@@ -354,7 +354,7 @@ fn revert_edits(context: &Context, edits: &[FileChange], refusal: ErrorReport) -
         let path = context.config_dir.join(&edit.name);
         let now = read_source(FileKind::Cluster, &path)
             .ok()
-            .map(|it| it.text.replace("\r\n", "\n"));
+            .map(|file| file.text.replace("\r\n", "\n"));
         now == edit.from
             || now == edit.to
                 && editor
@@ -362,7 +362,7 @@ fn revert_edits(context: &Context, edits: &[FileChange], refusal: ErrorReport) -
                     .is_ok()
     };
     match ConfigEditor::lock(&context.config_dir) {
-        Ok(editor) if edits.iter().all(|it| restore(&editor, it)) => without_edits(refusal),
+        Ok(editor) if edits.iter().all(|edit| restore(&editor, edit)) => without_edits(refusal),
         _ => with_edits_kept_hint(refusal),
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn tell_next_runs(context: &Context, assignments: &[Assignment<'_>]) 
             continue;
         };
         context.tell(&format!("{key}: {event} {}", local_time_text(at)));
-        let local = host_zone().filter(|it| zone == Zone::UTC && !is_utc_all_year(*it, now));
+        let local = host_zone().filter(|local| zone == Zone::UTC && !is_utc_all_year(*local, now));
         if let Some(local) = local.filter(|_| !value.to_uppercase().ends_with("UTC")) {
             context.tell(&format!(
                 "a time without a zone is UTC; for this host's local time, write \"{value} {}\"",
@@ -42,7 +42,7 @@ pub(super) fn tell_catch_up(context: &Context, plan: &Plan) {
     let Some(before) = &plan.before else { return };
     let (tables, now) = ([before, &plan.after], unix_millis() / 1000);
     let mut resources = plan.after.resources.iter();
-    if let Some(due) = resources.find_map(|it| missed_due(tables, &it.name, now)) {
+    if let Some(due) = resources.find_map(|resource| missed_due(tables, &resource.name, now)) {
         context.tell(&format!(
             "the new backup schedule was last due on {}; if the old one was in force by then, what has no backup \
              since is backed up at once",
@@ -79,7 +79,7 @@ fn next_event(key: &str, value: &str, now: u64) -> Option<(&'static str, u64, Zo
 
 fn is_utc_all_year(zone: Zone, now: u64) -> bool {
     let mut months = (0..12).map(|month| now + month * 30 * DAY.as_secs());
-    months.all(|it| zone.local_seconds(it) == it.cast_signed())
+    months.all(|time| zone.local_seconds(time) == time.cast_signed())
 }
 
 /// Whether `resource` is backed up several times a day, but each backup replaces the one before it.

@@ -36,7 +36,7 @@ impl<'a> Renumbering<'a> {
         let nodes = Vec::from_iter(changed.map(<[_; 2]>::from));
         let loses_all = |[old, new]: &[&NodeConfig; 2]| {
             let mut addresses = old.written_addresses.iter();
-            addresses.all(|it| !new.written_addresses.contains(it))
+            addresses.all(|address| !new.written_addresses.contains(address))
         };
         nodes.iter().any(loses_all).then_some(Self { nodes, after })
     }
@@ -51,7 +51,7 @@ impl<'a> Renumbering<'a> {
         context.tell("adding the new addresses beside the old ones");
         // `true`: refuse the edit unless a rolling restart can follow.
         let restarts = self.assign(context, Addresses::Both, true)?;
-        let added = rolling::restart(context, |node| restarts.iter().any(|it| it == node));
+        let added = rolling::restart(context, |node| restarts.iter().any(|name| name == node));
         if let Err(failure) = added.and_then(|_| Ok(self.await_new_paths(context)?)) {
             context.tell("going back to the old addresses");
             self.roll_back(context, Addresses::Old);
@@ -101,7 +101,7 @@ impl<'a> Renumbering<'a> {
         let assignments = Vec::from_iter(pairs.iter().map(|(key, it)| (&key[..], Some(&it[..]))));
         let planned = plan(context, &assignments)?;
         let (_, report) = edit_and_apply(context, will_restart, &assignments, &planned)?;
-        let nodes = report.into_iter().flat_map(|it| it.nodes);
+        let nodes = report.into_iter().flat_map(|node| node.nodes);
         Ok(nodes.filter(waits_for_restart).map(|it| it.node).collect())
     }
 
@@ -111,12 +111,12 @@ impl<'a> Renumbering<'a> {
         let check = || {
             for host in self.after.nodes.iter().take(2) {
                 let paths = snapshot(&context.at(&host.name), None)?.paths;
-                for [_, new] in self.nodes.iter().filter(|[it, _]| it.name != host.name) {
+                for [_, new] in self.nodes.iter().filter(|[old, _]| old.name != host.name) {
                     let answers = paths.iter().any(|path| {
                         let address = path.address.parse::<std::net::SocketAddr>();
                         let is_new = address.is_ok_and(|at| {
                             let mut written = new.written_addresses.iter().map(|it| it.socket);
-                            written.any(|it| (it.ip(), it.port()) == (at.ip(), at.port()))
+                            written.any(|own| (own.ip(), own.port()) == (at.ip(), at.port()))
                         });
                         is_new && path.round_trip_seconds.is_some()
                     });

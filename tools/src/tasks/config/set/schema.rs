@@ -55,7 +55,7 @@ impl Schema {
         kinds == kind
             || kinds
                 .as_array()
-                .is_some_and(|all| all.iter().any(|it| it == kind))
+                .is_some_and(|all| all.iter().any(|own| own == kind))
     }
 
     pub(super) fn keys(self) -> Vec<&'static str> {
@@ -74,12 +74,12 @@ impl Schema {
 
     /// An entry of an array of tables.
     pub(super) fn repeated(self) -> Option<Self> {
-        Self::of(self.field("items")).filter(|it| it.allows("object"))
+        Self::of(self.field("items")).filter(|items| items.allows("object"))
     }
 
     /// The full names of the keys below this one that are called `wanted`.
     pub(super) fn find(self, wanted: &str) -> Vec<String> {
-        let keys = self.keys().into_iter().map(|it| (it, self.key(it)));
+        let keys = self.keys().into_iter().map(|name| (name, self.key(name)));
         let mut found = Vec::new();
         for (name, inner) in keys.chain([("NAME", self.named()), ("0", self.repeated())]) {
             let Some(inner) = inner else { continue };
@@ -89,7 +89,8 @@ impl Schema {
         found
     }
 
-    /// The value that somebody means by `text`. One of a wrong type is left to the check of the files, which explains it.
+    /// The value that somebody means by `text`. One of a wrong type is left to the check of the files, which explains
+    /// it.
     ///
     /// # Errors
     /// If it begins as a TOML array or table, and is none.
@@ -104,10 +105,10 @@ impl Schema {
         }
         if is_array {
             // The commas of a table, or of a certificate's subject, are its own.
-            let items = trimmed.split(|it: char| it == ',' && !text.contains('='));
-            let items = items.map(str::trim).filter(|it| !it.is_empty());
+            let items = trimmed.split(|letter: char| letter == ',' && !text.contains('='));
+            let items = items.map(str::trim).filter(|item| !item.is_empty());
             let items: Result<Array, _> = items
-                .map(|it| Self(self.field("items")).value(it))
+                .map(|item| Self(self.field("items")).value(item))
                 .collect();
             return items.map(Value::Array);
         }

@@ -58,10 +58,15 @@ pub(super) fn check(run: &Run<'_>, host: &str, survivor: &str) -> Result<(), Fai
     if matches!(finding, FailoverOutcome::Writes { .. }) {
         run.step(&format!("waiting for {host} to rejoin"));
         wait_for_scratch(run, survivor, Timeout::Change.get(), is_mirroring)?;
-        let has_process =
-            || scratch_on(run, host).is_some_and(|it| it.guest.is_some_and(|it| it.pid.is_some()));
-        let has_ended = wait_for_scratch(run, host, Timeout::Query.get(), |it| {
-            it.guest.as_ref().is_none_or(|guest| guest.pid.is_none())
+        let has_process = || {
+            scratch_on(run, host)
+                .is_some_and(|status| status.guest.is_some_and(|status| status.pid.is_some()))
+        };
+        let has_ended = wait_for_scratch(run, host, Timeout::Query.get(), |status| {
+            status
+                .guest
+                .as_ref()
+                .is_none_or(|guest| guest.pid.is_none())
         })?;
         // A host that does not answer fails the audit instead.
         if !has_ended && has_process() {
@@ -85,7 +90,7 @@ fn start_timeout(time_left: Duration, longest_start: Duration) -> Duration {
 
 /// The length of the cut, if the peer is predicted to take over after `takeover_seconds`.
 pub(super) fn cut_time(takeover_seconds: Option<f64>) -> Duration {
-    let takeover = takeover_seconds.and_then(|it| Duration::try_from_secs_f64(it).ok());
+    let takeover = takeover_seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     shortest_drill(takeover.unwrap_or_default()).max(CUT_MIN)
 }
 
@@ -104,8 +109,8 @@ fn watch(run: &Run<'_>, cut: &Cut, survivor: &str) -> Result<FailoverOutcome, Fa
     };
     run.pause(cut.until_end())?;
     // The old Primary gets its lease back when the cut ends, so a takeover that has not begun never comes.
-    if !wait_for_scratch(run, survivor, Timeout::Thread.get(), |it| {
-        it.role == Some(Role::Primary)
+    if !wait_for_scratch(run, survivor, Timeout::Thread.get(), |status| {
+        status.role == Some(Role::Primary)
     })? {
         return Ok(FailoverOutcome::NotTakenOver);
     }
@@ -115,11 +120,12 @@ fn watch(run: &Run<'_>, cut: &Cut, survivor: &str) -> Result<FailoverOutcome, Fa
     if writes_within(start_timeout(run.time_left(), run.longest_start()))? {
         return Ok(writes(true));
     }
-    let status = scratch_on(run, survivor).and_then(|it| it.guest);
-    Ok(FailoverOutcome::NotStarted(status.map(|it| {
-        it.failed
-            .or(it.why)
-            .unwrap_or(format!("its state is {}", it.state))
+    let status = scratch_on(run, survivor).and_then(|status| status.guest);
+    Ok(FailoverOutcome::NotStarted(status.map(|guest| {
+        guest
+            .failed
+            .or(guest.why)
+            .unwrap_or(format!("its state is {}", guest.state))
     })))
 }
 

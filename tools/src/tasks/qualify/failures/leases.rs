@@ -90,7 +90,7 @@ pub(in super::super) fn observe(context: &Context) -> Result<Observed, Failure> 
     let first = snapshot(context, Some(NAME))?;
     let served = first.resources.first().filter(|it| super::is_mirroring(it));
     let (socket, export) = served
-        .and_then(|it| export_of(it.volumes.first()?))
+        .and_then(|resource| export_of(resource.volumes.first()?))
         .ok_or_else(|| failed("this host does not serve it with its peer in sync".to_owned()))?;
     let mut nbd =
         Nbd::connect(Path::new(&socket), &export, Timeout::Cluster.get()).map_err(io_failed)?;
@@ -129,16 +129,16 @@ impl Observed {
         bytes_per_second: f64,
     ) -> Option<Self> {
         let (before, leases) = (first.cluster.leases.as_ref(), last.cluster.leases.as_ref()?);
-        let view = |status: &Status| status.resources.first().and_then(|it| it.view);
+        let view = |status: &Status| status.resources.first().and_then(|resource| resource.view);
         // The daemon's all-time minimum is exact, but belongs to this load only if it has fallen meanwhile. Otherwise,
         // its histogram of gaps shows the lost answers, and the samples show the late ones.
-        let least = match before.is_none_or(|it| leases.least_seconds < it.least_seconds) {
+        let least = match before.is_none_or(|old| leases.least_seconds < old.least_seconds) {
             true => least_sampled.min(leases.least_seconds),
             false => least_sampled,
         };
         let gaps = leases
             .gaps
-            .since(before.map_or(&LatencyStatus::default(), |it| &it.gaps));
+            .since(before.map_or(&LatencyStatus::default(), |old| &old.gaps));
         let late = Duration::try_from_secs_f64(leases.lease_seconds - least).unwrap_or_default();
         Some(Self {
             timing: leases.timing.clone(),
@@ -157,7 +157,7 @@ impl Observed {
             false => self.silence,
         };
         let delay = silence.saturating_sub(timing.beacon);
-        let has_margin = |it: &Timing| it.beacon + delay * 2 <= it.suspicion;
+        let has_margin = |timing: &Timing| timing.beacon + delay * 2 <= timing.suspicion;
         let margin = match self.has_separated {
             true => Margin::Exceeded,
             false if has_margin(&timing) => return (Margin::Ample, None),
@@ -166,7 +166,7 @@ impl Observed {
         let slower = &PROFILES[running + 1..];
         let better = slower
             .iter()
-            .find(|(_, it)| has_margin(it))
+            .find(|(_, timing)| has_margin(timing))
             .or(slower.last());
         (margin, better.map(|(word, _)| *word))
     }
@@ -176,7 +176,7 @@ impl Observed {
         let running = PROFILES.iter().position(|(word, _)| *word == self.timing)?;
         let (margin, better) = self.margin(running);
         let [silence, limit] =
-            [self.silence, PROFILES[running].1.suspicion].map(|it| it.as_secs_f64());
+            [self.silence, PROFILES[running].1.suspicion].map(|time| time.as_secs_f64());
         let load = format!(
             "under {} of writes",
             quantity(self.bytes_per_second, Unit::BytesPerSecond)
@@ -204,7 +204,7 @@ impl Observed {
         });
         let path = "give the hosts a second path, on which heartbeats do not queue behind the data";
         let next = match &suggestion {
-            Some(it) => format!("{path}, or: {}", it.command),
+            Some(Suggestion { command, .. }) => format!("{path}, or: {command}"),
             None => path.to_owned(),
         };
         Some((check.next(next), suggestion))

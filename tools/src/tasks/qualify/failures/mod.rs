@@ -156,7 +156,7 @@ fn scratch_on(run: &Run<'_>, host: &str) -> Option<ResourceStatus> {
 }
 
 fn serves(run: &Run<'_>, host: &str) -> bool {
-    scratch_on(run, host).is_some_and(|it| it.role == Some(Role::Primary))
+    scratch_on(run, host).is_some_and(|status| status.role == Some(Role::Primary))
 }
 
 fn is_mirroring(resource: &ResourceStatus) -> bool {

@@ -38,16 +38,16 @@ impl Hypervisor {
         let host = children(top, "host").flat_map(|host| children(host, "cpu"));
         let arch = host.flat_map(|cpu| children(cpu, "arch")).next()?.text()?;
         let guests = || children(top, "guest").flat_map(|guest| children(guest, "arch"));
-        let offer = |name: &str| guests().find(|it| it.attribute("name") == Some(name));
+        let offer = |name: &str| guests().find(|guest| guest.attribute("name") == Some(name));
         let has_kvm = offer(arch).is_some_and(|offer| {
             children(offer, "domain").any(|domain| domain.attribute("type") == Some("kvm"))
         });
         let listed = offer(ARCH)
             .into_iter()
-            .flat_map(|it| children(it, "machine"));
+            .flat_map(|arch| children(arch, "machine"));
         let (alias, others): (Vec<_>, Vec<_>) = listed.partition(|it| it.text() == Some("pc"));
         let default = alias.iter().filter_map(|it| it.attribute("canonical"));
-        let names = default.chain(others.iter().filter_map(|it| it.text()));
+        let names = default.chain(others.iter().filter_map(|machine| machine.text()));
         let machines = names.filter(|name| name.starts_with(MACHINE_PREFIX));
         Some(Self {
             arch: arch.to_owned(),
@@ -62,7 +62,7 @@ fn children<'a, 'x>(parent: Node<'a, 'x>, name: &str) -> impl Iterator<Item = No
     parent.children().filter(move |it| it.has_tag_name(name))
 }
 
-/// How the guest runs on both hosts.
+/// The accelerator and the machine type with which the guest runs on both hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::tasks::qualify) struct Platform {
     pub(super) uses_kvm: bool,
@@ -82,7 +82,7 @@ pub(super) fn judge(hosts: &[Host<'_>; 2]) -> (Option<Platform>, Vec<Check>) {
         return (None, checks);
     };
     let both = [(*first_node, first), (*second_node, second)];
-    let is_common = |name: &&String| both.iter().all(|(_, it)| it.machines.contains(*name));
+    let is_common = |name: &&String| both.iter().all(|(_, host)| host.machines.contains(*name));
     let mut candidates = [&first.machines[0], &second.machines[0]]
         .into_iter()
         .chain(&first.machines);

@@ -110,7 +110,10 @@ impl Ledger {
     }
 
     pub(super) fn count(&self) -> u64 {
-        let lengths = self.0.iter().map(|it| it.last.abs_diff(it.first));
+        let lengths = self
+            .0
+            .iter()
+            .map(|series| series.last.abs_diff(series.first));
         lengths.map(|length| u64::from(length) + 1).sum()
     }
 
@@ -128,7 +131,8 @@ impl Ledger {
         let records = self.0.iter().flat_map(|&Series { stamp, first, last }| {
             (first..=last.min(BLOCKS)).map(move |number| Record { number, stamp })
         });
-        let lost = records.filter(|it| stored.get(it.number as usize) != Some(&Some(*it)));
+        let lost =
+            records.filter(|record| stored.get(record.number as usize) != Some(&Some(*record)));
         let numbers: Vec<u32> = lost.map(|record| record.number).collect();
         Some(Loss {
             first: *numbers.iter().min()?,

@@ -384,7 +384,7 @@ fn pending_edit(changes: &[ConfigChange]) -> Option<&str> {
     // can.
     use ChangeEffect::{ForNewMetadata, OnlyForNewMetadata};
     let mut all = changes.iter();
-    let edit = all.find(|it| !matches!(it.effect, ForNewMetadata | OnlyForNewMetadata))?;
+    let edit = all.find(|change| !matches!(change.effect, ForNewMetadata | OnlyForNewMetadata))?;
     Some(&edit.key)
 }
 

@@ -68,7 +68,7 @@ fn disk(disk: &Disk) -> String {
 
 fn link(link: &Link) -> String {
     let cards = list(link.cards.iter().filter_map(card), " + ");
-    let mtu = link.mtu.map(|it| format!("MTU {it}"));
+    let mtu = link.mtu.map(|mtu| format!("MTU {mtu}"));
     named(&link.interface, [cards, mtu].into_iter().flatten())
 }
 

@@ -1,4 +1,5 @@
-//! `twinadm qualify --report FILE`: writes the result of the acceptance test as one HTML page that can be printed, or attached to a bug report.
+//! `twinadm qualify --report FILE`: writes the result of the acceptance test as one HTML page that can be printed, or
+//! attached to a bug report.
 //!
 //! | module | job |
 //! |---|---|
@@ -49,7 +50,7 @@ fn try_beside(path: &Path) -> io::Result<()> {
     let names_directory = [b"/".as_slice(), b"/."]
         .iter()
         .any(|end| path.as_os_str().as_bytes().ends_with(end));
-    let is_other = names_directory || fs::metadata(path).is_ok_and(|it| !it.is_file());
+    let is_other = names_directory || fs::metadata(path).is_ok_and(|found| !found.is_file());
     let Some(name) = target.file_name().filter(|_| !is_other) else {
         return Err(io::Error::other("it is no regular file"));
     };
@@ -81,7 +82,7 @@ mod tests {
         fs::write(dir.join("old.html"), "old").unwrap();
         nix::unistd::mkfifo(&dir.join("fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         for name in ["new.html", "old.html"] {
-            ReportFile::open(&dir.join(name)).unwrap();
+            check_writable(&dir.join(name)).unwrap();
         }
         let long = "x".repeat(255);
         for name in [
@@ -94,7 +95,7 @@ mod tests {
             "old.html/new.html",
             &long,
         ] {
-            let Err(Failure::Report(report)) = ReportFile::open(&dir.join(name)) else {
+            let Err(report) = check_writable(&dir.join(name)) else {
                 panic!("{name} is accepted");
             };
             assert!(report.what.starts_with("cannot write the report"), "{name}");

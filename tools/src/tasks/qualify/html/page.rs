@@ -18,7 +18,7 @@ pub(super) fn render(result: &Qualification) -> String {
     let started = rfc3339_seconds(result.started_unix_millis);
     let summary = summary(result)
         .into_iter()
-        .map(|it| format!("<li>{}</li>", escaped(&it)));
+        .map(|line| format!("<li>{}</li>", escaped(&line)));
     format!(
         r#"<!DOCTYPE html>
 <html lang="en"><head><meta charset="utf-8"/>
@@ -130,8 +130,8 @@ fn findings(result: &Qualification) -> String {
 }
 
 fn suggestions(all: &[Suggestion]) -> String {
-    let rows = all.iter().map(|it| {
-        let (command, reason) = (escaped(&it.command), escaped(&it.reason));
+    let rows = all.iter().map(|suggestion| {
+        let (command, reason) = (escaped(&suggestion.command), escaped(&suggestion.reason));
         format!("<div class=\"suggestion\"><code>{command}</code><p>{reason}</p></div>\n")
     });
     section("Suggested settings", &String::from_iter(rows))
@@ -143,8 +143,9 @@ fn stage(stage: &Stage) -> String {
     let (mut rows_html, mut passed) = (String::new(), Vec::new());
     for check in &stage.checks {
         let unplotted =
-            (check.figures.iter()).filter(|it| !plots.iter().any(|plot| plot.shows(it)));
-        let figures = unplotted.map(|it| format!("{}: {}", it.name, quantity(it.value, it.unit)));
+            (check.figures.iter()).filter(|figure| !plots.iter().any(|plot| plot.shows(figure)));
+        let figures = unplotted
+            .map(|figure| format!("{}: {}", figure.name, quantity(figure.value, figure.unit)));
         let row = row(check, &Vec::from_iter(figures).join(" · "));
         match check.verdict {
             Verdict::Passed => passed.push(row),

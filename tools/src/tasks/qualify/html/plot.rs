@@ -27,7 +27,7 @@ pub(super) fn plots(stage: &Stage) -> Vec<Plot<'_>> {
     let mut plots: Vec<Plot<'_>> = Vec::new();
     for check in &stage.checks {
         let figures = check.figures.iter();
-        for figure in figures.filter(|it| !matches!(it.unit, Unit::Count | Unit::Bytes)) {
+        for figure in figures.filter(|figure| !matches!(figure.unit, Unit::Count | Unit::Bytes)) {
             match plots.iter().position(|plot| plot.shows(figure)) {
                 Some(index) => plots[index].bars.push((check, figure)),
                 None => plots.push(Plot {

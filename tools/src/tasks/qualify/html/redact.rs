@@ -98,7 +98,7 @@ impl Redactor {
 
     fn number_of(&mut self, address: &str) -> usize {
         let address = address.to_lowercase();
-        let known = self.seen.iter().position(|it| *it == address);
+        let known = self.seen.iter().position(|seen| *seen == address);
         1 + known.unwrap_or_else(|| {
             self.seen.push(address);
             self.seen.len() - 1
@@ -115,7 +115,7 @@ impl Redactor {
     /// The length of a leading mail address. `web@kvm-a`, where `kvm-a` is a host of the cluster, names a guest and is
     /// kept.
     fn mail(&self, text: &str) -> Option<usize> {
-        let user = prefix(text, |it| is_in_name(it) || it == '+');
+        let user = prefix(text, |letter| is_in_name(letter) || letter == '+');
         let domain =
             prefix(text[user.len()..].strip_prefix('@')?, is_in_name).trim_end_matches('.');
         let is_host = self.hosts.iter().any(|host| first_label(host) == domain);
@@ -126,7 +126,9 @@ impl Redactor {
 
 /// The length of a leading URL of any scheme. One without host and query, such as `qemu:///system`, is kept.
 fn url(text: &str) -> Option<usize> {
-    let scheme = prefix(text, |it| it.is_ascii_alphanumeric() || it == '+');
+    let scheme = prefix(text, |letter| {
+        letter.is_ascii_alphanumeric() || letter == '+'
+    });
     let rest = text[scheme.len()..].strip_prefix("://")?;
     let rest = rest.split(char::is_whitespace).next()?;
     let rest = rest.trim_end_matches(['\'', '"', '`', ')', ',', ';', ':', '.']);
@@ -136,7 +138,7 @@ fn url(text: &str) -> Option<usize> {
 
 /// The length of a leading `/dev/disk/by-*` path. These contain serial numbers, and the addresses of iSCSI targets.
 fn disk_id(text: &str) -> Option<usize> {
-    let is_in_path = |it| is_in_name(it) || matches!(it, '/' | ':');
+    let is_in_path = |letter| is_in_name(letter) || matches!(letter, '/' | ':');
     (text.starts_with("/dev/disk/by-"))
         .then(|| prefix(text, is_in_path).trim_end_matches([':', '.']).len())
 }
@@ -144,13 +146,15 @@ fn disk_id(text: &str) -> Option<usize> {
 /// The length of a leading WWID, the serial number after which multipath names a disk. The shortest kind has 64 bits.
 fn wwid(text: &str) -> Option<usize> {
     let digits = text.strip_prefix("0x").unwrap_or(text);
-    let len = prefix(digits, |it| it.is_ascii_hexdigit()).len();
+    let len = prefix(digits, |letter| letter.is_ascii_hexdigit()).len();
     (len >= 16).then_some(text.len() - digits.len() + len)
 }
 
 /// The length of the longest leading IPv6 address. A colon or a full stop of the sentence may follow it.
 fn ipv6(text: &str) -> Option<usize> {
-    let candidate = prefix(text, |it| it.is_ascii_hexdigit() || matches!(it, ':' | '.'));
+    let candidate = prefix(text, |letter| {
+        letter.is_ascii_hexdigit() || matches!(letter, ':' | '.')
+    });
     ("::1".len()..=candidate.len()).rev().find(|len| {
         candidate[..*len].parse::<Ipv6Addr>().is_ok()
             && !text[*len..].starts_with(char::is_alphanumeric)
@@ -160,7 +164,9 @@ fn ipv6(text: &str) -> Option<usize> {
 /// The length of a leading IPv4 address, also with hyphens, as in the host name `dhcp-192-168-0-66`.
 fn ipv4(text: &str) -> Option<usize> {
     ['.', '-'].into_iter().find_map(|separator| {
-        let candidate = prefix(text, |it| it.is_ascii_digit() || it == separator);
+        let candidate = prefix(text, |letter| {
+            letter.is_ascii_digit() || letter == separator
+        });
         let octets = Vec::from_iter(candidate.split(separator).take(4));
         let is_address = octets.len() == 4 && octets.iter().all(|it| it.parse::<u8>().is_ok());
         is_address.then(|| octets.concat().len() + 3)
@@ -172,11 +178,13 @@ fn hardware_id(text: &str) -> Option<usize> {
     let named = text
         .strip_prefix("enx")
         .or_else(|| text.strip_prefix("wlx"));
-    if named.is_some_and(|rest| prefix(rest, |it| it.is_ascii_hexdigit()).len() == 12) {
+    if named.is_some_and(|rest| prefix(rest, |letter| letter.is_ascii_hexdigit()).len() == 12) {
         return Some("enx".len() + 12);
     }
     [':', '-'].into_iter().find_map(|separator| {
-        let candidate = prefix(text, |it| it.is_ascii_hexdigit() || it == separator);
+        let candidate = prefix(text, |letter| {
+            letter.is_ascii_hexdigit() || letter == separator
+        });
         let lens = Vec::from_iter(candidate.split(separator).map(str::len));
         let pairs = lens.iter().take_while(|len| **len == 2).count();
         match pairs {
@@ -217,7 +225,7 @@ fn prefix(text: &str, belongs: impl Fn(char) -> bool) -> &str {
     let accepted = text
         .chars()
         .take(ADDRESS_LEN_MAX)
-        .take_while(|it| belongs(*it));
+        .take_while(|letter| belongs(*letter));
     &text[..accepted.map(char::len_utf8).sum::<usize>()]
 }
 

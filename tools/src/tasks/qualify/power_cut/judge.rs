@@ -130,7 +130,7 @@ impl AfterBoot {
             Ok(found) => *found,
             Err(why) => return VotesFinding::Unreadable(why),
         };
-        match found.filter(|it| it.round >= confirmed.round && it.view >= confirmed.view) {
+        match found.filter(|vote| vote.round >= confirmed.round && vote.view >= confirmed.view) {
             None => VotesFinding::Lost { confirmed, found },
             Some(_) if self.cut() != Cut::Abrupt => VotesFinding::Unproven,
             // A vote for a view without this host was cast after the cut, so it proves nothing about earlier ones.
@@ -182,7 +182,7 @@ pub(super) fn checks(ending: &Ending, locations: &Locations) -> Vec<Check> {
             [cut, records, votes].into_iter().chain(fua).collect()
         }
     };
-    checks.into_iter().map(|it| it.about(host)).collect()
+    checks.into_iter().map(|check| check.about(host)).collect()
 }
 
 /// The check for a run that has proved nothing. It fails, so that no script takes the run for a pass.

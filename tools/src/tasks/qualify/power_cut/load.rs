@@ -103,7 +103,8 @@ impl<'a> Load<'a> {
                     let durable = writer.durable.load(SeqCst);
                     let ballots = quorum(run)?.resources;
                     let mut ballots = ballots.iter();
-                    *is_host_in_sync &= ballots.any(|it| it.resource == NAME && lists(it, host));
+                    *is_host_in_sync &=
+                        ballots.any(|ballot| ballot.resource == NAME && lists(ballot, host));
                     if *is_host_in_sync {
                         *confirmed = durable;
                     }
@@ -137,11 +138,11 @@ fn write_failed(error: io::Error) -> Failure {
 /// Whether the newest view that this host has proposed or learnt lists `host` as in sync.
 fn lists(ballot: &BallotReport, host: &str) -> bool {
     ballot.accepted_view.as_ref().is_some_and(|view| {
-        Some(view.number) >= ballot.committed_view && view.in_sync.iter().any(|it| it == host)
+        Some(view.number) >= ballot.committed_view && view.in_sync.iter().any(|node| node == host)
     })
 }
 
-/// Writes one record after the other. Both counters are the number of the first record for which they do not hold.
+/// Writes the records in the order of their numbers, from 0 on, and counts them.
 struct Writer {
     socket: PathBuf,
     seed: u64,

@@ -76,7 +76,7 @@ fn locations(run: &Run, host: &str) -> Result<Locations, Failure> {
         host: host.to_owned(),
         disk: disk.ok_or_else(|| missing("the disk of the scratch volume"))?,
         state_dir: machine.state_dir,
-        state_disks: machine.store.map(|it| it.disks).unwrap_or_default(),
+        state_disks: machine.store.map(|store| store.disks).unwrap_or_default(),
     })
 }
 
@@ -101,7 +101,7 @@ fn load_until_cut(run: &Run, host: &str) -> Result<Ending, Failure> {
         scope.spawn(move || {
             for () in votes {
                 let store = read_store(run, host).ok().filter(|it| it.boot == boot);
-                if let Some(vote) = store.and_then(|it| it.vote.ok()?) {
+                if let Some(vote) = store.and_then(|store| store.vote.ok()?) {
                     *newest_vote() = Some(vote);
                 }
             }
@@ -149,7 +149,9 @@ fn examine(
     let timeout = run.context.timeout.unwrap_or(4 * Timeout::Guest.get());
     let returned = run.poll(timeout, || {
         let voters = quorum(run).ok()?.voters;
-        voters.iter().find(|it| it.node == host && it.seen)?;
+        voters
+            .iter()
+            .find(|voter| voter.node == host && voter.seen)?;
         read_store(run, host).ok()
     })?;
     let Some(store) = returned else {
@@ -162,7 +164,7 @@ fn examine(
     // Wait for the disk to be attached. A timeout is no error here, since the read below then says why.
     run.poll(timeout.min(Timeout::Change.get()), || {
         let status = scratch_status(run, host).ok()?;
-        (!status.is_some_and(|it| awaits_disk(&it))).then_some(())
+        (!status.is_some_and(|status| awaits_disk(&status))).then_some(())
     })?;
     let records = load.confirmed();
     let read = |records| {
@@ -171,10 +173,10 @@ fn examine(
     let replica = read(records.clone())?;
     let missing_after_last_flush = read(records.after_last_flush())?.missing_records.ok();
     // Asked last, so that it covers the whole time in which the disk was read.
-    let peers = scratch_status(run, host)?.map_or_else(Vec::new, |it| it.peers);
+    let peers = scratch_status(run, host)?.map_or_else(Vec::new, |status| status.peers);
     let was_connected = peers
         .iter()
-        .any(|it| it.role != Role::Unknown || it.disconnected_seconds.is_some());
+        .any(|peer| peer.role != Role::Unknown || peer.disconnected_seconds.is_some());
     Ok(Ending::Booted(AfterBoot {
         confirmed_records: records.count(),
         confirmed_vote,
@@ -187,9 +189,9 @@ fn examine(
 }
 
 fn awaits_disk(resource: &ResourceStatus) -> bool {
-    let mut disks = resource.volumes.iter().map(|it| it.disk);
+    let mut disks = resource.volumes.iter().map(|volume| volume.disk);
     resource.changing
-        || disks.any(|it| matches!(it, Some(DiskState::Diskless | DiskState::Attaching)))
+        || disks.any(|disk| matches!(disk, Some(DiskState::Diskless | DiskState::Attaching)))
 }
 
 /// Prints an instruction for the administrator, even with `--quiet`.
@@ -208,7 +210,7 @@ fn read_store(run: &Run, host: &str) -> Result<Store, Failure> {
 /// `None` if the host does not know the scratch resource.
 fn scratch_status(run: &Run, host: &str) -> Result<Option<ResourceStatus>, Failure> {
     let mut resources = run.status(host)?.resources.into_iter();
-    Ok(resources.find(|it| it.name == NAME))
+    Ok(resources.find(|resource| resource.name == NAME))
 }
 
 /// The local quorum state. Unlike `status`, this comes directly from the consensus code, and never lags behind a

@@ -51,15 +51,15 @@ fn obstacle(here: &Status, there: &Status) -> Option<PowerCutBlocker> {
         return Some(PowerCutBlocker::NoArbitrator);
     }
     let needs_host = |resource: &&ResourceStatus| {
-        let mut disks = resource.volumes.iter().map(|it| it.disk);
-        let lacks_disk = serves(resource) && disks.any(|it| it != Some(DiskState::UpToDate));
+        let mut disks = resource.volumes.iter().map(|volume| volume.disk);
+        let lacks_disk = serves(resource) && disks.any(|disk| disk != Some(DiskState::UpToDate));
         resource.in_sync.contains(&there.node)
             && (lacks_disk || !resource.in_sync.contains(&here.node))
     };
     let mut resources = here.resources.iter().chain(&there.resources);
     resources
         .find(needs_host)
-        .map(|it| PowerCutBlocker::OnlyCopy(it.name.clone()))
+        .map(|resource| PowerCutBlocker::OnlyCopy(resource.name.clone()))
 }
 
 fn report(obstacle: &PowerCutBlocker, node: &str, host: &str) -> ErrorReport {

@@ -88,10 +88,10 @@ pub(in super::super) fn answer(
                 .resource(NAME)
                 .ok_or_else(|| format!("its file in {} is gone", context.config_dir.display()));
             to_value(&Replica {
-                missing_records: resource.clone().and_then(|it| {
-                    missing_records(it, node, &records).map_err(|it| it.to_string())
+                missing_records: resource.clone().and_then(|resource| {
+                    missing_records(resource, node, &records).map_err(|error| error.to_string())
                 }),
-                closing: resource.and_then(|it| closing(it, node, boot)),
+                closing: resource.and_then(|resource| closing(resource, node, boot)),
             })
         }
     }

@@ -48,9 +48,9 @@ impl Parts {
 
     /// The functions give the volume's rate as a share of the part's.
     fn limit(&self, of_link: impl Fn(Link) -> f64, of_disk: impl Fn(Speed) -> f64) -> Limit {
-        let disk = |index: usize| self.disks[index].map(|it| (Limit::Disk(index), of_disk(it)));
+        let disk = |index: usize| self.disks[index].map(|disk| (Limit::Disk(index), of_disk(disk)));
         let shares = [
-            self.link.map(|it| (Limit::Link, of_link(it))),
+            self.link.map(|link| (Limit::Link, of_link(link))),
             disk(0),
             disk(1),
         ];

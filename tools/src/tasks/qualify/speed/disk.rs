@@ -106,15 +106,15 @@ pub(in super::super) fn measure_here(context: &Context, loads: Loads) -> Result<
         // The filesystem does not support `O_DIRECT`.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => None,
         target => {
-            let speed = target.and_then(|it| loads.measure(|job, time| it.run(job, time)));
+            let speed = target.and_then(|target| loads.measure(|job, time| target.run(job, time)));
             Some(speed.map_err(|error| unusable(error.to_string()))?)
         }
     };
     let disks = disks_of(path);
-    let caches = place_below(path).map(|it| unflushed_below(&it));
+    let caches = place_below(path).map(|place| unflushed_below(&place));
     let mount = path.is_file().then(|| mounts::holding(path)).flatten();
     let (filesystem, options) = mount
-        .map(|it| (it.fs_type, it.super_options))
+        .map(|mount| (mount.fs_type, mount.super_options))
         .unwrap_or_default();
     Ok(Disk {
         speed,

@@ -27,7 +27,7 @@ pub(super) fn check(run: &Run) -> Result<Option<Link>, Failure> {
     let mut used = None;
     for (from, to) in [(&run.node, &run.peer), (&run.peer, &run.node)] {
         let status = run.scratch(from)?;
-        let paths = status.peers.iter().flat_map(|it| &it.paths);
+        let paths = status.peers.iter().flat_map(|peer| &peer.paths);
         for (index, path) in paths.enumerate() {
             if !has_time(run, ID)? {
                 return Ok(used);

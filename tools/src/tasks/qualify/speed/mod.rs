@@ -53,7 +53,7 @@ pub(super) fn check_nodes(run: &Run) -> Result<bool, Failure> {
     let votes = voters::check(run)?;
     let hosts = run.both().into_iter().filter(|_| can_replicate);
     let leases = hosts.filter_map(|host| run.status(host).ok()?.cluster.leases);
-    let leases = Vec::from_iter(leases.filter_map(|it| it.suggested));
+    let leases = Vec::from_iter(leases.filter_map(|leases| leases.suggested));
     if let Some(change) = suggest::timing(&votes, &leases) {
         run.suggest(change.suggestion());
     }
@@ -66,7 +66,7 @@ pub(super) fn run(run: &Run) -> Result<(), Failure> {
     if !has_time(run, volume::ID)? {
         return Ok(());
     }
-    let volume = Volume::fill(run, link.map(|it| it.throughput))?;
+    let volume = Volume::fill(run, link.map(|link| link.throughput))?;
     let disks = [
         disk::check(run, &run.node, &run.peer, volume.loads)?,
         disk::check(run, &run.peer, &run.node, volume.loads)?,
@@ -100,10 +100,10 @@ fn nbd_guests(run: &Run) -> Result<Vec<String>, Failure> {
     let libvirt = Libvirt::of(config.node_id(&run.node).and_then(|node| config.node(node)));
     let uses_nbd = |resource| matches!(vhost_user::is_defined(&libvirt, resource), Ok(false));
     let on_nbd = resources
-        .filter(|it| it.role == Some(Role::Primary))
-        .filter(|it| config.resource(&it.name).is_some_and(uses_nbd));
+        .filter(|resource| resource.role == Some(Role::Primary))
+        .filter(|resource| config.resource(&resource.name).is_some_and(uses_nbd));
     let guests = on_nbd.filter_map(|it| it.guest).filter(|it| !it.service);
-    Ok(guests.map(|it| it.domain).take(GUESTS_MAX).collect())
+    Ok(guests.map(|guest| guest.domain).take(GUESTS_MAX).collect())
 }
 
 /// Whether `change` can be made. Not every guest can use vhost-user; a dry run of the command tells.
@@ -114,7 +114,7 @@ fn is_possible(run: &Run, change: &Change) -> bool {
     let words = [vec!["--dry-run"], change.words()].concat();
     let is_pending = || {
         let printed = run.twinadm_output(&words);
-        printed.is_ok_and(|it| it.exit == exit::PENDING)
+        printed.is_ok_and(|printed| printed.exit == exit::PENDING)
     };
     run.time_left() >= STEP_TIME && is_pending()
 }

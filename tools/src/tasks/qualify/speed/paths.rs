@@ -47,13 +47,13 @@ pub(super) fn check(run: &Run) -> Result<bool, Failure> {
                 continue;
             }
         };
-        for &to in nodes.iter().filter(|it| **it != from) {
+        for &to in nodes.iter().filter(|node| **node != from) {
             let ends = match (Some(from) == arbitrator, Some(to) == arbitrator) {
                 (true, _) => Ends::FromArbitrator,
                 (_, true) => Ends::ToArbitrator,
                 _ => Ends::Hosts,
             };
-            let own = Vec::from_iter(paths.iter().filter(|it| it.to == to));
+            let own = Vec::from_iter(paths.iter().filter(|path| path.to == to));
             for check in judge(&format!("{from} to {to}"), ends, &own) {
                 if check.verdict == Verdict::Failed {
                     can_replicate &= ends != Ends::Hosts;
@@ -81,7 +81,7 @@ fn unanswered(node: &str, failure: &Failure) -> Check {
 
 /// One check for each broken path of a direction, and one for those that work.
 fn judge(direction: &str, ends: Ends, paths: &[&PathProbe]) -> Vec<Check> {
-    let is_closed = |it: &&PathProbe| matches!(it.passage, Passage::Closed { .. });
+    let is_closed = |path: &&PathProbe| matches!(path.passage, Passage::Closed { .. });
     let all_closed = paths.iter().all(is_closed);
     let (mut checks, mut open) = (Vec::new(), Vec::new());
     for path in paths {

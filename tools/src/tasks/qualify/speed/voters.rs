@@ -50,8 +50,8 @@ impl Voter {
     }
 
     fn check(&self) -> Check {
-        let [median, slowest, allowed] =
-            [self.median, self.slowest, self.allowed].map(|it| quantity(it, Unit::Seconds));
+        let [median, slowest, allowed] = [self.median, self.slowest, self.allowed]
+            .map(|seconds| quantity(seconds, Unit::Seconds));
         let times =
             format!("a vote takes {median}, at most {slowest}; the timing allows {allowed}");
         let faster = format!(

@@ -29,7 +29,7 @@ pub(super) fn mediates_sockets(root: &Path) -> bool {
     let features = root.join("sys/kernel/security/apparmor/features");
     ["network/af_unix", "network_v9/af_unix"]
         .iter()
-        .any(|it| features.join(it).exists())
+        .any(|feature| features.join(feature).exists())
 }
 
 /// A rule for files.
@@ -99,8 +99,8 @@ impl Profile {
         ['r', 'w'].into_iter().all(|permission| {
             let mut relevant = rules
                 .iter()
-                .filter(|it| it.permissions.contains(permission));
-            relevant.clone().next().is_some() && relevant.all(|it| !it.denies)
+                .filter(|rule| rule.permissions.contains(permission));
+            relevant.clone().next().is_some() && relevant.all(|rule| !rule.denies)
         })
     }
 
@@ -135,13 +135,13 @@ impl Rule {
         let (pattern, others) = match rule.split('"').collect::<Vec<_>>()[..] {
             [before, pattern, after] => (pattern, format!("{before} {after}")),
             _ => {
-                let pattern = rule.split_whitespace().find(|it| it.starts_with('/'))?;
+                let pattern = rule.split_whitespace().find(|word| word.starts_with('/'))?;
                 (pattern, rule.replacen(pattern, " ", 1))
             }
         };
         let words = others
             .split_whitespace()
-            .filter(|it| !["audit", "allow", "file"].contains(it));
+            .filter(|word| !["audit", "allow", "file"].contains(word));
         let (denies, permissions) = match words.collect::<Vec<_>>()[..] {
             [permissions] => (false, permissions),
             ["deny", permissions] => (true, permissions),
@@ -172,11 +172,11 @@ fn matches(pattern: &str, path: &str) -> bool {
         }),
         (Some('['), rest) => rest.split_once(']').is_some_and(|(class, rest)| {
             let class = glob::Pattern::new(&format!("[{}]", class.replacen('^', "!", 1)));
-            let is_in = |it: char| class.is_ok_and(|class| class.matches(&it.to_string()));
+            let is_in = |letter: char| class.is_ok_and(|class| class.matches(&letter.to_string()));
             given.next().is_some_and(is_in) && matches(rest, given.as_str())
         }),
         (Some(wanted), rest) => {
-            let fits = |it| it == wanted || (wanted == '?' && it != '/');
+            let fits = |letter| letter == wanted || (wanted == '?' && letter != '/');
             given.next().is_some_and(fits) && matches(rest, given.as_str())
         }
     }
