@@ -100,15 +100,16 @@ pub(crate) struct NodeReplace {
 }
 
 impl NodeReplace {
+    /// The command that repeats this one, with all its confirmations.
     pub(crate) fn command_line(&self) -> String {
         let pool = self
             .pool
             .iter()
-            .map(|it| format!(" --pool {}", quoted(&it.place)));
+            .map(|pool| format!(" --pool {}", quoted(&pool.place)));
         let disks = self
             .yes_overwrite
             .iter()
-            .map(|it| format!(" --yes-overwrite={}", quoted(&it.to_string_lossy())));
+            .map(|path| format!(" --yes-overwrite={}", quoted(&path.to_string_lossy())));
         let decrypt = self
             .decrypt
             .yes_decrypt
@@ -136,14 +137,6 @@ pub(crate) enum Switch {
     On,
     /// Allow it again.
     Off,
-}
-
-/// `confirm-fenced`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct ConfirmFenced {
-    /// The node that is dead
-    #[arg(value_name = "NODE")]
-    pub(crate) dead: String,
 }
 
 /// `reexec`.

@@ -1,4 +1,6 @@
-//! Which thing a verb is about, in DRBD's form: `RES`, `RES/VOL`, `RES:PEER`, `RES:PEER/VOL`, `all`.
+//! Parses *selectors*, the arguments that say what a command acts on, and filters a status or an event by them. They
+//! have DRBD's forms: `RES`, `RES/VOL`, `RES:PEER`, `RES:PEER/VOL` and `all`. The functions at the end are clap's value
+//! parsers for the commands that accept only some of these forms.
 
 use std::str::FromStr;
 
@@ -7,7 +9,7 @@ use twinblk_api::{Code, ErrorReport, Event, ResourceStatus, Status};
 /// A selector as typed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selector {
-    /// `None`: all of them.
+    /// `None` for `all`.
     pub(crate) resource: Option<String>,
     /// One of its peers.
     pub(crate) peer: Option<String>,
@@ -62,18 +64,18 @@ impl Selector {
     pub(crate) fn narrow(&self, status: &mut Status) -> Result<(), ErrorReport> {
         for resource in &mut status.resources {
             if let Some(peer) = &self.peer {
-                resource.peers.retain(|it| it.node == *peer);
+                resource.peers.retain(|own| own.node == *peer);
             }
             if let Some(volume) = self.volume {
-                resource.volumes.retain(|it| it.volume == volume);
+                resource.volumes.retain(|own| own.volume == volume);
                 for peer in &mut resource.peers {
-                    peer.volumes.retain(|it| it.volume == volume);
+                    peer.volumes.retain(|own| own.volume == volume);
                 }
             }
         }
-        let fits = |it: &ResourceStatus| {
-            (self.peer.is_none() || !it.peers.is_empty())
-                && (self.volume.is_none() || !it.volumes.is_empty())
+        let fits = |resource: &ResourceStatus| {
+            (self.peer.is_none() || !resource.peers.is_empty())
+                && (self.volume.is_none() || !resource.volumes.is_empty())
         };
         if let Some(name) = &self.resource
             && !status.resources.iter().all(fits)
@@ -85,16 +87,12 @@ impl Selector {
                 }
                 (None, volume) => format!("{name} has no volume {}", volume.unwrap_or_default()),
             };
-            return Err(Code::NoSuchPart
-                .error(what, "it is not configured")
-                .next(format!("twinadm status {name}")));
+            return Err(no_such_part(name, what));
         }
         status.resources.retain(fits);
         Ok(())
     }
-}
 
-impl Selector {
     /// Whether a peer or a volume is named.
     pub(crate) fn is_of_a_part(&self) -> bool {
         self.peer.is_some() || self.volume.is_some()
@@ -152,14 +150,19 @@ impl<'a> VolumeName<'a> {
     ) -> Result<usize, ErrorReport> {
         let Self { resource, number } = self;
         numbers
-            .position(|it| number.is_none_or(|own| own == it))
+            .position(|found| number.is_none_or(|own| own == found))
             .ok_or_else(|| {
-                let what = format!("{resource} has no volume {}", number.unwrap_or(0));
-                Code::NoSuchPart
-                    .error(what, "it is not configured")
-                    .next(format!("twinadm status {resource}"))
+                no_such_part(
+                    resource,
+                    format!("{resource} has no volume {}", number.unwrap_or(0)),
+                )
             })
     }
+}
+
+fn no_such_part(resource: &str, what: String) -> ErrorReport {
+    let report = Code::NoSuchPart.error(what, "it is not configured");
+    report.next(format!("twinadm status {resource}"))
 }
 
 /// A whole resource or `all`.

@@ -24,7 +24,7 @@ use twinblk_policy::move_waves::WAVE_LEN_MAX;
 /// between nodes.
 const CONCURRENT_ORDERS_MAX: usize = 4;
 
-/// `resync`: sets the rate limit, or which resources are copied first.
+/// `twinadm resync`: sets the rate limit, or which resources are copied first.
 ///
 /// # Errors
 /// As [`give`].
@@ -58,6 +58,7 @@ pub(crate) fn give(
     make: impl Fn(String, &Selector) -> Verb,
 ) -> Result<u8, Failure> {
     let mut code = exit::OK;
+    // Each order that was sent: its pending answer, its resource, and the concurrency that it allows.
     let mut under_way: VecDeque<(_, String, usize)> = VecDeque::new();
     for (name, selector, is_bare) in expand(context, selectors)? {
         let verb = make(name.clone(), selector);
@@ -67,9 +68,9 @@ pub(crate) fn give(
         }
         let limit = concurrency_limit(&verb, is_bare);
         // A resource that was named twice would refuse the second order while it carries out the first.
-        while (under_way.iter())
-            .any(|(_, other, its_limit)| *other == name || under_way.len() >= limit.min(*its_limit))
-            && let Some((pending_answer, name, _)) = under_way.pop_front()
+        while (under_way.iter()).any(|(_, other, other_limit)| {
+            *other == name || under_way.len() >= limit.min(*other_limit)
+        }) && let Some((pending_answer, name, _)) = under_way.pop_front()
         {
             code = after(context, code, end(context, pending_answer, &name))?;
         }
@@ -119,7 +120,7 @@ pub(crate) fn first_failure(before: u8, this: u8) -> u8 {
     }
 }
 
-/// Gives an order for the resource `name`.
+/// Sends one order for the resource `name`, and prints its result, or its plan in a dry run.
 ///
 /// # Errors
 /// The error that the daemon reports, or if it cannot be reached.
@@ -140,8 +141,8 @@ pub(crate) fn names(context: &Context, selectors: &[Selector]) -> Result<Vec<Str
     Ok(targets.into_iter().map(|(name, ..)| name).collect())
 }
 
-/// The selected resources; for `all`, those that the daemon knows. The flag marks one that is known to be *bare*: it has
-/// no guest or service.
+/// The selected resources; for `all`, those that the daemon knows. The flag marks one that is known to be *bare*: it
+/// has no guest or service.
 fn expand<'s>(
     context: &Context,
     selectors: &'s [Selector],
@@ -154,7 +155,7 @@ fn expand<'s>(
                 let all = snapshot(context, None)?.resources;
                 targets.extend(
                     all.into_iter()
-                        .map(|it| (it.name, selector, it.guest.is_none())),
+                        .map(|resource| (resource.name, selector, resource.guest.is_none())),
                 );
             }
         }
@@ -219,7 +220,7 @@ fn show_plan(context: &Context, verb: &Verb, name: &str) -> Result<u8, Failure> 
 /// Prints what would change; the exit code says whether anything would.
 ///
 /// # Errors
-/// If nobody reads it.
+/// If stdout is closed.
 pub(crate) fn put_plan(context: &Context, steps: &[String]) -> Result<u8, Failure> {
     let would = steps.to_vec();
     dry_run::put(

@@ -41,7 +41,7 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
     if arguments.start {
         return background::start(context, &arguments.words);
     }
-    let (mut list, started) = list_all(context)?;
+    let (list, started) = list_all(context)?;
     if let Some(id) = &arguments.log {
         return log(context, find_started(&list, &started, id)?);
     }
@@ -56,10 +56,9 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
         ),
         (_, Some(id)) => abandon(context, &list, find(&list, id)?),
         _ => {
-            let ids: Vec<_> = started.iter().map(|it| it.id.clone()).collect();
-            background::merge(&mut list.operations, started);
-            let resource = arguments.resource.as_deref().filter(|it| *it != "all");
-            show(context, list, &ids, resource)
+            let ids: Vec<_> = started.iter().map(|task| task.id.clone()).collect();
+            let resource = arguments.resource.as_deref().filter(|name| *name != "all");
+            show(context, with_started(list, started), &ids, resource)
         }
     }
 }
@@ -83,7 +82,7 @@ fn find_started<'a>(
     started: &'a [TaskRecord],
     id: &str,
 ) -> Result<&'a TaskRecord, ErrorReport> {
-    started.iter().find(|it| it.id == id).ok_or_else(|| {
+    started.iter().find(|task| task.id == id).ok_or_else(|| {
         let why = match &list.peer_error {
             Some(why) => format!("it may be one of {why}"),
             None => "only the recent tasks of --start and of the console are kept".to_owned(),
@@ -96,21 +95,15 @@ fn find_started<'a>(
 fn log(context: &Context, task: &TaskRecord) -> Result<u8, Failure> {
     let id = task.id.clone();
     let output = background::output(context, Some(&task.node), BackgroundRequest::Log { id })?;
-    match context.output {
-        Output::Json => context.put_json(
-            &json!({ "text": output.stdout, "result": output.result }),
-            true,
-        )?,
-        Output::Plain => context.put(&output.stdout)?,
-    }
-    Ok(exit::OK)
+    let document = json!({ "text": output.stdout, "result": output.result });
+    context.put_line_as(&document, &output.stdout)
 }
 
 /// Asks the task's daemon to interrupt it. Refuses a delivery, and the kinds of task that cannot be withdrawn.
 fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
     let refused =
         |why: String| Code::TaskNotCancelled.error(format!("task {id} is not cancelled"), why);
-    if list.deliveries.iter().any(|it| it.id == id) {
+    if list.deliveries.iter().any(|delivery| delivery.id == id) {
         let why = "nothing runs; applied files wait for a node that does not have them yet";
         return Err(refused(why.to_owned())
             .next("bring that node back, or apply other files; twinadm status names it")
@@ -145,17 +138,17 @@ fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
 
 /// Prints the outcome of a cancellation. `task` is the record after the daemon has answered.
 fn tell_cancelled(context: &Context, id: &str, task: Option<&TaskRecord>) {
-    context.tell_result(&match task.map(|it| &it.state) {
+    context.tell_result(&match task.map(|task| &task.state) {
         Some(TaskState::Running) => {
             format!("task {id} is being interrupted; what it has changed stays")
         }
         Some(TaskState::Done) => format!("task {id} has ended already"),
-        _ if task.is_some_and(|it| MOVES.contains(&it.kind.word())) => {
+        _ if task.is_some_and(|task| MOVES.contains(&task.kind.word())) => {
             format!("task {id} is cancelled; the daemon completes a move that has begun")
         }
         _ => format!("task {id} is cancelled; what it has changed stays"),
     });
-    if let Some(task) = task.filter(|it| it.is_interrupted()) {
+    if let Some(task) = task.filter(|task| task.is_interrupted()) {
         context.tell(task_status(task).trim_end());
     }
 }
@@ -163,7 +156,7 @@ fn tell_cancelled(context: &Context, id: &str, task: Option<&TaskRecord>) {
 fn find<'a>(list: &'a TaskList, id: &str) -> Result<&'a TaskRecord, ErrorReport> {
     list.operations
         .iter()
-        .find(|it| it.id == id)
+        .find(|task| task.id == id)
         .ok_or_else(|| {
             let why = format!("{} has no record with that id", list.node);
             Code::NoSuchTask.error(format!("there is no task {id:?}"), why)
@@ -180,19 +173,19 @@ fn show(
     let mut all = [list.operations, list.deliveries].concat();
     if let Some(name) = resource {
         // A resource that is removed, or not created yet, is known only by its operations.
-        if !all.iter().any(|it| it.resource == name) {
+        if !all.iter().any(|task| task.resource == name) {
             snapshot(context, resource)?;
         }
-        all.retain(|it| it.concerns(name));
+        all.retain(|task| task.concerns(name));
     }
-    all.sort_by_key(|it| (it.is_unfinished(), it.started_unix_millis));
+    all.sort_by_key(|task| (task.is_unfinished(), task.started_unix_millis));
     if context.output == Output::Json {
         let document = json!({ "schema": SCHEMA, "node": list.node, "peer_error": list.peer_error, "operations": all, "background": background });
         return context.put_json(&document, false).map(|()| exit::OK);
     }
     let verbose = context.verbose > 0;
     if !verbose {
-        let finished = all.partition_point(|it| !it.is_unfinished());
+        let finished = all.partition_point(|task| !task.is_unfinished());
         all.drain(..finished.saturating_sub(RECENT_MAX));
     }
     match all.is_empty() {
@@ -210,7 +203,11 @@ fn show(
 fn confirmed(task: &TaskRecord, yes_lose: Option<&str>) -> TaskRecord {
     let mut task = task.clone();
     if let Some(what) = yes_lose.filter(|_| !task.command.is_empty()) {
-        task.command.retain(|it| !it.starts_with("--yes-lose="));
+        // Some commands also take the value as a word of its own.
+        if let Some(at) = task.command.iter().position(|word| word == "--yes-lose") {
+            task.command.drain(at..task.command.len().min(at + 2));
+        }
+        task.command.retain(|word| !word.starts_with("--yes-lose="));
         task.command.push(format!("--yes-lose={what}"));
     }
     task
@@ -237,7 +234,7 @@ fn resume(context: &Context, here: &str, task: &TaskRecord) -> Result<u8, Failur
             .into());
     }
     context.tell(&task.command_line());
-    let error = command_of(context, task).map_or_else(|error| error, |mut it| it.exec());
+    let error = command_of(context, task).map_or_else(|error| error, |mut command| command.exec());
     Err(refused(Code::SystemRefused, error.to_string()).into())
 }
 
@@ -315,5 +312,17 @@ mod tests {
             ["remove", "r", "--yes-lose=r@4"]
         );
         assert_eq!(confirmed(&task, None), task);
+    }
+
+    #[test]
+    fn a_confirmation_of_two_words_is_replaced_too() {
+        let mut task = TaskRecord::new(TaskKind::Restore, "r");
+        task.command = ["restore", "d", "--yes-lose", "r", "--into=r"]
+            .map(str::to_owned)
+            .into();
+        assert_eq!(
+            confirmed(&task, Some("r")).command,
+            ["restore", "d", "--into=r", "--yes-lose=r"]
+        );
     }
 }

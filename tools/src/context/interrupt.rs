@@ -1,4 +1,7 @@
-//! What Ctrl-C does: it ends the program with the documented exit code, unless a child process cleans up first.
+//! Signal handling for `twinadm`. The signals are blocked, and one thread waits for them.
+//!
+//! Ctrl-C normally ends the program at once, with exit code 130. Within [`left_to_child`], the first one only sets a
+//! flag and is passed on to the child process, so that the work there can clean up; the second one ends the program.
 
 use std::io;
 use std::process::{Child, Command};
@@ -26,12 +29,12 @@ pub(crate) fn exit_on_interrupt() {
 /// Also treats SIGTERM and the end of the terminal like Ctrl-C, except under `nohup`.
 pub(crate) fn exit_on_termination() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|it| it.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|it| u64::from_str_radix(it.trim(), 16).ok());
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     let mut signals = ctrl_c();
     for signal in [Signal::SIGHUP, Signal::SIGTERM] {
         // A signal that is blocked arrives even if it is ignored.
-        if ignored.is_some_and(|it| it & (1 << (signal as u32 - 1)) == 0) {
+        if ignored.is_some_and(|mask| mask & (1 << (signal as u32 - 1)) == 0) {
             signals.add(signal);
         }
     }

@@ -198,10 +198,11 @@ impl Context {
         load_usable(&self.config_dir, Earlier::default())
     }
 
-    /// Prints the mistakes of a configuration, and returns the failure that they mean.
+    /// Prints the diagnostics of an invalid configuration. The failure has the exit code of the first error.
     pub(crate) fn refuse(&self, found: &[Diagnostic]) -> Failure {
         self.tell_diagnostics(found);
-        Failure::Told(exit_of(found))
+        let first = found.iter().find(|diagnostic| !diagnostic.id.is_warning());
+        Failure::Told(first.map_or(exit::OK, |diagnostic| diagnostic.id.exit()))
     }
 
     /// Prints mistakes and warnings on stderr.
@@ -291,7 +292,7 @@ impl Context {
     /// Writes whole lines of data to stdout.
     ///
     /// # Errors
-    /// If nobody reads it, or it cannot be written.
+    /// If stdout is closed or cannot be written.
     pub(crate) fn put(&self, text: &str) -> Result<(), Failure> {
         self.put_styled(&printable_lines(text))
     }
@@ -315,7 +316,7 @@ impl Context {
     /// Writes a JSON value to stdout, on one line or indented.
     ///
     /// # Errors
-    /// If nobody reads it, or it cannot be written.
+    /// If stdout is closed or cannot be written.
     pub(crate) fn put_json(&self, value: &impl Serialize, one_line: bool) -> Result<(), Failure> {
         let text = if one_line {
             serde_json::to_string(value)
@@ -333,6 +334,14 @@ impl Context {
             Output::Json => self.put_json(document, false)?,
         }
         Ok(exit::OK)
+    }
+
+    /// Like [`Self::put_as`], with the JSON on one line.
+    pub(crate) fn put_line_as(&self, document: &impl Serialize, text: &str) -> Result<u8, Failure> {
+        match self.output {
+            Output::Plain => self.put(text).map(|()| exit::OK),
+            Output::Json => self.record(document),
+        }
     }
 
     /// With `-o json`, reports one result of a verb that changes something; see [`outcome`].
@@ -383,12 +392,6 @@ impl Context {
             )
         })
     }
-}
-
-/// Exit code for a refused configuration: that of its first error.
-pub(crate) fn exit_of(found: &[Diagnostic]) -> u8 {
-    let first = found.iter().find(|diagnostic| !diagnostic.id.is_warning());
-    first.map_or(exit::OK, |diagnostic| diagnostic.id.exit())
 }
 
 /// Writes to stderr, and ignores errors: a closed stderr must not stop the verb.

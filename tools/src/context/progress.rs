@@ -1,4 +1,5 @@
-//! Percent, rate and ETA of a copy: redrawn in place on a terminal, and now and then as a line for a log.
+//! Shows the progress of a long copy on stderr: percent, rate and ETA. On a terminal one line is redrawn in place;
+//! otherwise a line is printed every ten seconds, for a log.
 
 use std::io::IsTerminal;
 use std::sync::OnceLock;
@@ -12,7 +13,7 @@ use crate::context::{Context, Output};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Also gets the progress of every copy of this process.
+/// A callback that gets the progress of every copy of this process, for the record of its task.
 pub(crate) static OBSERVER: OnceLock<fn(TaskProgress)> = OnceLock::new();
 
 pub(crate) struct CopyProgress<'a> {
@@ -38,7 +39,7 @@ impl<'a> CopyProgress<'a> {
         let (began, before) = *self.first.get_or_insert((now, done));
         let bytes = u128::from(done.saturating_sub(before));
         let rate = (bytes * 1000).checked_div((now - began).as_millis());
-        let rate = rate.and_then(|it| u64::try_from(it).ok());
+        let rate = rate.and_then(|rate| u64::try_from(rate).ok());
         if let Some(observe) = OBSERVER.get() {
             let mut progress = TaskProgress::default();
             (progress.done_bytes, progress.total_bytes) = (done, total);

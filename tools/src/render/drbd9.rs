@@ -1,5 +1,5 @@
-//! The form of `drbdsetup status --json`, so that existing checks keep working: sizes in KiB, no unknown
-//! values, and only resources that are up.
+//! Converts twinblk's status to the JSON of DRBD 9's `drbdsetup status --json`, so that existing monitoring keeps
+//! working. As there, sizes are in KiB, an unknown value has a default, and only resources that are up are listed.
 
 use replicator::types::{DiskState, Role};
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ pub fn drbd9(status: &Status) -> Value {
 pub(crate) fn statistics(status: &Status) -> String {
     let mut text = String::new();
     let events = Event::snapshot(status, 0);
-    for event in events.iter().filter(|it| !it.statistics.is_empty()) {
+    for event in events.iter().filter(|event| !event.statistics.is_empty()) {
         for (name, value) in &event.fields {
             match name.as_str() {
                 "name" => text += &format!("{value} {}", event.object),

@@ -11,7 +11,7 @@ const HEAD: [&str; 7] = [
 
 /// A table of operations. Unfinished and failed ones have details below their row, and with `verbose` all do.
 pub(crate) fn tasks_text(operations: &[TaskRecord], unix_millis: u64, verbose: bool) -> String {
-    let rows = (operations.iter()).map(|it| (row(it, unix_millis), details(it, verbose)));
+    let rows = (operations.iter()).map(|task| (row(task, unix_millis), details(task, verbose)));
     table(HEAD, rows)
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn table<const N: usize>(
     rows.extend(body);
     let widths: [usize; N] = std::array::from_fn(|column| {
         rows.iter()
-            .map(|it| it.0[column].chars().count())
+            .map(|row| row.0[column].chars().count())
             .max()
             .unwrap_or(0)
     });
@@ -55,9 +55,10 @@ pub(crate) fn task_status(record: &TaskRecord) -> String {
 }
 
 fn entry(head: &str, details: &[String]) -> String {
-    (details.iter()).fold(printable(head) + "\n", |text, it| {
-        text + "  " + &printable(it) + "\n"
-    })
+    let details = details
+        .iter()
+        .map(|line| format!("  {}\n", printable(line)));
+    printable(head) + "\n" + &String::from_iter(details)
 }
 
 fn resource(record: &TaskRecord) -> &str {
@@ -68,19 +69,18 @@ fn resource(record: &TaskRecord) -> &str {
     }
 }
 
-fn row(it: &TaskRecord, unix_millis: u64) -> [String; HEAD.len()] {
-    let end = it
-        .ended_unix_millis
-        .or(it.is_running().then_some(unix_millis));
-    let time = end.map(|end| duration(end.saturating_sub(it.started_unix_millis) / 1000));
-    let started = rfc3339_seconds(it.started_unix_millis);
+fn row(task: &TaskRecord, unix_millis: u64) -> [String; HEAD.len()] {
+    let now = task.is_running().then_some(unix_millis);
+    let end = task.ended_unix_millis.or(now);
+    let time = end.map(|end| duration(end.saturating_sub(task.started_unix_millis) / 1000));
+    let started = rfc3339_seconds(task.started_unix_millis);
     let time = time.as_deref().unwrap_or("--");
     [
-        it.id.as_str(),
-        it.kind.word(),
-        resource(it),
-        &it.node,
-        it.state.word(),
+        task.id.as_str(),
+        task.kind.word(),
+        resource(task),
+        &task.node,
+        task.state.word(),
         &started,
         time,
     ]
@@ -119,7 +119,7 @@ fn details(record: &TaskRecord, verbose: bool) -> Vec<String> {
             record
                 .waiting_for
                 .iter()
-                .map(|it| format!("waiting for {it}")),
+                .map(|what| format!("waiting for {what}")),
         );
     }
     if !record.incomplete.is_empty() {

@@ -7,7 +7,6 @@
 //!
 //! Each of the three setups is a [`Leg`], and a *case* is one I/O pattern measured on one leg.
 
-use std::fmt::Write as _;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -81,7 +80,7 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
     let status = snapshot(context, Some(name))?;
     let resource = only_resource(&status)?;
     let selected =
-        &resource.volumes[named.index_in(resource.volumes.iter().map(|it| it.volume))?];
+        &resource.volumes[named.index_in(resource.volumes.iter().map(|volume| volume.volume))?];
     let peer = check(resource, &status.node)?;
     if context.dry_run {
         return put_plan(context, &plan(&label, &peer));
@@ -99,8 +98,8 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
     for leg in [Leg::Alone, Leg::Replicated] {
         // The daemon keeps the volume reserved until this is dropped.
         let reserved = reserve(context, name, leg == Leg::Alone)?;
-        let mut volume =
-            Export::open(Path::new(&socket), &export).map_err(|error| failed(name, &error))?;
+        let mut volume = Export::open(Path::new(&socket), &export, REGION_LEN)
+            .map_err(|error| failed(name, &error))?;
         for job in &JOBS {
             context.tell(&format!("{name}, {}: {job}", leg.word()));
             let measured = volume.run(job, arguments.time);
@@ -240,8 +239,8 @@ fn link_of(context: &Context, peer: &str) -> Option<f64> {
 /// Bytes of the resource that have not crossed the link, since they were zeroes or were compressed.
 fn saved_bytes(context: &Context, name: &str) -> u64 {
     let all = snapshot(context, Some(name)).map_or_else(|_| Vec::new(), |it| it.compression);
-    let own = all.iter().find(|it| it.resource == name);
-    let saved = own.map(|it| it.saved).unwrap_or_default();
+    let own = all.iter().find(|entry| entry.resource == name);
+    let saved = own.map(|entry| entry.saved).unwrap_or_default();
     saved.zero_bytes + saved.input_bytes.saturating_sub(saved.output_bytes)
 }
 
@@ -305,41 +304,39 @@ fn verdict(cases: &[Case], link: Option<f64>) -> String {
 
 /// A table with a row for each case and a column for each leg.
 fn text(report: &Report) -> String {
-    let mut text = format!("{}\n  {:<18}", report.head(), "ops/s (p50 µs)");
-    for leg in Leg::ALL {
-        write!(text, "{:>22}", leg.word()).expect("a string takes all");
-    }
-    text.push('\n');
+    let row = |name: &str, [disk, alone, replicated]: [String; 3]| {
+        format!("  {name:<18}{disk:>22}{alone:>22}{replicated:>22}\n")
+    };
+    let mut text = report.head() + "\n";
+    text += &row("ops/s (p50 µs)", Leg::ALL.map(|leg| leg.word().to_owned()));
     for job in &JOBS {
-        write!(text, "  {:<18}", job.name).expect("a string takes all");
-        for leg in Leg::ALL {
-            let name = leg.case(job.name);
-            let cell = report.case(&name).map_or("-".to_owned(), |case| {
-                let (rate, p50) = (case.operations_per_second, case.p50_microseconds);
-                format!("{rate:.0} ({p50:.0})")
-            });
-            write!(text, "{cell:>22}").expect("a string takes all");
-        }
-        text.push('\n');
+        let cell = |leg: Leg| {
+            report
+                .case(&leg.case(job.name))
+                .map_or("-".to_owned(), |case| {
+                    let (rate, p50) = (case.operations_per_second, case.p50_microseconds);
+                    format!("{rate:.0} ({p50:.0})")
+                })
+        };
+        text += &row(job.name, Leg::ALL.map(cell));
     }
     text + &chart(report) + &format!("  verdict  {}\n", report.verdict)
 }
 
-/// A bar for each case: what is left of its speed with the peer.
+/// A bar for each case: its replicated throughput as a share of that without the peer.
 fn chart(report: &Report) -> String {
-    /// Characters for all of the speed.
+    /// Length of a full bar.
     const WIDTH: u8 = 40;
     let mut text = "  replicated, as a part of alone\n".to_owned();
     for job in &JOBS {
         let [alone, replicated] =
             [Leg::Alone, Leg::Replicated].map(|leg| rate(&report.cases, leg, job.name));
-        if let Some((alone, replicated)) = alone.filter(|it| *it > 0.0).zip(replicated) {
+        if let Some((alone, replicated)) = alone.filter(|rate| *rate > 0.0).zip(replicated) {
             let part = replicated / alone;
             let is_filled = |nr| f64::from(nr) + 0.5 <= part * f64::from(WIDTH);
             let bar = (0..WIDTH).map(|nr| if is_filled(nr) { '#' } else { '.' });
             let (name, bar) = (job.name, String::from_iter(bar));
-            writeln!(text, "  {name:<18}[{bar}] {:>3.0} %", part * 100.0)
-                .expect("a string takes all");
+            text += &format!("  {name:<18}[{bar}] {:>3.0} %\n", part * 100.0);
         }
     }
     text

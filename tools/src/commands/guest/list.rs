@@ -5,8 +5,6 @@
 //! libvirt's state is corrected in two cases. A guest that twinblk has frozen still runs according to libvirt, and is
 //! shown as paused. A protected guest that is off here may run on the peer, which the daemon's status tells.
 
-use std::time::Duration;
-
 use serde::Serialize;
 use serde_json::json;
 use twinblk_api::{
@@ -14,7 +12,6 @@ use twinblk_api::{
 };
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, Listed};
-use twinblk_host::rpc;
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::{Inventory, Source};
 
@@ -109,8 +106,7 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
         }
     }
     // Without a daemon, libvirt's part is still worth showing, and the rest is unknown.
-    let status =
-        client::query_within(context, Duration::ZERO, rpc::status(None)).unwrap_or_default();
+    let status = client::status_if_running(context).unwrap_or_default();
     for guest in &mut guests {
         guest.add_status(&node, &status);
     }
@@ -136,7 +132,8 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
 fn guest(config: &Config, condition: Condition, definition: &str) -> Option<Guest> {
     let Inventory { name, disks, .. } = Inventory::of(definition).ok()?;
     let resource = config.resources.iter().find(|resource| {
-        (resource.guest.as_ref()).is_some_and(|it| it.domain == name && it.service.is_none())
+        (resource.guest.as_ref())
+            .is_some_and(|guest| guest.domain == name && guest.service.is_none())
     });
     let disks = disks.into_iter().map(|disk| Disk {
         target: disk.target,
@@ -146,7 +143,7 @@ fn guest(config: &Config, condition: Condition, definition: &str) -> Option<Gues
         }),
     });
     Some(Guest {
-        resource: resource.map(|it| it.name.clone()),
+        resource: resource.map(|resource| resource.name.clone()),
         domain: name,
         state: libvirt_word(condition),
         condition: condition.word(),
@@ -211,7 +208,7 @@ fn rows_of_peer(host: &UnprotectedGuests) -> impl Iterator<Item = Row> {
 }
 
 fn row(guest: &Guest) -> Row {
-    let disks = (guest.disks.iter()).map(|it| it.source.as_deref().unwrap_or(&it.target));
+    let disks = (guest.disks.iter()).map(|disk| disk.source.as_deref().unwrap_or(&disk.target));
     let resource = guest.resource.as_deref().unwrap_or(UNPROTECTED);
     let state = match &guest.elsewhere {
         Some(Elsewhere { node, state }) => {

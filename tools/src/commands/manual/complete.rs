@@ -10,7 +10,8 @@ use clap_complete::Shell;
 use twinblk_api::exit;
 use twinblk_host::config::{Config, Earlier, load_usable};
 
-use crate::cli::{self, CommandLine};
+use crate::cli::CommandLine;
+use crate::cli::guest_names::takes_resource;
 use crate::context::{Context, Failure};
 
 /// What an argument names.
@@ -20,21 +21,15 @@ enum Names {
     Nodes,
 }
 
-/// Prints the script for a shell.
-///
-/// # Errors
-/// If nobody reads it.
-pub(crate) fn completions(context: &Context, arguments: &cli::Completions) -> Result<u8, Failure> {
-    context.put(&script(arguments.shell))?;
+/// `twinadm completions`.
+pub(crate) fn completions(context: &Context, shell: Shell) -> Result<u8, Failure> {
+    context.put(&script(shell))?;
     Ok(exit::OK)
 }
 
-/// The hidden verb: prints the names that may stand in the place of the last word.
-///
-/// # Errors
-/// If nobody reads them.
-pub(crate) fn names(context: &Context, arguments: &cli::CompleteNames) -> Result<u8, Failure> {
-    let (wanted, config) = expected(&arguments.words);
+/// `twinadm __complete`: prints the names that may stand in the place of the last of `words`.
+pub(crate) fn names(context: &Context, words: &[String]) -> Result<u8, Failure> {
+    let (wanted, config) = expected(words);
     let directory = config.unwrap_or_else(|| context.config_dir.clone());
     // Mistakes in the files do not help while typing; `check` reports them.
     let usable = load_usable(&directory, Earlier::default()).ok();
@@ -50,7 +45,7 @@ pub(crate) fn names(context: &Context, arguments: &cli::CompleteNames) -> Result
 fn names_of(config: &Config, wanted: Names) -> Vec<&str> {
     match wanted {
         Names::Resources => config.resources.iter().map(|it| it.name.as_str()).collect(),
-        Names::Nodes => config.nodes.iter().map(|it| it.name.as_str()).collect(),
+        Names::Nodes => config.nodes.iter().map(|node| node.name.as_str()).collect(),
     }
 }
 
@@ -103,9 +98,9 @@ fn expected(words: &[String]) -> (Option<Names>, Option<PathBuf>) {
 fn option(command: &Command, word: &str) -> Option<Arg> {
     let found = command
         .get_arguments()
-        .find(|it| match word.strip_prefix("--") {
-            Some(long) => it.get_long() == Some(long),
-            None => it.get_short().is_some() && it.get_short() == word.chars().last(),
+        .find(|argument| match word.strip_prefix("--") {
+            Some(long) => argument.get_long() == Some(long),
+            None => argument.get_short().is_some() && argument.get_short() == word.chars().last(),
         });
     found.filter(|it| it.get_action().takes_values()).cloned()
 }
@@ -114,9 +109,7 @@ fn option(command: &Command, word: &str) -> Option<Arg> {
 fn names_in(argument: &Arg) -> Option<Names> {
     match argument.get_value_names()?.first()?.as_str() {
         "NODE" | "PEER" => Some(Names::Nodes),
-        // In `RES/VOL` and `RES:PEER`, too, the resource comes first.
-        name if name.starts_with("RES") && !name.contains(['@', '=']) => Some(Names::Resources),
-        _ => None,
+        _ => takes_resource(argument).then_some(Names::Resources),
     }
 }
 
@@ -142,7 +135,7 @@ fn script(shell: Shell) -> String {
 /// Removes the hidden verbs, which clap offers as well.
 fn without_hidden(script: &str) -> String {
     let command = CommandLine::command();
-    let hidden = command.get_subcommands().filter(|it| it.is_hide_set());
+    let hidden = command.get_subcommands().filter(|verb| verb.is_hide_set());
     let hidden: Vec<&str> = hidden.map(Command::get_name).collect();
     let offers = |line: &str, name: &str| {
         line.starts_with(&format!("'{name}:")) || line.contains(&format!("-a \"{name}\""))
@@ -204,7 +197,7 @@ fn fish() -> String {
 /// The options of all verbs whose value is the name of a resource or node.
 fn options_with_names(command: &Command) -> BTreeSet<String> {
     let own = command.get_arguments().filter(|it| names_in(it).is_some());
-    let own = own.filter_map(|it| it.get_long().map(str::to_owned));
+    let own = own.filter_map(|argument| argument.get_long().map(str::to_owned));
     let others = command.get_subcommands().flat_map(options_with_names);
     own.chain(others).collect()
 }

@@ -36,20 +36,19 @@ pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8,
     let mut is_node_asked = false;
     loop {
         let event = events.next_reply(|_| {})?;
-        if selector.is_some_and(|it| !it.takes(&event)) {
+        if selector.is_some_and(|selector| !selector.takes(&event)) {
             continue;
         }
         // The printer needs this node's name to derive DRBD's `peer-node-id`.
         if context.output == Output::Plain && event.object == "connection" && !is_node_asked {
             is_node_asked = true;
-            if let Ok(daemon) = client::query_within(context, Duration::ZERO, rpc::version()) {
+            if let Ok(daemon) = client::query_if_running(context, rpc::version()) {
                 printer.set_node(daemon.node);
             }
         }
-        if context.output == Output::Json {
-            context.put_json(&printer.json(&event), true)?;
-        } else {
-            context.put(&printer.line(&event))?;
+        match context.output {
+            Output::Json => context.put_json(&printer.json(&event), true)?,
+            Output::Plain => context.put(&printer.line(&event))?,
         }
         if arguments.now && event.object == "-" {
             return Ok(exit::OK);

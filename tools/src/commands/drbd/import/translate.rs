@@ -16,7 +16,7 @@ use super::options::{ClusterOptions, Effect, Effects, Options};
 use super::pair::{self, Pair};
 use super::resource::Draft;
 use crate::drbd::model::{Drbd, Resource, Setting, UnsupportedFeature};
-use crate::drbd::statement::{Spot, Word, short};
+use crate::drbd::statement::{Span, Word, short};
 
 /// Most errors of twinblk's configuration that one refusal quotes.
 const ERRORS_MAX: usize = 3;
@@ -66,11 +66,11 @@ pub(super) struct Import {
 pub(super) struct ImportBlocker {
     pub(super) what: String,
     pub(super) why: String,
-    pub(super) at: Spot,
+    pub(super) at: Span,
 }
 
 impl ImportBlocker {
-    pub(super) fn new(what: impl Into<String>, why: impl Into<String>, at: Spot) -> Self {
+    pub(super) fn new(what: impl Into<String>, why: impl Into<String>, at: Span) -> Self {
         let (what, why) = (what.into(), why.into());
         Self { what, why, at }
     }
@@ -82,12 +82,12 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
     let options: Vec<_> = drbd
         .resources
         .iter()
-        .map(|it| supported(drbd, it))
+        .map(|resource| supported(drbd, resource))
         .collect();
     let all = || drbd.resources.iter().zip(&options);
     let supported_resources: Vec<_> = all()
-        .filter(|(_, it)| it.is_ok())
-        .map(|(it, _)| it)
+        .filter(|(_, options)| options.is_ok())
+        .map(|(resource, _)| resource)
         .collect();
     let pair = pair::find(&supported_resources);
     let drafts = all().map(|(resource, options)| {
@@ -108,7 +108,7 @@ pub(super) fn translate(drbd: &Drbd, facts: &Facts, cluster: &str) -> Import {
     let mut options: Vec<_> = drafts
         .iter_mut()
         .flatten()
-        .map(|it| &mut it.options)
+        .map(|draft| &mut draft.options)
         .collect();
     import.cluster += &shared_tables(&ClusterOptions::settle(&mut options));
     import.report_shared_settings(drbd, &drafts, pair.as_ref());
@@ -141,15 +141,13 @@ impl Import {
         drafts: &[Result<Draft<'_>, ImportBlocker>],
         pair: Option<&Pair>,
     ) {
-        let mut effects = Effects::default();
-        for (set, effect) in drafts.iter().flatten().flat_map(|it| &it.options.effects) {
-            effects.record(set, *effect);
-        }
+        let accepted = drafts.iter().flatten();
+        let effects = Effects::collect(accepted.flat_map(|draft| &draft.options.effects));
         self.note_settings("global", &drbd.global, &effects);
         self.note_settings("common", &drbd.common, &effects);
         let templates = drbd.resources.iter().filter_map(|it| it.template.as_ref());
         let paths: BTreeMap<_, _> = templates
-            .filter_map(|it| Some((it.index?, &it.path.text)))
+            .filter_map(|template| Some((template.index?, &template.path.text)))
             .collect();
         for (settings, path) in drbd.templates.iter().zip(paths.values()) {
             self.note_settings(&format!("template {path}"), settings, &effects);
@@ -187,10 +185,7 @@ impl Import {
             self.notes
                 .add(ImportOutcome::Mapped, name, "template-file", &to, None);
         }
-        let mut effects = Effects::default();
-        for (set, effect) in &draft.options.effects {
-            effects.record(set, *effect);
-        }
+        let effects = Effects::collect(&draft.options.effects);
         self.note_settings(name, &resource.settings, &effects);
         // What it inherits was reported for all resources together, and may have applied to others only.
         let is_lost =
@@ -235,9 +230,8 @@ impl Import {
 
 /// The options of a resource, unless it is of a kind that twinblk cannot have.
 fn supported<'d>(drbd: &'d Drbd, resource: &'d Resource) -> Result<Options<'d>, ImportBlocker> {
-    // `beyond` lists the DRBD features in use that twinblk lacks.
-    if let Some((beyond, at)) = resource.beyond.first() {
-        let (what, why) = match beyond {
+    if let Some((feature, at)) = resource.unsupported.first() {
+        let (what, why) = match feature {
             UnsupportedFeature::Floating => (
                 "floating",
                 "twinblk knows nodes by name: write `on NAME` instead, and import it again",
@@ -323,7 +317,7 @@ fn refuse_invalid_by_bisection(
     drafts: &mut [Result<Draft<'_>, ImportBlocker>],
 ) {
     let mut texts = accepted.as_deref().cloned().unwrap_or_default();
-    texts.extend(drafts.iter().flatten().map(|it| it.text.clone()));
+    texts.extend(drafts.iter().flatten().map(|draft| draft.text.clone()));
     let found = errors(cluster, &texts);
     match drafts {
         _ if found.is_empty() => {
@@ -345,7 +339,7 @@ fn refuse(draft: &mut Result<Draft<'_>, ImportBlocker>, what: &str, errors: &[Di
     if let Ok(Draft { resource, .. }) = draft {
         let quoted = errors.iter().take(ERRORS_MAX);
         let why: Vec<_> = quoted
-            .map(|it| format!("{} ({})", it.message, it.label))
+            .map(|error| format!("{} ({})", error.message, error.label))
             .collect();
         *draft = Err(ImportBlocker::new(what, why.join("; "), resource.name.at));
     }
@@ -359,7 +353,7 @@ fn errors(cluster: &str, resources: &[String]) -> Vec<Diagnostic> {
         text: format!("{cluster}\n{}", resources.join("\n")),
     };
     let mut found = parse(&[file]).err().unwrap_or_default();
-    found.retain(|it| !it.id.is_warning());
+    found.retain(|error| !error.id.is_warning());
     found
 }
 

@@ -1,4 +1,6 @@
-//! Checks whether a volume that is encrypted on one host is encrypted on the other one, too.
+//! The check of `twinadm doctor` that a volume which lies on dm-crypt on one host does so on the other one, too.
+//! Otherwise replication copies its data to a disk in clear text. A [`Check`] has the problems found (*findings*), and
+//! a summary that is printed if there are none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +19,7 @@ struct Host<'a> {
 
 /// `None` if no host reports a volume.
 pub(super) fn check(context: &Context, facts: &Facts) -> Option<Check> {
-    let hosts = data_hosts(&facts.answers()).into_iter().map(|host| {
+    let hosts = data_hosts(&facts.reports()).into_iter().map(|host| {
         let name = host.daemon.node.as_str();
         let volumes = client::send(context, Some(name), rpc::encryption()).unwrap_or_default();
         Host { name, volumes }
@@ -26,14 +28,14 @@ pub(super) fn check(context: &Context, facts: &Facts) -> Option<Check> {
 }
 
 fn compare(hosts: &[Host<'_>]) -> Option<Check> {
-    let volumes = BTreeSet::from_iter(hosts.iter().flat_map(|it| it.volumes.keys()));
+    let volumes = BTreeSet::from_iter(hosts.iter().flat_map(|host| host.volumes.keys()));
     let (mut both, mut neither, mut unknown, mut findings) = (0, 0, 0, Vec::new());
     for &volume in &volumes {
-        let those = |is_encrypted: bool| {
-            let has_it = |host: &&Host<'_>| host.volumes.get(volume) == Some(&Some(is_encrypted));
-            Vec::from_iter(hosts.iter().filter(has_it).map(|it| it.name))
+        let hosts_where = |is_encrypted: bool| {
+            let is_match = |host: &&Host<'_>| host.volumes.get(volume) == Some(&Some(is_encrypted));
+            Vec::from_iter(hosts.iter().filter(is_match).map(|host| host.name))
         };
-        match (those(true).as_slice(), those(false).as_slice()) {
+        match (hosts_where(true).as_slice(), hosts_where(false).as_slice()) {
             ([_, _], []) => both += 1,
             ([], [_, _]) => neither += 1,
             ([encrypted], [plain]) => findings.push(finding(volume, encrypted, plain)),
@@ -45,7 +47,7 @@ fn compare(hosts: &[Host<'_>]) -> Option<Check> {
         (neither, "in clear text on both hosts"),
         (unknown, "not known for one host or both"),
     ];
-    let shown = counts.iter().filter(|it| it.0 > 0);
+    let shown = counts.iter().filter(|entry| entry.0 > 0);
     let shown = Vec::from_iter(shown.map(|(count, words)| format!("{count} {words}")));
     let summary = format!("volumes: {}", shown.join(", "));
     (!volumes.is_empty()).then(|| Check::new("encryption", summary, findings))

@@ -10,10 +10,10 @@ mod cluster;
 mod encryption;
 mod freezers;
 mod judge;
-mod look;
-mod on_time;
+mod local;
 mod programs;
 mod syncs;
+mod timing;
 mod tuning;
 
 use serde_json::json;
@@ -40,8 +40,8 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
     let facts = Facts {
         nodes,
         others: status_of_others(context, &status),
-        guests: look::guests(context, &status),
-        barred: look::barred(context, &status),
+        guests: local::guests(context, &status),
+        denied_sockets: local::denied_sockets(context, &status),
         status,
     };
     let mut checks = judge(&facts);
@@ -59,7 +59,7 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
     Ok(severity.exit())
 }
 
-/// Status of the other data nodes. If one does not answer, the request for its [`Verb::Host`] reports why.
+/// Status of the other data nodes. If one does not answer, [`ask_host`] reports why.
 fn status_of_others(context: &Context, own: &Status) -> Vec<Status> {
     let others = own.hosts().into_iter().filter(|name| *name != own.node);
     others
@@ -95,7 +95,7 @@ fn text(checks: &[Check], is_verbose: bool) -> String {
             }
         }
     }
-    let count: usize = checks.iter().map(|it| it.findings.len()).sum();
+    let count: usize = checks.iter().map(|check| check.findings.len()).sum();
     text + &match count {
         0 => "nothing to do\n".to_owned(),
         1 => "1 thing to do\n".to_owned(),
@@ -105,13 +105,13 @@ fn text(checks: &[Check], is_verbose: bool) -> String {
 
 fn as_json(checks: &[Check]) -> Vec<serde_json::Value> {
     let all = checks.iter().map(|check| {
-        let found = check.findings.iter().map(|it| {
-            let severity = match it.exit {
+        let found = check.findings.iter().map(|finding| {
+            let severity = match finding.exit {
                 exit::OK => Severity::Note,
                 exit::UNAVAILABLE => Severity::Critical,
                 _ => Severity::Warning,
             };
-            json!({ "id": it.id, "severity": severity, "what": it.what, "why": it.why, "next": it.next })
+            json!({ "id": finding.id, "severity": severity, "what": finding.what, "why": finding.why, "next": finding.next })
         });
         let is_ok = check.findings.is_empty();
         json!({

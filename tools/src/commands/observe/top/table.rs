@@ -8,7 +8,7 @@ use ratatui::text::{Line as Row, Span};
 use replicator::types::{ConnectionState, DiskState, GuestPhase, Role};
 use twinblk_api::{PeerStatus, ResourceStatus, ResyncStatus};
 
-use super::draw::{Look, Tone};
+use super::draw::{Theme, Tone};
 use super::model::Model;
 use super::pages::millis;
 use twinblk_api::text::{duration, size_word};
@@ -60,23 +60,23 @@ impl Column {
     }
 }
 
-/// The heading and up to `lines` resources, among them the chosen one.
-pub(super) fn rows(model: &Model, look: Look, width: usize, lines: usize) -> Vec<Row<'static>> {
+/// The heading and up to `lines` resources, among them the selected one.
+pub(super) fn rows(model: &Model, theme: Theme, width: usize, lines: usize) -> Vec<Row<'static>> {
     let resources = model.rows();
     let names = resources.iter().map(|it| it.name.chars().count()).max();
     let columns = fitting(width, names.unwrap_or(0));
-    let mut rows = vec![heading(&resources, &columns, look)];
+    let mut rows = vec![heading(&resources, &columns, theme)];
     if resources.is_empty() {
-        rows.push(Row::from(look.span(Tone::Quiet, empty_words(model))));
+        rows.push(Row::from(theme.span(Tone::Quiet, empty_words(model))));
         return rows;
     }
-    let chosen = resources
+    let selected = resources
         .iter()
-        .position(|it| Some(&it.name) == model.chosen.as_ref());
-    let chosen = chosen.unwrap_or(0);
-    let first = (chosen + 1).saturating_sub(lines.max(1));
+        .position(|resource| Some(&resource.name) == model.selected.as_ref());
+    let selected = selected.unwrap_or(0);
+    let first = (selected + 1).saturating_sub(lines.max(1));
     let shown = resources.iter().enumerate().skip(first).take(lines.max(1));
-    rows.extend(shown.map(|(nr, it)| row(model, it, nr == chosen, &columns, look)));
+    rows.extend(shown.map(|(nr, resource)| row(model, resource, nr == selected, &columns, theme)));
     rows
 }
 
@@ -90,7 +90,10 @@ fn empty_words(model: &Model) -> &'static str {
 
 /// The columns that fit, with their widths.
 fn fitting(width: usize, names: usize) -> Vec<(Column, usize)> {
-    let mut columns: Vec<_> = COLUMNS.iter().map(|it| (*it, it.width(names))).collect();
+    let mut columns: Vec<_> = COLUMNS
+        .iter()
+        .map(|column| (*column, column.width(names)))
+        .collect();
     let needed = |columns: &[(Column, usize)]| columns.iter().map(|it| it.1 + 1).sum::<usize>();
     // The least important columns are on the right. The name always stays.
     while columns.len() > 1 && needed(&columns) > width {
@@ -104,10 +107,14 @@ fn fitting(width: usize, names: usize) -> Vec<(Column, usize)> {
     columns
 }
 
-fn heading(resources: &[&ResourceStatus], columns: &[(Column, usize)], look: Look) -> Row<'static> {
+fn heading(
+    resources: &[&ResourceStatus],
+    columns: &[(Column, usize)],
+    theme: Theme,
+) -> Row<'static> {
     let mut peers: Vec<_> = resources
         .iter()
-        .flat_map(|it| it.peers.iter().map(|peer| peer.node.as_str()))
+        .flat_map(|resource| resource.peers.iter().map(|peer| peer.node.as_str()))
         .collect();
     peers.dedup();
     let peer = match peers.as_slice() {
@@ -125,7 +132,7 @@ fn heading(resources: &[&ResourceStatus], columns: &[(Column, usize)], look: Loo
             Column::Latency => "p99 ms",
             Column::Guest => "GUEST",
         };
-        look.span(Tone::Strong, cell(text, *width, column.is_number()))
+        theme.span(Tone::Strong, cell(text, *width, column.is_number()))
     });
     Row::from_iter(std::iter::once(Span::raw(" ")).chain(cells))
 }
@@ -133,17 +140,21 @@ fn heading(resources: &[&ResourceStatus], columns: &[(Column, usize)], look: Loo
 fn row(
     model: &Model,
     resource: &ResourceStatus,
-    chosen: bool,
+    selected: bool,
     columns: &[(Column, usize)],
-    look: Look,
+    theme: Theme,
 ) -> Row<'static> {
-    let mark = if chosen { look.sign("▸", ">") } else { " " };
+    let mark = if selected {
+        theme.sign("▸", ">")
+    } else {
+        " "
+    };
     let cells = columns.iter().map(|(column, width)| {
-        let (tone, text) = content(model, resource, *column, look);
-        look.span(tone, cell(&text, *width, column.is_number()))
+        let (tone, text) = content(model, resource, *column, theme);
+        theme.span(tone, cell(&text, *width, column.is_number()))
     });
     let row = Row::from_iter(std::iter::once(Span::raw(mark)).chain(cells));
-    match chosen {
+    match selected {
         true => row.style(ratatui::style::Style::new().add_modifier(Modifier::REVERSED)),
         false => row,
     }
@@ -159,7 +170,12 @@ fn cell(text: &str, width: usize, right: bool) -> String {
 }
 
 /// The text of one cell, and its emphasis. With several volumes, a disk column shows the worst state.
-fn content(model: &Model, resource: &ResourceStatus, column: Column, look: Look) -> (Tone, String) {
+fn content(
+    model: &Model,
+    resource: &ResourceStatus,
+    column: Column,
+    theme: Theme,
+) -> (Tone, String) {
     let rates = model.rates.of(&resource.name);
     let nothing = (Tone::Quiet, "-".to_owned());
     match column {
@@ -178,18 +194,18 @@ fn content(model: &Model, resource: &ResourceStatus, column: Column, look: Look)
             Some(role) => (Tone::Plain, role.to_string()),
         },
         Column::Local => {
-            let worst = resource.volumes.iter().filter_map(|it| it.disk);
+            let worst = resource.volumes.iter().filter_map(|volume| volume.disk);
             worst
-                .max_by_key(|it| disk_tone(*it) as u8)
+                .max_by_key(|disk| disk_tone(*disk) as u8)
                 .map_or(nothing, disk_cell)
         }
         Column::Peer => resource.peers.first().map_or(nothing, peer_cell),
-        Column::Sync => sync_cell(resource, look),
-        Column::Written => match rates.and_then(|it| it.written_per_second()) {
+        Column::Sync => sync_cell(resource, theme),
+        Column::Written => match rates.and_then(|rates| rates.written_per_second()) {
             Some(rate) => (Tone::Plain, format!("{:.1}", rate / 1_048_576.0)),
             None => nothing,
         },
-        Column::Latency => match rates.and_then(|it| it.stages().total) {
+        Column::Latency => match rates.and_then(|rates| rates.stages().total) {
             Some(p99) if p99 >= Duration::from_millis(100) => (Tone::Warn, millis(p99)),
             Some(p99) => (Tone::Plain, millis(p99)),
             None => nothing,
@@ -198,7 +214,7 @@ fn content(model: &Model, resource: &ResourceStatus, column: Column, look: Look)
             let node = guest
                 .node
                 .as_ref()
-                .map_or_else(String::new, |it| format!("@{it}"));
+                .map_or_else(String::new, |node| format!("@{node}"));
             match guest.phase() {
                 GuestPhase::Running => (Tone::Plain, format!("{}{node}", guest.domain)),
                 _ if guest.is_unknown() => (Tone::Plain, format!("{}{node}(?)", guest.domain)),
@@ -224,19 +240,19 @@ fn disk_cell(disk: DiskState) -> (Tone, String) {
 }
 
 fn peer_cell(peer: &PeerStatus) -> (Tone, String) {
-    let disks = peer.volumes.iter().map(|it| it.disk);
+    let disks = peer.volumes.iter().map(|volume| volume.disk);
     match peer.connection {
         ConnectionState::Connected => disks
-            .max_by_key(|it| disk_tone(*it) as u8)
+            .max_by_key(|disk| disk_tone(*disk) as u8)
             .map_or((Tone::Quiet, "-".to_owned()), disk_cell),
         connection => (Tone::Warn, connection.to_string()),
     }
 }
 
 /// The state of replication: `███░░░ 37% 2m01s`, `paused 37%`, `verify 12%`, `behind 1.2GiB`, `ok`.
-fn sync_cell(resource: &ResourceStatus, look: Look) -> (Tone, String) {
+fn sync_cell(resource: &ResourceStatus, theme: Theme) -> (Tone, String) {
     let volumes = || resource.peers.iter().flat_map(|peer| &peer.volumes);
-    if let Some(resync) = volumes().find_map(|it| it.resync.as_ref()) {
+    if let Some(resync) = volumes().find_map(|volume| volume.resync.as_ref()) {
         let percent = percent(resync);
         return match (resync.standstill(), resync.eta_seconds) {
             (Some(word), _) => (Tone::Warn, format!("{word} {percent}%")),
@@ -244,12 +260,12 @@ fn sync_cell(resource: &ResourceStatus, look: Look) -> (Tone, String) {
                 let eta = eta.map_or_else(String::new, duration);
                 (
                     Tone::Warn,
-                    format!("{} {percent:>2}% {eta}", bar(resync, look)),
+                    format!("{} {percent:>2}% {eta}", bar(resync, theme)),
                 )
             }
         };
     }
-    if let Some(verify) = volumes().find_map(|it| it.verify.as_ref()) {
+    if let Some(verify) = volumes().find_map(|volume| volume.verify.as_ref()) {
         return (
             Tone::Plain,
             format!("verify {}%", percent(&verify.progress)),
@@ -259,7 +275,7 @@ fn sync_cell(resource: &ResourceStatus, look: Look) -> (Tone, String) {
     if behind > 0 {
         return (Tone::Warn, format!("behind {}", size_word(behind)));
     }
-    let connected = |it: &PeerStatus| it.connection == ConnectionState::Connected;
+    let connected = |peer: &PeerStatus| peer.connection == ConnectionState::Connected;
     match resource.peers.iter().any(connected) {
         true => (Tone::Plain, "ok".to_owned()),
         false => (Tone::Quiet, "-".to_owned()),
@@ -276,9 +292,9 @@ fn percent(resync: &ResyncStatus) -> u8 {
     (resync.done_ratio.clamp(0.0, 1.0) * 100.0) as u8
 }
 
-fn bar(resync: &ResyncStatus, look: Look) -> String {
+fn bar(resync: &ResyncStatus, theme: Theme) -> String {
     const LEN: usize = 6;
     let full = usize::from(percent(resync)) * LEN / 100;
-    let (done, left) = (look.sign("█", "#"), look.sign("░", "."));
+    let (done, left) = (theme.sign("█", "#"), theme.sign("░", "."));
     done.repeat(full) + &left.repeat(LEN - full)
 }

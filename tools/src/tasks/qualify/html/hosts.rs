@@ -1,4 +1,5 @@
-//! The table of hardware and versions, with the hosts side by side, so that a difference stands out. Pure.
+//! The table of hardware and versions in the HTML report of `twinadm qualify`. The hosts stand side by side, so that a
+//! difference stands out. No I/O.
 
 use twinblk_api::text::size;
 use twinblk_policy::guests::definition::escaped;
@@ -67,7 +68,7 @@ fn disk(disk: &Disk) -> String {
 
 fn link(link: &Link) -> String {
     let cards = list(link.cards.iter().filter_map(card), " + ");
-    let mtu = link.mtu.map(|it| format!("MTU {it}"));
+    let mtu = link.mtu.map(|mtu| format!("MTU {mtu}"));
     named(&link.interface, [cards, mtu].into_iter().flatten())
 }
 

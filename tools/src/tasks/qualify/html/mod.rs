@@ -1,4 +1,5 @@
-//! `--report FILE`: the result as one page that can be printed, or attached to a bug report.
+//! `twinadm qualify --report FILE`: writes the result of the acceptance test as one HTML page that can be printed, or
+//! attached to a bug report.
 //!
 //! | module | job |
 //! |---|---|
@@ -16,7 +17,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use twinblk_api::ErrorReport;
 use twinblk_host::output_file::replace_text;
@@ -28,39 +29,28 @@ use crate::context::{Context, Failure};
 /// About the size of a page.
 const TRIAL_LEN: usize = 64 << 10;
 
-/// A place to which the page can be written.
-#[derive(Debug)]
-pub(super) struct ReportFile {
-    path: PathBuf,
+/// Checks that the page could be written, so that a typing error does not cost a run of ten minutes. Leaves no file.
+pub(super) fn check_writable(path: &Path) -> Result<(), ErrorReport> {
+    let next = "name a file in a directory that exists, is writable, and has free space";
+    try_beside(path).map_err(|error| unwritable(path, &error).next(next))
 }
 
-impl ReportFile {
-    /// Tries the place, so that a typing error does not cost a run of ten minutes. Changes nothing there.
-    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
-        let next = "name a file in a directory that exists, is writable, and has free space";
-        try_beside(path).map_err(|error| unwritable(path, &error).next(next))?;
-        Ok(Self {
-            path: path.to_owned(),
-        })
-    }
-
-    /// Replaces the file atomically.
-    pub(super) fn write(&self, context: &Context, result: &Qualification) -> Result<(), Failure> {
-        let page = page::render(&redact::redacted(result));
-        let next = "write the stored result elsewhere: twinadm qualify --last --report FILE";
-        replace_text(&self.path, &page)
-            .map_err(|error| unwritable(&self.path, &error).next(next))?;
-        context.tell(&format!("the report is in {}", self.path.display()));
-        Ok(())
-    }
+/// Replaces the file atomically.
+pub(super) fn write(context: &Context, path: &Path, result: &Qualification) -> Result<(), Failure> {
+    let page = page::render(&redact::redacted(result));
+    let next = "write the stored result elsewhere: twinadm qualify --last --report FILE";
+    replace_text(path, &page).map_err(|error| unwritable(path, &error).next(next))?;
+    context.tell(&format!("the report is in {}", path.display()));
+    Ok(())
 }
 
+/// Writes and removes a hidden file of the page's size beside `path`.
 fn try_beside(path: &Path) -> io::Result<()> {
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let names_directory = [b"/".as_slice(), b"/."]
         .iter()
         .any(|end| path.as_os_str().as_bytes().ends_with(end));
-    let is_other = names_directory || fs::metadata(path).is_ok_and(|it| !it.is_file());
+    let is_other = names_directory || fs::metadata(path).is_ok_and(|found| !found.is_file());
     let Some(name) = target.file_name().filter(|_| !is_other) else {
         return Err(io::Error::other("it is no regular file"));
     };
@@ -92,7 +82,7 @@ mod tests {
         fs::write(dir.join("old.html"), "old").unwrap();
         nix::unistd::mkfifo(&dir.join("fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         for name in ["new.html", "old.html"] {
-            ReportFile::open(&dir.join(name)).unwrap();
+            check_writable(&dir.join(name)).unwrap();
         }
         let long = "x".repeat(255);
         for name in [
@@ -105,7 +95,7 @@ mod tests {
             "old.html/new.html",
             &long,
         ] {
-            let Err(Failure::Report(report)) = ReportFile::open(&dir.join(name)) else {
+            let Err(report) = check_writable(&dir.join(name)) else {
                 panic!("{name} is accepted");
             };
             assert!(report.what.starts_with("cannot write the report"), "{name}");

@@ -1,4 +1,7 @@
-//! Draws the figures of a stage that can be compared, such as the throughput of each disk and link, as bars. Pure.
+//! The bar charts in the HTML report of `twinadm qualify`, as SVG. No I/O.
+//!
+//! Each *stage* of the test has *checks*, which have measured *figures*. The figures of one stage with the same name
+//! and unit, such as the throughput of each disk and link, make one [`Plot`].
 
 use twinblk_policy::guests::definition::escaped;
 
@@ -24,7 +27,7 @@ pub(super) fn plots(stage: &Stage) -> Vec<Plot<'_>> {
     let mut plots: Vec<Plot<'_>> = Vec::new();
     for check in &stage.checks {
         let figures = check.figures.iter();
-        for figure in figures.filter(|it| !matches!(it.unit, Unit::Count | Unit::Bytes)) {
+        for figure in figures.filter(|figure| !matches!(figure.unit, Unit::Count | Unit::Bytes)) {
             match plots.iter().position(|plot| plot.shows(figure)) {
                 Some(index) => plots[index].bars.push((check, figure)),
                 None => plots.push(Plot {

@@ -3,24 +3,23 @@
 //!
 //! While both replicas are in sync, the Primary serves only with a *lease*, which each answered heartbeat renews;
 //! `[quorum] timing` sets its length. If a data host dies, the survivor and the arbitrator must each write their
-//! *votes* to disk in time. An [`Answer`] is one node's report about its host. A [`Check`] has the problems found, and
-//! a summary that is printed if there are none.
+//! *votes* to disk in time. A [`Check`] has the problems found, and a summary that is printed if there are none.
 
 use std::collections::BTreeMap;
 
 use twinblk_api::{Code, ErrorReport, HostReport, LeasesStatus, Status};
 
-use super::judge::{Answer, Check, data_hosts};
+use super::judge::{Check, data_hosts};
 use crate::render::network::single_path;
 
 /// The timing profiles, from fast to slow.
 const TIMINGS: [&str; 3] = ["fast", "default", "relaxed"];
 
 /// Whether the daemons got their real-time priority and locked memory from the kernel.
-pub(super) fn on_time(hosts: &[&Answer]) -> Check {
-    let findings = hosts.iter().flat_map(|it| {
-        let node = &it.host.daemon.node;
-        it.host.refused.iter().map(move |refused| {
+pub(super) fn priority(hosts: &[&HostReport]) -> Check {
+    let findings = hosts.iter().flat_map(|host| {
+        let node = &host.daemon.node;
+        host.refused.iter().map(move |refused| {
             let what = match refused.as_str() {
                 "priority" => format!("the daemon of {node} has no real-time priority"),
                 "memory" => format!("the memory of the daemon of {node} may be paged out"),
@@ -36,15 +35,15 @@ pub(super) fn on_time(hosts: &[&Answer]) -> Check {
 
 /// Whether each data host would notice that it was suspended. `kvm-clock` stands still while the machine above pauses
 /// this one, and so do all clocks that the daemon could compare.
-pub(super) fn pauses(hosts: &[&Answer]) -> Check {
+pub(super) fn pauses(hosts: &[&HostReport]) -> Check {
     let data = data_hosts(hosts);
     // With everything on one machine this is a trial, on which no real guests depend.
     let is_trial = match data[..] {
         [one, other] => one.boot_id.is_some() && one.boot_id == other.boot_id,
         _ => false,
     };
-    let uses_kvm_clock = |it: &&&HostReport| it.clock_source.as_deref() == Some("kvm-clock");
-    let blind = data.iter().filter(|it| uses_kvm_clock(it) && !is_trial);
+    let uses_kvm_clock = |host: &&&HostReport| host.clock_source.as_deref() == Some("kvm-clock");
+    let blind = data.iter().filter(|host| uses_kvm_clock(host) && !is_trial);
     let findings = blind.map(|host| {
         let node = &host.daemon.node;
         let what = format!("{node} is a virtual machine, and does not notice when it is paused");
@@ -57,16 +56,18 @@ pub(super) fn pauses(hosts: &[&Answer]) -> Check {
 
 /// Whether each node records votes on all resources fast enough: the arbitrator and the survivor have to do so twice
 /// when a host dies. `None` if no node has been tested yet.
-pub(super) fn votes(hosts: &[&Answer]) -> Option<Check> {
+pub(super) fn votes(hosts: &[&HostReport]) -> Option<Check> {
     let known = hosts
         .iter()
-        .filter_map(|it| Some((&it.host.daemon.node, it.host.votes?)));
+        .filter_map(|host| Some((&host.daemon.node, host.votes?)));
     let known: Vec<_> = known.collect();
-    let slow = known.iter().filter(|(_, it)| it.seconds > it.seconds_max);
-    let findings = slow.map(|(node, it)| {
+    let slow = known
+        .iter()
+        .filter(|(_, votes)| votes.seconds > votes.seconds_max);
+    let findings = slow.map(|(node, votes)| {
         let what = format!(
             "{node} needs {:.1} s to record a vote on all resources, and has {:.1} s for it",
-            it.seconds, it.seconds_max
+            votes.seconds, votes.seconds_max
         );
         let why = "if a data host dies, guests on the other one may be killed, too, and boot again";
         Code::VotesSlow.error(what, why)
@@ -78,20 +79,21 @@ pub(super) fn votes(hosts: &[&Answer]) -> Option<Check> {
 
 /// Whether `[quorum] timing` fits what each data node measured; `None` before one of them has served.
 pub(super) fn leases<'a>(all: impl Iterator<Item = &'a Status>) -> Option<Check> {
-    let known = all.filter_map(|it| Some((it.node.as_str(), it.cluster.leases.as_ref()?)));
+    let known =
+        all.filter_map(|status| Some((status.node.as_str(), status.cluster.leases.as_ref()?)));
     let known: Vec<_> = known.collect();
     let findings = known
         .iter()
         .filter_map(|(node, leases)| timing_too_short(node, leases));
-    let words = known.iter().map(|(node, it)| {
-        let suggested = match &it.suggested {
-            Some(timing) if *timing == it.timing => "; it fits".to_owned(),
+    let words = known.iter().map(|(node, leases)| {
+        let suggested = match &leases.suggested {
+            Some(timing) if *timing == leases.timing => "; it fits".to_owned(),
             Some(timing) => format!("; {timing} would be enough"),
             None => String::new(),
         };
         format!(
             "{node}: at least {:.2} s of {:.1} s were left during the last day, with \"{}\"{suggested}",
-            it.least_day_seconds, it.lease_seconds, it.timing
+            leases.least_day_seconds, leases.lease_seconds, leases.timing
         )
     });
     let summary = words.collect::<Vec<_>>().join("; ");
@@ -101,7 +103,7 @@ pub(super) fn leases<'a>(all: impl Iterator<Item = &'a Status>) -> Option<Check>
 /// A finding if the node suggests a slower timing profile than the configured one, because of the delays it has
 /// measured.
 fn timing_too_short(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
-    let rank = |word: &str| TIMINGS.iter().position(|it| *it == word);
+    let rank = |word: &str| TIMINGS.iter().position(|timing| *timing == word);
     let suggested = leases.suggested.as_deref()?;
     let is_slower = rank(suggested)? > rank(&leases.timing)?;
     let gap = leases.gap_p9999_seconds?;
@@ -122,16 +124,14 @@ fn timing_too_short(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
 
 /// Whether the arbitrator runs on the machine of a data node, or in a guest there: if that machine dies, two votes are
 /// lost and nobody can decide. `None` if no arbitrator reports where it runs.
-pub(super) fn arbitrator(hosts: &[&Answer]) -> Option<Check> {
-    let (data, others): (Vec<&HostReport>, Vec<_>) = hosts
-        .iter()
-        .map(|it| &it.host)
-        .partition(|it| it.daemon.program == "twinblkd");
-    let arbitrator = others.first().filter(|it| it.boot_id.is_some())?;
-    let shares_kernel = |it: &HostReport| it.boot_id == arbitrator.boot_id;
+pub(super) fn arbitrator(hosts: &[&HostReport]) -> Option<Check> {
+    let data = data_hosts(hosts);
+    let arbitrator = hosts.iter().find(|host| host.daemon.program != "twinblkd");
+    let arbitrator = arbitrator.filter(|host| host.boot_id.is_some())?;
+    let shares_kernel = |host: &HostReport| host.boot_id == arbitrator.boot_id;
     let mut beside = data
         .iter()
-        .filter(|it| shares_kernel(it) || has_guest(it, arbitrator));
+        .filter(|host| shares_kernel(host) || has_guest(host, arbitrator));
     let (first, second) = (beside.next(), beside.next());
     let name = &arbitrator.daemon.node;
     // With everything on one machine this is a trial, on which no real guests depend.
@@ -161,22 +161,22 @@ pub(super) fn arbitrator(hosts: &[&Answer]) -> Option<Check> {
 /// interface with the card's MAC address, except that it begins with `fe`.
 fn has_guest(host: &HostReport, guest: &HostReport) -> bool {
     let ends = host.cards.iter().filter_map(|it| it.strip_prefix("fe:"));
-    let mut cards = guest.cards.iter().filter_map(|it| it.split_once(':'));
+    let mut cards = guest.cards.iter().filter_map(|card| card.split_once(':'));
     // An address with `fe` in the guest belongs to a guest of its own.
     cards.any(|(first, rest)| first != "fe" && ends.clone().any(|end| end == rest))
 }
 
 /// Whether the hosts have several paths, and each has an interface of its own.
-pub(super) fn shared_paths(hosts: &[&Answer]) -> Check {
-    let findings = hosts.iter().flat_map(|it| {
+pub(super) fn shared_paths(hosts: &[&HostReport]) -> Check {
+    let findings = hosts.iter().flat_map(|host| {
         let mut by_interface = BTreeMap::<&str, Vec<&str>>::new();
-        for address in &it.host.addresses {
-            if let Some(interface) = address.interface.as_deref().filter(|it| *it != "lo") {
+        for address in &host.addresses {
+            if let Some(interface) = address.interface.as_deref().filter(|name| *name != "lo") {
                 let all = by_interface.entry(interface).or_default();
                 all.push(&address.address);
             }
         }
-        let node = &it.host.daemon.node;
+        let node = &host.daemon.node;
         let shared = by_interface.into_iter().filter(|(_, all)| all.len() > 1);
         shared.map(move |(interface, all)| {
             let what = format!("{} of {node} are all on {interface}", all.join(" and "));
