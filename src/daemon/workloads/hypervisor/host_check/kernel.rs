@@ -164,26 +164,50 @@ fn link_supply(has_link: Option<bool>) -> Supply {
     }
 }
 
-/// Whether an interface has a link. A bridge's own carrier depends on the guests that run, so it counts as linked if
-/// one of its uplinks has a carrier, or if it has no uplink.
+/// Whether an interface has a link; `None` if that cannot be read.
 fn has_link(name: &str) -> Option<bool> {
     let all: Vec<_> = getifaddrs().ok()?.collect();
-    let flags = |name: &str| Some(all.iter().find(|it| it.interface_name == name)?.flags);
-    let (own, class) = (flags(name)?, Path::new("/sys/class/net"));
-    if !class.join(name).join("bridge").exists() {
-        // A tap has no carrier without its guest, and the port of an Open vSwitch may be down.
-        let is_virtual = fs::read_link(class.join(name).join("device")).is_err()
-            && text(class.join(name).join("iflink")) == text(class.join(name).join("ifindex"))
-            && !class.join(name).join("bonding").exists();
-        return Some(is_virtual || own.contains(InterfaceFlags::IFF_RUNNING));
+    let flags = |name: &str| Some(all.iter().find(|entry| entry.interface_name == name)?.flags);
+    has_link_in(Path::new("/sys/class/net"), name, flags)
+}
+
+/// Like [`has_link`], with the interfaces' directory in sysfs, and their flags. A bridge's own carrier depends on the
+/// guests that run, so it counts as linked if one of its uplinks has a carrier, or if it has no uplink.
+fn has_link_in(
+    class: &Path,
+    name: &str,
+    flags: impl Fn(&str) -> Option<InterfaceFlags>,
+) -> Option<bool> {
+    let has_carrier = |name: &str| Some(flags(name)?.contains(InterfaceFlags::IFF_RUNNING));
+    let dir = class.join(name);
+    if !dir.join("bridge").exists() {
+        if has_carrier(name)? {
+            return Some(true);
+        }
+        // A virtual interface needs no carrier: a tap has none without its guest, and the port of an Open vSwitch may
+        // be down.
+        let read = |file| fs::read_to_string(dir.join(file)).ok();
+        let has_parent = read("iflink")? != read("ifindex")?;
+        return Some(
+            !(has_parent || dir.join("device").is_symlink() || dir.join("bonding").exists()),
+        );
     }
-    let ports = entries(&class.join(name).join("brif"))
-        .filter_map(|it| Some(it.file_name()?.to_str()?.to_owned()));
-    let uplinks = ports.filter(|it| !class.join(it).join("tun_flags").exists());
-    let carriers: Vec<_> = uplinks
-        .filter_map(|it| Some(flags(&it)?.contains(InterfaceFlags::IFF_RUNNING)))
-        .collect();
-    Some(own.contains(InterfaceFlags::IFF_UP) && (carriers.is_empty() || carriers.contains(&true)))
+    let mut carriers = Vec::new();
+    for port in fs::read_dir(dir.join("brif")).ok()? {
+        let port = port.ok()?.file_name();
+        let is_tap = class.join(&port).join("tun_flags").exists();
+        // A port that has vanished since the listing, such as the tap of a guest that has ended, is no uplink.
+        if !is_tap && class.join(&port).exists() {
+            carriers.push(port.to_str().and_then(has_carrier));
+        }
+    }
+    if !flags(name)?.contains(InterfaceFlags::IFF_UP) {
+        Some(false)
+    } else if carriers.is_empty() || carriers.contains(&Some(true)) {
+        Some(true)
+    } else {
+        (!carriers.contains(&None)).then_some(false)
+    }
 }
 
 /// Reads the kernel's table, since a test by `bind` could take the port from a guest that starts.
@@ -258,6 +282,39 @@ mod tests {
         test_common::assert_unknown_never_permits(|[has_link]: [_; 1]| {
             link_supply(has_link) == Supply::Present
         });
+    }
+
+    #[test]
+    fn a_link_state_that_cannot_be_read_is_unknown() {
+        let class = test_common::TestDir::new("links");
+        let create = |path: &str| fs::create_dir_all(class.join(path)).unwrap();
+        let flags = |name: &str| match name {
+            "eth0" => Some(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING),
+            "unlisted" => None,
+            _ => Some(InterfaceFlags::IFF_UP),
+        };
+        let link = |name| has_link_in(&class, name, flags);
+        assert_eq!(link("eth1"), None, "sysfs does not have it");
+        create("eth1");
+        for (iflink, expected) in [("2", true), ("1", false)] {
+            fs::write(class.join("eth1/ifindex"), "2").unwrap();
+            fs::write(class.join("eth1/iflink"), iflink).unwrap();
+            assert_eq!(link("eth1"), Some(expected));
+        }
+
+        create("br0/bridge");
+        assert_eq!(link("br0"), None, "its ports cannot be listed");
+        create("br0/brif");
+        assert_eq!(link("br0"), Some(true), "it has no uplink");
+        for (port, expected) in [
+            ("eth1", Some(false)),
+            ("unlisted", None),
+            ("eth0", Some(true)),
+        ] {
+            create(port);
+            create(&format!("br0/brif/{port}"));
+            assert_eq!(link("br0"), expected, "{port}");
+        }
     }
 
     #[test]
