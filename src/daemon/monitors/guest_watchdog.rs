@@ -9,7 +9,6 @@
 //! steady lease.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -19,6 +18,7 @@ use serde_json::json;
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
+use crate::workloads::hypervisor::command_line;
 use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_os::threads::in_parallel;
@@ -117,8 +117,8 @@ impl Monitor for GuestWatchdogMonitor {
             .iter()
             .filter(|(id, pid)| before.get(id) != Some(pid))
         {
-            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let watchdog = Watchdog::of(&String::from_utf8_lossy(&line), now);
+            let line = command_line::read(*pid).unwrap_or_default();
+            let watchdog = Watchdog::of(&line, now);
             self.watchdogs.extend(watchdog.map(|it| (*id, it)));
         }
         let changes = Vec::from_iter(self.watchdogs.iter_mut().filter_map(|(id, watchdog)| {

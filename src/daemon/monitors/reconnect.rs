@@ -7,7 +7,6 @@
 //! those with a reconnect delay, are noted as harmless on the board, the daemon's shared state.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::Duration;
 
 use replicator::engine::HeldReason;
@@ -19,6 +18,7 @@ use crate::report::errors::guest_fault;
 use crate::state::board::{BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::guest_disks::{Unconnected, halt_of};
+use crate::workloads::hypervisor::command_line;
 use crate::workloads::hypervisor::running_guest::Control;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Libvirt, Xml};
@@ -102,11 +102,9 @@ fn nodes_to_reconnect(
         let exports = exports_without_delay(&Libvirt::new(uri).domain(uuid).xml(Xml::Live)?);
         disks.retain(|disk| exports.iter().any(|export| disk_of(export) == Some(*disk)));
     } else {
-        let line = fs::read(format!("/proc/{}/cmdline", lacking.pid)).unwrap_or_default();
-        if !names_without_delay(
-            &String::from_utf8_lossy(&line),
-            &format!("/{}.sock", resource.name),
-        ) {
+        let line =
+            command_line::read(lacking.pid).map_err(|error| Fault::Said(error.to_string()))?;
+        if !names_without_delay(&line, &format!("/{}.sock", resource.name)) {
             disks.clear();
         }
     }
@@ -246,5 +244,29 @@ impl Monitor for ReconnectMonitor {
                 tracked.attempt_at = (!is_done).then(|| clock::now().plus(tracked.delay));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::status::tests::CONFIG;
+    use twinblk_host::config::{FileKind, SourceFile, parse};
+
+    #[test]
+    fn a_missing_connection_is_not_harmless_if_the_command_line_cannot_be_read() {
+        let file = SourceFile {
+            kind: FileKind::Cluster,
+            path: "lab.toml".to_owned(),
+            text: CONFIG.to_owned(),
+        };
+        let resource = &parse(&[file]).unwrap().config.resources[0];
+        let monitor = Control::Qmp("unused".into());
+        let nodes_of = |pid| {
+            let disks = vec![DiskIndex(0)];
+            nodes_to_reconnect(&monitor, resource, &Unconnected { pid, disks })
+        };
+        assert_eq!(nodes_of(std::process::id().cast_signed()), Ok(Vec::new()));
+        assert!(nodes_of(i32::MAX).is_err());
     }
 }

@@ -3,13 +3,14 @@
 //! A guest that was paused for ten minutes may be ten minutes behind, which Kerberos does not tolerate. The clock is
 //! read first and never set back: a guest that keeps its time by NTP is more exact than this could make it.
 
+use std::io;
 use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
 use replicator::io::clock;
 use serde_json::{Value, json};
 
+use super::command_line;
 use super::qmp::Monitor;
 use super::running_guest::Control;
 use twinblk_host::libvirt::Libvirt;
@@ -23,8 +24,7 @@ const AGENT_PORT: &str = "org.qemu.guest_agent.0";
 /// own.
 pub(crate) fn advance_clock(control: &Control, pid: i32) -> Result<Option<u64>, Fault> {
     let failed = |error: io::Error| Fault::Said(format!("its agent: {error}"));
-    let line = fs::read(format!("/proc/{pid}/cmdline")).map_err(failed)?;
-    let line = String::from_utf8_lossy(&line);
+    let line = command_line::read(pid).map_err(failed)?;
     if has_own_date(&line) {
         return Ok(None);
     }
@@ -85,24 +85,17 @@ fn advance(
 }
 
 /// Whether QEMU was given a date for the guest's clock, as by libvirt's offsets `variable` and `absolute`.
-fn has_own_date(command_line: &str) -> bool {
-    let rtc = command_line
-        .split('\0')
-        .skip_while(|argument| *argument != "-rtc")
-        .nth(1);
-    let base = rtc.and_then(|options| {
-        options
-            .split(',')
-            .find_map(|option| option.strip_prefix("base="))
-    });
+fn has_own_date(line: &str) -> bool {
+    let mut options = command_line::value_of(line, "-rtc")
+        .unwrap_or_default()
+        .split(',');
+    let base = options.find_map(|option| option.strip_prefix("base="));
     base.is_some_and(|base| !["utc", "localtime"].contains(&base))
 }
 
 /// The character device behind the agent's port, by QEMU's command line as `/proc` has it.
-fn agent_label(command_line: &str) -> Option<String> {
-    let mut ports = command_line
-        .split('\0')
-        .filter(|argument| argument.contains(AGENT_PORT));
+fn agent_label(line: &str) -> Option<String> {
+    let mut ports = line.split('\0').filter(|word| word.contains(AGENT_PORT));
     ports.find_map(|port| match serde_json::from_str::<Value>(port) {
         Ok(port) => port["chardev"].as_str().map(str::to_owned),
         Err(_) => port

@@ -5,12 +5,12 @@
 //! line or libvirt's definition how each disk reacts: it waits, pauses the guest, or returns I/O errors. [`Control`]
 //! pauses and resumes the guest, through libvirt or QMP.
 
-use std::fs;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::command_line;
 use super::qmp::Monitor;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::disk_error_policy;
@@ -48,25 +48,21 @@ pub(crate) enum Control {
 impl RunningGuest {
     /// `None` if the process has ended. Blocks while the process hangs in the kernel.
     pub(crate) fn of(pid: i32, resource: &ResourceConfig, libvirt: &Libvirt) -> Option<Self> {
-        let line = fs::read(format!("/proc/{pid}/cmdline"))
-            .ok()
-            .filter(|line| !line.is_empty())?;
-        let arguments = Vec::from_iter(
-            String::from_utf8_lossy(&line)
-                .split('\0')
-                .map(str::to_owned),
-        );
-        let value = |option: &str| arguments.iter().skip_while(|word| *word != option).nth(1);
+        let line = command_line::read(pid).ok()?;
+        let value = |option| command_line::value_of(&line, option);
         let name = value("-name").and_then(|value| {
             // QEMU doubles commas in names.
-            let value = value
-                .strip_prefix("guest=")
-                .unwrap_or(value)
-                .replace(",,", "\0");
-            Some(value.split(',').next()?.replace('\0', ","))
+            let value = value.strip_prefix("guest=").unwrap_or(value);
+            Some(
+                value
+                    .replace(",,", "\0")
+                    .split(',')
+                    .next()?
+                    .replace('\0', ","),
+            )
         });
         // libvirt names QEMU's monitor device `charmonitor`.
-        let is_of_libvirt = arguments.iter().any(|word| word.contains("charmonitor"));
+        let is_of_libvirt = line.contains("charmonitor");
         let (management, qemu) = match &resource.guest {
             // The units of a service may start QEMU, but libvirt's guests are not theirs.
             Some(table) if table.service.is_some() && is_of_libvirt => {
@@ -82,7 +78,7 @@ impl RunningGuest {
             .filter(|_| is_of_libvirt)
             .map(|uuid| Control::Libvirt {
                 uri: libvirt.uri().to_owned(),
-                uuid: uuid.clone(),
+                uuid: uuid.to_owned(),
             });
         Some(Self {
             name: name.unwrap_or_else(|| format!("process {pid}")),
@@ -91,7 +87,7 @@ impl RunningGuest {
                 .map(|qemu| Control::Qmp(qemu.monitor.clone()))
                 .or(domain),
             pid,
-            arguments,
+            arguments: line.split('\0').map(str::to_owned).collect(),
             libvirt: libvirt.clone(),
         })
     }

@@ -9,22 +9,21 @@ use std::net::{Shutdown, TcpStream};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
+use crate::workloads::hypervisor::command_line;
 use replicator::io::pidfd::PidFd;
 use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
 
 /// libvirt hands over only consoles whose URI says SPICE. Nothing connects to this one.
 const NO_HANDOVER: [&str; 2] = ["--graphicsuri", "vnc://localhost"];
 
-/// Disconnects the consoles of the QEMU `pid`, and returns `arguments` for a `virsh migrate` that waits for none. Changes
-/// nothing if they ask for a handover.
+/// Disconnects the consoles of the QEMU `pid`, and returns `arguments` for a `virsh migrate` that waits for none.
+/// Changes nothing if they ask for a handover.
 pub(super) fn without_consoles(pid: i32, arguments: &[String]) -> Vec<String> {
     let mut arguments = arguments.to_vec();
-    let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let line = String::from_utf8_lossy(&line);
-    if let Some(server) = line.split('\0').skip_while(|word| *word != "-spice").nth(1)
-        && !arguments
-            .iter()
-            .any(|word| word.starts_with(NO_HANDOVER[0]))
+    let line = command_line::read(pid).unwrap_or_default();
+    let asks_for_handover = |word: &String| word.starts_with(NO_HANDOVER[0]);
+    if let Some(server) = command_line::value_of(&line, "-spice")
+        && !arguments.iter().any(asks_for_handover)
     {
         tracing::info!(
             pid,
