@@ -44,26 +44,20 @@ pub(crate) fn parse(
             Some((name, value)) => (name, Some(value)),
             None => (text, None),
         };
+        let mut value = || {
+            let value = inline.map(OsString::from).or_else(|| arguments.next());
+            value
+                .filter(|value| !value.is_empty())
+                .ok_or_else(|| format!("`{name}` needs a value"))
+        };
         match name {
             "--help" | "-h" => return Ok(Command::Help),
             "--version" | "-V" => return Ok(Command::Version),
-            "--config" | "-C" | "--node" | "--state-dir" | "--run-dir" => {}
+            "--config" | "-C" => flags.config = value()?.into(),
+            "--state-dir" => flags.state_dir = value()?.into(),
+            "--run-dir" => flags.run_dir = value()?.into(),
+            "--node" => flags.node = value()?.into_string().or(Err("a node's name is UTF-8"))?,
             _ => return Err(format!("unknown argument `{text}`")),
-        }
-        let value = match inline {
-            Some(value) => OsString::from(value),
-            None => arguments
-                .next()
-                .ok_or_else(|| format!("`{name}` needs a value"))?,
-        };
-        if value.is_empty() {
-            return Err(format!("`{name}` needs a value"));
-        }
-        match name {
-            "--config" | "-C" => flags.config = value.into(),
-            "--state-dir" => flags.state_dir = value.into(),
-            "--run-dir" => flags.run_dir = value.into(),
-            _ => flags.node = value.into_string().map_err(|_| "a node's name is UTF-8")?,
         }
     }
     Ok(Command::Run(flags))

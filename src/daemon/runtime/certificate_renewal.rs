@@ -1,7 +1,7 @@
-//! When certificates are read again: at SIGHUP, and once an hour after that has failed.
+//! Reloads the TLS certificates of NBD over TCP: at SIGHUP, and once an hour after that has failed.
 //!
-//! They may have been refused only because this host's clock was wrong, or because one of two files was written
-//! later. Nobody would send SIGHUP again until the old certificate has expired.
+//! The files may have been refused only because this host's clock was wrong, or because the key was written later than
+//! the certificate. Without the retry, nobody would send SIGHUP again until the old certificate has expired.
 
 use std::sync::Arc;
 use std::thread;
@@ -28,13 +28,7 @@ pub(crate) fn read_again(process: &ProcessStatus, certificates: &Certificates) {
             );
         }
     }
-    note_expiry(process, certificates);
-}
-
-/// Records for `status` when the certificate in force expires.
-pub(crate) fn note_expiry(process: &ProcessStatus, certificates: &Certificates) {
-    let valid = certificates.valid();
-    process.note_certificate(valid);
+    process.note_certificate(certificates.valid());
 }
 
 /// Reads the files again if the last attempt has failed. This takes a thread of its own, since they may be on a disk
@@ -47,7 +41,7 @@ pub(crate) fn begin_retry(process: &Arc<ProcessStatus>, certificates: &Arc<Certi
     let retry = move || {
         if certificates.retry() {
             tracing::info!("new NBD clients get the new certificates, which were refused before");
-            note_expiry(&process, &certificates);
+            process.note_certificate(certificates.valid());
         }
     };
     let thread = thread::Builder::new().name("adjust".to_owned());

@@ -20,11 +20,7 @@ use twinblk_os::threads::{STACK_LEN, spawn_named};
 pub(super) fn take(daemon: &Daemon) -> Vec<(String, OwnedFd)> {
     let (node, mut paths) = (daemon.node(), Vec::new());
     for resource in daemon.resources().all() {
-        let is_attached = daemon.read(|board| {
-            let shard = board.shard_state(resource.id());
-            shard.is_some_and(|shard| shard.devices.is_some())
-        });
-        if is_attached {
+        if daemon.read(|board| board.known(resource.id()).is_attached()) {
             let volumes = resource.volumes.iter();
             paths.extend(volumes.map(|volume| volume.replica(node).disk.clone()));
             paths.push(resource.meta(node).path);

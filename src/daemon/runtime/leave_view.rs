@@ -73,7 +73,7 @@ pub(crate) fn part_from_primaries(daemon: &Daemon, shards: &Shards, comes_back: 
     });
     let returns = parting
         .iter()
-        .any(|it| dependence_of(it) == PrimaryDependence::LeftOut);
+        .any(|resource| dependence_of(resource) == PrimaryDependence::LeftOut);
     for resource in &parting {
         shards.admin(resource, AdminRequest::Disconnect);
     }

@@ -94,7 +94,7 @@ use crate::rpc::join_issuer::Issuer;
 use crate::rpc::resource_verbs;
 use crate::state::board::MonitorPublishers;
 use crate::state::daemon::timing;
-use crate::state::granted_timing::Answered;
+use crate::state::granted_timing::GrantedTiming;
 use crate::tasks::ENTRY_POINTS;
 use crate::tasks::cancel::{Cause, end_backups};
 use crate::tasks::guest_pause::forwarded::ForwardedPause;
@@ -165,15 +165,9 @@ pub(crate) struct Running {
     hangups: Arc<AtomicBool>,
 }
 
-/// The listening sockets of NBD: the TCP one, and the Unix sockets inherited from systemd or the previous process.
-struct NbdSockets {
-    tcp: Option<NbdTcp>,
-    inherited: Vec<InheritedSocket<OwnedFd>>,
-}
-
 impl Running {
-    /// Starts all threads, and serves. Their order matters: each finds what it needs, and the beacon thread, through which this
-    /// node may be activated, comes last.
+    /// Starts all threads, and serves. Their order matters: each finds what it needs, and the beacon thread, through
+    /// which this node may be activated, comes last.
     pub(crate) fn run(
         config: Config,
         id: NodeId,
@@ -194,9 +188,9 @@ impl Running {
         let nbd_tcp = optional
             .listeners
             .iter()
-            .find_map(|it| it.nbd_tcp(&config).transpose());
+            .find_map(|listener| listener.nbd_tcp(&config).transpose());
         let nbd_tcp = nbd_tcp.transpose().map_err(failed("socket for NBD"))?;
-        let certificates = nbd_tcp.as_ref().and_then(|it| it.certificates.clone());
+        let certificates = nbd_tcp.as_ref().and_then(|tcp| tcp.certificates.clone());
         let settings = controller_settings(&config, id, &store, flags)?;
         let others = addresses_of_others(&config, id);
         let carrier = Carrier::new(datagrams, &others).map_err(failed("UDP sockets"))?;
@@ -210,7 +204,7 @@ impl Running {
             kept_listeners,
             security,
         )
-        .map_err(failed("eventfd"))?;
+        .map_err(failed("eventfd, or directory for the locks of tasks"))?;
         let node = Arc::new(node);
         node.store_status.note_loaded(id, store.records());
         node.daemon.files().note_unused(unused_files);
@@ -225,10 +219,7 @@ impl Running {
         if let Some(nbd_tcp) = &nbd_tcp {
             node.kept_listeners.keep_tcp(&nbd_tcp.listener);
         }
-        let nbd_sockets = NbdSockets {
-            tcp: nbd_tcp,
-            inherited: inherited_nbd_sockets(&node, &mut inherited),
-        };
+        let nbd_sockets = inherited_nbd_sockets(&node, &mut inherited);
         disk_locks::release_when_attached(inherited.take_disk_locks());
         inherited.close(&node.kept_listeners);
         // Load standby and maintenance before the controller first runs. It takes nothing over at first anyway, since a
@@ -241,7 +232,7 @@ impl Running {
         let mut controller = make_controller(settings.clone())?;
         planned_restart::recall(&mut controller, &flags.state_dir);
         let peer = others[id.peer().index()].clone();
-        let setup = shard_setup(&node, &settings, listeners, peer, nbd_sockets)?;
+        let setup = shard_setup(&node, &settings, listeners, peer, nbd_tcp, nbd_sockets)?;
         let shards = start_shards(&node, setup).map_err(failed("event loop"))?;
         let requests = Arc::clone(node.quorum.store());
         let store = store::start(store, requests, NodeSink::new(&node))
@@ -358,15 +349,10 @@ impl Running {
     fn start_what_was_up(&self) -> Vec<JoinHandle<()>> {
         let mut threads = Vec::new();
         for resource in self.node.daemon.resources().all() {
-            if !claim_if_previously_up(
-                &self.node.daemon.board,
-                &self.node.claims,
-                &self.node.shards,
-                &resource,
-            ) {
+            let (node, known) = (Arc::clone(&self.node), Arc::clone(&resource));
+            if !claim_if_previously_up(&node.daemon.board, &node.claims, &node.shards, &resource) {
                 continue;
             }
-            let (node, known) = (Arc::clone(&self.node), Arc::clone(&resource));
             match spawn_named("up", STACK_LEN, move || {
                 up_again(&node.daemon, &node.claims, &node.shards, &known)
             }) {
@@ -408,7 +394,7 @@ impl Running {
             }
             while let Ok(Some(signal)) = signals.read_signal() {
                 if i32::try_from(signal.ssi_signo) == Ok(Signal::SIGHUP as i32) {
-                    self.begin_adjusting();
+                    self.begin_reload();
                 } else {
                     return EndReason::Stop;
                 }
@@ -421,7 +407,7 @@ impl Running {
 
     /// Handles SIGHUP on a separate thread: the files may be on a disk that hangs, and the main thread must notice
     /// when to end. If an earlier SIGHUP still waits to be handled, it will read the newest files.
-    fn begin_adjusting(&self) {
+    fn begin_reload(&self) {
         let (node, hangups) = (Arc::clone(&self.node), Arc::clone(&self.hangups));
         if hangups.swap(true, Ordering::AcqRel) {
             return;
@@ -478,8 +464,7 @@ impl Running {
         self.guests.stop();
         if again {
             self.hooks.hold_back();
-        }
-        if !again {
+        } else {
             node.warden.leave();
             hand_over_all(daemon, &node.quorum);
             // Wait for these hooks: the other node now takes over the addresses of what was handed over.
@@ -708,7 +693,7 @@ pub(crate) fn controller_settings(
         incarnation: store.node().incarnation,
         timing: timing(config.quorum.timing),
         // The previous process may have granted leases under a slower timing profile, which must still be honoured.
-        answered: timing(Answered::open(&flags.state_dir, config.quorum.timing).longest()),
+        answered: timing(GrantedTiming::open(&flags.state_dir, config.quorum.timing).longest()),
         has_arbitrator: config.arbitrator().is_some(),
         // The clock starts when the host boots.
         starting_until: Instant::ZERO.plus(BOOT_TIMEOUT),
@@ -728,7 +713,8 @@ fn shard_setup(
     settings: &ControllerSettings,
     listeners: Vec<TcpListener>,
     peer_addresses: Vec<SocketAddr>,
-    nbd_sockets: NbdSockets,
+    nbd_tcp: Option<NbdTcp>,
+    inherited_sockets: Vec<InheritedSocket<OwnedFd>>,
 ) -> Result<ShardSetup, ErrorReport> {
     let config = node.daemon.config();
     let caller = Caller {
@@ -749,8 +735,8 @@ fn shard_setup(
         boot_id: settings.boot_id,
         incarnation: clock::random_id().map_err(failed("randomness"))?,
         nbd_connections_max: usize::try_from(config.nbd.max_connections).unwrap_or(usize::MAX),
-        nbd_tcp: nbd_sockets.tcp,
-        inherited_sockets: nbd_sockets.inherited,
+        nbd_tcp,
+        inherited_sockets,
         security: node.security.clone(),
     })
 }
@@ -777,7 +763,7 @@ fn inherited_nbd_sockets(
     node: &Handles,
     inherited: &mut InheritedSockets,
 ) -> Vec<InheritedSocket<OwnedFd>> {
-    let mut sockets = Vec::new();
+    let (daemon, mut sockets) = (&node.daemon, Vec::new());
     let mut keep = |name: &str, path: PathBuf, Inherited { fd, own }, awaited| {
         match fd.try_clone() {
             Ok(fd) => node.kept_listeners.keep_unix(name, &path, fd, own),
@@ -797,15 +783,14 @@ fn inherited_nbd_sockets(
         let awaited = node.daemon.read(|board| board.known(resource.id()).was_up);
         // A socket that the previous process bound (`own`) is kept only if its resource was up. One of a systemd socket
         // unit is always kept.
-        let wanted = |it: &Inherited| awaited || !it.own;
+        let wanted = |socket: &Inherited| awaited || !socket.own;
         if let Some(socket) = inherited.take_path(&path, wanted) {
             keep(&resource.name, path, socket, awaited);
         }
     }
-    let directory = node
-        .daemon
+    let directory = daemon
         .config()
-        .nbd_directory(node.daemon.node(), node.daemon.run_dir());
+        .nbd_directory(daemon.node(), daemon.run_dir());
     for (bound, socket) in inherited.take_given(&directory) {
         if let (Some(name), Some(file)) = (bound.file_stem(), bound.file_name()) {
             keep(&name.to_string_lossy(), directory.join(file), socket, false);
@@ -821,9 +806,7 @@ fn note_without_file(node: &Handles, store: &VoterStore) {
         // A resource that was removed while this node was away is not missing.
         record.up && !record.newest().is_some_and(|view| view.is_end())
     });
-    let missing = was_up.filter(|(id, _)| {
-        node.daemon.node().is_data() && node.daemon.resources().with_id(*id).is_none()
-    });
+    let missing = was_up.filter(|(id, _)| node.daemon.resources().with_id(*id).is_none());
     let missing: Vec<_> = missing
         .map(|(id, _)| (id, node.history.name_of(id)))
         .collect();

@@ -19,6 +19,7 @@ use super::handles::Handles;
 use crate::quorum::store::{Persisted, StoreRequest, StoreSink};
 use crate::report::decisions::note_transition;
 use crate::report::transitions::transitions;
+use crate::state::counters::Tally;
 use crate::state::shutdown::PanicGuard;
 use crate::state::snapshots;
 use crate::tasks::reconcile::defer_peer_rejoin;
@@ -45,6 +46,10 @@ impl NodeSink {
         }
     }
 
+    fn update_tally(&self, resource: ResourceId, change: impl FnOnce(&mut Tally)) {
+        self.node.shards.engines.update_tally(resource, change);
+    }
+
     /// Publishes an engine's event on the board, and forwards it to the controller if that needs it.
     fn engine_event(&self, resource: ResourceId, event: &Event) {
         let node = &self.node;
@@ -55,31 +60,30 @@ impl NodeSink {
                 "engine"
             );
         }
-        if let Event::Attached(result) = event {
-            let result = result.clone().map_err(AttachFailure::Engine);
-            node.shards.attachments.end_attach(resource, result);
-        }
-        if let Event::SnapshotWanted {
-            asked,
-            blocks,
-            view,
-        } = *event
-        {
-            let question = snapshots::Question {
+        let engines = &node.shards.engines;
+        match *event {
+            Event::Attached(ref result) => {
+                let result = result.clone().map_err(AttachFailure::Engine);
+                node.shards.attachments.end_attach(resource, result);
+            }
+            Event::SnapshotWanted {
                 asked,
                 blocks,
                 view,
-            };
-            node.shards.engines.ask_for_snapshot(resource, question);
+            } => {
+                let question = snapshots::Question {
+                    asked,
+                    blocks,
+                    view,
+                };
+                engines.ask_for_snapshot(resource, question);
+            }
+            Event::Quiesced(id) if id == QuiesceId::LAST => engines.note_quiesced(resource),
+            Event::Connected { .. } => engines.count_connection(resource),
+            _ => {}
         }
-        if *event == Event::Quiesced(QuiesceId::LAST) {
-            node.shards.engines.note_quiesced(resource);
-        }
-        if let Event::Connected { .. } = event {
-            node.shards.engines.count_connection(resource);
-        }
-        // `defer_peer_rejoin` holds back the report that the peer is in sync until the peer knows of half-written volumes and
-        // started workloads.
+        // `defer_peer_rejoin` holds back the report that the peer is in sync until the peer knows of half-written
+        // volumes and started workloads.
         if let Some(report) = engine_adapter::report_of(event)
             && let Some(report) = defer_peer_rejoin(&node.daemon, resource, report)
         {
@@ -198,14 +202,11 @@ impl ShardSink for NodeSink {
     }
 
     fn report_disks(&self, resource: ResourceId, probes: DiskProbes) {
-        self.node.shards.engines.note_disks(resource, probes);
+        self.update_tally(resource, |tally| tally.disk_probes = probes);
     }
 
     fn tell_flush_reasons(&self, resource: ResourceId, reasons: FlushReasons) {
-        self.node
-            .shards
-            .engines
-            .note_flush_reasons(resource, reasons);
+        self.update_tally(resource, |tally| tally.flush_reasons = reasons);
     }
 
     fn compression(&self) -> Compression {
@@ -213,17 +214,14 @@ impl ShardSink for NodeSink {
     }
 
     fn tell_client_error(&self, resource: ResourceId, at: Instant, error: GuestError) {
-        self.node
-            .shards
-            .engines
-            .note_client_error(resource, at, error);
+        self.update_tally(resource, |tally| tally.client_error = Some((at, error)));
     }
 
     fn tell_compression(&self, resource: ResourceId, state: CompressionState, saved: Savings) {
-        self.node
-            .shards
-            .engines
-            .note_compression(resource, state, saved);
+        self.update_tally(resource, |tally| {
+            tally.compression = state;
+            tally.saved += saved;
+        });
     }
 
     fn publish(&self, news: Vec<(ResourceId, Option<ShardSnapshot>)>) {
@@ -251,7 +249,10 @@ impl StoreSink for NodeSink {
                 .store_status
                 .note_persisted(self.node.daemon.node(), records);
         }
-        let answers = answers.iter().map(|it| (it.op, it.ok)).collect();
+        let answers = answers
+            .iter()
+            .map(|answer| (answer.op, answer.ok))
+            .collect();
         self.node.quorum.persisted(answers);
     }
 
@@ -266,12 +267,12 @@ impl StoreSink for NodeSink {
             // node could take over, not even by order.
             self.node.shutdown.fatal(&why);
         }
-        self.node.store_status.note_failed(why);
+        self.node.store_status.note_error(Some(why));
     }
 
     fn recovered(&self) {
         tracing::info!("the voter store can be written again");
-        self.node.store_status.note_recovered();
+        self.node.store_status.note_error(None);
     }
 
     fn full(&self, why: Option<&io::Error>) {

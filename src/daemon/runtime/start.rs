@@ -75,7 +75,8 @@ struct ResourceFiles {
 impl NodeFiles {
     /// Reads them, and checks that `program` may run with them.
     pub(crate) fn read(program: Program, flags: &Flags) -> Result<Self, Failure> {
-        let (mut checked, resources) = load_config(program, flags).map_err(|it| refusal(&it))?;
+        let (mut checked, resources) =
+            load_config(program, flags).map_err(|errors| refusal(&errors))?;
         let node = own_id(program, &checked.config, flags)?;
         let Local { security, notes } = Local::read(&mut checked.config, node, &flags.state_dir)?;
         Ok(Self {
@@ -152,24 +153,19 @@ pub(crate) fn site(flags: &Flags) -> Site<'_> {
 /// Checks whether this program could replace the running daemon, which describes itself in environment variables. If it
 /// would start, but without a feature that the running one has, the exit code is [`exit::DEGRADED`].
 pub(crate) fn rehearse(program: Program, flags: &Flags) -> Result<(), Failure> {
-    let NodeFiles {
-        checked,
-        node,
-        resources,
-        ..
-    } = NodeFiles::read(program, flags)?;
-    if resources.may_lose_served {
-        return Err(refusal(&resources.errors));
+    let files = NodeFiles::read(program, flags)?;
+    if files.resources.may_lose_served {
+        return Err(refusal(&files.resources.errors));
     }
     let predecessor = Predecessor::from_variables(|name| std::env::var(name).ok());
-    if node.is_data() && predecessor.is_too_old() {
+    if files.node.is_data() && predecessor.is_too_old() {
         let why = "the running daemon is older than version 0.5.0, and would not pause its guests";
         let refusal = Code::BadRequest.error("the restart is not safe", why);
         return Err(refusal
             .next("upgrade all nodes to version 0.5.0 first")
             .into());
     }
-    let setbacks = rehearsal::rehearse(site(flags), checked.config, node, &predecessor);
+    let setbacks = rehearsal::rehearse(site(flags), files.checked.config, files.node, &predecessor);
     match setbacks.into_iter().next() {
         None => Ok(()),
         Some(Setback::NoStart(cause)) => Err(cause.into()),
@@ -242,7 +238,7 @@ fn load_config(
     let errors: Vec<_> = usable
         .refused
         .iter()
-        .flat_map(|it| it.errors.clone())
+        .flat_map(|file| file.errors.clone())
         .collect();
     // A node that has run before starts even without resources, since its peer may need its vote.
     let is_useless = usable.checked.config.resources.is_empty() && !store_exists(&flags.state_dir);
@@ -262,7 +258,10 @@ fn load_config(
 
 fn refusal(mistakes: &[Diagnostic]) -> Failure {
     // If only permissions are missing, the exit code differs from that of a mistake in a file.
-    let id = match mistakes.iter().all(|it| it.id == Code::Permission) {
+    let id = match mistakes
+        .iter()
+        .all(|mistake| mistake.id == Code::Permission)
+    {
         true => Code::Permission,
         false => Code::ConfigSyntax,
     };
@@ -321,15 +320,10 @@ fn raise_descriptor_limit() {
 }
 
 fn block_signals() -> io::Result<SignalFd> {
-    let mut set = SigSet::empty();
-    for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
-        set.add(signal);
-    }
+    let set = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]);
     set.thread_block()?;
-    Ok(SignalFd::with_flags(
-        &set,
-        SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK,
-    )?)
+    let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
+    Ok(SignalFd::with_flags(&set, flags)?)
 }
 
 #[cfg(test)]

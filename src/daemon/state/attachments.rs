@@ -56,15 +56,10 @@ impl Attachments {
         publisher: Publisher<subject::Attachments>,
         state_dir: Option<&Path>,
     ) -> Self {
-        let open = |dir| {
-            Box::new(Stored::open(
-                DETACHED.at(dir, "detached.json"),
-                BTreeSet::new,
-            ))
-        };
+        let open = |dir| Stored::open(DETACHED.at(dir, "detached.json"), BTreeSet::new);
         Self {
             publisher,
-            detached: state_dir.map(open),
+            detached: state_dir.map(open).map(Box::new),
         }
     }
 
@@ -77,11 +72,8 @@ impl Attachments {
 
     /// Durably records whether an operator has detached the replica. If the write fails, [`Self::save`] repeats it.
     pub(crate) fn set_detached(&self, name: &str, is_detached: bool) {
-        let Some(names) = self
-            .detached
-            .as_ref()
-            .filter(|_| self.is_detached(name) != is_detached)
-        else {
+        let is_change = self.is_detached(name) != is_detached;
+        let Some(names) = self.detached.as_ref().filter(|_| is_change) else {
             return;
         };
         let stored = names.update(|names| match is_detached {

@@ -76,38 +76,38 @@ impl AutomationFile {
     }
 
     /// Like [`Self::change`], for a standby that is not written to the file.
-    pub(crate) fn set_transient_standby(&self, on: bool, told: impl FnOnce(Automation)) -> bool {
-        self.set_transient(|transient| transient.standby = on, told)
+    pub(crate) fn set_transient_standby(&self, on: bool, notify: impl FnOnce(Automation)) -> bool {
+        self.set_transient(|transient| transient.standby = on, notify)
     }
 
     /// The same for maintenance.
-    pub(crate) fn set_transient_maintenance(&self, on: bool, told: impl FnOnce(Automation)) {
-        self.set_transient(|transient| transient.maintenance = on, told);
+    pub(crate) fn set_transient_maintenance(&self, on: bool, notify: impl FnOnce(Automation)) {
+        self.set_transient(|transient| transient.maintenance = on, notify);
     }
 
     fn set_transient(
         &self,
         change: impl FnOnce(&mut Automation),
-        told: impl FnOnce(Automation),
+        notify: impl FnOnce(Automation),
     ) -> bool {
         let mut transient = self.transient.lock();
         let before = *transient;
         change(&mut transient);
         let changed = *transient != before;
         if changed {
-            told(self.in_effect(&transient));
+            notify(self.in_effect(&transient));
         }
         changed
     }
 
-    /// Makes the change durable, then calls `told` with the new state. Returns whether anything changed.
+    /// Makes the change durable, then calls `notify` with the new state. Returns whether anything changed.
     ///
     /// # Errors
     /// If it could not be made durable; then nothing changed.
     pub(crate) fn change(
         &self,
         change: impl FnOnce(&mut Automation),
-        told: impl FnOnce(Automation),
+        notify: impl FnOnce(Automation),
     ) -> io::Result<bool> {
         let transient = self.transient.lock();
         let mut next = *self.stored.get();
@@ -116,33 +116,25 @@ impl AutomationFile {
             return Ok(false);
         }
         self.stored.update(|stored| *stored = next)?;
-        told(self.in_effect(&transient));
+        notify(self.in_effect(&transient));
         Ok(true)
     }
 }
 
 fn text(automation: &Automation) -> String {
-    let mut text = format!("{HEAD}\n");
-    for (word, on) in [
-        (STANDBY, automation.standby),
-        (MAINTENANCE, automation.maintenance),
-        (FROZEN, automation.frozen),
-    ] {
-        if on {
-            text += word;
-            text.push('\n');
-        }
-    }
-    text
+    let line = |word, is_on| match is_on {
+        true => format!("{word}\n"),
+        false => String::new(),
+    };
+    format!("{HEAD}\n")
+        + &line(STANDBY, automation.standby)
+        + &line(MAINTENANCE, automation.maintenance)
+        + &line(FROZEN, automation.frozen)
 }
 
 fn parse(text: &str) -> Option<Automation> {
     let mut automation = Automation::default();
-    let mut lines = text.strip_suffix('\n')?.split('\n');
-    if lines.next() != Some(HEAD) {
-        return None;
-    }
-    for line in lines {
+    for line in super::lines_after(HEAD, text)? {
         match line {
             STANDBY => automation.standby = true,
             MAINTENANCE => automation.maintenance = true,
@@ -175,10 +167,10 @@ mod tests {
         for wanted in all().into_iter().chain(all().into_iter().rev()) {
             let file = AutomationFile::open(&dir);
             let differs = file.now() != wanted;
-            let mut told = None;
-            let changed = file.change(|now| *now = wanted, |now| told = Some(now));
+            let mut notify = None;
+            let changed = file.change(|now| *now = wanted, |now| notify = Some(now));
             assert_eq!(changed.unwrap(), differs);
-            assert_eq!(told, differs.then_some(wanted));
+            assert_eq!(notify, differs.then_some(wanted));
             assert_eq!(AutomationFile::open(&dir).now(), wanted);
         }
     }

@@ -266,12 +266,8 @@ impl Daemon {
     pub(crate) fn config_in_force(&self) -> Config {
         let mut config = Config::clone(&self.live());
         config.resync = *self.resync();
-        config.resources = self
-            .resources
-            .all()
-            .iter()
-            .map(|resource| (**resource).clone())
-            .collect();
+        let resources = self.resources.all().into_iter();
+        config.resources = resources.map(Arc::unwrap_or_clone).collect();
         config
     }
 
@@ -281,7 +277,7 @@ impl Daemon {
             && self
                 .config_dir()
                 .parent()
-                .is_some_and(|it| it.ends_with("clusters.d"))
+                .is_some_and(|dir| dir.ends_with("clusters.d"))
     }
 
     /// Current `[resync]`, locked. Keep the lock until a new engine has been given these values: a later change

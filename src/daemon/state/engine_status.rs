@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::engine::GuestError;
-use replicator::types::{CompressionState, Instant, ResourceId, Savings, View};
+use replicator::types::{Instant, ResourceId, View};
 
 use super::board::{Publisher, Step, subject};
 use super::snapshots::Question;
-use twinblk_datapath::snapshot::{DiskProbes, FlushReasons, ShardSnapshot};
+use crate::state::counters::Tally;
+use twinblk_datapath::snapshot::ShardSnapshot;
 use twinblk_os::state_file::{Format, Kind, StateFile};
 use twinblk_quorum::controller::Evidence;
 
@@ -78,23 +78,13 @@ impl EngineStatus {
 
     pub(crate) fn count_connection(&self, id: ResourceId) {
         self.0.publish(|step| {
-            let view = step.controller_state(id).and_then(|snapshot| snapshot.view);
+            let view = step.view(id);
             step.tally(id).note_connected(view.as_ref());
         });
     }
 
-    /// Publishes the compression state of the resource's link, and adds the bytes `saved` since the last call.
-    pub(crate) fn note_compression(&self, id: ResourceId, state: CompressionState, saved: Savings) {
-        self.0.publish(|step| {
-            let tally = step.tally(id);
-            tally.compression = state;
-            tally.saved += saved;
-        });
-    }
-
-    pub(crate) fn note_client_error(&self, id: ResourceId, at: Instant, error: GuestError) {
-        self.0
-            .publish(|step| step.tally(id).client_error = Some((at, error)));
+    pub(crate) fn update_tally(&self, id: ResourceId, change: impl FnOnce(&mut Tally)) {
+        self.0.publish(|step| change(step.tally(id)));
     }
 
     /// Reads what [`Self::save_client_errors`] has left.
@@ -121,15 +111,6 @@ impl EngineStatus {
         }
     }
 
-    pub(crate) fn note_disks(&self, id: ResourceId, probes: DiskProbes) {
-        self.0.publish(|step| step.tally(id).disk_probes = probes);
-    }
-
-    pub(crate) fn note_flush_reasons(&self, id: ResourceId, reasons: FlushReasons) {
-        self.0
-            .publish(|step| step.tally(id).flush_reasons = reasons);
-    }
-
     /// Begins to time a failover for the metrics. `evidence` is why the peer counts as gone, and `silent` is how long
     /// ago it was last heard.
     pub(crate) fn count_takeover(
@@ -139,14 +120,12 @@ impl EngineStatus {
         silent: Option<Duration>,
         now: Instant,
     ) {
-        self.0
-            .publish(|step| step.tally(id).begin_takeover(evidence, silent, now));
+        self.update_tally(id, |tally| tally.begin_takeover(evidence, silent, now));
     }
 
     /// Records that this node has become Primary, which ends the timing of a failover.
     pub(crate) fn count_activation(&self, id: ResourceId, view: &View, now: Instant) {
-        self.0
-            .publish(|step| step.tally(id).note_activated(view, now));
+        self.update_tally(id, |tally| tally.note_activated(view, now));
     }
 }
 
@@ -165,7 +144,8 @@ mod tests {
         let (dir, id) = (test_common::TestDir::new("client-errors"), ResourceId(1));
         let start = || EngineStatus::new(Board::with_publishers().1.engines);
         let mut engines = start();
-        engines.note_client_error(id, Instant(7), GuestError::NoQuorum);
+        let error = (Instant(7), replicator::engine::GuestError::NoQuorum);
+        engines.update_tally(id, |tally| tally.client_error = Some(error));
         for _ in 0..2 {
             engines.save_client_errors(&dir);
             engines = start();

@@ -59,7 +59,7 @@ pub(crate) enum Direction {
 pub(crate) fn decide(ours: (&str, &[String]), theirs: (&str, &[String])) -> Direction {
     let descends = |(_, bases): (&str, &[String]), (other, its_bases): (&str, &[String])| {
         let never_had_it = other == ABSENT && its_bases.is_empty();
-        never_had_it || bases.iter().any(|it| it == other)
+        never_had_it || bases.iter().any(|base| base == other)
     };
     match (descends(ours, theirs), descends(theirs, ours)) {
         _ if ours.0 == theirs.0 => Direction::Same,
@@ -86,7 +86,7 @@ pub(crate) fn note_version(file: &mut FileState, text: Option<&str>) {
 /// Forgets the versions before one that both nodes have.
 pub(crate) fn note_agreed(file: &mut FileState, text: Option<&str>) {
     let digest = digest(text);
-    match file.bases.iter().rposition(|it| *it == digest) {
+    match file.bases.iter().rposition(|base| *base == digest) {
         Some(at) => drop(file.bases.drain(..at)),
         None => file.bases = vec![digest],
     }
@@ -128,7 +128,7 @@ impl FileLedger {
         let nodes = self.nodes.get();
         let undelivered = nodes[other.index()]
             .iter()
-            .filter(|(_, it)| it.offer.is_some());
+            .filter(|(_, file)| file.offer.is_some());
         undelivered.map(|(name, _)| name.clone()).collect()
     }
 
@@ -152,13 +152,13 @@ impl FileLedger {
         task.state = TaskState::Interrupted;
         let written = std::fs::metadata(self.state_dir.join(NAME));
         task.started_unix_millis =
-            written.map_or(0, |it| it.mtime().unsigned_abs().saturating_mul(1000));
+            written.map_or(0, |file| file.mtime().unsigned_abs().saturating_mul(1000));
         task.step = Some(format!(
             "deliver {files} to {name}; the daemon keeps trying"
         ));
         task.error = self
             .refusal(other)
-            .map(|it| format!("{}: {}", it.what, it.why));
+            .map(|report| format!("{}: {}", report.what, report.why));
         Some(task)
     }
 
@@ -173,7 +173,7 @@ impl FileLedger {
             let before = nodes.clone();
             change(nodes);
             for files in nodes.iter_mut() {
-                files.retain(|_, it| *it != FileState::default());
+                files.retain(|_, file| *file != FileState::default());
             }
             has_changed = *nodes != before;
         });

@@ -30,40 +30,45 @@ fn parse(text: &str) -> Option<TimingProfile> {
 
 /// The recorded timing profile and its file.
 #[derive(Debug)]
-pub(crate) struct Answered {
+pub(crate) struct GrantedTiming {
     file: StateFile<TimingProfile>,
-    own: TimingProfile,
+    configured: TimingProfile,
     /// The profile in the file; `None` if there is no file yet.
-    kept: Option<TimingProfile>,
+    stored: Option<TimingProfile>,
 }
 
-impl Answered {
-    /// Reads the file in `dir`; a damaged one counts as `Relaxed`. `own`: the timing that is configured now.
-    pub(crate) fn open(dir: &Path, own: TimingProfile) -> Self {
+impl GrantedTiming {
+    /// Reads the file in `dir`; a damaged one counts as `Relaxed`. `configured`: the timing that is configured now.
+    pub(crate) fn open(dir: &Path, configured: TimingProfile) -> Self {
         let file = KIND.at(dir, NAME);
-        let kept = file.read().unwrap_or(Some(TimingProfile::Relaxed));
-        Self { file, own, kept }
+        let stored = file.read().unwrap_or(Some(TimingProfile::Relaxed));
+        Self {
+            file,
+            configured,
+            stored,
+        }
     }
 
     /// The longest timing under which this node may have answered.
     pub(crate) fn longest(&self) -> TimingProfile {
-        self.kept.map_or(self.own, |kept| kept.max(self.own))
+        self.stored
+            .map_or(self.configured, |stored| stored.max(self.configured))
     }
 
     /// Records the timing in use: a longer one at once, a shorter one only when nobody can rely on an earlier
     /// answer any more. `mixed`: the peer has another timing, so `Relaxed` counts. `age`: time since this process
     /// started.
-    pub(crate) fn look(&mut self, mixed: bool, age: Duration) {
+    pub(crate) fn update(&mut self, mixed: bool, age: Duration) {
         let now = match mixed {
             true => TimingProfile::Relaxed,
-            false => self.own,
+            false => self.configured,
         };
         let is_over = age > Timing::RELAXED.relied_on();
-        if self.kept == Some(now) || self.kept > Some(now) && !is_over {
+        if self.stored == Some(now) || self.stored > Some(now) && !is_over {
             return;
         }
         match self.file.write(&now) {
-            Ok(()) => self.kept = Some(now),
+            Ok(()) => self.stored = Some(now),
             // The next call tries again.
             Err(error) => tracing::debug!(%error, "the timing is not written down"),
         }
@@ -78,20 +83,20 @@ mod tests {
     #[test]
     fn a_longer_timing_counts_until_nobody_can_rely_on_it_any_more() {
         let dir = TestDir::new("timing");
-        let open = |own| Answered::open(&dir, own);
+        let open = |configured| GrantedTiming::open(&dir, configured);
         let (fast, relaxed) = (TimingProfile::Fast, TimingProfile::Relaxed);
         let (soon, later) = (Duration::from_secs(1), Duration::from_secs(60));
 
         let mut first = open(relaxed);
         assert_eq!(first.longest(), relaxed);
-        first.look(false, soon);
+        first.update(false, soon);
         let mut second = open(fast);
         assert_eq!(second.longest(), relaxed);
-        second.look(false, soon);
+        second.update(false, soon);
         assert_eq!(open(fast).longest(), relaxed, "a start right after a start");
-        second.look(false, later);
+        second.update(false, later);
         assert_eq!(open(fast).longest(), fast);
-        second.look(true, later);
+        second.update(true, later);
         assert_eq!(open(fast).longest(), relaxed, "the other one has another");
         std::fs::write(dir.join(NAME), "no\0sense").unwrap();
         assert_eq!(open(fast).longest(), relaxed);

@@ -109,11 +109,8 @@ impl Link {
             true => send(Instant::NEVER).and_then(|_| self.socket.send(RELEASE)),
             false => send(until),
         };
-        let error = sent.err();
-        self.missed = error
-            .as_ref()
-            .is_some_and(|error| error.kind() == io::ErrorKind::WouldBlock);
-        error.is_none() || self.missed
+        self.missed = matches!(&sent, Err(error) if error.kind() == io::ErrorKind::WouldBlock);
+        sent.is_ok() || self.missed
     }
 }
 
@@ -219,8 +216,7 @@ impl GuardLinks {
 
     /// Whether a guardian listens at `path` now.
     pub(crate) fn is_there(path: &Path) -> bool {
-        let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(path));
-        connected.is_ok()
+        connect(path).is_ok()
     }
 
     /// Forgets a guardian that does not listen any more.
@@ -234,12 +230,9 @@ impl GuardLinks {
         if state.links.iter().any(|link| link.path == path) {
             return true;
         }
-        let connected = UnixDatagram::unbound().and_then(|socket| {
-            socket.connect(path)?;
-            socket.set_nonblocking(true)?;
-            Ok(socket)
-        });
-        let Ok(socket) = connected else { return false };
+        let Ok(socket) = connect(path) else {
+            return false;
+        };
         let mut link = Link {
             path: path.to_owned(),
             socket,
@@ -258,6 +251,14 @@ impl GuardLinks {
         state.links.push(link);
         true
     }
+}
+
+/// A nonblocking datagram socket to a guardian, or to the process that feeds the watchdog.
+pub(crate) fn connect(path: &Path) -> io::Result<UnixDatagram> {
+    let socket = UnixDatagram::unbound()?;
+    socket.connect(path)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
 }
 
 /// Path of the socket of the guardian for this very process. `kill_after` is part of it, so that a guardian that was
@@ -296,7 +297,8 @@ pub(crate) fn guests_in(dir: &Path, resource: &str) -> Vec<ProcessId> {
 fn process_in(name: &str, resource: &str) -> Option<ProcessId> {
     let numbers = name.strip_prefix(&*name_of(resource))?.strip_prefix('.')?;
     let numbers: Vec<&str> = numbers.split('.').collect();
-    let is_number = |text: &&str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+    let is_number =
+        |text: &&str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let [pid, start, _] = numbers[..] else {
         return None;
     };

@@ -1,7 +1,8 @@
 //! Whether a guest has a connection to each volume that it needs one for, and gets answers on it.
 //!
-//! After a restart of the daemon, an idle guest has none, and a command that uses its disks would fail. A volume without
-//! a connection counts as disconnected until `ReconnectMonitor` has found that to be harmless, so no command is too early.
+//! After a restart of the daemon, an idle guest has none, and a command that uses its disks would fail. A volume
+//! without a connection counts as disconnected until `ReconnectMonitor` has found that to be harmless, so no command is
+//! too early.
 //!
 //! All answers are derived from the board, the daemon's shared state, in which the data path lists each resource's
 //! clients and the workload supervisor names the guest's process.
@@ -27,17 +28,15 @@ impl Unconnected {
     pub(crate) fn of(board: &BoardState, resource: ResourceId) -> Option<Self> {
         let guest = &board.known(resource).guest;
         let has_ended = matches!(guest.condition, Some(Condition::Exiting | Condition::Off));
-        Self::of_process(
-            board,
-            resource,
-            guest.shown.as_ref()?.pid.filter(|_| !has_ended)?,
-        )
+        let pid = guest.shown.as_ref()?.pid.filter(|_| !has_ended)?;
+        Self::of_process(board, resource, pid)
     }
 
     fn of_process(board: &BoardState, resource: ResourceId, pid: i32) -> Option<Self> {
         let shard = board.shard_state(resource)?;
         let is_connected = |disk| {
-            (shard.nbd_clients.iter()).any(|it| it.pid == Some(pid) && it.disk_index() == disk)
+            (shard.nbd_clients.iter())
+                .any(|client| client.pid == Some(pid) && client.disk_index() == disk)
         };
         let disks = Vec::from_iter(
             (0..shard.volumes.len().max(1))
@@ -50,8 +49,8 @@ impl Unconnected {
     /// Whether the guest's next request to one of these volumes may fail.
     pub(crate) fn is_harmful(&self, board: &BoardState, resource: ResourceId) -> bool {
         let harmless = board.known(resource).guest.harmless_unconnected.as_ref();
-        let harmless = harmless.filter(|it| it.pid == self.pid);
-        harmless.is_none_or(|it| self.disks.iter().any(|disk| !it.disks.contains(disk)))
+        let harmless = harmless.filter(|harmless| harmless.pid == self.pid);
+        harmless.is_none_or(|harmless| self.disks.iter().any(|disk| !harmless.disks.contains(disk)))
     }
 }
 
@@ -64,7 +63,7 @@ pub(crate) fn with_connections(
 ) -> Condition {
     let unconnected =
         process.and_then(|process| Unconnected::of_process(board, resource, process.pid));
-    let is_disconnected = unconnected.is_some_and(|it| it.is_harmful(board, resource));
+    let is_disconnected = unconnected.is_some_and(|lacking| lacking.is_harmful(board, resource));
     match condition == Condition::Running && is_disconnected {
         true => Condition::Disconnected,
         false => condition,

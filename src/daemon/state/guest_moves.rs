@@ -10,8 +10,9 @@ use replicator::types::ResourceId;
 
 use super::board::{Publisher, Step, subject};
 use super::daemon::Daemon;
-use super::guest_rules::{Departure, load_departure, store_departure};
+use super::guest_rules::Departure;
 use super::placement::PlacementFile;
+use crate::state::guest_rules::departure_file;
 use twinblk_host::config::ResourceConfig;
 use twinblk_policy::guests::Trial;
 
@@ -69,12 +70,14 @@ impl GuestMoves {
         self.publisher.publish(|step| *step.awaited(id) -= 1);
     }
 
-    /// Shows the departures that earlier processes have recorded.
+    /// Shows the departures that earlier processes have recorded. A damaged or unknown one counts as
+    /// [`Departure::ByHand`], which causes no automatic move.
     pub(crate) fn recall_departures(&self, daemon: &Daemon) {
         for resource in daemon.resources().all() {
-            if let Some(departure) = load_departure(daemon, &resource.name) {
+            let departure = departure_file(daemon, &resource.name).load(|| Departure::ByHand);
+            if departure.is_some() {
                 self.publisher
-                    .publish(|step| *step.departure(resource.id()) = Some(departure));
+                    .set(|step| step.departure(resource.id()), departure);
             }
         }
     }
@@ -88,6 +91,8 @@ impl GuestMoves {
     ) {
         self.publisher
             .publish(|step| *step.departure(resource.id()) = departure);
-        store_departure(daemon, resource, departure);
+        if let Err(error) = departure_file(daemon, &resource.name).set(departure.as_ref()) {
+            tracing::warn!(%error, resource = resource.name, "why its guest has left is kept in memory only");
+        }
     }
 }

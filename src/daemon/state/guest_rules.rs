@@ -50,7 +50,7 @@ fn parse(written: &str) -> Option<Departure> {
 }
 
 /// The state file with the departure reason of `resource`. Older versions ignore these files.
-fn file(daemon: &Daemon, resource: &str) -> StateFile<Departure> {
+pub(super) fn departure_file(daemon: &Daemon, resource: &str) -> StateFile<Departure> {
     let name = format!("departures/{resource}.reason");
     Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Fail)
         .at(daemon.state_dir(), &name)
@@ -59,24 +59,7 @@ fn file(daemon: &Daemon, resource: &str) -> StateFile<Departure> {
 /// Deletes the stored departure reason of a removed resource, so that a new resource of the same name does not inherit
 /// it.
 pub(crate) fn forget_departure(daemon: &Daemon, resource: &str) {
-    file(daemon, resource).remove().ok();
-}
-
-/// Reads the stored departure reason. A damaged or unknown one counts as [`Departure::ByHand`], which causes no
-/// automatic move.
-pub(super) fn load_departure(daemon: &Daemon, resource: &str) -> Option<Departure> {
-    file(daemon, resource).load(|| Departure::ByHand)
-}
-
-/// Stores the departure reason, or deletes it for `None`. A failure is only logged.
-pub(super) fn store_departure(
-    daemon: &Daemon,
-    resource: &ResourceConfig,
-    departure: Option<Departure>,
-) {
-    if let Err(error) = file(daemon, &resource.name).set(departure.as_ref()) {
-        tracing::warn!(%error, resource = resource.name, "why its guest has left is kept in memory only");
-    }
+    departure_file(daemon, resource).remove().ok();
 }
 
 /// Whether `after` keeps the resource's guest from starting. A guest with that rule is held until the monitor has
@@ -86,8 +69,8 @@ pub(crate) fn is_held(
     id: ResourceId,
     resource: Option<&ResourceConfig>,
 ) -> bool {
-    let guest = resource.and_then(|it| it.guest.as_ref());
+    let guest = resource.and_then(|resource| resource.guest.as_ref());
     let known = &board.known(id).guest;
-    guest.is_some_and(|it| !it.after.is_empty())
+    guest.is_some_and(|guest| !guest.after.is_empty())
         && (known.activation).is_none_or(|now| now.number != known.rules.released)
 }

@@ -62,10 +62,10 @@ impl StateCopies {
 
 /// Number and Primary of the newest view. After `secondary` it still names the node whose state is the newest.
 pub(crate) fn primary_of(board: &BoardState, resource: ResourceId) -> Option<(ViewNumber, NodeId)> {
-    let view = board.controller_state(resource)?.view?;
+    let view = board.view(resource)?;
     Some((view.number, view.primary))
 }
 
 pub(crate) fn is_heard(board: &BoardState, node: NodeId) -> bool {
-    (board.node.as_ref()).is_some_and(|it| it.voters[node.index()].seen)
+    (board.node.as_ref()).is_some_and(|own| own.voters[node.index()].seen)
 }

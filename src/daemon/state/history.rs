@@ -141,14 +141,11 @@ fn write_all(mut file: HistoryFile, requests: &Receiver<Request>) {
                 Request::Stop(sender) => stop = Some(sender),
             }
         }
-        match file.append(&lines) {
-            Ok(()) => is_writable = true,
-            Err(error) if is_writable => {
-                is_writable = false;
-                tracing::warn!(%error, "the history cannot be written, and is kept in memory only");
-            }
-            Err(_) => {}
+        let written = file.append(&lines);
+        if is_writable && let Err(error) = &written {
+            tracing::warn!(%error, "the history cannot be written, and is kept in memory only");
         }
+        is_writable = written.is_ok();
         if let Some(sender) = stop {
             sender.try_send(()).ok();
             return;

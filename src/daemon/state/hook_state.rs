@@ -54,8 +54,8 @@ pub(crate) struct Installed {
 }
 
 impl Installed {
-    /// Looks into the directory of the hooks. A link to a program that is gone counts, too, and so does a file that cannot
-    /// be looked at: guests must not lose their fence unnoticed.
+    /// Looks into the directory of the hooks. A link to a program that is gone counts, too, and so does a file that
+    /// cannot be looked at: guests must not lose their fence unnoticed.
     pub(crate) fn within(directory: &Path) -> Self {
         let has = |name: &str| {
             let path = directory.join(name);
@@ -101,10 +101,8 @@ impl BoardState {
         predecessor: Predecessor,
         now: Instant,
     ) {
-        let (hooks, guest) = (
-            &mut self.hooks,
-            &mut self.resources.entry(resource).or_default().guest,
-        );
+        let hooks = &mut self.hooks;
+        let guest = &mut self.resources.entry(resource).or_default().guest;
         let earlier = guest.activation.map(|_| &guest.fence);
         guest.fence =
             (hooks.fencing).on_activation(predecessor, earlier, hooks.installed.fence, now);
@@ -122,10 +120,7 @@ impl BoardState {
 
     /// How many guests wait for the news that the peer is dead.
     pub(crate) fn count_awaiting_fence(&self) -> usize {
-        let guests = self
-            .resources
-            .values()
-            .filter_map(|known| known.guest.shown.as_ref());
+        let guests = self.resources.values().flat_map(|known| &known.guest.shown);
         guests
             .filter(|shown| shown.awaits_fence || shown.phase() == GuestPhase::WaitingForFence)
             .count()
@@ -136,7 +131,7 @@ impl BoardState {
     pub(crate) fn settle(&mut self, (id, number): Waiting, fence: Fence) -> bool {
         let guest = &mut self.resource(id).guest;
         let is_same =
-            guest.fence.is_owed() && guest.activation.is_some_and(|it| it.number == number);
+            guest.fence.is_owed() && guest.activation.is_some_and(|now| now.number == number);
         is_same && core::mem::replace(&mut guest.fence, fence) != guest.fence
     }
 
@@ -148,13 +143,13 @@ impl BoardState {
 
     /// Whether a guest owes a fence although it runs here.
     pub(crate) fn has_needless_fence(&self) -> bool {
-        let mut guests = self.resources.values().map(|it| &it.guest);
-        guests.any(|it| it.fence.is_owed() && it.runs_here())
+        let mut guests = self.resources.values().map(|known| &known.guest);
+        guests.any(|guest| guest.fence.is_owed() && guest.runs_here())
     }
 
     /// Releases guests that run here already, and all of them if there is no hook `fence`.
     pub(crate) fn cancel_needless_fences(&mut self) {
-        for guest in self.resources.values_mut().map(|it| &mut it.guest) {
+        for guest in self.resources.values_mut().map(|known| &mut known.guest) {
             if guest.fence.is_owed() && (guest.runs_here() || !self.hooks.installed.fence) {
                 // Without a fence, the guest relies on the time bound within which the peer stops its own guests.
                 guest.fence = Fence::Bound;

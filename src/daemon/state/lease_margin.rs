@@ -36,7 +36,8 @@ const PROFILES: [TimingProfile; 3] = [
 /// Statistics that are updated whenever the peer's answer extends a lease.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaseMargin {
-    /// Times between two consecutive beacons that were answered. `None` on an arbitrator, which may have hundreds of these.
+    /// Times between two consecutive beacons that were answered. `None` on an arbitrator, which may have hundreds of
+    /// these.
     gaps: Option<Box<LatencyCounts>>,
     /// End of the newest lease. One answer extends the leases of all resources, but its gap counts once.
     newest: Instant,
@@ -64,12 +65,16 @@ impl LeaseMargin {
             return;
         }
         let left = before.since(now);
-        self.least_ever = Some(self.least_ever.map_or(left, |it| it.min(left)));
+        self.least_ever = Some(self.least_ever.map_or(left, |least| least.min(left)));
         match self.least.back_mut() {
             Some((newest, least)) if *newest == hour => *least = left.min(*least),
             _ => self.least.push_back((hour, left)),
         }
-        while self.least.front().is_some_and(|(it, _)| it + HOURS < hour) {
+        while self
+            .least
+            .front()
+            .is_some_and(|(old, _)| old + HOURS < hour)
+        {
             self.least.pop_front();
         }
         if until > self.newest {
@@ -101,7 +106,7 @@ impl LeaseMargin {
         let least = self.least.iter().map(|(_, least)| *least).min();
         let newest = self.least.back().map_or(0, |(hour, _)| *hour);
         let returned = self.returned.is_some_and(|hour| hour + HOURS >= newest);
-        let seconds = |it: Duration| it.as_secs_f64();
+        let seconds = |time: Duration| time.as_secs_f64();
         Some(LeasesStatus {
             timing: profile.word().to_owned(),
             lease_seconds: seconds(timing.lease),
@@ -134,8 +139,8 @@ fn suggested(
 ) -> TimingProfile {
     let late = gap.saturating_sub(current.beacon) * 2;
     let late = late.max(longest.saturating_sub(current.beacon));
-    let tolerates_delay = |it: &TimingProfile| {
-        let timing = timing(*it);
+    let tolerates_delay = |profile: &TimingProfile| {
+        let timing = timing(*profile);
         timing.beacon + late <= timing.suspicion && timeout <= timing.suspicion
     };
     let found = PROFILES.into_iter().find(tolerates_delay);

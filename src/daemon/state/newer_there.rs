@@ -1,5 +1,8 @@
-//! Remembers which guests have their newest data only on the other host: since an external snapshot such a guest
-//! writes to a file there, and the volume is older than that, or half merged with it. It is not started here then.
+//! Remembers which guests have their newest data only on the other host, so that they are not started here from stale
+//! data.
+//!
+//! After an external libvirt snapshot, a guest writes to an overlay file on its host. The replicated volume is then
+//! older than that file, or half merged with it.
 //!
 //! The other host may die at any moment, so what it has said is kept in a small file of the state directory:
 //!
@@ -8,8 +11,8 @@
 //! vm-web kvm-a, where vda is /images/web.b
 //! ```
 //!
-//! Invariant: a note ends only when the guest runs, on the other host from the volume, or here because people started
-//! it. Any other news may be wrong: while a host shuts down, a guest that is off there may seem to be in order.
+//! Invariant: a note ends only when the guest runs, on the other host from the volume, or here because an operator
+//! started it. Any other news may be wrong: while a host shuts down, a guest that is off there may seem to be in order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,56 +37,63 @@ const KIND: Kind<BTreeMap<String, String>> =
 
 /// Where the newest data are, by resource.
 #[derive(Debug, Default)]
-pub(crate) struct NewerThere(Stored<BTreeMap<String, String>>, Guarded<Tellings>);
+pub(crate) struct NewerThere {
+    places: Stored<BTreeMap<String, String>>,
+    reports: Guarded<ReportCount>,
+}
 
 /// Counts the peer's unsolicited reports of newer data. An answer of the peer is ignored if this count has changed
 /// since the question, since the answer may be older than such a report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tellings(u64);
+pub(crate) struct ReportCount(u64);
 
 impl NewerThere {
     /// Reads the file. An unreadable one may have named any of the resources in `with_guest`.
     pub(crate) fn open<'a>(dir: &Path, with_guest: impl IntoIterator<Item = &'a str>) -> Self {
         let unknown = |name: &str| (name.to_owned(), UNKNOWN_PLACE.to_owned());
         let assume = || with_guest.into_iter().map(unknown).collect();
-        Self(Stored::open(KIND.at(dir, NAME), assume), Guarded::default())
+        Self {
+            places: Stored::open(KIND.at(dir, NAME), assume),
+            reports: Guarded::default(),
+        }
     }
 
-    pub(crate) fn tellings(&self) -> Tellings {
-        *self.1.lock()
+    pub(crate) fn report_count(&self) -> ReportCount {
+        *self.reports.lock()
     }
 
-    /// Like [`Self::note`], for what the peer tells unasked.
+    /// Like [`Self::note`], for an unsolicited report of the peer.
     pub(crate) fn note_told(&self, resource: &str, place: String) -> bool {
-        let mut tellings = self.1.lock();
-        tellings.0 += 1;
+        let mut report_count = self.reports.lock();
+        report_count.0 += 1;
         self.note(resource, Some(place))
     }
 
-    /// Ends a note for the peer's answer to a question, unless the peer has told something since that was `asked`: the
-    /// answer may be the older of the two. Returns whether a note has ended.
-    pub(crate) fn end(&self, resource: &str, asked: Tellings) -> bool {
-        let tellings = self.1.lock();
-        *tellings == asked && self.note(resource, None)
+    /// Ends a note because the peer has answered that the guest writes to its volume again. `asked` is the count of
+    /// unsolicited reports from before the question. If one has arrived since, the answer may be older, and is ignored.
+    /// Returns whether a note has ended.
+    pub(crate) fn end(&self, resource: &str, asked: ReportCount) -> bool {
+        let report_count = self.reports.lock();
+        *report_count == asked && self.note(resource, None)
     }
 
     /// Where the newest data of the resource's guest are, if that is not the volume.
     pub(crate) fn place(&self, resource: &str) -> Option<String> {
-        self.0.get().get(resource).cloned()
+        self.places.get().get(resource).cloned()
     }
 
     /// Whether nothing is noted, neither in memory nor in the file.
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.get().is_empty() && !self.0.is_unsaved()
+        self.places.get().is_empty() && !self.places.is_unsaved()
     }
 
     /// Notes where the newest data of the resource's guest are; `None`: in the volume. Returns whether that is news.
     pub(crate) fn note(&self, resource: &str, place: Option<String>) -> bool {
         if self.place(resource) == place {
-            self.0.save().ok();
+            self.places.save().ok();
             return false;
         }
-        if let Err(error) = self.0.set(resource, place) {
+        if let Err(error) = self.places.set(resource, place) {
             tracing::error!(%error, resource, "where its guest has its newest data is kept in memory only");
         }
         true
@@ -91,7 +101,7 @@ impl NewerThere {
 
     /// Writes the file again if the last write failed.
     pub(crate) fn write_again(&self) -> io::Result<()> {
-        self.0.save()
+        self.places.save()
     }
 
     /// Notes that the resource's guest runs here. If its newest data are on the other host, twinblk has not started it:
@@ -117,15 +127,11 @@ fn text(known: &BTreeMap<String, String>) -> String {
 }
 
 fn parse(text: &str) -> Option<BTreeMap<String, String>> {
-    let mut lines = text.strip_suffix('\n')?.split('\n');
-    if lines.next() != Some(HEAD) {
-        return None;
-    }
     let entry = |line: &str| {
         let (resource, place) = line.split_once(' ')?;
         Some((resource.to_owned(), place.to_owned()))
     };
-    lines.map(entry).collect()
+    super::lines_after(HEAD, text)?.map(entry).collect()
 }
 
 #[cfg(test)]
@@ -142,10 +148,10 @@ mod tests {
     fn an_answer_does_not_end_a_note_that_is_newer_than_its_question() {
         let dir = TestDir::new("newer-there-told");
         let notes = NewerThere::open(&dir, []);
-        let asked = notes.tellings();
+        let asked = notes.report_count();
         notes.note_told("vm-web", "kvm-a".to_owned());
         assert!(!notes.end("vm-web", asked) && notes.place("vm-web").is_some());
-        assert!(notes.end("vm-web", notes.tellings()));
+        assert!(notes.end("vm-web", notes.report_count()));
     }
 
     #[test]

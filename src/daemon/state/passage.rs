@@ -7,7 +7,7 @@
 /// Who has ended a suspension of writes with `resume-io`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Resumer {
-    /// In words.
+    /// The user's description, for messages.
     pub(crate) user: String,
     /// Parent process and session of the client, if its command has succeeded.
     pub(crate) caller: Option<(u64, u64)>,

@@ -222,46 +222,35 @@ impl PlacementFile {
     /// Records that a move back begins at this time. If the file cannot be written, it counts until the daemon
     /// restarts.
     pub(crate) fn record_failback(&self, resource: &str, unix_seconds: u64) {
-        let note = |known: &mut Records| {
-            let went = known.went.entry(resource.to_owned()).or_default();
+        self.change_failbacks(resource, |went| {
             if went.len() >= FAILBACKS_MAX {
                 went.remove(0);
             }
             went.push(unix_seconds);
-        };
-        self.change_if_possible(resource, note);
+        });
     }
 
     /// Forgets the newest move back, which did not begin after all.
     pub(crate) fn forget_last_failback(&self, resource: &str) {
-        let forget = |known: &mut Records| {
-            if let Some(went) = known.went.get_mut(resource) {
-                went.pop();
-            }
-        };
-        self.change_if_possible(resource, forget);
+        if !self.went(resource).is_empty() {
+            self.change_failbacks(resource, |went| _ = went.pop());
+        }
     }
 
     /// Sets recorded times that lie in the future to `unix_seconds`, the present time: the clock was ahead.
     pub(crate) fn note_clock(&self, resource: &str, unix_seconds: u64) {
-        if self.went(resource).iter().any(|it| *it > unix_seconds) {
-            let clamp = |known: &mut Records| {
-                for went in known.went.get_mut(resource).into_iter().flatten() {
-                    *went = (*went).min(unix_seconds);
-                }
-            };
-            self.change_if_possible(resource, clamp);
+        if self.went(resource).iter().any(|time| *time > unix_seconds) {
+            self.change_failbacks(resource, |went| {
+                went.iter_mut()
+                    .for_each(|time| *time = unix_seconds.min(*time));
+            });
         }
     }
 
     /// When moves back began, in seconds since 1970-01-01 UTC, as far as that was kept.
     pub(crate) fn went(&self, resource: &str) -> Vec<u64> {
-        self.known
-            .get()
-            .went
-            .get(resource)
-            .cloned()
-            .unwrap_or_default()
+        let went = self.known.get().went.get(resource).cloned();
+        went.unwrap_or_default()
     }
 
     /// What is remembered of the resource's guest.
@@ -272,7 +261,7 @@ impl PlacementFile {
 
     /// Replaces what is remembered of the resource's guest.
     pub(crate) fn note_trial(&self, resource: &str, trial: &Trial) {
-        self.change_if_possible(resource, |known| {
+        let saved = self.known.update(|known| {
             if trial.failed.is_some() {
                 known.boot = this_boot();
             }
@@ -281,6 +270,9 @@ impl PlacementFile {
                 false => known.trials.insert(resource.to_owned(), trial.clone()),
             };
         });
+        if let Err(error) = saved {
+            tracing::warn!(%error, resource, "the result of starting the guest is kept in memory only");
+        }
     }
 
     /// Writes the file again if the last write failed.
@@ -299,9 +291,11 @@ impl PlacementFile {
         ]
     }
 
-    fn change_if_possible(&self, resource: &str, change: impl FnOnce(&mut Records)) {
+    fn change_failbacks(&self, resource: &str, change: impl FnOnce(&mut Vec<u64>)) {
+        let change =
+            |known: &mut Records| change(known.went.entry(resource.to_owned()).or_default());
         if let Err(error) = self.known.update(change) {
-            tracing::warn!(%error, resource, "the result of starting the guest is kept in memory only");
+            tracing::warn!(%error, resource, "the times of its failbacks are kept in memory only");
         }
     }
 }
@@ -310,8 +304,10 @@ impl Records {
     /// Guests that could not be started in an earlier boot may start now.
     fn in_this_boot(mut self) -> Self {
         if self.boot != this_boot() {
-            self.trials.values_mut().for_each(|it| it.failed = None);
-            self.trials.retain(|_, it| *it != Trial::default());
+            self.trials
+                .values_mut()
+                .for_each(|trial| trial.failed = None);
+            self.trials.retain(|_, trial| *trial != Trial::default());
         }
         self
     }
@@ -356,68 +352,51 @@ fn text(known: &Records) -> String {
             text += &format!("ran {resource}\n");
         }
     }
-    let failed = known.trials.values().any(|it| it.failed.is_some());
+    let failed = known.trials.values().any(|trial| trial.failed.is_some());
     if let Some(boot) = known.boot.as_ref().filter(|_| failed) {
         text += &format!("boot {boot}\n");
     }
     text
 }
 
-/// Parses a line about a guest. `Some(false)` if it is another kind of line, `None` if it is damaged.
-fn parse_trial(line: &str, known: &mut Records) -> Option<bool> {
-    let (word, rest) = line.split_once(' ')?;
-    match word {
-        "came" => known.trials.entry(rest.to_owned()).or_default().came = true,
-        "ran" => known.trials.entry(rest.to_owned()).or_default().ran = true,
-        "boot" => known.boot = Some(rest.to_owned()),
-        "failed" => {
-            let (resource, why) = rest.split_once(' ')?;
-            let trial = known.trials.entry(resource.to_owned()).or_default();
-            trial.failed = Some(why.to_owned());
-        }
-        _ => return Some(false),
-    }
-    Some(true)
-}
-
 fn parse(text: &str) -> Option<Records> {
     let mut known = Records::default();
-    let mut lines = text.strip_suffix('\n')?.split('\n');
-    if lines.next() != Some(HEAD) {
-        return None;
-    }
-    for line in lines {
-        if parse_trial(line, &mut known)? {
-            continue;
-        }
-        let mut words = line.splitn(4, ' ');
-        let (word, resource) = (words.next()?, words.next()?.to_owned());
-        let unix_seconds = words.next()?.parse().ok()?;
-        let chosen = match (word, words.next()) {
-            ("away", Some(by)) => Some((Chosen::Away, by)),
-            ("here", Some(by)) => Some((Chosen::Here, by)),
-            ("went", None) => None,
+    for line in super::lines_after(HEAD, text)? {
+        let (word, rest) = line.split_once(' ')?;
+        match word {
+            "came" => known.trials.entry(rest.to_owned()).or_default().came = true,
+            "ran" => known.trials.entry(rest.to_owned()).or_default().ran = true,
+            "boot" => known.boot = Some(rest.to_owned()),
+            "failed" => {
+                let (resource, why) = rest.split_once(' ')?;
+                let trial = known.trials.entry(resource.to_owned()).or_default();
+                trial.failed = Some(why.to_owned());
+            }
+            "went" => {
+                let (resource, unix_seconds) = rest.split_once(' ')?;
+                let went = known.went.entry(resource.to_owned()).or_default();
+                went.push(unix_seconds.parse().ok()?);
+                went.truncate(FAILBACKS_MAX);
+            }
+            "away" => parse_mark(Chosen::Away, rest, &mut known)?,
+            "here" => parse_mark(Chosen::Here, rest, &mut known)?,
             _ => return None,
-        };
-        match chosen {
-            Some((chosen, by)) => {
-                let by = by.to_owned();
-                let mark = Mark {
-                    chosen,
-                    unix_seconds,
-                    by,
-                };
-                known.marks.insert(resource, mark);
-            }
-            None => {
-                let went = known.went.entry(resource).or_default();
-                if went.len() < FAILBACKS_MAX {
-                    went.push(unix_seconds);
-                }
-            }
         }
     }
     Some(known)
+}
+
+/// Adds the mark of a line that continues with `RESOURCE TIME USER`.
+fn parse_mark(chosen: Chosen, rest: &str, known: &mut Records) -> Option<()> {
+    let mut words = rest.splitn(3, ' ');
+    let resource = words.next()?.to_owned();
+    let mark = Mark {
+        chosen,
+        unix_seconds: words.next()?.parse().ok()?,
+        by: words.next()?.to_owned(),
+    };
+    known.marks.insert(resource, mark);
+    Some(())
 }
 
 #[cfg(test)]

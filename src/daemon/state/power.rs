@@ -248,7 +248,8 @@ fn change_stop(step: &mut Step<'_, subject::Power>, change: impl FnOnce(&mut Clu
 
 /// Reads the file. To be called before any workload can start.
 ///
-/// An unreadable file may have had a stop for any workload. So none starts until the peer or an operator has settled that.
+/// An unreadable file may have had a stop for any workload. So none starts until the peer or an operator has settled
+/// that.
 pub(crate) fn recall_intents(daemon: &Daemon) {
     let mut workloads = daemon.resources().all();
     workloads.retain(|resource| resource.guest.is_some());
@@ -300,7 +301,9 @@ pub(crate) fn set_switched_off(
 
 /// Ends the stop of a workload.
 pub(crate) fn clear_intent(daemon: &Daemon, resource: &str) {
-    set_intent(daemon, resource, false, |it| it.power.stays_off(resource));
+    set_intent(daemon, resource, false, |board| {
+        board.power.stays_off(resource)
+    });
 }
 
 /// Takes back [`clear_intent`]: the workload is stopped again, or its intent is unknown again if it `was_unknown`.

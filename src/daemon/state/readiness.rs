@@ -16,8 +16,8 @@ pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {
     let up = board
         .resources
         .values()
-        .filter(|it| it.presence == Presence::Running);
-    let reports = up.map(|it| &it.guest.readiness);
+        .filter(|known| known.presence == Presence::Running);
+    let reports = up.map(|known| &known.guest.readiness);
     let mut all: Vec<_> = reports.flat_map(problems_in).collect();
     // A silent host's findings are stale: its guest may run here by now, and have the same problem.
     let heard = board
@@ -25,7 +25,7 @@ pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {
         .iter()
         .filter(|(node, _)| is_heard(board, **node));
     for theirs in heard.flat_map(|(_, probed)| &probed.readiness) {
-        if all.iter().all(|it| it.what != theirs.what) {
+        if all.iter().all(|own| own.what != theirs.what) {
             all.push(theirs);
         }
     }
@@ -43,8 +43,9 @@ pub(crate) fn problems_in(report: &ReadinessReport) -> impl Iterator<Item = &Pro
 
 /// Why the guest of `resource` could not migrate live, when that was last checked on either host.
 pub(crate) fn migration_blockers(board: &Board, resource: &str) -> Vec<Problem> {
-    let is_blocker =
-        |it: &&Problem| it.is(Code::MigrationBlocked) && it.resource.as_deref() == Some(resource);
+    let is_blocker = |problem: &&Problem| {
+        problem.is(Code::MigrationBlocked) && problem.resource.as_deref() == Some(resource)
+    };
     board.read(|board| {
         problems(board)
             .into_iter()

@@ -24,18 +24,27 @@ pub(crate) enum Copies {
 /// What the present engine knows about both copies. The other node knows more than a verify that ended before
 /// `settled`.
 pub(crate) fn copies(engine: &Snapshot, settled: Option<Instant>) -> Copies {
-    if engine.verify.as_ref().is_some_and(|it| it.end.is_none()) {
+    if engine
+        .verify
+        .as_ref()
+        .is_some_and(|verify| verify.end.is_none())
+    {
         return Copies::Unknown;
     }
-    let copied = engine.resync.filter(|it| it.full && it.ended.is_some());
-    let Some((report, (end, why))) = engine.verify.as_ref().and_then(|it| Some((it, it.end?)))
+    let copied = engine
+        .resync
+        .filter(|resync| resync.full && resync.ended.is_some());
+    let Some((report, (end, why))) = engine
+        .verify
+        .as_ref()
+        .and_then(|verify| Some((verify, verify.end?)))
     else {
         return match copied {
             Some(_) => Copies::Equal,
             None => Copies::Unknown,
         };
     };
-    if copied.is_some_and(|it| it.began >= end) {
+    if copied.is_some_and(|copy| copy.began >= end) {
         return Copies::Equal;
     }
     let found = report.differing_blocks + report.unreadable_blocks;
@@ -49,8 +58,11 @@ pub(crate) fn copies(engine: &Snapshot, settled: Option<Instant>) -> Copies {
 
 /// When this engine last compared or copied everything.
 pub(crate) fn learnt_at(engine: &Snapshot) -> Option<Instant> {
-    let compared = engine.verify.as_ref().and_then(|it| it.end);
-    let copied = engine.resync.filter(|it| it.full).and_then(|it| it.ended);
+    let compared = engine.verify.as_ref().and_then(|verify| verify.end);
+    let copied = engine
+        .resync
+        .filter(|resync| resync.full)
+        .and_then(|resync| resync.ended);
     compared.map(|(at, _)| at).max(copied)
 }
 
@@ -70,9 +82,9 @@ pub(crate) fn is_result_lost(board: &Board, resource: ResourceId) -> bool {
 
 /// Whether both copies differ, as far as is known, and nobody has repaired that. A [lost](is_lost) result counts, too.
 pub(crate) fn differs(known: &ResourceBoard) -> bool {
-    let engine = known.shard.as_ref().map(|it| &it.engine);
-    let newest = engine.filter(|it| learnt_at(it) > known.peer_found_at);
-    match newest.map(|it| copies(it, known.settled)) {
+    let engine = known.shard.as_ref().map(|shard| &shard.engine);
+    let newest = engine.filter(|engine| learnt_at(engine) > known.peer_found_at);
+    match newest.map(|engine| copies(engine, known.settled)) {
         Some(Copies::Equal) => false,
         Some(Copies::Differ) => true,
         Some(Copies::Unknown) | None => known.found.is_some(),
@@ -92,10 +104,18 @@ pub(crate) fn is_target(engine: &Snapshot) -> bool {
     )
 }
 
+/// Whether a resync is copying data, in either direction.
+pub(crate) fn is_resyncing(engine: &Snapshot) -> bool {
+    matches!(
+        engine.replication,
+        ReplicationState::SyncSource | ReplicationState::SyncTarget
+    )
+}
+
 /// Whether this node is Primary of `resource` according to both the data path and the consensus controller.
 pub(crate) fn serves(board: &BoardState, resource: &ResourceConfig) -> bool {
-    let shard = board.shard_state(resource.id());
+    let engine = board.engine(resource.id());
     let controller = board.controller_state(resource.id());
-    shard.is_some_and(|it| it.engine.role == Role::Primary)
-        && controller.is_some_and(|it| it.activated)
+    engine.is_some_and(|engine| engine.role == Role::Primary)
+        && controller.is_some_and(|state| state.activated)
 }

@@ -63,7 +63,9 @@ impl Resources {
                 table.guards.entry(resource.id()).or_default();
             }
         }
-        let by_id = list.iter().map(|it| (it.id(), Arc::clone(it)));
+        let by_id = list
+            .iter()
+            .map(|resource| (resource.id(), Arc::clone(resource)));
         table.by_id = by_id.collect();
         table.list = list;
         table.version += 1;
@@ -79,7 +81,7 @@ impl Resources {
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<Arc<ResourceConfig>> {
-        (self.with_id(ResourceId::of_name(name))).filter(|it| it.name == name)
+        (self.with_id(ResourceId::of_name(name))).filter(|resource| resource.name == name)
     }
 
     pub(crate) fn with_id(&self, id: ResourceId) -> Option<Arc<ResourceConfig>> {

@@ -1,4 +1,7 @@
-//! Asks the main thread to end the process, or to start its program again.
+//! Lets any thread ask the main thread to end the process, or to execute the daemon's program anew (`reexec`).
+//!
+//! The request is a flag on the board, the daemon's shared state: `fatal` with its reason, or `again` for `reexec`. The
+//! main thread then sets `stopping`, by which all other threads learn that the orderly stop has begun.
 
 use std::io;
 use std::sync::Arc;

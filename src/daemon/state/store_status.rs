@@ -46,12 +46,9 @@ impl StoreStatus {
         });
     }
 
-    pub(crate) fn note_failed(&self, why: String) {
-        self.0.publish(|step| *step.store_error() = Some(why));
-    }
-
-    pub(crate) fn note_recovered(&self) {
-        self.0.publish(|step| *step.store_error() = None);
+    /// `None`: the store can be written again.
+    pub(crate) fn note_error(&self, error: Option<String>) {
+        self.0.publish(|step| *step.store_error() = error);
     }
 
     /// `None`: the store has room again.

@@ -1,4 +1,7 @@
-//! Measures how long a resource has been in a state that should pass by itself.
+//! Measures how long a resource has been unserved, degraded, or without any change. Each is normal for a moment, as
+//! during a failover, so `status` raises an alarm only if it lasts.
+//!
+//! The input is each new [`ShardSnapshot`], the data path's copy of the state of the resource's replication engine.
 
 use replicator::engine::{HeldReason, Snapshot};
 use replicator::types::{ConnectionState, DiskState, Instant, ReplicationState, Role};
@@ -35,7 +38,7 @@ impl State {
             connection: engine.connection,
             replication: engine.replication,
             held: engine.held,
-            resynced_blocks: engine.resync.map(|it| it.done_blocks),
+            resynced_blocks: engine.resync.map(|resync| resync.done_blocks),
         }
     }
 }

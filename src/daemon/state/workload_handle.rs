@@ -224,7 +224,10 @@ impl WorkloadHandle {
         change: impl FnOnce(&mut Received),
     ) -> bool {
         self.publisher.publish(|step| {
-            let received = step.received(id).as_mut().filter(|it| it.ticket == ticket);
+            let received = step
+                .received(id)
+                .as_mut()
+                .filter(|received| received.ticket == ticket);
             received.map(change).is_some()
         })
     }

@@ -1,6 +1,6 @@
 //! The state of one resource's guest or service on the *board*, the in-memory state that the daemon's threads share.
 //!
-//! Commands (*orders*) write what they want here, the workload supervisor writes what it sees ([`GuestShown`]), and
+//! Commands write what they want here, the workload supervisor writes what it sees ([`GuestShown`]), and
 //! `status` and the monitors read both.
 //!
 //! An *activation* is one period in which this node is Primary. It begins with a *view*, a numbered decision of the
@@ -25,13 +25,13 @@ pub(crate) struct GuestBoard {
     pub(crate) activation: Option<ActivationBoard>,
     /// How this node knows, in that activation, that the guest no longer runs on the other host.
     pub(crate) fence: Fence,
-    /// What the orders under way want: whether and how the guest must stop.
+    /// What the running commands want: whether and how the guest must stop.
     pub(crate) stop: Stop,
-    /// Number of orders under way that want the guest stopped.
+    /// Number of running commands that want the guest stopped.
     pub(crate) stop_request_count: usize,
     /// Serial number of the stop request. It grows whenever `stop` changes from none to some.
     pub(crate) stop_request_id: u64,
-    /// The guest was on this node, or about to start here, when one of these orders began.
+    /// The guest was on this node, or about to start here, when one of these commands began.
     pub(crate) ran: bool,
     /// State of the guest on this node; `None` without a guest, and before the first look.
     pub(crate) shown: Option<GuestShown>,
@@ -39,7 +39,7 @@ pub(crate) struct GuestBoard {
     pub(crate) trial: Option<Trial>,
     /// Set if the guest does not start here: whether the resource goes back to the peer for that reason.
     pub(crate) way_back: Option<MoveBackStatus>,
-    /// Number of orders that moved the resource away and wait until its guest runs there.
+    /// Number of commands that moved the resource away and wait until its guest runs there.
     pub(crate) awaited: usize,
     /// The live migration to this node, while there is one.
     pub(crate) incoming: Option<Incoming>,
@@ -92,7 +92,7 @@ pub(crate) struct Received {
 /// What happens to a resource whose guest this node has given up starting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MoveBackStatus {
-    /// The resource goes back to the peer, now or later, without an order.
+    /// The resource goes back to the peer, now or later, without a command.
     pub(crate) goes: bool,
     /// Why the resource goes back to the peer, or what prevents that.
     pub(crate) text: String,
@@ -148,11 +148,11 @@ pub(crate) struct GuestShown {
     pub(crate) has_saved_memory: bool,
     /// The saved memory may be older than the volumes, so the guest cannot start.
     pub(crate) is_saved_memory_stale: bool,
-    /// The [`GuestBoard::stop_request_id`] after which it was seen that the guest neither runs here nor is about to; `None`: it
-    /// may run.
+    /// The [`GuestBoard::stop_request_id`] after which it was seen that the guest neither runs here nor is about to;
+    /// `None`: it may run.
     pub(crate) stopped: Option<u64>,
-    /// The request to stop that the guest did not follow: its [`GuestBoard::stop_request_id`], and what was wanted. This says
-    /// nothing about a later or a stronger request.
+    /// The request to stop that the guest did not follow: its [`GuestBoard::stop_request_id`], and what was wanted.
+    /// This says nothing about a later or a stronger request.
     pub(crate) stop_failed: Option<(u64, Stop)>,
     /// The guest runs here.
     pub(crate) runs: bool,
@@ -163,7 +163,7 @@ pub(crate) struct GuestShown {
     pub(crate) awaits_fence: bool,
     /// libvirt is starting it, and has its disks open.
     pub(crate) is_being_created: bool,
-    /// The guest shut down as an order had asked, but only after the order had given up, and is about to be started
+    /// The guest shut down as a command had asked, but only after the command had given up, and is about to be started
     /// again.
     pub(crate) has_shut_down_late: bool,
     /// Its memory, processors and network cards.
@@ -192,12 +192,12 @@ impl GuestBoard {
         let shown = self.shown.as_ref()?;
         // The overlay of a guest that is off may be older than the volume, unless the guest has run here since the
         // resource came to this node.
-        let ran = self.trial.as_ref().is_some_and(|it| it.ran);
+        let ran = self.trial.as_ref().is_some_and(|trial| trial.ran);
         let wrote = shown.here || shown.has_shut_down_late || shown.writes_to_overlay() && ran;
         shown.astray.as_ref().filter(|_| wrote)
     }
 
-    /// Whether the guest is on this node or about to start here, as after an order that stopped it and was refused.
+    /// Whether the guest is on this node or about to start here, as after a command that stopped it and was refused.
     pub(crate) fn is_wanted(&self) -> bool {
         let starts = [
             GuestPhase::Starting,
@@ -205,7 +205,9 @@ impl GuestBoard {
             GuestPhase::WaitingForDisk,
         ];
         let shown = self.shown.as_ref();
-        shown.is_some_and(|it| it.here || it.has_shut_down_late || starts.contains(&it.phase()))
+        shown.is_some_and(|shown| {
+            shown.here || shown.has_shut_down_late || starts.contains(&shown.phase())
+        })
     }
 
     /// Records that this node was activated.
@@ -232,10 +234,10 @@ impl GuestBoard {
         lossy: bool,
     ) -> bool {
         let old = self.activation;
-        let number = old.map_or(0, |it| it.number) + 1;
+        let number = old.map_or(0, |old| old.number) + 1;
         let taken = match follows_another || lossy {
             true => number,
-            false => old.map_or(0, |it| it.taken),
+            false => old.map_or(0, |old| old.taken),
         };
         self.activation = Some(ActivationBoard {
             number,

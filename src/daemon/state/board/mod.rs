@@ -80,13 +80,9 @@ struct Shared {
 impl Board {
     /// Creates a board, and the only publishers that it will ever have.
     pub(crate) fn with_publishers() -> (Self, Publishers, MonitorPublishers) {
-        let board = Self::empty();
+        let board = Self(Arc::default());
         let (publishers, monitors) = (Publishers::new(&board), MonitorPublishers::new(&board));
         (board, publishers, monitors)
-    }
-
-    fn empty() -> Self {
-        Self(Arc::default())
     }
 
     /// Lets a test change any subject.
@@ -213,9 +209,9 @@ impl Board {
         timeout: impl Into<Duration>,
         predicate: impl Fn(&Snapshot) -> bool,
     ) -> bool {
-        let found = self.wait_for_resource(resource.id(), timeout, |board| {
-            let shard = board.shard_state(resource.id());
-            shard.filter(|it| predicate(&it.engine)).map(|_| ())
+        let id = resource.id();
+        let found = self.wait_for_resource(id, timeout, |board| {
+            board.engine(id).is_some_and(&predicate).then_some(())
         });
         found.is_some()
     }

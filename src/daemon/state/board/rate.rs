@@ -1,4 +1,7 @@
-//! The rate of a resync or verify.
+//! Measures the mean rate of a running resync or verify, from which `status` estimates the remaining time.
+//!
+//! The data path reports the number of finished blocks about twice a second. A sliding window over those samples
+//! smooths the rate.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -16,9 +16,12 @@ use std::sync::{Arc, Condvar, LazyLock, Weak};
 use std::time::Duration;
 
 use replicator::engine::HeldReason;
+use replicator::engine::Snapshot;
+use replicator::types::View;
 use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
 use twinblk_api::{LastVerify, MappedDevice, Problem, UnusedFile, Verification};
 
+use super::GuestShown;
 use super::{GuestBoard, RateMeter};
 use crate::state::attachments::Returns;
 use crate::state::counters::Tally;
@@ -288,14 +291,38 @@ impl BoardState {
     pub(crate) fn shard_state(&self, resource: ResourceId) -> Option<&ShardSnapshot> {
         self.resources.get(&resource)?.shard.as_ref()
     }
+
+    /// The newest state of a resource's replication engine.
+    pub(crate) fn engine(&self, resource: ResourceId) -> Option<&Snapshot> {
+        Some(&self.shard_state(resource)?.engine)
+    }
+
+    /// The newest view of a resource that this node knows.
+    pub(crate) fn view(&self, resource: ResourceId) -> Option<View> {
+        self.known(resource).view()
+    }
+
+    /// What the workload supervisor has last published about a resource's guest.
+    pub(crate) fn guest(&self, resource: ResourceId) -> Option<&GuestShown> {
+        self.known(resource).guest.shown.as_ref()
+    }
 }
 
 impl ResourceBoard {
+    pub(crate) fn view(&self) -> Option<View> {
+        self.controller.as_ref()?.view
+    }
+
+    /// Whether the shard has the replica's disks open.
+    pub(crate) fn is_attached(&self) -> bool {
+        self.shard.iter().any(|shard| shard.devices.is_some())
+    }
+
     /// Copies `marks`, `has_ended` and `has_replica_of_removed_resource` from the record in the voter store of `node`.
     pub(crate) fn note_record(&mut self, node: NodeId, record: &controller::VoterRecord) {
         self.marks = StoredMarks::of(node, record);
-        let end = record.newest().filter(|it| it.is_end());
-        let named = end.and_then(|it| *it.replicas.get(node.index())?);
+        let end = record.newest().filter(|view| view.is_end());
+        let named = end.and_then(|end| *end.replicas.get(node.index())?);
         self.has_ended = end.is_some();
         self.has_replica_of_removed_resource = named.is_some() && named == record.replica;
     }
@@ -303,19 +330,19 @@ impl ResourceBoard {
     /// Whether the replica here belongs to a removed resource. Such a replica may fail to attach, since its metadata
     /// may name volumes or disks that are gone, so the voter store's record counts then.
     pub(crate) fn is_left_over(&self) -> bool {
-        let has_failed = (self.shard.as_ref()).is_some_and(|it| it.attach_error.is_some());
-        self.controller.as_ref().is_some_and(|it| it.removed)
+        let has_failed = (self.shard.as_ref()).is_some_and(|shard| shard.attach_error.is_some());
+        self.controller.as_ref().is_some_and(|state| state.removed)
             || self.has_replica_of_removed_resource && has_failed
     }
 
     /// The newest view, if it is lossy, and no operator has accepted that in it or earlier in the present activation.
-    pub(crate) fn unaccepted_loss(&self) -> Option<replicator::types::View> {
+    pub(crate) fn unaccepted_loss(&self) -> Option<View> {
         let controller = self.controller.as_ref()?;
-        let view = controller.view.filter(|it| it.lossy)?;
+        let view = controller.view.filter(|view| view.lossy)?;
         let activation = self.guest.activation.filter(|_| controller.activated);
-        let since = activation.map_or(view.number, |it| it.view);
+        let since = activation.map_or(view.number, |activation| activation.view);
         self.loss_accepted
-            .is_none_or(|it| it < since)
+            .is_none_or(|accepted| accepted < since)
             .then_some(view)
     }
 
@@ -324,17 +351,17 @@ impl ResourceBoard {
         if let Some(snapshot) = &snapshot {
             let engine = &snapshot.engine;
             let resync = engine.resync.filter(|progress| progress.ended.is_none());
-            let resync = resync.map(|it| (it.began, it.done_blocks));
-            let verify = engine.verify.as_ref().filter(|it| it.end.is_none());
-            let verify = verify.map(|it| (it.began, it.checked_blocks));
+            let resync = resync.map(|resync| (resync.began, resync.done_blocks));
+            let verify = engine.verify.as_ref().filter(|verify| verify.end.is_none());
+            let verify = verify.map(|verify| (verify.began, verify.checked_blocks));
             self.rate.note(snapshot.at, resync.or(verify));
         }
-        let view = self.controller.as_ref().and_then(|it| it.view.as_ref());
-        let is_held = view.is_some_and(|it| it.held);
+        let is_held = self.view().is_some_and(|view| view.held);
         self.times.note(snapshot.as_ref(), is_held);
         // A disk that hangs and is given up then has hung once, not twice.
-        let hangs = |it: &ShardSnapshot| {
-            it.engine.held == Some(HeldReason::Disk) || it.disk_failure == Some(DiskError::Timeout)
+        let hangs = |shard: &ShardSnapshot| {
+            shard.engine.held == Some(HeldReason::Disk)
+                || shard.disk_failure == Some(DiskError::Timeout)
         };
         let hung = self.shard.as_ref().is_some_and(hangs);
         self.tally.disk_hangs += u64::from(!hung && snapshot.as_ref().is_some_and(hangs));
