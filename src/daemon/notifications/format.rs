@@ -55,32 +55,20 @@ pub(super) struct FormatAdvice {
 }
 
 impl Format {
-    const ALL: [Self; 8] = [
-        Self::Twinblk,
-        Self::Gotify,
-        Self::Ntfy,
-        Self::Slack,
-        Self::Mattermost,
-        Self::Discord,
-        Self::Teams,
-        Self::Telegram,
+    const NAMES: [(Self, &str); 8] = [
+        (Self::Twinblk, "twinblk"),
+        (Self::Gotify, "gotify"),
+        (Self::Ntfy, "ntfy"),
+        (Self::Slack, "slack"),
+        (Self::Mattermost, "mattermost"),
+        (Self::Discord, "discord"),
+        (Self::Teams, "teams"),
+        (Self::Telegram, "telegram"),
     ];
 
-    fn name(self) -> &'static str {
-        match self {
-            Self::Twinblk => "twinblk",
-            Self::Gotify => "gotify",
-            Self::Ntfy => "ntfy",
-            Self::Slack => "slack",
-            Self::Mattermost => "mattermost",
-            Self::Discord => "discord",
-            Self::Teams => "teams",
-            Self::Telegram => "telegram",
-        }
-    }
-
     pub(super) fn named(name: &str) -> Option<Self> {
-        (Self::ALL.into_iter()).find(|format| format.name().eq_ignore_ascii_case(name))
+        let mut all = Self::NAMES.into_iter();
+        all.find_map(|(format, own)| own.eq_ignore_ascii_case(name).then_some(format))
     }
 
     /// Recognises the services that reject, drop or garble the default format, by their URL or their response.
@@ -145,14 +133,15 @@ impl Format {
 
 /// The names of all formats, for a message.
 pub(super) fn names() -> String {
-    Format::ALL.map(Format::name).join(", ")
+    Format::NAMES.map(|(_, name)| name).join(", ")
 }
 
 impl fmt::Display for FormatAdvice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let file = self.file.display();
-        match self.format.map(Format::name) {
-            Some(name) => write!(
+        let mut all = Format::NAMES.into_iter();
+        match all.find(|(format, _)| Some(*format) == self.format) {
+            Some((_, name)) => write!(
                 f,
                 "this receiver seems to need the format {name}: add the line `{FORMAT_HEADER}: {name}` to {file}"
             ),

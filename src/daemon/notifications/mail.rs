@@ -37,7 +37,7 @@ pub(super) fn send(envelope: &Envelope, message: &Message) -> Result<(), Deliver
         return submit(Path::new(&socket), from.unwrap_or_default(), &text);
     }
     let mut arguments = vec!["-i", "-t"];
-    arguments.extend(from.into_iter().flat_map(|it| ["-f", it]));
+    arguments.extend(from.into_iter().flat_map(|from| ["-f", from]));
     let output = run("sendmail", &arguments, text)?;
     match output.status.success() {
         true => Ok(()),
@@ -75,8 +75,8 @@ fn submit(socket: &Path, from: &str, text: &str) -> Result<(), DeliveryError> {
 /// sendmail adds `Date`, and `From` if that is missing.
 fn format(envelope: &Envelope, message: &Message) -> String {
     // The message may come from another node.
-    let [id, node, event] = [&message.id, &message.node, &message.event].map(|it| one_line(it));
-    let from = (envelope.from.as_ref()).map_or_else(String::new, |it| format!("From: {it}\n"));
+    let [id, node, event] = [&message.id, &message.node, &message.event].map(|text| one_line(text));
+    let from = (envelope.from.as_ref()).map_or_else(String::new, |from| format!("From: {from}\n"));
     let (to, subject) = (envelope.to.join(",\n "), header_text(&message.title));
     let (encoding, body) = match message.message.is_ascii() {
         true => ("7bit", message.message.clone()),
@@ -85,7 +85,7 @@ fn format(envelope: &Envelope, message: &Message) -> String {
             let lines = lines.as_bytes().chunks(BASE64_LINE_BYTES);
             (
                 "base64",
-                lines.map(|it| STANDARD.encode(it) + "\n").collect(),
+                lines.map(|line| STANDARD.encode(line) + "\n").collect(),
             )
         }
     };
@@ -98,16 +98,13 @@ fn format(envelope: &Envelope, message: &Message) -> String {
 
 /// `text` as the value of a header, in lines that are folded by `\n` and a space.
 pub(super) fn header_text(text: &str) -> String {
-    if text.bytes().all(|it| matches!(it, b' '..=b'~')) && !text.contains("=?") {
+    if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) && !text.contains("=?") {
         return text.to_owned();
     }
-    let word = |it: &[char]| format!("=?utf-8?B?{}?=", STANDARD.encode(String::from_iter(it)));
-    Vec::from_iter(
-        Vec::from_iter(text.chars())
-            .chunks(WORD_CHARS_MAX)
-            .map(word),
-    )
-    .join("\n ")
+    let word =
+        |chars: &[char]| format!("=?utf-8?B?{}?=", STANDARD.encode(String::from_iter(chars)));
+    let chars = Vec::from_iter(text.chars());
+    Vec::from_iter(chars.chunks(WORD_CHARS_MAX).map(word)).join("\n ")
 }
 
 #[cfg(test)]

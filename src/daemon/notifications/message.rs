@@ -80,12 +80,16 @@ impl Message {
         let mut problems = by_cause(described.collect(), &guests.collect());
         let severity = problems
             .iter()
-            .map(|it| it.severity)
+            .map(|problem| problem.severity)
             .chain(exits.first().map(|_| Severity::Warning))
             .fold(Severity::Note, Ord::max);
-        let mut summary = match incidents.first().map(|it| &it.topic).zip(problems.first()) {
-            Some((Topic::Node(it), _)) if is_resolved => {
-                format!("{} is back", daemon.node_name(*it))
+        let mut summary = match incidents
+            .first()
+            .map(|incident| &incident.topic)
+            .zip(problems.first())
+        {
+            Some((Topic::Node(id), _)) if is_resolved => {
+                format!("{} is back", daemon.node_name(*id))
             }
             Some((Topic::Hosts, _)) if is_resolved => "a host answers again".to_owned(),
             Some((_, problem)) => problem.what.clone(),
@@ -110,12 +114,8 @@ impl Message {
             message += &format!("{name} failed over to {node}.\n");
         }
         if matches!(notice, Notice::Disks(_)) {
-            message += &event_details(
-                &std::mem::take(&mut exits),
-                node,
-                "return",
-                "disks returned",
-            );
+            let disks = std::mem::take(&mut exits);
+            message += &event_details(&disks, node, "return", "disks returned");
         }
         message += &event_details(&exits, node, "exit", "guests or services ended");
         exits.truncate(EXITS_MAX);
@@ -197,7 +197,7 @@ fn in_single_lines(exit: &ExitReport) -> ExitReport {
 
 fn exits_summary(exits: &[ExitReport]) -> Option<String> {
     let what = &exits.first()?.what;
-    Some(match exits.iter().map(|it| it.count).sum::<u64>() {
+    Some(match exits.iter().map(|exit| exit.count).sum::<u64>() {
         0 | 1 => what.clone(),
         count => format!("{what} (and {} more)", count - 1),
     })
@@ -208,7 +208,7 @@ fn event_details(exits: &[ExitReport], node: &str, noun: &str, others: &str) -> 
     let mut text = String::new();
     for exit in exits.iter().take(EXITS_MAX) {
         text += &format!("{noun} at {}: {}\n", exit.time, exit.what);
-        text.extend(exit.why.iter().map(|it| format!("  why    {it}\n")));
+        text.extend(exit.why.iter().map(|why| format!("  why    {why}\n")));
         if exit.count > 1 {
             text += &format!("  count  {} {noun}s; this was the last\n", exit.count);
         }
@@ -223,22 +223,15 @@ fn event_details(exits: &[ExitReport], node: &str, noun: &str, others: &str) -> 
 
 fn details(problems: &[Problem], is_resolved: bool) -> String {
     let mut text = String::new();
-    for Problem {
-        id,
-        severity,
-        what,
-        why,
-        next,
-        ..
-    } in problems
-    {
+    for problem in problems {
+        let Problem { id, what, why, .. } = problem;
         if is_resolved {
             text += &format!("no longer applies [{id}]: {what}\n");
             continue;
         }
-        text += &format!("{} [{id}]: {what}\n", severity.word());
-        text.extend(why.iter().map(|it| format!("  why    {it}\n")));
-        text.extend(next.iter().map(|it| format!("  next   {it}\n")));
+        text += &format!("{} [{id}]: {what}\n", problem.severity.word());
+        text.extend(why.iter().map(|why| format!("  why    {why}\n")));
+        text.extend(problem.next.iter().map(|step| format!("  next   {step}\n")));
     }
     text
 }
@@ -293,11 +286,8 @@ fn describe(daemon: &Daemon, incident: &Incident) -> Problem {
 
 /// Text of a guest or another program as one line of limited length.
 pub(super) fn one_line(text: &str) -> String {
-    let kept = text.char_indices().take_while(|(at, _)| *at < LINE_LEN_MAX);
-    let line: String = kept
-        .map(|(_, it)| if it.is_control() { ' ' } else { it })
-        .collect();
-    let line = twinblk_api::text::printable(&line);
+    let kept = &text[..text.ceil_char_boundary(LINE_LEN_MAX)];
+    let line = twinblk_api::text::printable(&kept.replace(char::is_control, " "));
     if text.len() > LINE_LEN_MAX {
         line + "..."
     } else {

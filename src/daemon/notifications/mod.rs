@@ -18,7 +18,7 @@ mod webhook;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, LazyLock, MutexGuard};
+use std::sync::{Arc, LazyLock};
 
 use replicator::io::clock;
 use replicator::types::NodeId;
@@ -116,13 +116,9 @@ impl Notifier {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     fn is_switched_off(&self) -> bool {
         !self.daemon.node().is_data()
-            && std::env::var_os(SWITCH_VARIABLE).is_some_and(|it| it == "off")
+            && std::env::var_os(SWITCH_VARIABLE).is_some_and(|value| value == "off")
     }
 
     fn receivers(&self) -> Vec<Receiver> {
@@ -140,9 +136,9 @@ impl Notifier {
     pub(crate) fn silent_nodes(&self) -> Vec<NodeId> {
         let voters = self
             .daemon
-            .read(|board| board.node.as_ref().map(|it| it.voters));
+            .read(|board| board.node.as_ref().map(|node| node.voters));
         let is_silent = |id: &NodeId| {
-            voters.is_some_and(|it| it[id.index()].configured && !it[id.index()].seen)
+            voters.is_some_and(|all| all[id.index()].configured && !all[id.index()].seen)
         };
         NodeId::ALL.into_iter().filter(is_silent).collect()
     }
@@ -150,7 +146,7 @@ impl Notifier {
     fn intent(&self) -> NodeIntent {
         match self.daemon.read(|board| board.power.is_stopped()) {
             true => NodeIntent::ClusterStop,
-            false if self.state().is_stopping => NodeIntent::Stop,
+            false if self.state.lock().is_stopping => NodeIntent::Stop,
             false => NodeIntent::Run,
         }
     }
@@ -174,9 +170,9 @@ impl Notifier {
 
     /// The other side of [`Self::exchange`].
     pub(crate) fn answer_sync(&self, intent: NodeIntent, asker: Asker) -> Reply {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let before = state.incidents.ledger().clone();
-        if let Some(host) = asker.relayed_by.filter(|it| it.is_data()) {
+        if let Some(host) = asker.relayed_by.filter(|host| host.is_data()) {
             state.incidents.note_intent(host, intent);
         }
         let (digest, has_changed) = (state.digest(), *state.incidents.ledger() != before);
@@ -197,7 +193,7 @@ impl Notifier {
         if !self.is_enabled() {
             return;
         }
-        self.state().is_stopping = true;
+        self.state.lock().is_stopping = true;
         let announce = |other| {
             let notifier = Arc::clone(self);
             spawn_named("notify-stop", STACK_LEN, move || {
@@ -214,12 +210,12 @@ impl Notifier {
     /// Decides on the findings of `observe`, which is not called without receivers, and starts the due deliveries.
     pub(crate) fn pass(self: &Arc<Self>, observe: impl FnOnce() -> Observation) {
         let receivers = self.receivers();
-        let is_configured = |name: &String| receivers.iter().any(|it| it.to_string() == *name);
-        self.state()
-            .outboxes
-            .retain(|name, it| is_configured(name) || it.is_sending());
+        let is_configured = |name: &String| receivers.iter().any(|one| one.to_string() == *name);
+        let is_kept =
+            |name: &String, outbox: &mut Outbox<_>| is_configured(name) || outbox.is_sending();
+        self.state.lock().outboxes.retain(is_kept);
         if receivers.is_empty() {
-            self.state().incidents =
+            self.state.lock().incidents =
                 Incidents::new(self.daemon.node(), Ledger::default(), clock::now());
         } else {
             self.decide(observe(), &receivers);
@@ -238,16 +234,13 @@ impl Notifier {
     fn decide(&self, mut seen: Observation, receivers: &[Receiver]) {
         let table = &self.daemon.live().notify;
         (seen.intent, seen.delay, seen.downtime) = (self.intent(), table.delay, table.downtime);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for notice in state.incidents.observe(clock::now(), &seen) {
             let message = Message::new(&self.daemon, &notice);
             tracing::info!("notifying: {}", message.title);
             for receiver in receivers {
-                state
-                    .outboxes
-                    .entry(receiver.to_string())
-                    .or_default()
-                    .push(message.clone(), notice.new_topics());
+                let outbox = state.outboxes.entry(receiver.to_string()).or_default();
+                outbox.push(message.clone(), notice.new_topics());
             }
         }
     }
@@ -289,7 +282,7 @@ impl Notifier {
                 && !silent.contains(other)
         };
         let relays = Vec::from_iter(NodeId::ALL.into_iter().filter(is_relay));
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let outbox = state.outboxes.get_mut(receiver)?;
         outbox.begin_attempt(clock::now(), &relays)
     }
@@ -306,7 +299,7 @@ impl Notifier {
 
     /// Records and logs the result of a delivery.
     fn end_attempt(&self, receiver: &str, relay: Option<NodeId>, result: Result<(), Failure>) {
-        if let Some(outbox) = self.state().outboxes.get_mut(receiver) {
+        if let Some(outbox) = self.state.lock().outboxes.get_mut(receiver) {
             outbox.end_attempt(clock::now(), result.clone());
         }
         // If saving fails, the next pass repeats it.
@@ -323,7 +316,7 @@ impl Notifier {
 
     fn save(&self) -> io::Result<()> {
         self.saved.update(|record| {
-            let state = self.state();
+            let state = self.state.lock();
             record.ledger.clone_from(state.incidents.ledger());
             record.outboxes.clone_from(&state.outboxes);
         })
@@ -333,8 +326,8 @@ impl Notifier {
     fn publish(&self) {
         let node = self.daemon.name();
         let problem = |receiver: &Receiver| {
-            let defect = receiver.check().err().map(|it| it.to_string());
-            let (state, empty) = (self.state(), Outbox::default());
+            let defect = receiver.check().err().map(|error| error.to_string());
+            let (state, empty) = (self.state.lock(), Outbox::default());
             let outbox = state.outboxes.get(&receiver.to_string()).unwrap_or(&empty);
             let error = defect.as_deref().or(outbox.error())?;
             let problem = Problem::new(
@@ -366,15 +359,16 @@ impl Notifier {
         let results = in_parallel("notify-send", &receivers, deliver);
         let mut deliveries = Vec::new();
         for (name, result) in receivers.iter().map(Receiver::to_string).zip(results) {
-            let result = result.unwrap_or_else(|it| Err(it.into()));
+            let result = result.unwrap_or_else(|error| Err(error.into()));
             let error = result.as_ref().err().map(ToString::to_string);
-            self.state()
+            self.state
+                .lock()
                 .outboxes
                 .entry(name.clone())
                 .or_default()
                 .note_test(error.clone());
             let mut delivery = TestDelivery::new(node, Some(name), error);
-            delivery.advice = result.ok().flatten().map(|it| it.to_string());
+            delivery.advice = result.ok().flatten().map(|advice| advice.to_string());
             deliveries.push(delivery);
         }
         self.publish();

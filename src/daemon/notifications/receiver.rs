@@ -114,8 +114,8 @@ impl fmt::Display for Receiver {
 fn locate(program: &'static str) -> Result<PathBuf, DeliveryError> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
-    dirs.map(|it| it.join(program))
-        .find(|it| it.is_file())
+    dirs.map(|dir| dir.join(program))
+        .find(|path| path.is_file())
         .ok_or(DeliveryError::NotInstalled(program))
 }
 

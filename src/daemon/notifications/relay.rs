@@ -60,11 +60,14 @@ fn encode(mut message: Message) -> String {
 /// The other side of [`ask`], on `node`.
 pub(super) fn answer(node: &str, receivers: &[Receiver], name: &str, message: &str) -> Reply {
     let deliver = || {
-        let receiver = receivers.iter().find(|it| it.to_string() == name);
+        let receiver = receivers.iter().find(|one| one.to_string() == name);
         let receiver = receiver.ok_or_else(|| format!("{node} has no such receiver"))?;
-        let mut message: Message = serde_json::from_str(message).map_err(|it| it.to_string())?;
+        let mut message: Message =
+            serde_json::from_str(message).map_err(|error| error.to_string())?;
         message.mark_relayed(node);
-        receiver.deliver(&message).map_err(|it| it.to_string())
+        receiver
+            .deliver(&message)
+            .map_err(|error| error.to_string())
     };
     Reply::NotifyRelayed {
         error: deliver().err(),

@@ -1,4 +1,5 @@
-//! Posts a message with curl. URL and headers are secret, so curl gets them on standard input, where `ps` shows nothing.
+//! Posts a message with curl. URL and headers are secret, so curl gets them on standard input, where `ps` shows
+//! nothing.
 //!
 //! A webhook is configured by a private file with the URL on its first line, and then one HTTP header on each line. The
 //! pseudo-header `Twinblk-Format` selects the body's format, such as Slack's.
@@ -35,8 +36,8 @@ impl Webhook {
     fn parse(file: &Path, text: &str) -> Result<Self, DeliveryError> {
         let file = file.to_owned();
         let lines = text.lines().map(str::trim).zip(1..);
-        let mut lines = lines.filter(|(it, _)| !it.is_empty() && !it.starts_with('#'));
-        let Some((url, _)) = lines.next().filter(|(it, _)| is_url(it)) else {
+        let mut lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+        let Some((url, _)) = lines.next().filter(|(line, _)| is_url(line)) else {
             return Err(DeliveryError::NoUrl(file));
         };
         let (mut headers, mut format) = (Vec::new(), None);
@@ -54,7 +55,7 @@ impl Webhook {
             return Err(DeliveryError::NoChat(file));
         }
         // This header identifies Gotify, which rejects the default format before its version 3.
-        let is_gotify = (headers.iter()).any(|it| value_of(it, "Gotify-Key").is_some());
+        let is_gotify = (headers.iter()).any(|header| value_of(header, "Gotify-Key").is_some());
         Ok(Self {
             file,
             url: url.to_owned(),
@@ -92,7 +93,11 @@ impl Webhook {
                 "?wait=true"
             };
         }
-        let is_replaced = |name: &str| self.headers.iter().any(|it| value_of(it, name).is_some());
+        let is_replaced = |name: &str| {
+            self.headers
+                .iter()
+                .any(|header| value_of(header, name).is_some())
+        };
         let headers = headers.into_iter().filter(|(name, _)| !is_replaced(name));
         let headers = headers.map(|(name, value)| format!("{name}: {value}"));
         let options = [
@@ -104,7 +109,10 @@ impl Webhook {
         ];
         let headers = headers.chain(self.headers.iter().cloned());
         let mut config = String::new();
-        for (name, value) in options.into_iter().chain(headers.map(|it| ("header", it))) {
+        for (name, value) in options
+            .into_iter()
+            .chain(headers.map(|header| ("header", header)))
+        {
             let value = value.replace('\\', "\\\\").replace('"', "\\\"");
             config += &format!("{name} = \"{}\"\n", value.replace('\n', "\\n"));
         }
@@ -123,7 +131,7 @@ impl Webhook {
             file: self.file.clone(),
         });
         match (status, advice) {
-            (200..300, advice) => Ok(advice.filter(|it| it.format.is_some())),
+            (200..300, advice) => Ok(advice.filter(|advice| advice.format.is_some())),
             (400 | 413 | 415 | 422, Some(advice)) => {
                 Err(DeliveryError::WrongFormat(status, advice))
             }
@@ -146,20 +154,20 @@ fn value_of<'a>(header: &'a str, name: &str) -> Option<&'a str> {
 
 fn has_parameter(url: &str, name: &str) -> bool {
     let mut parameters = url.split(['?', '&']).skip(1);
-    parameters.any(|it| it.split_once('=').is_some_and(|(key, _)| key == name))
+    parameters.any(|pair| pair.split_once('=').is_some_and(|(key, _)| key == name))
 }
 
 fn is_url(text: &str) -> bool {
     matches!(text.split_once("://"), Some(("http" | "https", _)))
-        && !text.contains(|it: char| it.is_whitespace() || it.is_control())
+        && !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
 fn is_header(text: &str) -> bool {
-    let is_name = |it: &str| {
-        !it.is_empty()
-            && it
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name
                 .bytes()
-                .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     text.split_once(':').is_some_and(|(name, _)| is_name(name))
         && !is_url(text)

@@ -134,11 +134,8 @@ pub(crate) fn note_history(
     text: String,
 ) {
     // The arbitrator votes on thousands of resources, and nobody asks it for their history.
-    let Some(resource) = daemon
-        .resources()
-        .with_id(resource)
-        .filter(|_| daemon.node().is_data())
-    else {
+    let resource = daemon.resources().with_id(resource);
+    let Some(resource) = resource.filter(|_| daemon.node().is_data()) else {
         return;
     };
     let entry = HistoryEntry {
@@ -174,9 +171,8 @@ fn view_words(daemon: &Daemon, view: &View) -> String {
         ViewCause::VoterDismissed => "a voter that lost its store no longer has a vote".to_owned(),
         ViewCause::Ended => "removed by an operator: its name is free".to_owned(),
         ViewCause::Forced => format!(
-            "an operator made {} Primary by force: writes that it lacked are lost, and a replica that has them \
-             is in split brain",
-            daemon.node_name(view.primary)
+            "an operator made {primary} Primary by force: writes that it lacked are lost, and a replica that has them \
+             is in split brain"
         ),
         ViewCause::Resized => format!(
             "its size is now {}",

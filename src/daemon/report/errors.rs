@@ -35,7 +35,10 @@ const MORE_ABOUT_DISKS: &str = "more: /usr/share/doc/twinblk/recovery.md";
 /// The names of the resource and the nodes for messages. The controller knows only their ids.
 pub(crate) fn names_of<'a>(daemon: &'a Daemon, resource: &'a ResourceConfig) -> Names<'a> {
     Names {
-        workload: resource.guest.as_ref().map_or("guest", |it| it.noun()),
+        workload: resource
+            .guest
+            .as_ref()
+            .map_or("guest", |guest| guest.noun()),
         ..names_for(daemon, &resource.name)
     }
 }
@@ -47,7 +50,7 @@ pub(crate) fn names_for<'a>(daemon: &'a Daemon, resource: &'a str) -> Names<'a> 
         resource,
         node: daemon.name(),
         peer: daemon.peer_name(),
-        arbitrator: daemon.config().arbitrator().map(|it| it.name.as_str()),
+        arbitrator: daemon.config().arbitrator().map(|node| node.name.as_str()),
     }
 }
 
@@ -122,8 +125,7 @@ pub(crate) fn refusal_report(
         OrderRefusal::Undecided { .. } => Code::Undecided,
         _ => id,
     };
-    let mut report = code.error(explanation.what, explanation.why.join("; "));
-    let steps = match (id, order) {
+    let mut steps = match (id, order) {
         // How the resource could be served without the other voters does not help an operator who wants to stop
         // serving it.
         (Code::NoQuorum, Command::End) => {
@@ -144,16 +146,14 @@ pub(crate) fn refusal_report(
         }
         _ => explanation.next,
     };
-    for step in steps {
-        report = report.next(step);
-    }
     if code == Code::Undecided {
         let resource = names.resource;
-        report = report.next(format!(
+        steps.push(format!(
             "to see what the voters have decided: twinadm history {resource}"
         ));
     }
-    report
+    let report = code.error(explanation.what, explanation.why.join("; "));
+    steps.into_iter().fold(report, ErrorReport::next)
 }
 
 /// Turns the controller's answer to an order into what the client sees. Without an answer the order is undecided,
@@ -175,8 +175,7 @@ pub(crate) fn order_outcome(
 
 /// A warning about the data for an operator who has made a node Primary. Empty if the data are complete.
 pub(crate) fn data_loss_warning(board: &BoardState, resource: ResourceId) -> &'static str {
-    let controller = board.controller_state(resource);
-    match controller.and_then(|it| it.view) {
+    match board.view(resource) {
         Some(view) if view.lossy => "; acknowledged writes may be missing: check what uses it",
         _ => "",
     }
@@ -190,10 +189,9 @@ pub(crate) fn waiting_for(blockers: &[Blocker], names: Names<'_>) -> String {
         .filter(|blocker| blocker.may_clear_by_waiting());
     let words: Vec<_> = waits.map(|blocker| names.why(*blocker)).collect();
     if words.is_empty() {
-        String::new()
-    } else {
-        format!("waiting: {}", words.join("; "))
+        return String::new();
     }
+    format!("waiting: {}", words.join("; "))
 }
 
 /// Progress line of an order that demotes the Primary, while the voters decide.
@@ -206,56 +204,50 @@ pub(crate) fn demotion_progress_line(resource: &ResourceConfig) -> String {
 
 /// Why a disk could not be attached, in words.
 pub(crate) fn attach_failure_words(failure: &AttachFailure) -> String {
-    match failure {
-        AttachFailure::Open(error) => error.to_string(),
-        AttachFailure::Engine(error) => match error {
-            AttachError::Disk(error) => format!("reading the metadata failed: {error}"),
-            AttachError::NoMetadata => "there is no metadata of twinblk".to_owned(),
-            AttachError::Damaged => {
-                "both copies of the metadata's superblock are damaged".to_owned()
-            }
-            AttachError::BeginZeroed => {
-                "the beginning of the metadata was zeroed, as lvcreate does, so it may belong to other disks than \
-                 these"
-                    .to_owned()
-            }
-            AttachError::TooNew => "the metadata was made by a newer version".to_owned(),
-            AttachError::Foreign => {
-                "the metadata belongs to another resource or node, or to other volumes of this resource"
-                    .to_owned()
-            }
-            AttachError::DeviceTooSmall => "the disk is smaller than the metadata says".to_owned(),
-            AttachError::OtherReplica => {
-                "this is a different replica from the one attached here before, with its own data"
-                    .to_owned()
-            }
-            AttachError::OnlyCopyMissing => {
-                "this replica is new, and the previous one is the only up-to-date copy: the peer lacks the latest \
-                 writes"
-                    .to_owned()
-            }
-            AttachError::OtherDevice { device, .. } if !device.found.is_other_than(&device.expected) => {
-                "the disk is not recognised by its content as the one that was last used (repair-md, if it holds the \
-                 same data)"
-                    .to_owned()
-            }
-            AttachError::OtherDevice { device, blank } => format!(
-                "its metadata was {} with {}, but the disk is now {} (repair-md, if that holds the same data)",
-                if *blank { "made" } else { "last used" },
-                device.expected,
-                device.found
-            ),
-            AttachError::PutBack => {
-                "its metadata is older than the one last used here, so its disk was restored from a backup or a \
-                 snapshot, and no other copy has everything that was written since (repair-md, if this is intended)"
-                    .to_owned()
-            }
-            AttachError::Serving => {
-                "this node serves guests from the peer's disk, and this one may hold other data, or the old one is still recorded as in sync: it can be attached once this node is Secondary"
-                    .to_owned()
-            }
-        },
-    }
+    let error = match failure {
+        AttachFailure::Open(error) => return error.to_string(),
+        AttachFailure::Engine(error) => error,
+    };
+    let words: &str = match error {
+        AttachError::Disk(error) => &format!("reading the metadata failed: {error}"),
+        AttachError::NoMetadata => "there is no metadata of twinblk",
+        AttachError::Damaged => "both copies of the metadata's superblock are damaged",
+        AttachError::BeginZeroed => {
+            "the beginning of the metadata was zeroed, as lvcreate does, so it may belong to other disks than these"
+        }
+        AttachError::TooNew => "the metadata was made by a newer version",
+        AttachError::Foreign => {
+            "the metadata belongs to another resource or node, or to other volumes of this resource"
+        }
+        AttachError::DeviceTooSmall => "the disk is smaller than the metadata says",
+        AttachError::OtherReplica => {
+            "this is a different replica from the one attached here before, with its own data"
+        }
+        AttachError::OnlyCopyMissing => {
+            "this replica is new, and the previous one is the only up-to-date copy: the peer lacks the latest writes"
+        }
+        AttachError::OtherDevice { device, .. }
+            if !device.found.is_other_than(&device.expected) =>
+        {
+            "the disk is not recognised by its content as the one that was last used (repair-md, if it holds the \
+             same data)"
+        }
+        AttachError::OtherDevice { device, blank } => &format!(
+            "its metadata was {} with {}, but the disk is now {} (repair-md, if that holds the same data)",
+            if *blank { "made" } else { "last used" },
+            device.expected,
+            device.found
+        ),
+        AttachError::PutBack => {
+            "its metadata is older than the one last used here, so its disk was restored from a backup or a \
+             snapshot, and no other copy has everything that was written since (repair-md, if this is intended)"
+        }
+        AttachError::Serving => {
+            "this node serves guests from the peer's disk, and this one may hold other data, or the old one is \
+             still recorded as in sync: it can be attached once this node is Secondary"
+        }
+    };
+    words.to_owned()
 }
 
 /// Why a disk that was in use failed.
@@ -313,37 +305,32 @@ fn attach_failure_id(failure: &AttachFailure, resource: &ResourceConfig, node: N
             .any(|volume| volume.replica(node).meta.as_deref() == Some(path))
     };
     match failure {
-        AttachFailure::Open(OpenError::InUse { .. } | OpenError::WrittenTo { .. }) => {
-            Code::DeviceInUse
-        }
-        AttachFailure::Open(OpenError::MergePostponed { .. }) => Code::VolumeManager,
-        AttachFailure::Open(OpenError::OfOther { .. }) => Code::DiskOfOthers,
-        AttachFailure::Open(OpenError::Exchanged { .. }) => Code::OtherDisk,
-        AttachFailure::Open(OpenError::Permission { .. }) => Code::Permission,
-        AttachFailure::Open(OpenError::NotFound { path }) if is_meta(path) => Code::NoMetadata,
-        AttachFailure::Open(OpenError::NotFound { .. }) => Code::DeviceUnusable,
-        AttachFailure::Engine(AttachError::NoMetadata) => Code::NoMetadata,
-        AttachFailure::Engine(AttachError::DeviceTooSmall)
-        | AttachFailure::Open(OpenError::TooShort { .. }) => Code::DeviceTooSmall,
-        AttachFailure::Engine(AttachError::Foreign | AttachError::OtherReplica) => {
-            Code::MetadataForeign
-        }
-        AttachFailure::Engine(AttachError::TooNew) => Code::MetadataTooNew,
-        AttachFailure::Engine(AttachError::OtherDevice { .. } | AttachError::PutBack) => {
-            Code::OtherDisk
-        }
-        AttachFailure::Engine(AttachError::BeginZeroed) => Code::MetadataDamaged,
-        AttachFailure::Engine(AttachError::Serving) => Code::LastGoodCopy,
-        AttachFailure::Engine(AttachError::OnlyCopyMissing) => Code::OnlyCopyMissing,
-        AttachFailure::Open(
+        AttachFailure::Open(error) => match error {
+            OpenError::InUse { .. } | OpenError::WrittenTo { .. } => Code::DeviceInUse,
+            OpenError::MergePostponed { .. } => Code::VolumeManager,
+            OpenError::OfOther { .. } => Code::DiskOfOthers,
+            OpenError::Exchanged { .. } => Code::OtherDisk,
+            OpenError::Permission { .. } => Code::Permission,
+            OpenError::NotFound { path } if is_meta(path) => Code::NoMetadata,
+            OpenError::NotFound { .. } => Code::DeviceUnusable,
+            OpenError::TooShort { .. } => Code::DeviceTooSmall,
             OpenError::NotADisk { .. }
             | OpenError::NoDirectIo { .. }
-            | OpenError::SectorTooLarge { .. },
-        ) => Code::SystemRefused,
-        AttachFailure::Open(OpenError::Os { errno, .. }) if remedy(*errno).is_some() => {
-            Code::SystemRefused
-        }
-        _ => Code::DeviceFailed,
+            | OpenError::SectorTooLarge { .. } => Code::SystemRefused,
+            OpenError::Os { errno, .. } if remedy(*errno).is_some() => Code::SystemRefused,
+            _ => Code::DeviceFailed,
+        },
+        AttachFailure::Engine(error) => match error {
+            AttachError::NoMetadata => Code::NoMetadata,
+            AttachError::DeviceTooSmall => Code::DeviceTooSmall,
+            AttachError::Foreign | AttachError::OtherReplica => Code::MetadataForeign,
+            AttachError::TooNew => Code::MetadataTooNew,
+            AttachError::OtherDevice { .. } | AttachError::PutBack => Code::OtherDisk,
+            AttachError::BeginZeroed => Code::MetadataDamaged,
+            AttachError::Serving => Code::LastGoodCopy,
+            AttachError::OnlyCopyMissing => Code::OnlyCopyMissing,
+            AttachError::Disk(_) | AttachError::Damaged => Code::DeviceFailed,
+        },
     }
 }
 

@@ -85,7 +85,7 @@ pub(crate) fn stays_off(
 ) -> Option<Problem> {
     let known = &board.resources.get(&resource.id())?.guest;
     let (exit, guest) = (known.exits.stays_off?, resource.guest.as_ref()?);
-    let is_preserved = known.shown.as_ref().is_some_and(|it| it.here);
+    let is_preserved = known.shown.as_ref().is_some_and(|shown| shown.here);
     let resource = &resource.name;
     let (name, domain) = (quoted(resource), quoted(&guest.domain));
     let happened = what(guest, node, exit);

@@ -44,12 +44,7 @@ fn is_unfit(peer: NodeId, view: &View, claim: Option<PeerClaim>) -> bool {
 }
 
 fn steps(names: &Names<'_>) -> Vec<String> {
-    let Names {
-        resource,
-        node,
-        peer,
-        ..
-    } = names;
+    let (resource, node, peer) = (names.resource, names.node, names.peer);
     vec![
         format!(
             "{peer} cannot serve it either, so choose the better copy: twinadm why {resource} {node}, twinadm why \

@@ -1,4 +1,5 @@
-//! The result of a command, as its client receives it.
+//! The result of a command, as `twinadm` receives it: a [`Reply`], or an [`ErrorReport`] that says what has failed,
+//! why, and what to do next. A dry run (`-n`) replies with the steps that the command would take.
 
 use twinblk_api::{CommandPlan, ErrorReport, Reply};
 

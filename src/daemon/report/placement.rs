@@ -48,82 +48,75 @@ pub(crate) const CANNOT_START: &str = "libvirt does not answer or does not know 
 
 /// Describes the placement of one resource, as a short word and a sentence.
 pub(crate) fn tell(facts: &PlacementDescription<'_>) -> PlacementStatus {
-    let state = facts.shown.map_or(PlacementState::NotHere, |it| it.state);
-    let plain = |word: &str, text: String| PlacementStatus {
+    let Names { node, peer, .. } = facts.names;
+    let state = facts
+        .shown
+        .map_or(PlacementState::NotHere, |shown| shown.state);
+    let mut left = None;
+    let (word, text) = match state {
+        PlacementState::NoPreference => ("none", "no node is preferred".to_owned()),
+        PlacementState::Home => ("home", format!("{node} is preferred, and serves it")),
+        PlacementState::Due => ("due", format!("goes back to {peer} now")),
+        PlacementState::NotHere if facts.is_preferred => why_not_taken_back(facts),
+        PlacementState::NotHere => (
+            "not-here",
+            format!("{peer} is preferred, and {node} does not serve it"),
+        ),
+        PlacementState::Stays(stay) => {
+            let checked_at = facts.shown.map_or(facts.now, |shown| shown.at);
+            left = stay
+                .left()
+                .map(|left| left.saturating_sub(facts.now.since(checked_at)));
+            let why = stay_words(facts, stay, left);
+            (stay.word(), format!("stays on {node}: {why}"))
+        }
+    };
+    PlacementStatus {
         word: word.to_owned(),
         text,
-        left_seconds: None,
+        left_seconds: left.map(|left| left.as_secs_f64()),
         failback: Some(facts.failback.to_owned()),
-    };
-    let Names {
-        resource,
-        node,
-        peer,
-        ..
-    } = facts.names;
-    match state {
-        PlacementState::NoPreference => plain("none", "no node is preferred".to_owned()),
-        PlacementState::Home => plain("home", format!("{node} is preferred, and serves it")),
-        PlacementState::Due => plain("due", format!("goes back to {peer} now")),
-        // This node is not Primary. If it is the preferred one, say what keeps it from taking the resource back.
-        PlacementState::NotHere => match facts.mark.filter(|mark| mark.chosen != Chosen::Here) {
-            Some(mark) if facts.is_preferred => plain(
-                "by-hand",
-                format!(
-                    "moved to {peer} {}; stays there until: twinadm up {resource}, on {node}",
-                    mark_words(mark)
-                ),
-            ),
-            _ if facts.is_preferred && facts.automation.standby => plain(
-                "standby",
-                format!(
-                    "{node} is preferred and in standby; unless it is rebooting: twinadm node resume {node}"
-                ),
-            ),
-            _ if facts.is_preferred && facts.automation.forbids_automatic_moves() => plain(
-                "maintenance",
-                format!(
-                    "{node} is preferred, but maintenance is on there, or automation is frozen"
-                ),
-            ),
-            _ if facts.is_preferred => match (facts.guest_fails, facts.migration_blocker) {
-                (Some(why), _) => plain(
-                    "guest",
-                    format!(
-                        "{node} is preferred, but its {} does not start there: {why}",
-                        facts.names.workload
-                    ),
-                ),
-                (None, Some(why)) => plain("guest", format!("{node} is preferred, but {why}")),
-                // The resource has used up today's automatic moves away from this node. After a failback, it could not
-                // leave again if this host lost its network once more.
-                (None, None) if flap_limit(facts.went, facts.unix_seconds).is_some() => plain(
-                    "flap-limit",
-                    format!("{node} is preferred, but {}", left_often(resource, node)),
-                ),
-                (None, None) => plain(
-                    "not-here",
-                    format!("{node} is preferred; the Primary decides when to fail back"),
-                ),
-            },
-            _ => plain(
-                "not-here",
-                format!("{peer} is preferred, and {node} does not serve it"),
-            ),
-        },
-        PlacementState::Stays(stay) => {
-            let elapsed = facts
-                .shown
-                .map_or(Duration::ZERO, |it| facts.now.since(it.at));
-            let left = stay.left().map(|left| left.saturating_sub(elapsed));
-            PlacementStatus {
-                word: stay.word().to_owned(),
-                text: format!("stays on {node}: {}", stay_words(facts, stay, left)),
-                left_seconds: left.map(|left| left.as_secs_f64()),
-                failback: Some(facts.failback.to_owned()),
-            }
-        }
     }
+}
+
+/// On the preferred node, while it is not Primary: the word and the sentence for what keeps it from taking the resource
+/// back.
+fn why_not_taken_back(facts: &PlacementDescription<'_>) -> (&'static str, String) {
+    let (resource, node, peer) = (facts.names.resource, facts.names.node, facts.names.peer);
+    if let Some(mark) = facts.mark.filter(|mark| mark.chosen != Chosen::Here) {
+        let who = mark_words(mark);
+        let text =
+            format!("moved to {peer} {who}; stays there until: twinadm up {resource}, on {node}");
+        return ("by-hand", text);
+    }
+    let (word, rest) = if facts.automation.standby {
+        let rest = format!(" and in standby; unless it is rebooting: twinadm node resume {node}");
+        ("standby", rest)
+    } else if facts.automation.forbids_automatic_moves() {
+        let rest = ", but maintenance is on there, or automation is frozen";
+        ("maintenance", rest.to_owned())
+    } else if let Some(why) = facts.guest_fails {
+        let workload = facts.names.workload;
+        (
+            "guest",
+            format!(", but its {workload} does not start there: {why}"),
+        )
+    } else if let Some(why) = facts.migration_blocker {
+        ("guest", format!(", but {why}"))
+    } else if flap_limit(facts.went, facts.unix_seconds).is_some() {
+        // The resource has used up today's automatic moves away from this node. After a failback, it could not leave
+        // again if this host lost its network once more.
+        (
+            "flap-limit",
+            format!(", but {}", left_often(resource, node)),
+        )
+    } else {
+        (
+            "not-here",
+            "; the Primary decides when to fail back".to_owned(),
+        )
+    };
+    (word, format!("{node} is preferred{rest}"))
 }
 
 /// Says who chose a node, and when. A time of 0 means that the record of that choice is lost.
@@ -139,12 +132,7 @@ fn mark_words(mark: &Mark) -> String {
 
 /// Explains why the Primary does not fail back. `left` is the rest of the delay, for a reason that ends by itself.
 fn stay_words(facts: &PlacementDescription<'_>, stay: Stay, left: Option<Duration>) -> String {
-    let Names {
-        resource,
-        node,
-        peer,
-        ..
-    } = facts.names;
+    let (resource, node, peer) = (facts.names.resource, facts.names.node, facts.names.peer);
     let seconds = left.map_or(0, |left| left.as_secs() + 1);
     let left = left.map_or_else(String::new, |_| twinblk_api::text::duration(seconds));
     match stay {
@@ -169,15 +157,11 @@ fn stay_words(facts: &PlacementDescription<'_>, stay: Stay, left: Option<Duratio
             format!("{peer} is preferred, but is not connected, in sync and ready to take it over")
         }
         Stay::HoldDown { .. } => format!("{peer} is ready; hold-down ends in {left}"),
-        Stay::Window { .. } => format!(
-            "the window for failback opens in {left}, at {}",
-            rfc3339_seconds(
-                facts
-                    .unix_seconds
-                    .saturating_add(seconds)
-                    .saturating_mul(1000)
-            )
-        ),
+        Stay::Window { .. } => {
+            let opens = facts.unix_seconds.saturating_add(seconds);
+            let opens = rfc3339_seconds(opens.saturating_mul(1000));
+            format!("the window for failback opens in {left}, at {opens}")
+        }
         Stay::FlapLimit { .. } => format!(
             "flap limit: {FAILBACKS_MAX} failbacks were tried within a day; the next is allowed in {left}; to move \
              it now: twinadm move {resource} {peer}"

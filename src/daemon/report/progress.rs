@@ -1,7 +1,7 @@
-//! Progress lines for the client that gave an order, while it is carried out.
+//! Progress lines for the client of a running command.
 //!
-//! `twinadm` takes a daemon for hung that is silent for longer than the timeout of the order. So an order that
-//! waits for a guest to shut down reports that again and again.
+//! `twinadm` regards a daemon as hung if that is silent for longer than the command's timeout. So a command that waits
+//! long, for example for a guest to shut down, sends a line at regular intervals.
 
 use std::io;
 use std::time::Duration;
@@ -12,10 +12,11 @@ use twinblk_api::Reply;
 
 use twinblk_net::request::Answers;
 
-/// The longest silence of an order that waits.
+/// The longest time between two progress lines of a waiting command.
 pub(crate) const SPEAKS_EVERY: Duration = Duration::from_secs(10);
 
-/// A wait that took at least this long is worth a line: the client counts its time from the newest one.
+/// After a silence of this length, a command sends a line before its next slow step, since the client's timeout
+/// restarts with each line.
 pub(crate) const WORTH_TELLING: Duration = Duration::from_secs(1);
 
 /// Sends progress lines to a client. If the client is gone, what was begun for it is completed anyway.

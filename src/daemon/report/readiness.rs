@@ -103,11 +103,8 @@ pub(crate) fn problem(finding: &GuestFinding, subject: &Subject<'_>) -> Problem 
             };
             let what = format!("{effect}: {} {}", name(need), state(need, lack));
             // `|_| false`: leave out copies of files, since only remedies with a `virsh` command are shown here.
-            let commands: Vec<_> = finding
-                .remedies(|_| false)
-                .iter()
-                .filter_map(command)
-                .collect();
+            let remedies = finding.remedies(|_| false);
+            let commands = Vec::from_iter(remedies.iter().filter_map(command));
             let step = match commands.is_empty() {
                 true => manual_step(need, lack, subject),
                 false => format!("on {node}: {}", commands.join(" && ")),
@@ -168,8 +165,8 @@ fn name(need: &Need) -> String {
         (first, _) => first.map_or_else(String::new, u32::to_string),
     };
     let pages = |page_bytes: &Option<u64>| {
-        page_bytes.map_or("huge pages".to_owned(), |it| {
-            format!("huge pages of {}", size(it))
+        page_bytes.map_or("huge pages".to_owned(), |bytes| {
+            format!("huge pages of {}", size(bytes))
         })
     };
     match need {
@@ -260,16 +257,9 @@ pub(crate) fn state(need: &Need, lack: &Lack) -> String {
 }
 
 /// The advice for an unmet need that no `virsh` command fixes.
-fn manual_step(
-    need: &Need,
-    lack: &Lack,
-    Subject {
-        domain,
-        node,
-        home,
-        offers_copy,
-    }: &Subject<'_>,
-) -> String {
+fn manual_step(need: &Need, lack: &Lack, subject: &Subject<'_>) -> String {
+    let Subject { node, home, .. } = subject;
+    let domain = quoted(subject.domain);
     let define = |kind: &str, name: &str| {
         format!(
             "save `virsh {kind}-dumpxml {}` of the other host as FILE; then, on {node}: virsh {kind}-define FILE",
@@ -277,25 +267,20 @@ fn manual_step(
         )
     };
     match (need, lack) {
-        (Need::File { .. }, Lack::Missing) if *offers_copy => {
-            format!(
-                "to copy it, on {home}: twinadm guest protect {} --yes",
-                quoted(domain)
-            )
+        (Need::File { .. }, Lack::Missing) if subject.offers_copy => {
+            format!("to copy it, on {home}: twinadm guest protect {domain} --yes")
         }
-        (Need::Directory(_), Lack::Missing) if *offers_copy => format!(
-            "to create it with its owner and mode, on {home}: twinadm guest protect {} --yes",
-            quoted(domain)
+        (Need::Directory(_), Lack::Missing) if subject.offers_copy => format!(
+            "to create it with its owner and mode, on {home}: twinadm guest protect {domain} --yes"
         ),
         (Need::Directory(path), Lack::Missing) => format!("on {node}: mkdir -p {}", quoted(path)),
         (Need::File { .. }, Lack::LostAtBoot) => {
             "move it to a lasting directory, and name that in the guest".to_owned()
         }
-        (Need::File { path, .. }, Lack::Differs) if *offers_copy => format!(
-            "on {node}: mv --backup=numbered {} {}; then, on {home}: twinadm guest protect {} --yes",
+        (Need::File { path, .. }, Lack::Differs) if subject.offers_copy => format!(
+            "on {node}: mv --backup=numbered {} {}; then, on {home}: twinadm guest protect {domain} --yes",
             quoted(path),
-            quoted(&format!("{path}.old")),
-            quoted(domain)
+            quoted(&format!("{path}.old"))
         ),
         (Need::Directory(_), Lack::LostAtBoot) => {
             format!("let {node} create it at boot, by a line in /etc/tmpfiles.d/")
@@ -310,8 +295,7 @@ fn manual_step(
             format!("give {node} the same secret, by virsh secret-define and secret-set-value")
         }
         (Need::HyperV { .. }, _) => format!(
-            "on {home}, remove those features from <hyperv>: virsh edit {}; they end with the guest's next start",
-            quoted(domain)
+            "on {home}, remove those features from <hyperv>: virsh edit {domain}; they end with the guest's next start"
         ),
         (Need::TimeZone, _) => {
             format!(
@@ -319,8 +303,8 @@ fn manual_step(
             )
         }
         (Need::HugePageMount { page_bytes }, _) => {
-            let option = page_bytes.map_or("defaults".to_owned(), |it| {
-                format!("pagesize={}K", it >> 10)
+            let option = page_bytes.map_or("defaults".to_owned(), |bytes| {
+                format!("pagesize={}K", bytes >> 10)
             });
             format!(
                 "on {node}: add `hugetlbfs DIR hugetlbfs {option} 0 0` to /etc/fstab, create and mount DIR, and restart libvirtd"

@@ -134,12 +134,7 @@ impl Names<'_> {
 
     /// The reason in one line, and what the person who gave `order` can do about it.
     fn advice(&self, blocker: Blocker, order: Command) -> (String, Vec<String>) {
-        let Names {
-            resource,
-            node,
-            peer,
-            ..
-        } = self;
+        let (resource, node, peer) = (self.resource, self.node, self.peer);
         let again = || format!("then: {}", self.command(order));
         let by_hand = || format!("twinadm primary {resource} --node {node}");
         // Steps that several reasons have in common.
@@ -571,7 +566,7 @@ fn explain_blocked(
     let Names { resource, node, .. } = names;
     let first = Blocker::first_of(blockers.iter().copied()).unwrap_or(Blocker::Undecided);
     // A peer that is not there is not resynced either, so waiting for that would not help.
-    let is_away = |it: &Blocker| matches!(it, Blocker::PeerNotUp | Blocker::PeerSilent);
+    let is_away = |blocker: &Blocker| matches!(blocker, Blocker::PeerNotUp | Blocker::PeerSilent);
     let cause = match first {
         Blocker::PeerNotInSync { .. } => blockers.iter().copied().find(is_away).unwrap_or(first),
         _ => first,

@@ -8,23 +8,15 @@ use twinblk_api::{Code, Problem};
 
 /// A file that is still in its place.
 pub(crate) fn unreadable(node: &str, file: &Path, error: &io::Error) -> Problem {
-    of_file(
-        node,
-        file,
-        format!("{node} cannot read {}: {error}", file.display()),
-    )
+    let what = format!("{node} cannot read {}: {error}", file.display());
+    of_file(node, file, what)
 }
 
 /// A file that the daemon has given up, and kept as `file`.
 pub(crate) fn set_aside(node: &str, file: &Path) -> Problem {
-    of_file(
-        node,
-        file,
-        format!(
-            "{node} could not read a state file, and has kept it as {}",
-            file.display()
-        ),
-    )
+    let kept = file.display();
+    let what = format!("{node} could not read a state file, and has kept it as {kept}");
+    of_file(node, file, what)
 }
 
 fn of_file(node: &str, file: &Path, what: String) -> Problem {

@@ -9,8 +9,8 @@ use twinblk_api::{
 };
 
 use super::errors::guest_fault;
-use super::refusals::Names;
 use super::status::StatusContext;
+use crate::report::errors::names_of;
 use crate::state::board::{BoardState, GuestBoard, Source};
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
@@ -80,9 +80,7 @@ impl<'a> Candidate<'a> {
         let mut voters = board.node.iter().flat_map(|node| node.voters).enumerate();
         let primary = self.daemon.peer().index();
         let is_store_ailing = voters.any(|(nr, voter)| nr != primary && voter.store.is_some());
-        let protocol = board
-            .shard_state(resource.id())
-            .map(|shard| shard.engine.protocol);
+        let protocol = board.engine(resource.id()).map(|engine| engine.protocol);
         let mut shown = known.shown.iter();
         let facts = SuccessorFacts {
             blocker,
@@ -95,13 +93,7 @@ impl<'a> Candidate<'a> {
             has_memory: shown.all(|shown| shown.needed_limit_bytes.is_none()),
             fitness,
         };
-        let names = Names {
-            resource: &resource.name,
-            node: self.daemon.name(),
-            peer: self.daemon.peer_name(),
-            arbitrator: self.arbitrator(),
-            workload: self.guest.noun(),
-        };
+        let names = names_of(self.daemon, resource);
         let detail = blocker.map(|blocker| names.why(blocker)).or(shortfall);
         self.judge(Standpoint::Successor(facts), detail)
     }
@@ -133,19 +125,13 @@ impl<'a> Candidate<'a> {
                 Some(format!("{node} cannot start it: {why}")),
             );
         }
-        match astray.or(known.trial.as_ref().and_then(|trial| trial.failed.clone())) {
-            Some(why) => (
-                Fitness::Doubtful,
-                Some(format!("it may not start on {node}: {why}")),
-            ),
+        let doubt = astray.or(known.trial.as_ref().and_then(|trial| trial.failed.clone()));
+        match doubt.map(|why| format!("it may not start on {node}: {why}")) {
+            Some(doubt) => (Fitness::Doubtful, Some(doubt)),
             // A guest without libvirt has no definition to assess.
             None if known.is_assessed || self.guest.qemu.is_some() => (Fitness::Fit, None),
             None => (Fitness::Unchecked, None),
         }
-    }
-
-    fn arbitrator(&self) -> Option<&str> {
-        Some(&self.daemon.config().arbitrator()?.name)
     }
 
     /// Decides, and words the result. `detail` is the sentence for a reason that has many causes.
@@ -163,7 +149,7 @@ impl<'a> Candidate<'a> {
             Some(Reason::HostAway) => "the two hosts do not hear each other".to_owned(),
             Some(Reason::Unserved) => "no host serves it".to_owned(),
             Some(Reason::Replica) => format!("{node} has no up-to-date replica"),
-            Some(Reason::Quorum) => match self.arbitrator() {
+            Some(Reason::Quorum) => match names_of(self.daemon, self.resource).arbitrator {
                 Some(voter) => format!("{node} would lack its own vote or that of {voter}"),
                 None => "the cluster has no arbitrator".to_owned(),
             },

@@ -5,11 +5,12 @@
 //! new connection has chosen a resync, or refused the connection.
 
 use replicator::engine::Snapshot;
-use replicator::types::{BLOCK_LEN, ConnectionState, DiskError, DiskState, ReplicationState};
+use replicator::types::{BLOCK_LEN, ConnectionState, DiskError, DiskState};
 use twinblk_api::text::{duration, size};
 
 use super::handshake;
 use super::status::{disk_words, replication, resync_reason_words};
+use crate::state::replicas::is_resyncing;
 use twinblk_datapath::snapshot::ShardSnapshot;
 use twinblk_os::log::message_ids;
 
@@ -59,8 +60,12 @@ pub(crate) fn transitions(old: &ShardSnapshot, shard: &ShardSnapshot) -> Vec<Tra
         change(message_ids::REPLICATION, pairs[0], pairs[1]),
     ];
     // Without a connection nothing is known of the peer, which is no news beside the lost connection.
-    let is_reported = |it: &Transition| {
-        connected || matches!(it.message_id, message_ids::CONNECTION | message_ids::DISK)
+    let is_reported = |change: &Transition| {
+        connected
+            || matches!(
+                change.message_id,
+                message_ids::CONNECTION | message_ids::DISK
+            )
     };
     let mut changes: Vec<_> = changes.into_iter().flatten().filter(is_reported).collect();
     for change in &mut changes {
@@ -75,8 +80,10 @@ pub(crate) fn transitions(old: &ShardSnapshot, shard: &ShardSnapshot) -> Vec<Tra
             _ => false,
         };
         change.more = match change.message_id {
-            message_ids::REPLICATION if resyncs(old) && !resyncs(new) => resync_words(new),
-            message_ids::REPLICATION if resyncs(new) && !resyncs(old) => rule_words(new),
+            message_ids::REPLICATION if is_resyncing(old) && !is_resyncing(new) => {
+                resync_words(new)
+            }
+            message_ids::REPLICATION if is_resyncing(new) && !is_resyncing(old) => rule_words(new),
             message_ids::CONNECTION if change.is_worse => refused_words(new),
             message_ids::CONNECTION if connected => handshake::sentence(new),
             message_ids::DISK if change.is_worse => disk_words(shard),
@@ -89,9 +96,9 @@ pub(crate) fn transitions(old: &ShardSnapshot, shard: &ShardSnapshot) -> Vec<Tra
 /// The states of the disk here. If an operator takes a working disk from a Primary, the engine calls it failed until it
 /// is released, but no operation on it has failed.
 fn disks(old: &ShardSnapshot, new: &ShardSnapshot) -> [DiskState; 2] {
-    let is_gone = |it: &ShardSnapshot| it.disk_failure == Some(DiskError::Gone);
-    let errors = [old, new].map(|it| it.engine.counters.io_errors);
-    match [old, new].map(|it| it.engine.disk) {
+    let is_gone = |shard: &ShardSnapshot| shard.disk_failure == Some(DiskError::Gone);
+    let errors = [old, new].map(|shard| shard.engine.counters.io_errors);
+    match [old, new].map(|shard| shard.engine.disk) {
         [DiskState::Failed, DiskState::Failed] => [DiskState::Failed; 2],
         [before, DiskState::Failed] if is_gone(new) && errors[0] == errors[1] => {
             [before, DiskState::Detaching]
@@ -102,36 +109,26 @@ fn disks(old: &ShardSnapshot, new: &ShardSnapshot) -> [DiskState; 2] {
 }
 
 fn change<T: PartialEq + ToString>(message_id: &'static str, old: T, new: T) -> Option<Transition> {
-    (old != new).then(|| Transition {
+    (old != new).then(|| transition(message_id, old, new))
+}
+
+fn transition<T: ToString>(message_id: &'static str, old: T, new: T) -> Transition {
+    Transition {
         message_id,
         is_worse: false,
         of_peer: message_id != message_ids::DISK,
         old: old.to_string(),
         new: new.to_string(),
         more: None,
-    })
+    }
 }
 
 /// Reports that the handshake's result has changed although both snapshots are connected: a queued resync has begun, or
 /// the nodes have reconnected in between.
 fn changed_verdict(old: &Snapshot, new: &Snapshot) -> Option<Transition> {
-    let [before, now] = [old, new].map(|it| (it.rule, handshake::word(it)));
+    let [before, now] = [old, new].map(|engine| (engine.rule, handshake::word(engine)));
     let is_news = new.connection == ConnectionState::Connected && before != now;
-    is_news.then(|| Transition {
-        message_id: message_ids::CONNECTION,
-        is_worse: false,
-        of_peer: true,
-        old: old.connection.to_string(),
-        new: new.connection.to_string(),
-        more: None,
-    })
-}
-
-fn resyncs(snapshot: &Snapshot) -> bool {
-    matches!(
-        snapshot.replication,
-        ReplicationState::SyncSource | ReplicationState::SyncTarget
-    )
+    is_news.then(|| transition(message_ids::CONNECTION, old.connection, new.connection))
 }
 
 /// Says why a resync was needed: `the peer lacks writes: bitmap-base-matches`.
@@ -164,6 +161,7 @@ fn resync_words(snapshot: &Snapshot) -> Option<String> {
 mod tests {
     use replicator::engine::handshake::Rule;
     use replicator::protocol::SessionRefusal;
+    use replicator::types::ReplicationState;
 
     use super::*;
     use crate::report::status::tests::serving;

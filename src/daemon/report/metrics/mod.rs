@@ -29,6 +29,7 @@ use std::thread::JoinHandle;
 use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
 use twinblk_api::Status;
+use twinblk_host::wait::Deadline;
 use twinblk_host::wait::Timeout;
 
 pub(crate) use self::audience::Audience;
@@ -157,11 +158,11 @@ fn serve(mut stream: TcpStream, source: &dyn Source, audience: Audience) -> io::
 
 /// Reads the request up to its empty line, or up to `HEAD_LEN_MAX`.
 fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let deadline = replicator::io::clock::now().plus(Timeout::Brief.get());
+    let deadline = Deadline::after(Timeout::Brief);
     let mut head = Vec::new();
     let mut buffer = [0; 2048];
     while head.len() < HEAD_LEN_MAX && !head.windows(4).any(|four| four == b"\r\n\r\n") {
-        let left = deadline.since(replicator::io::clock::now());
+        let left = deadline.left();
         if left.is_zero() {
             return Err(io::ErrorKind::TimedOut.into());
         }
@@ -205,10 +206,7 @@ impl Answer {
 /// Builds the HTTP response to the request `head`. `may_read_status` is called only for the two restricted paths.
 fn answer(head: &[u8], source: &dyn Source, may_read_status: impl FnOnce() -> bool) -> Answer {
     let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
-    let Ok(line) = std::str::from_utf8(line) else {
-        return Answer::new("400 Bad Request", PLAIN, "not a request\n");
-    };
-    let mut words = line.split(' ');
+    let mut words = str::from_utf8(line).unwrap_or_default().split(' ');
     let (Some(method), Some(target), Some(version)) = (words.next(), words.next(), words.next())
     else {
         return Answer::new("400 Bad Request", PLAIN, "not a request\n");
@@ -233,8 +231,8 @@ fn answer(head: &[u8], source: &dyn Source, may_read_status: impl FnOnce() -> bo
         "/metrics" => Answer::new(
             "200 OK",
             "text/plain; version=0.0.4; charset=utf-8",
-            text::encode(&source.report(), source.about(), |it| {
-                source.last_backup(it)
+            text::encode(&source.report(), source.about(), |name| {
+                source.last_backup(name)
             }),
         ),
         "/status.json" => match serde_json::to_string(&source.report()) {

@@ -18,29 +18,28 @@ use super::About;
 use super::exposition::{Series, collect};
 use crate::state::replicas::is_lost;
 
-/// Encodes all numbers of `report`.
+/// Encodes all numbers of `status`.
 pub(super) fn encode(
-    report: &Status,
+    status: &Status,
     about: About,
     last_backup: impl Fn(&str) -> Option<u64>,
 ) -> String {
-    let status = &report;
     collect(|out| {
         of_process(out, about);
         of_cluster(out, status);
-        for speed in &report.disks {
+        for speed in &status.disks {
             let out = out.with("resource", speed.resource.as_deref().unwrap_or_default());
             let out = out.with("disk", &speed.disk).with("op", &speed.op);
             out.put("twinblk_disk_latency_seconds", speed.latency_seconds);
             out.put("twinblk_disk_service_seconds", speed.service_seconds);
         }
-        of_paths(out, &report.paths);
+        of_paths(out, &status.paths);
         of_pools(out, status);
-        of_guests(out, report);
+        of_guests(out, status);
         for resource in &status.resources {
             let out = &out.with("resource", &resource.name);
             of_resource(out, resource, &status.node);
-            of_compression(out, resource, &report.compression);
+            of_compression(out, resource, &status.compression);
             let time = last_backup(&resource.name);
             out.known("twinblk_backup_last_success_timestamp_seconds", time);
             out.known(

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use replicator::types::{Ailment, Instant, NodeId, ResourceId};
+use twinblk_api::PoolStatus;
 use twinblk_api::{
     AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, Code, NodeStatus, PingStatus,
     Problem,
@@ -15,6 +16,7 @@ use twinblk_api::{
 use super::{Moment, StatusContext};
 use crate::report::exits;
 use crate::state::board::BoardState;
+use crate::state::guest_state::is_heard;
 use crate::state::{health, readiness};
 use twinblk_quorum::controller::placement::reach::Target;
 
@@ -27,20 +29,18 @@ pub(super) fn cluster_status(
 ) -> ClusterStatus {
     let config = context.config;
     let count = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
-    let arbitrator_seen = board.node.as_ref().is_some_and(|node| {
-        context.node == NodeId::ARBITRATOR || node.voters[NodeId::ARBITRATOR.index()].seen
-    });
+    let node = board.node.as_ref();
+    let arbitrator = node.map(|node| node.voters[NodeId::ARBITRATOR.index()]);
     let resources = || board.resources.values();
+    let name = |node: &NodeId| config.node_name(*node).to_owned();
     // Warns about a guest that has exited here, and now waits for an operator to start it.
-    let stays_off = |it: &Arc<_>| exits::stays_off(board, it, config.node_name(context.node));
+    let stays_off =
+        |resource: &Arc<_>| exits::stays_off(board, resource, config.node_name(context.node));
     ClusterStatus {
         name: config.cluster.clone(),
-        quorum: board.node.as_ref().is_some_and(|node| node.quorum),
+        quorum: node.is_some_and(|node| node.quorum),
         voters: count(config.nodes.len()),
-        voters_seen: board
-            .node
-            .as_ref()
-            .map_or(1, |node| count(node.voters_seen)),
+        voters_seen: node.map_or(1, |node| count(node.voters_seen)),
         // `Status::concluded` fills in these two fields, once all resources are known.
         problems: 0,
         node_problems: Vec::new(),
@@ -48,10 +48,15 @@ pub(super) fn cluster_status(
         self_check: (board.problems.values().flatten())
             .filter(|problem| !is_about_removed_resource(board, problem))
             // Optional features, such as listeners, that this process could not set up.
-            .chain(board.lacking.iter().flat_map(|it| &it.problem))
+            .chain(board.lacking.iter().flat_map(|lack| &lack.problem))
             .chain(board.disks.iter().flat_map(|disks| &disks.problems))
             .chain(resources().flat_map(|known| &known.guest.state_copy.problem))
-            .chain(board.probed.values().flat_map(|it| &it.notify_failures))
+            .chain(
+                board
+                    .probed
+                    .values()
+                    .flat_map(|probed| &probed.notify_failures),
+            )
             // Disks that keep failing, which the daemon therefore no longer reattaches automatically.
             .chain(resources().filter_map(|known| known.returns.left_out.as_deref()))
             .chain(readiness::problems(board))
@@ -61,12 +66,7 @@ pub(super) fn cluster_status(
             .chain(super::guest::silent_libvirt(context, board))
             .chain(crate::report::survival::crowded_out(context, board))
             .chain(super::unjoined::problems(context, board))
-            .chain(
-                board
-                    .pools
-                    .iter()
-                    .filter_map(twinblk_api::PoolStatus::warning),
-            )
+            .chain(board.pools.iter().filter_map(PoolStatus::warning))
             .chain(super::path_quality::problems(config, context.node, board))
             .chain(super::client_errors::problems(context, board, moment))
             .chain(super::power::unagreed(context, board))
@@ -75,11 +75,10 @@ pub(super) fn cluster_status(
         resources: u32::try_from(context.resources.len()).ok(),
         arbitrator: config.arbitrator().map(|node| ArbitratorStatus {
             node: node.name.clone(),
-            seen: arbitrator_seen,
+            seen: arbitrator.is_some_and(|voter| context.node == NodeId::ARBITRATOR || voter.seen),
             hears_peer: board.witness,
             // The arbitrator runs from an older copy of its state directory or machine, so it is ignored.
-            from_copy: (board.node.as_ref())
-                .is_some_and(|node| node.voters[NodeId::ARBITRATOR.index()].from_copy),
+            from_copy: arbitrator.is_some_and(|voter| voter.from_copy),
             two_run: board.two_arbitrators,
         }),
         store_error: board.store_error.clone(),
@@ -93,24 +92,17 @@ pub(super) fn cluster_status(
         tls: Some(config.net.tls.word().to_owned()),
         tls_mismatch: board.tls_mismatch.clone(),
         version_mismatch: board.version_mismatch.clone(),
-        without_new_keys: {
-            let lacking = board.without_next_keys.iter();
-            lacking.map(|it| config.node_name(*it).to_owned()).collect()
-        },
-        other_timing: board.node.as_ref().and_then(|node| {
+        without_new_keys: board.without_next_keys.iter().map(name).collect(),
+        other_timing: node.and_then(|node| {
             let other = |id: &NodeId| node.voters[id.index()].other_timing;
-            let id = [NodeId::A, NodeId::B].into_iter().find(other)?;
-            Some(config.node_name(id).to_owned())
+            Some(name(&[NodeId::A, NodeId::B].into_iter().find(other)?))
         }),
         cut_off: board.cut_off,
         ping: ping_status(&board.reach, moment.now),
-        config_drift: {
-            let others = board.config_drift.iter();
-            others.map(|it| config.node_name(*it).to_owned()).collect()
-        },
+        config_drift: board.config_drift.iter().map(name).collect(),
         file_conflicts: board.file_conflicts.clone(),
         without_file: {
-            let is_configured_again = |id| context.configured.iter().any(|it| it.id() == id);
+            let is_configured_again = |id| context.configured.iter().any(|other| other.id() == id);
             let missing = board
                 .without_file
                 .iter()
@@ -129,27 +121,26 @@ pub(super) fn cluster_status(
 /// The alarms that other nodes have reported. They are dropped when a node's heartbeats stop, since nothing is known
 /// about a silent host.
 fn alarms_of_peer(board: &BoardState) -> impl Iterator<Item = &Problem> {
-    let voters = board.node.iter().flat_map(|node| &node.voters);
-    let seen = voters.zip(NodeId::ALL).filter(|(voter, _)| voter.seen);
-    seen.filter_map(|(_, id)| board.probed.get(&id))
-        .flat_map(|probed| &probed.alarms)
+    let heard = board.probed.iter().filter(|(id, _)| is_heard(board, **id));
+    heard.flat_map(|(_, probed)| &probed.alarms)
 }
 
 /// Whether `problem` reports half-written volumes of a resource that has been removed. It is hidden, since its advice
 /// is wrong there: no resync or restore ends it, only the removal of the replica.
 fn is_about_removed_resource(board: &BoardState, problem: &Problem) -> bool {
     let id = problem.resource.as_deref().map(ResourceId::of_name);
-    let known = id.and_then(|it| board.resources.get(&it));
+    let known = id.and_then(|id| board.resources.get(&id));
     problem.id == Code::BeingReplaced
         // The voters have removed the resource, and the replica here still belongs to it.
-        && known.is_some_and(|it| it.has_replica_of_removed_resource || it.has_ended && it.is_left_over())
+        && known.is_some_and(|known| known.has_replica_of_removed_resource || known.has_ended && known.is_left_over())
 }
 
 /// What this node knows of each other node, from heartbeats and TCP probes.
 fn other_nodes(context: StatusContext<'_>, board: &BoardState) -> Vec<NodeStatus> {
     let of = |id: NodeId| {
         let node = context.config.node(id).filter(|_| id != context.node)?;
-        let voter = (board.node.as_ref()).map_or_else(Default::default, |it| it.voters[id.index()]);
+        let voter =
+            (board.node.as_ref()).map_or_else(Default::default, |node| node.voters[id.index()]);
         let probed = board.probed.get(&id).cloned().unwrap_or_default();
         // Heartbeats are newer than the last probe, so probe results that they contradict are hidden. While a drill
         // cuts this node off, missing heartbeats are expected and need no diagnosis.
@@ -199,11 +190,11 @@ fn ailing_stores(
 
 /// Whether each address of `[quorum] ping` answers, and for how long that has been so. The peer reads this, too.
 pub(crate) fn ping_status(targets: &[Target], now: Instant) -> Vec<PingStatus> {
-    let seen = targets.iter().filter_map(|it| it.seen(now));
-    seen.map(|it| PingStatus {
-        address: it.address.to_string(),
-        reached: it.reached,
-        seconds: it.steady.as_secs_f64(),
+    let seen = targets.iter().filter_map(|target| target.seen(now));
+    seen.map(|seen| PingStatus {
+        address: seen.address.to_string(),
+        reached: seen.reached,
+        seconds: seen.steady.as_secs_f64(),
     })
     .collect()
 }

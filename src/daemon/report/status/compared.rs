@@ -28,7 +28,8 @@ pub(super) fn differences_on_volume(
     };
     let place = row.place_of(own.start);
     let pieces = report.ranges.iter().flat_map(|range| row.pieces(*range));
-    pieces.filter(|it| it.0 == place).map(|it| it.1).collect()
+    let own_pieces = pieces.filter(|(volume, _)| *volume == place);
+    own_pieces.map(|(_, range)| range).collect()
 }
 
 /// The result of a verify for one of several volumes. The totals are shown with the first volume, each difference
@@ -83,7 +84,7 @@ pub(super) fn last_resync(
     moment: Moment,
 ) -> LastResync {
     let end = progress.ended.unwrap_or(moment.now);
-    let verify = engine.and_then(|it| it.verify.as_ref()?.end);
+    let verify = engine.and_then(|engine| engine.verify.as_ref()?.end);
     // A verify that disproves `--assume-clean` causes a full resync, which has the same rule as one after `invalidate`.
     // Report the verify as its cause.
     let refuted = verify.is_some_and(|(at, why)| why == VerifyEnd::Refuted && at <= progress.began);
@@ -108,7 +109,7 @@ pub(super) fn verify_status(
 ) -> VerifyStatus {
     let rate = known.rate.blocks_per_second().map(bytes);
     let (done, total) = (bytes(report.checked_blocks), bytes(report.total_blocks));
-    let limit = engine.and_then(|it| it.resync_rate.limit());
+    let limit = engine.and_then(|engine| engine.resync_rate.limit());
     VerifyStatus {
         progress: ResyncStatus::new(done, total, rate, engine.and_then(throttled_words))
             .limited(limit.map(NonZeroU64::get)),

@@ -1,4 +1,7 @@
-//! Whether the links of the resources compress, and what they have saved.
+//! The section of `status` about compression: whether each resource's replication link compresses, and how many bytes
+//! that has saved.
+//!
+//! The data path publishes both in the resource's `tally`, its counters on the board (the daemon's shared state).
 
 use replicator::types::{Compression, CompressionState, ResourceId, Savings};
 use twinblk_api::{CompressionStatus, Status};
@@ -14,7 +17,10 @@ pub(crate) fn compression(
     let of_resource = |name: &String| {
         let known = board.resources.get(&ResourceId::of_name(name))?;
         let tally = &known.tally;
-        let is_connected = known.shard.as_ref().is_some_and(|it| it.path.is_some());
+        let is_connected = known
+            .shard
+            .as_ref()
+            .is_some_and(|shard| shard.path.is_some());
         let state = match configured {
             Compression::Off if tally.saved == Savings::default() => return None,
             Compression::Off => CompressionState::Off,
@@ -23,6 +29,6 @@ pub(crate) fn compression(
         };
         Some(CompressionStatus::new(name.clone(), state, tally.saved))
     };
-    let names = status.resources.iter().map(|it| &it.name);
+    let names = status.resources.iter().map(|resource| &resource.name);
     names.filter_map(of_resource).collect()
 }

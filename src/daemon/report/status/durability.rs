@@ -1,4 +1,8 @@
-//! Whether the attached disks use FUA or flushes, and why.
+//! The section of `status` that says how each attached disk makes a write durable.
+//!
+//! FUA (force unit access) makes a single write durable, while a flush empties the disk's whole cache. The data path
+//! uses FUA where it can, and otherwise publishes a `FlushReason` on the board, the daemon's shared state. An entry
+//! without a reason means FUA.
 
 use replicator::io::fua::FlushReason;
 use replicator::types::ResourceId;
@@ -6,7 +10,8 @@ use twinblk_api::{DurabilityStatus, Status};
 
 use crate::state::board::BoardState;
 
-/// For the resources of `status`. `is_enabled` is `[disk] fua`, which a shard looks up only when it has a durable write.
+/// For the resources of `status`. `is_enabled` is `[disk] fua`, which a shard looks up only when it has a durable
+/// write.
 pub(crate) fn durability(
     board: &BoardState,
     is_enabled: bool,
@@ -15,7 +20,7 @@ pub(crate) fn durability(
     let mut all = Vec::new();
     for resource in &status.resources {
         let known = board.known(ResourceId::of_name(&resource.name));
-        if known.shard.iter().all(|shard| shard.devices.is_none()) {
+        if !known.is_attached() {
             continue;
         }
         for (volume, found) in &known.tally.flush_reasons {

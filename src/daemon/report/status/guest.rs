@@ -9,8 +9,10 @@ use twinblk_api::{Code, GuestObstacle, GuestStateStatus, GuestStatus, Problem};
 
 use super::StatusContext;
 use crate::report::{errors, freezes};
+use crate::state::board::GuestShown;
 use crate::state::board::{BoardState, GuestBoard, ResourceBoard};
 use crate::state::guest_rules::{Departure, RulesBoard};
+use std::sync::Arc;
 use twinblk_host::config::{GuestConfig, Workloads};
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::freeze::FreezeObstacle;
@@ -27,7 +29,8 @@ pub(super) fn guest_status(
     automation: Automation,
 ) -> GuestStatus {
     let shown = known.guest.shown.as_ref();
-    let shortage = shown.and_then(|it| it.shortage);
+    let shortage = shown.and_then(|shown| shown.shortage);
+    let wrong_disk = shown.and_then(|shown| shown.astray.as_ref());
     let move_back = known.guest.way_back.as_ref();
     // Set if the peer serves the resource. In a held view, an operator has demoted it and no node serves.
     let elsewhere = view.filter(|view| view.primary != context.node && !view.held);
@@ -38,23 +41,19 @@ pub(super) fn guest_status(
         (Some(shown), Some(_)) if shown.here && shown.phase() != GuestPhase::Off => {
             (context.node, shown.word, shown.why.clone())
         }
-        (shown, Some(view)) => {
+        (_, Some(view)) => {
             // This reason concerns this side alone: why the guest could not be started here.
-            let wrong_disk = shown.and_then(|shown| shown.astray.clone());
             let is_silent = known.guest.is_libvirt_silent && known.guest.incoming.is_none();
             let fault = shortage
                 .map(Fault::NoRoom)
-                .or(wrong_disk)
+                .or(wrong_disk.cloned())
                 .or(is_silent.then_some(Fault::TimedOut));
             obstacle = fault.as_ref().and_then(|fault| match fault {
                 Fault::TimedOut => Some(GuestObstacle::LibvirtSilent),
                 fault => errors::newer_data_obstacle(fault),
             });
-            (
-                view.primary,
-                "unknown",
-                fault.as_ref().map(errors::guest_fault),
-            )
+            let why = fault.as_ref().map(errors::guest_fault);
+            (view.primary, "unknown", why)
         }
         (Some(shown), None)
             if known.guest.is_paused_for_io
@@ -84,31 +83,34 @@ pub(super) fn guest_status(
     GuestStatus {
         domain: guest.domain.clone(),
         service: guest.service.is_some(),
-        program: (guest.qemu.as_ref()).map(|it| it.program.display().to_string()),
+        program: (guest.qemu.as_ref()).map(|qemu| qemu.program.display().to_string()),
         node: Some(context.config.node_name(node).to_owned()),
         state: state.to_owned(),
         why,
         obstacle,
-        unmirrored_disk: match shown.and_then(|shown| shown.astray.as_ref()) {
+        unmirrored_disk: match wrong_disk {
             Some(Fault::BypassesReplication { target, file }) => {
                 Some(format!("{target} is {file}"))
             }
             _ => None,
         },
-        unmirrored_target: shown
-            .and_then(|shown| Some(shown.astray.as_ref()?.bypassing_disk()?.to_owned())),
-        freezer: shown.and_then(|it| it.freezer).map(str::to_owned),
-        pid: shown.and_then(|it| it.pid),
+        unmirrored_target: wrong_disk.and_then(|fault| Some(fault.bypassing_disk()?.to_owned())),
+        freezer: shown.and_then(|shown| shown.freezer).map(str::to_owned),
+        pid: shown.and_then(|shown| shown.pid),
         can_start: shown
-            .filter(|it| guest.start_on_failover && it.looked)
+            .filter(|shown| guest.start_on_failover && shown.looked)
             // While libvirt prepares an incoming migration, it answers no question about the domain.
-            .filter(|it| it.can_start || known.guest.incoming.is_none())
-            .map(|it| it.can_start),
-        lacks_memory_bytes: shortage.map(|it| it.needed_bytes - it.free_bytes),
+            .filter(|shown| shown.can_start || known.guest.incoming.is_none())
+            .map(|shown| shown.can_start),
+        lacks_memory_bytes: shortage.map(|lack| lack.needed_bytes - lack.free_bytes),
         needed_limit_bytes: shown.and_then(|shown| shown.needed_limit_bytes),
-        failed: known.guest.trial.as_ref().and_then(|it| it.failed.clone()),
+        failed: known
+            .guest
+            .trial
+            .as_ref()
+            .and_then(|trial| trial.failed.clone()),
         takes_back: elsewhere.and_then(|_| takes_back(guest, &known.guest, automation)),
-        goes_back: move_back.map(|it| it.goes),
+        goes_back: move_back.map(|back| back.goes),
         wanted_back: known.guest.rules.departure == Some(Departure::Shutdown),
         moved_by_hand: known.guest.rules.departure == Some(Departure::ByHand),
         rules,
@@ -118,7 +120,10 @@ pub(super) fn guest_status(
                 current: copy.is_current,
                 why: copy.error.clone(),
                 overdue: copy.is_overdue,
-                replaced: copy.replaced.as_ref().map(|it| it.display().to_string()),
+                replaced: copy
+                    .replaced
+                    .as_ref()
+                    .map(|path| path.display().to_string()),
             }
         }),
     }
@@ -129,10 +134,7 @@ pub(super) fn guest_status(
 pub(super) fn silent_libvirt(context: StatusContext<'_>, board: &BoardState) -> Option<Problem> {
     let mut guests = board.resources.values().map(|known| &known.guest);
     let is_silent = guests.any(|guest| {
-        let runs = guest
-            .shown
-            .iter()
-            .any(|shown| shown.phase() == GuestPhase::Running);
+        let runs = guest.shown.as_ref().map(GuestShown::phase) == Some(GuestPhase::Running);
         runs && guest.is_libvirt_silent && !guest.is_paused_for_io
     });
     let node = context.config.node_name(context.node);
@@ -164,11 +166,14 @@ fn rule_words(
         words.push(text);
     }
     // Most clusters have no such rule, and a status of hundreds of guests is made often.
-    let mut guests = context.configured.iter().filter_map(|it| it.guest.as_ref());
-    if guests.all(|it| it.apart_from.is_empty()) {
+    let mut guests = context
+        .configured
+        .iter()
+        .filter_map(|other| other.guest.as_ref());
+    if guests.all(|other| other.apart_from.is_empty()) {
         return words;
     }
-    let partners = Workloads::of(context.configured.iter().map(|it| &**it)).partners(domain);
+    let partners = Workloads::of(context.configured.iter().map(Arc::as_ref)).partners(domain);
     let peer = context.config.node_name(context.node.peer());
     let now = match rules.separation {
         None => String::new(),
@@ -196,7 +201,7 @@ fn rule_words(
 /// Whether this node takes back a guest that does not start on the other node. A drained node does so only while
 /// the drain still waits for its guests to run there.
 fn takes_back(guest: &GuestConfig, known: &GuestBoard, automation: Automation) -> Option<bool> {
-    let shown = known.shown.as_ref().filter(|it| it.looked)?;
+    let shown = known.shown.as_ref().filter(|shown| shown.looked)?;
     // The record of earlier attempts: whether the guest ran here before it left, and whether its last start failed.
     let trial = known.trial.as_ref()?;
     // `awaited` counts the moves that still wait for this guest to run on the peer.

@@ -95,22 +95,15 @@ impl Moment {
 
 /// The facts of a status, which [`conclude`] completes. The arbitrator has no resources.
 pub(crate) fn assemble(context: StatusContext<'_>, board: &BoardState, moment: Moment) -> Status {
-    let configured = if context.node.is_data() {
-        context.resources
-    } else {
-        &[]
-    };
-    let all: Vec<_> = configured
-        .iter()
-        .map(|resource| resource_status(context, resource, board, moment))
-        .collect();
+    let resources = context.resources.iter().filter(|_| context.node.is_data());
+    let resources = resources.map(|resource| resource_status(context, resource, board, moment));
     Status {
         schema: SCHEMA.to_owned(),
         generated: rfc3339_seconds(moment.unix_millis),
         node: context.config.node_name(context.node).to_owned(),
         cluster: cluster_status(context, board, moment),
         pools: pools(context, board),
-        resources: all,
+        resources: resources.collect(),
         ..Status::default()
     }
 }
@@ -120,8 +113,13 @@ pub(crate) fn conclude(facts: Status, resource: Option<&str>) -> Status {
     let mut status = facts.concluded();
     // Only now, since the problems of all resources had to be counted.
     if let Some(name) = resource {
-        status.resources.retain(|it| it.name == name);
-        let applies = |it: &Problem| it.resource.as_deref().is_none_or(|it| it == name);
+        status.resources.retain(|resource| resource.name == name);
+        let applies = |problem: &Problem| {
+            problem
+                .resource
+                .as_deref()
+                .is_none_or(|about| about == name)
+        };
         let cluster = &mut status.cluster;
         cluster.without_file.clear();
         cluster.self_check.retain(applies);
@@ -151,14 +149,15 @@ fn resource_status(
 ) -> ResourceStatus {
     let (config, known) = (context.config, board.known(resource.id()));
     let controller = known.controller.as_ref();
-    let up = known.presence != Presence::Away || controller.is_some_and(|it| it.up);
-    let engine = known.shard.as_ref().filter(|_| up).map(|it| &it.engine);
-    let view = controller.and_then(|it| it.view.as_ref());
+    let up = known.presence != Presence::Away || controller.is_some_and(|state| state.up);
+    let shard = known.shard.as_ref();
+    let engine = shard.filter(|_| up).map(|shard| &shard.engine);
+    let view = controller.and_then(|state| state.view.as_ref());
     let lease = Lease {
-        lapsed: controller.is_some_and(|it| it.lease_lapsed),
+        lapsed: controller.is_some_and(|state| state.lease_lapsed),
         quorum: board.node.as_ref().is_none_or(|node| node.quorum),
     };
-    let suspended = engine.and_then(|it| suspended(it, lease, config.quorum.on_no_quorum));
+    let suspended = engine.and_then(|engine| suspended(engine, lease, config.quorum.on_no_quorum));
     let protocol = resource.protocol.unwrap_or(context.protocol);
     ResourceStatus {
         name: resource.name.clone(),
@@ -175,22 +174,19 @@ fn resource_status(
         unserved_seconds: moment.seconds_since(known.times.unserved),
         unchanged_seconds: moment.seconds_since(known.times.unchanged()),
         // Nothing is served between the start of the daemon and the shard's first snapshot.
-        role: up.then(|| engine.map_or(Role::Secondary, |it| it.role)),
+        role: up.then(|| engine.map_or(Role::Secondary, |engine| engine.role)),
         // While the protocol changes, the engine reports the weaker one.
-        protocol: engine.map_or(protocol, |it| it.protocol),
+        protocol: engine.map_or(protocol, |engine| engine.protocol),
         flush_sync: resource.ahead.flush_sync || protocol != ReplicationProtocol::A,
-        write_through: engine.and_then(|it| it.write_through),
+        write_through: engine.and_then(|engine| engine.write_through),
         failover: resource.failover,
-        io_backend: known
-            .shard
-            .as_ref()
-            .and_then(|it| it.io_backend)
-            .map(str::to_owned),
+        io_backend: shard.and_then(|shard| shard.io_backend.map(str::to_owned)),
         view: view.map(|view| view.number.0),
         without_vote: controller
-            .map(|it| nodes_without_vote(config, &it.forgot))
+            .map(|state| nodes_without_vote(config, &state.forgot))
             .unwrap_or_default(),
-        too_few_votes: controller.is_some_and(|it| too_few_votes(it.view.as_ref(), &it.forgot)),
+        too_few_votes: controller
+            .is_some_and(|state| too_few_votes(state.view.as_ref(), &state.forgot)),
         removed: known.is_left_over(),
         view_primary: view.map(|view| config.node_name(view.primary).to_owned()),
         in_sync: view
@@ -198,14 +194,14 @@ fn resource_status(
             .unwrap_or_default(),
         held: view.is_some_and(|view| view.held),
         awaited_disk: controller
-            .and_then(|it| it.awaited_disk)
+            .and_then(|state| state.awaited_disk)
             .map(|node| config.node_name(node).to_owned()),
         hook_refusal: known.hook_refusal().map(str::to_owned),
-        sync_paused: engine.is_some_and(|it| it.sync_paused),
+        sync_paused: engine.is_some_and(|engine| engine.sync_paused),
         resync_limit_bytes_per_second: engine
-            .and_then(|it| it.resync_rate.limit())
+            .and_then(|engine| engine.resync_rate.limit())
             .map(NonZeroU64::get),
-        resync_unlimited: engine.is_some_and(|it| it.resync_rate == ResyncRate::Unlimited),
+        resync_unlimited: engine.is_some_and(|engine| engine.resync_rate == ResyncRate::Unlimited),
         resync_snapshot: known.snapshot.as_ref().map(|kept| ResyncSnapshotStatus {
             taken: kept.taken.map(|taken| rfc3339_seconds(taken * 1000)),
             why: kept.why.clone(),
@@ -219,15 +215,15 @@ fn resource_status(
         prefer: resource
             .prefer
             .map(|node| config.node_name(node).to_owned()),
-        may_promote: up && controller.is_some_and(|it| it.may_promote),
+        may_promote: up && controller.is_some_and(|state| state.may_promote),
         suspended: suspended.map(str::to_owned),
         lease_remaining_seconds: controller
-            .and_then(|it| it.lease_remaining)
+            .and_then(|state| state.lease_remaining)
             .map(|left| left.as_secs_f64()),
-        waits: engine.map(|it| waits(&it.waits)),
+        waits: engine.map(|engine| waits(&engine.waits)),
         failovers: failovers(&known.tally),
         disk_hangs: known.tally.disk_hangs,
-        nbd_reconnects: known.shard.as_ref().map_or(0, |it| it.nbd_returns),
+        nbd_reconnects: shard.map_or(0, |shard| shard.nbd_returns),
         // `Reporter::status` fills this in: the processes have to be looked at.
         idle_clients: Vec::new(),
         last_backup_unix_seconds: None,
@@ -236,11 +232,8 @@ fn resource_status(
             .guest
             .as_ref()
             .map(|guest| guest_status(context, guest, known, view, board.automation)),
-        volumes: resource
-            .volumes
-            .iter()
-            .enumerate()
-            .map(|volume| volume_status(context, resource, volume, known, up))
+        volumes: (0..resource.volumes.len())
+            .map(|nr| volume_status(context, resource, nr, known, up))
             .collect(),
         peers: vec![peer_status(context, resource, board, known, engine, moment)],
         // `Reporter::status` fills this in, since it knows what was ordered by hand.
@@ -320,36 +313,32 @@ fn suspended(engine: &Snapshot, lease: Lease, wanted: OnNoQuorum) -> Option<&'st
 fn volume_status(
     context: StatusContext<'_>,
     resource: &ResourceConfig,
-    (nr, volume): (usize, &VolumeConfig),
+    nr: usize,
     known: &ResourceBoard,
     up: bool,
 ) -> VolumeStatus {
+    let (volume, view) = (&resource.volumes[nr], known.view());
     let shard = known.shard.as_ref().filter(|_| up);
-    let view = known.controller.as_ref().and_then(|it| it.view.as_ref());
-    let own = shard.and_then(|it| it.volumes.get(nr));
+    let own = shard.and_then(|shard| shard.volumes.get(nr));
     let share_of_total = |total: u64| {
         let row = resource.row();
         row.place(volume.id)
-            .map_or(0, |it| row.size_of(it, BlockCount(total)).0)
+            .map_or(0, |place| row.size_of(place, BlockCount(total)).0)
     };
     let size_blocks = match own {
         Some(own) => Some(own.size_blocks),
         None => shard
-            .and_then(|it| it.engine.size_blocks)
+            .and_then(|shard| shard.engine.size_blocks)
             .or(view.map(|view| view.size_blocks))
             .map(share_of_total),
     };
     let size_blocks = size_blocks.filter(|size| *size > 0);
     // Of several volumes, show the one that failed.
-    let failed = shard.and_then(|it| it.failed_place.filter(|_| it.volumes.len() > 1));
+    let failed = shard.and_then(|shard| shard.failed_place.filter(|_| shard.volumes.len() > 1));
     let awaits_join = waits_to_join(own);
     let export = export_name(resource, nr, volume);
-    let clients = |it: &ShardSnapshot| {
-        it.nbd_clients
-            .iter()
-            .filter(|it| it.disk_index().0 == nr)
-            .count()
-    };
+    let clients = shard.iter().flat_map(|shard| shard.nbd_clients.iter());
+    let client_count = clients.filter(|client| client.disk_index().0 == nr).count();
     let socket = context
         .config
         .nbd_socket(context.node, context.run_dir, &resource.name);
@@ -385,22 +374,22 @@ fn volume_status(
         export_tcp: nbd_tcp_uri(context, &export).filter(|_| up),
         export_vhost_user: served_vhost_socket(resource, context.run_dir, volume.id)
             .filter(|_| up)
-            .map(|it| it.display().to_string()),
+            .map(|path| path.display().to_string()),
         mapped: known.mapped.get(&volume.id).cloned(),
-        integrity: shard.is_some_and(|it| it.engine.integrity),
-        nbd_clients: shard.map_or(0, |it| u32::try_from(clients(it)).unwrap_or(u32::MAX)),
+        integrity: shard.is_some_and(|shard| shard.engine.integrity),
+        nbd_clients: u32::try_from(client_count).unwrap_or(u32::MAX),
         inflight_requests: shard
             .filter(|_| nr == 0)
-            .map(|it| u64::try_from(it.engine.inflight).unwrap_or(u64::MAX)),
+            .map(|shard| u64::try_from(shard.engine.inflight).unwrap_or(u64::MAX)),
         disk_error: match known.presence {
             Presence::Leaving => Some(errors::STILL_LEAVING.to_owned()),
             Presence::Away if add_failed.is_some() => {
                 add_failed.map(|why| format!("its NBD socket cannot be created: {why}"))
             }
-            Presence::Running | Presence::Away => shard.and_then(|it| {
+            Presence::Running | Presence::Away => shard.and_then(|shard| {
                 let failed = disk == Some(DiskState::Failed);
-                let failure = it.disk_failure.filter(|_| failed);
-                disk_words(it).or_else(|| failure.map(errors::disk_failure_words))
+                let failure = shard.disk_failure.filter(|_| failed);
+                disk_words(shard).or_else(|| failure.map(errors::disk_failure_words))
             }),
         },
         disk_fault: match known.presence {
@@ -408,10 +397,10 @@ fn volume_status(
             _ => shard.and_then(|shard| disk_fault(shard, disk)),
         },
         statistics: shard
-            .filter(|it| it.engine.disk != DiskState::Diskless)
-            .map(|it| match it.volumes.get(nr) {
-                Some(own) => statistics_of_one(it.engine.counters, nr, own.traffic),
-                None => statistics(it.engine.counters),
+            .filter(|shard| shard.engine.disk != DiskState::Diskless)
+            .map(|shard| match shard.volumes.get(nr) {
+                Some(own) => statistics_of_one(shard.engine.counters, nr, own.traffic),
+                None => statistics(shard.engine.counters),
             }),
     }
 }
@@ -482,25 +471,17 @@ fn statistics(counters: Counters) -> VolumeStatistics {
 
 /// Statistics of one of several volumes. What is counted for the replica as a whole is shown with the first volume.
 fn statistics_of_one(counters: Counters, nr: usize, traffic: Traffic) -> VolumeStatistics {
-    let Traffic {
-        reads,
-        read_bytes,
-        writes,
-        written_bytes,
-        flushes,
-        discarded_bytes,
-    } = traffic;
     let of_replica = match nr {
         0 => statistics(counters),
         _ => VolumeStatistics::default(),
     };
     VolumeStatistics {
-        reads,
-        read_bytes,
-        writes,
-        written_bytes,
-        flushes,
-        discarded_bytes,
+        reads: traffic.reads,
+        read_bytes: traffic.read_bytes,
+        writes: traffic.writes,
+        written_bytes: traffic.written_bytes,
+        flushes: traffic.flushes,
+        discarded_bytes: traffic.discarded_bytes,
         ..of_replica
     }
 }
@@ -515,65 +496,55 @@ fn peer_status(
     moment: Moment,
 ) -> PeerStatus {
     let peer = context.node.peer();
-    let connection = engine.map_or(ConnectionState::StandAlone, |it| it.connection);
+    let connection = engine.map_or(ConnectionState::StandAlone, |engine| engine.connection);
     let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
     let snapshot_age = board
         .node_at
         .map_or(Duration::ZERO, |at| moment.now.since(at));
-    let peer_report = known.controller.as_ref().and_then(|it| it.peer);
+    let controller = known.controller.as_ref();
+    let peer_report = controller.and_then(|controller| controller.peer);
+    let refusal = engine.and_then(|engine| engine.refused);
+    let held = engine.and_then(|engine| {
+        held_words(context, board, engine)
+            .or_else(|| unreadable_words(&resource.row(), engine))
+            .or_else(|| throttled_words(engine))
+    });
+    let held = held.as_deref();
     PeerStatus {
         node: context.config.node_name(peer).to_owned(),
         connection,
-        role: engine.map_or(Role::Unknown, |it| it.peer_role),
-        rule: engine.and_then(|it| it.rule).map(|it| it.name().to_owned()),
+        role: engine.map_or(Role::Unknown, |engine| engine.peer_role),
+        rule: engine
+            .and_then(|engine| engine.rule)
+            .map(|rule| rule.name().to_owned()),
         verdict: engine.and_then(super::handshake::word).map(str::to_owned),
         // The engine measures the link only while it is idle; beacons are answered all the time.
         rtt_seconds: engine
-            .filter(|it| it.connection == ConnectionState::Connected)
-            .and_then(|it| it.rtt.or_else(|| voter?.rtt))
+            .filter(|engine| engine.connection == ConnectionState::Connected)
+            .and_then(|engine| engine.rtt.or_else(|| voter?.rtt))
             .map(|rtt| rtt.as_secs_f64()),
         last_seen_seconds: voter
             .and_then(|voter| voter.last_seen)
             .filter(|_| connection != ConnectionState::Connected)
             .map(|ago| (ago + snapshot_age).as_secs_f64()),
-        disconnected_seconds: engine
-            .and_then(|it| it.disconnected_at)
-            .map(|at| moment.now.since(at).as_secs_f64()),
+        disconnected_seconds: moment
+            .seconds_since(engine.and_then(|engine| engine.disconnected_at)),
         degraded_seconds: moment.seconds_since(known.times.degraded),
-        up: peer_report.map(|it| it.up),
-        serves: peer_report.map(|it| it.active),
-        sync_paused: engine.is_some_and(|it| it.peer_sync_paused),
-        refused: engine.and_then(|it| it.refused).map(refusal_words),
-        refused_until: engine
-            .and_then(|it| it.refused)
-            .and_then(|refusal| steps_after(refusal, context, resource, known)),
-        diverged: engine.is_some_and(|it| it.refused == Some(SessionRefusal::Diverged)),
+        up: peer_report.map(|peer| peer.up),
+        serves: peer_report.map(|peer| peer.active),
+        sync_paused: engine.is_some_and(|engine| engine.peer_sync_paused),
+        refused: refusal.map(refusal_words),
+        refused_until: refusal.and_then(|refusal| steps_after(refusal, context, resource, known)),
+        diverged: refusal == Some(SessionRefusal::Diverged),
         reconnects: known.tally.reconnects,
-        disk_ailment: known.controller.as_ref().and_then(|it| it.peer_disk),
-        hold_off_seconds: (known.controller.as_ref())
-            .and_then(|it| it.hold_off)
-            .map(|left| left.as_secs_f64()),
-        link_stalled: engine.is_some_and(|it| it.link_stalled),
+        disk_ailment: controller.and_then(|controller| controller.peer_disk),
+        hold_off_seconds: controller
+            .and_then(|controller| Some(controller.hold_off?.as_secs_f64())),
+        link_stalled: engine.is_some_and(|engine| engine.link_stalled),
         paths: paths(context, board, known.shard.as_ref()),
-        volumes: {
-            let held = engine.and_then(|it| {
-                held_words(context, board, it)
-                    .or_else(|| unreadable_words(&resource.row(), it))
-                    .or_else(|| throttled_words(it))
-            });
-            let volumes = resource.volumes.iter().enumerate();
-            volumes
-                .map(|volume| {
-                    peer_volume_status(
-                        volume,
-                        (peer, known, &resource.row()),
-                        engine,
-                        held.as_deref(),
-                        moment,
-                    )
-                })
-                .collect()
-        },
+        volumes: (0..resource.volumes.len())
+            .map(|nr| peer_volume_status(resource, nr, peer, known, engine, held, moment))
+            .collect(),
     }
 }
 
@@ -583,18 +554,21 @@ fn paths(
     board: &BoardState,
     shard: Option<&ShardSnapshot>,
 ) -> Vec<PathStatus> {
-    let used = shard.and_then(|it| it.path);
-    let by_path = shard.map_or(&[][..], |it| &it.by_path);
+    let used = shard.and_then(|shard| shard.path);
+    let by_path = shard.map_or(&[][..], |shard| &shard.by_path);
     let peer = context.node.peer();
     let addresses = |node| {
         let node = context.config.node(node);
-        node.map(|it| it.addresses.as_slice()).unwrap_or_default()
+        node.map(|node| node.addresses.as_slice())
+            .unwrap_or_default()
     };
     let (own, theirs) = (addresses(context.node), addresses(peer));
     let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
     // A bit mask of the local heartbeat sockets on which the peer is heard. The last bit stands for all further
     // sockets.
-    let up = voter.filter(|it| it.seen).map_or(0, |it| it.paths_up);
+    let up = voter
+        .filter(|voter| voter.seen)
+        .map_or(0, |voter| voter.paths_up);
     let each = theirs.iter().enumerate().map(|(nr, address)| {
         let socket = paired_address(own, nr, *address);
         let traffic = by_path.get(nr).copied().unwrap_or_default();
@@ -605,7 +579,7 @@ fn paths(
             sent_bytes: traffic.sent,
             received_bytes: traffic.received,
             invalid_frames: traffic.invalid_frames,
-            fault: shard.and_then(|it| *it.path_faults.get(nr)?),
+            fault: shard.and_then(|shard| *shard.path_faults.get(nr)?),
         }
     });
     each.collect()
@@ -613,96 +587,113 @@ fn paths(
 
 /// The peer's replica of one volume, with resync and verify. `held` says why the running resync is paused or slow.
 fn peer_volume_status(
-    (nr, volume): (usize, &VolumeConfig),
-    (peer, known, row): (NodeId, &ResourceBoard, &VolumeRow),
+    resource: &ResourceConfig,
+    nr: usize,
+    peer: NodeId,
+    known: &ResourceBoard,
     engine: Option<&Snapshot>,
     held: Option<&str>,
     moment: Moment,
 ) -> PeerVolumeStatus {
-    let volumes = known.shard.as_ref().map_or(&[][..], |it| &it.volumes);
+    let (volume, row) = (&resource.volumes[nr], &resource.row());
+    let volumes = known.shard.as_ref().map_or(&[][..], |shard| &shard.volumes);
     let own = volumes.get(nr).filter(|_| engine.is_some());
     // Resyncs and verifies belong to the resource, and are shown once.
-    let resync = engine.and_then(|it| it.resync);
-    let running = resync.filter(|it| it.ended.is_none() && nr == volume_being_resynced(volumes));
-    let verify = engine.and_then(|it| it.verify.as_ref());
-    let differs = |it: &VerifyReport| !differences_on_volume(it, row, own).is_empty();
-    let verify = verify.filter(|it| nr == 0 || differs(it));
+    let resync = engine.and_then(|engine| engine.resync);
+    let running =
+        resync.filter(|resync| resync.ended.is_none() && nr == volume_being_resynced(volumes));
+    let verify = engine.and_then(|engine| engine.verify.as_ref());
+    let differs = |report: &VerifyReport| !differences_on_volume(report, row, own).is_empty();
+    let verify = verify.filter(|report| nr == 0 || differs(report));
     // The peer has reported, after this verify, that the copies are equal or were repaired.
     let settled = verify
-        .and_then(|it| it.end)
+        .and_then(|report| report.end)
         .is_some_and(|(at, _)| known.settled >= Some(at));
     // Everything was copied since, so those differences are gone.
-    let copied_since = resync.is_some_and(|it| {
+    let copied_since = resync.is_some_and(|resync| {
         let after = verify.and_then(|verify| verify.end).map(|(at, _)| at);
-        it.full && it.ended.is_some() && after.is_some_and(|at| it.began >= at)
+        resync.full && resync.ended.is_some() && after.is_some_and(|at| resync.began >= at)
     });
     // The other node found differences while it served, later than anything that this node knows.
     let peer_found_later = known.peer_found_at.is_some()
-        && engine.is_none_or(|it| learnt_at(it) <= known.peer_found_at);
+        && engine.is_none_or(|engine| learnt_at(engine) <= known.peer_found_at);
     PeerVolumeStatus {
         volume: volume.id.0,
-        disk: engine.map_or(DiskState::DUnknown, |it| match peer_disk(it, known, peer) {
-            DiskState::UpToDate if waits_to_join(own) => DiskState::Attaching,
-            DiskState::Outdated if it.role == Role::Secondary && serves_from_peer_disk(known) => {
-                DiskState::Diskless
+        disk: engine.map_or(DiskState::DUnknown, |engine| {
+            match peer_disk(engine, known, peer) {
+                DiskState::UpToDate if waits_to_join(own) => DiskState::Attaching,
+                DiskState::Outdated
+                    if engine.role == Role::Secondary && serves_from_peer_disk(known) =>
+                {
+                    DiskState::Diskless
+                }
+                disk => disk,
             }
-            disk => disk,
         }),
         replication: engine.map_or(ReplicationState::Off, replication),
         assumed_equal: engine.is_some_and(is_assumed_equal),
         out_of_sync_bytes: engine
-            .filter(|it| it.disk != DiskState::Diskless)
+            .filter(|engine| engine.disk != DiskState::Diskless)
             // If the Primary's own disk has failed, it serves from the peer's, so the peer lacks nothing.
-            .filter(|it| it.disk != DiskState::Failed || !serves_from_peer_disk(known))
-            .map(|it| bytes(own.map_or(it.out_of_sync_blocks, |own| own.marked_blocks))),
+            .filter(|engine| engine.disk != DiskState::Failed || !serves_from_peer_disk(known))
+            .map(|engine| bytes(own.map_or(engine.out_of_sync_blocks, |own| own.marked_blocks))),
         // All volumes share one stream to the peer, so its lag is shown once.
         lag_bytes: engine.filter(|_| nr == 0).map_or(0, lag_bytes),
         lag_seconds: engine
             .filter(|_| nr == 0)
-            .and_then(|it| [it.lag_since, behind_since(it)].into_iter().flatten().min())
+            .and_then(|engine| {
+                [engine.lag_since, behind_since(engine)]
+                    .into_iter()
+                    .flatten()
+                    .min()
+            })
             .map_or(0.0, |since| moment.now.since(since).as_secs_f64()),
         last_resync: resync
             .filter(|_| nr == 0)
-            .map(|it| last_resync(&it, engine, moment))
+            .map(|resync| last_resync(&resync, engine, moment))
             .unwrap_or_default(),
-        resync: running.map(|it| {
+        resync: running.map(|resync| {
             let rate = known.rate.blocks_per_second().map(bytes);
             let held = held.map(str::to_owned);
-            ResyncStatus::new(bytes(it.done_blocks), bytes(it.total_blocks), rate, held)
-                .limited(engine.and_then(|it| it.resync_pace))
+            ResyncStatus::new(
+                bytes(resync.done_blocks),
+                bytes(resync.total_blocks),
+                rate,
+                held,
+            )
+            .limited(engine.and_then(|engine| engine.resync_pace))
         }),
         verification: known.verification.clone().filter(|_| nr == 0),
         // A verify is shown as running until its findings are durable, since a client that waits for its end relies on
         // them after a crash, too.
         verify: verify
-            .filter(|it| (it.end.is_none() || is_finding_unrecorded(known)) && nr == 0)
-            .map(|it| verify_status(it, known, engine)),
+            .filter(|report| (report.end.is_none() || is_finding_unrecorded(known)) && nr == 0)
+            .map(|report| verify_status(report, known, engine)),
         last_verify: verify
             .filter(|_| !peer_found_later)
-            .and_then(|it| {
-                let all = last_verify(it, it.end?, moment);
+            .and_then(|report| {
+                let all = last_verify(report, report.end?, moment);
                 Some(match own {
                     None => all,
-                    Some(_) => last_verify_of_one(all, it, nr, row, own),
+                    Some(_) => last_verify_of_one(all, report, nr, row, own),
                 })
             })
             // A verify that ended early does not hide what an earlier one found, possibly in an earlier run.
-            .filter(|it| {
+            .filter(|last| {
                 let is_conclusive =
-                    it.why.as_deref() == Some(VERIFY_DONE) || it.unrepaired_bytes() > 0;
+                    last.why.as_deref() == Some(VERIFY_DONE) || last.unrepaired_bytes() > 0;
                 is_conclusive || known.found.is_none()
             })
             .or_else(|| known.found.clone().filter(|_| nr == 0))
             // Hide differences that a full resync or a repair has removed since.
-            .filter(|it| peer_found_later || is_clean(it) || !(copied_since || settled)),
+            .filter(|last| peer_found_later || is_clean(last) || !(copied_since || settled)),
     }
 }
 
 /// State of the peer's replica. An engine that has had no disk since its start knows no view, so it can only call a
 /// complete replica Consistent.
 fn peer_disk(engine: &Snapshot, known: &ResourceBoard, peer: NodeId) -> DiskState {
-    let view = known.controller.as_ref().and_then(|it| it.view.as_ref());
-    match (engine.peer_disk, view) {
+    match (engine.peer_disk, known.view()) {
         (DiskState::Consistent, Some(view)) if view.in_sync.contains(peer) => DiskState::UpToDate,
         (DiskState::Consistent, Some(_)) => DiskState::Outdated,
         (DiskState::Consistent, None) if engine.peer_role == Role::Primary => DiskState::UpToDate,
@@ -713,8 +704,8 @@ fn peer_disk(engine: &Snapshot, known: &ResourceBoard, peer: NodeId) -> DiskStat
 /// Whether the view leaves out its own Primary, whose disk failed or was detached: guests are served from the other
 /// node's.
 fn serves_from_peer_disk(known: &ResourceBoard) -> bool {
-    let view = known.controller.as_ref().and_then(|it| it.view.as_ref());
-    view.is_some_and(|it| !it.in_sync.contains(it.primary))
+    let view = known.view();
+    view.is_some_and(|view| !view.in_sync.contains(view.primary))
 }
 
 /// The replication state to show. Without a Primary nothing is mirrored; but two equal replicas, which would be
@@ -737,18 +728,15 @@ fn volume_being_resynced(volumes: &[VolumeSnapshot]) -> usize {
 
 /// Why the running resync is paused, in words.
 fn held_words(context: StatusContext<'_>, board: &BoardState, engine: &Snapshot) -> Option<String> {
-    let paused = matches!(
-        engine.replication,
-        ReplicationState::PausedSyncS | ReplicationState::PausedSyncT
-    );
-    if paused && (engine.sync_paused || engine.peer_sync_paused) {
+    match engine.replication {
+        ReplicationState::PausedSyncS | ReplicationState::PausedSyncT => {}
+        _ => return None,
+    }
+    if engine.sync_paused || engine.peer_sync_paused {
         return Some(PAUSED_BY_USER.to_owned());
     }
-    if paused {
-        let first = awaited(context, board, engine).unwrap_or("another one");
-        return Some(format!("paused:waiting-for {first}"));
-    }
-    None
+    let first = awaited(context, board, engine).unwrap_or("another one");
+    Some(format!("paused:waiting-for {first}"))
 }
 
 /// Names the unreadable block that keeps the running resync from ending, by its offset in the volume.
@@ -771,14 +759,11 @@ fn awaited<'a>(
         ReplicationState::PausedSyncT => ReplicationState::SyncTarget,
         _ => ReplicationState::SyncSource,
     };
-    let goes_on = |it: &&Arc<ResourceConfig>| {
-        let shard = board.shard_state(it.id());
-        shard.is_some_and(|it| it.engine.replication == direction)
+    let goes_on = |resource: &&Arc<ResourceConfig>| {
+        board.engine(resource.id()).map(|engine| engine.replication) == Some(direction)
     };
-    let first = context.configured.iter().filter(goes_on);
-    first
-        .min_by_key(|it| it.priority)
-        .map(|it| it.name.as_str())
+    let running = context.configured.iter().filter(goes_on);
+    Some(&running.min_by_key(|resource| resource.priority)?.name)
 }
 
 /// Says that the resync is slowed down because guests come first.
@@ -799,11 +784,8 @@ fn steps_after(
     resource: &ResourceConfig,
     known: &ResourceBoard,
 ) -> Option<String> {
-    let view = known.controller.as_ref()?.view?;
-    let (name, node) = (
-        &resource.name,
-        context.config.node_name(view.primary.peer()),
-    );
+    let (name, view) = (&resource.name, known.view()?);
+    let node = context.config.node_name(view.primary.peer());
     let primary = context.config.node_name(view.primary);
     let renew = format!(
         "twinadm down {name} && twinadm create-md {name} --force && twinadm up {name}; then, on {primary}: twinadm \

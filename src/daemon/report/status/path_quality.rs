@@ -5,6 +5,7 @@
 //! figures and problems for `status`.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use replicator::types::NodeId;
 use twinblk_api::{Code, PathQuality, Problem, Severity};
@@ -45,17 +46,17 @@ fn paths<'a>(config: &'a Config, board: &'a BoardState) -> impl Iterator<Item = 
 /// The figures for JSON and metrics.
 pub(crate) fn figures(config: &Config, board: &BoardState) -> Vec<PathQuality> {
     let figures = |path: Path<'_>| {
-        let (mut shown, Count { sent, lost }) = (PathQuality::default(), path.quality.count);
-        (shown.node, shown.address) = (path.name.to_owned(), path.address.to_string());
-        if sent > 0 {
-            shown.loss_ratio = Some(f64::from(lost) / f64::from(sent));
-            shown.round_trip_seconds = path.quality.round_trip.map(|time| time.as_secs_f64());
-            shown.least_round_trip_seconds =
-                path.quality.least_round_trip.map(|time| time.as_secs_f64());
+        let (quality, Count { sent, lost }) = (path.quality, path.quality.count);
+        let seconds = |time: Option<Duration>| Some(time.filter(|_| sent > 0)?.as_secs_f64());
+        PathQuality {
+            node: path.name.to_owned(),
+            address: path.address.to_string(),
+            loss_ratio: (sent > 0).then(|| f64::from(lost) / f64::from(sent)),
+            round_trip_seconds: seconds(quality.round_trip),
+            least_round_trip_seconds: seconds(quality.least_round_trip),
+            unreliable: quality.grade == Grade::Bad,
+            avoided: path.has_better && path.node.is_data(),
         }
-        shown.unreliable = path.quality.grade == Grade::Bad;
-        shown.avoided = path.has_better && path.node.is_data();
-        shown
     };
     paths(config, board).map(figures).collect()
 }

@@ -27,18 +27,15 @@ pub(crate) fn workloads(board: &BoardState, status: &Status) -> Vec<WorkloadStat
         workload.resource.clone_from(&resource.name);
         workload.node = guest.node.clone()?;
         workload.state.clone_from(&guest.state);
-        let mut others = status.cluster.other_nodes.iter();
+        let host = status.cluster.other_node(&workload.node);
+        let mut reported = power.peer.workloads.iter();
         if workload.node == status.node {
             workload.why.clone_from(&guest.why);
             let exits = &board.known(ResourceId::of_name(&resource.name)).guest.exits;
             workload.freeze_limit_seconds = exits.freeze_limit.map(|limit| limit.as_secs());
             workload.freeze_obstacle = exits.freeze_obstacle.as_ref().map(freezes::obstacle);
-        } else if others.any(|it| it.node == workload.node && it.seen)
-            && let Some(theirs) = power
-                .peer
-                .workloads
-                .iter()
-                .find(|it| it.resource == resource.name)
+        } else if host.is_some_and(|host| host.seen)
+            && let Some(theirs) = reported.find(|theirs| theirs.resource == resource.name)
         {
             workload.clone_from(theirs);
         }
@@ -49,9 +46,11 @@ pub(crate) fn workloads(board: &BoardState, status: &Status) -> Vec<WorkloadStat
 }
 
 pub(crate) fn sort_in_start_order(workloads: &mut [WorkloadStatus], all: &[Arc<ResourceConfig>]) {
-    let rules = Workloads::of(all.iter().map(|it| &**it));
+    let rules = Workloads::of(all.iter().map(Arc::as_ref));
     workloads.sort_by_cached_key(|workload| {
-        let resource = all.iter().find(|it| it.name == workload.resource)?;
+        let resource = all
+            .iter()
+            .find(|resource| resource.name == workload.resource)?;
         Some(rules.rank(&resource.guest.as_ref()?.domain))
     });
 }

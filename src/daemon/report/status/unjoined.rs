@@ -1,4 +1,8 @@
-//! Reports nodes that this one has never met. Between `init` and `join` there is nothing to bring back or replace.
+//! Reports the configured nodes that this one has never heard.
+//!
+//! `twinadm init` creates the cluster on the first node, and each other node gets its keys by `twinadm join`. Until
+//! then, the usual advice to bring a silent node back or to replace it would be wrong. A node counts as joined if it
+//! was heard since this daemon started, or if any resource's view (its agreed state) lists it as a voter.
 
 use replicator::types::NodeId;
 use twinblk_api::{Code, Problem};
@@ -20,8 +24,7 @@ pub(super) fn problems(context: StatusContext<'_>, board: &BoardState) -> Vec<Pr
             .get(&id)
             .is_some_and(|probed| probed.udp_blocked || probed.ignores_this_node);
         let runs = voter.seen || voter.from_copy || answers_probes;
-        let mut views =
-            (board.resources.values()).filter_map(|known| known.controller.as_ref()?.view);
+        let mut views = board.resources.values().filter_map(|known| known.view());
         if runs
             || voter.last_seen.is_some()
             || views.any(|view| view.voters.0[id.index()].is_some())
