@@ -8,6 +8,7 @@ use std::sync::Arc;
 use replicator::types::Instant;
 
 use super::service::Failure;
+use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::condition::DomainStatus;
 use twinblk_policy::guests::{DomainState, Ended, Fault};
 
@@ -18,17 +19,18 @@ pub(super) trait Backend: Send {
     fn state(&self) -> Result<DomainState, Fault> {
         self.status().map(|status| status.state)
     }
-    /// The guest's state and definition, if they cost next to nothing: usually what the hypervisor has said about all
-    /// guests, if nothing has changed since.
-    fn known(&self) -> Option<Answer>;
-    /// How its last process has ended, by a record that lasts longer than its status.
+    /// The guest's state and definition, if they can be had without starting a program. For libvirt, that is the result
+    /// of the last query about all guests, unless a guest has changed since.
+    fn cached(&self) -> Option<Answer>;
+    /// How the guest's last process has ended according to libvirt's log, which still has that after libvirt has
+    /// forgotten it.
     fn logged_end(&self) -> Option<Ended> {
         None
     }
     /// Which disk of a paused guest has which error.
     fn disk_error(&self) -> Result<Option<String>, Fault>;
     /// The guest's definition: as it runs, or as it is started next.
-    fn definition(&self, runs: bool) -> Result<String, Fault>;
+    fn definition(&self, which: Xml) -> Result<String, Fault>;
     /// What would keep it from starting on this host, apart from its definition.
     fn obstacle(&self) -> Option<Fault> {
         None
@@ -48,7 +50,7 @@ pub(super) trait Backend: Send {
     fn destroy(&self) -> Result<(), Fault>;
 }
 
-/// What libvirt has said about one guest.
+/// The hypervisor's cached answer about one guest.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     /// When it was asked.

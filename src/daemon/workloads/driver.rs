@@ -27,13 +27,14 @@ use super::guardian::{self, GuardianSpec};
 use super::hypervisor::guest_state::{GuestState, Stamp, StartGuard};
 use super::hypervisor::saved_memory::SavedMemory;
 use super::memory::SharedRoom;
-use super::process::{Mark, hold};
-use super::stopped::Stopped;
-use super::supervisor::{Finished, JobReport};
+use super::process::{ProcessMatcher, hold};
+use super::stopped::StopMarker;
+use super::supervisor::{JobReport, SupervisorMessage};
 use super::watchdog::{Registration, Warden};
 use super::{freeze_obstacle, tracer};
 use crate::state::guardian_links::{GuardLinks, guests_in, socket_of};
 use crate::state::newer_there::NewerThere;
+use twinblk_host::libvirt::Xml;
 use twinblk_os::mailbox::Mailbox;
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
@@ -50,11 +51,11 @@ use twinblk_policy::guests::{
 /// A guest's state machine has at most one job under way.
 const JOBS_MAX: usize = 1;
 
-/// How often a guest's definition is read when no order needs it. Backups, which may put a file in front of the disk,
+/// How often a guest's definition is read when no job needs it. Backups, which may put a file in front of the disk,
 /// come daily.
-const INSPECT_EVERY: Duration = Duration::from_secs(60);
+const INSPECT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// An order for a driver.
+/// An action of the guest's state machine, with the id by which the machine recognises its result.
 pub(super) type Job = (OrderId, GuestAction);
 
 /// One guest as its driver knows it.
@@ -63,7 +64,7 @@ pub(super) struct Driver {
     pub(super) resource: String,
     pub(super) hypervisor: Box<dyn Backend>,
     /// Recognises the guest's process.
-    pub(super) mark: Mark,
+    pub(super) matcher: ProcessMatcher,
     /// The sockets of the guest's guardians, and the end of the lease.
     pub(super) links: Arc<GuardLinks>,
     /// Directory of the guardians' sockets.
@@ -72,7 +73,7 @@ pub(super) struct Driver {
     /// Time from the end of the lease until the guest is killed.
     pub(super) kill_after: Duration,
     /// The supervisor's mailbox, which gets the result of each job.
-    pub(super) answers: Arc<Mailbox<Finished>>,
+    pub(super) reports: Arc<Mailbox<SupervisorMessage>>,
     pub(super) inspection: Option<Inspection>,
     /// What the guest is made of, by the definition that was read last.
     pub(super) build: Build,
@@ -89,9 +90,9 @@ pub(super) struct Driver {
     /// The guest has had a process, and the hypervisor has not said yet how that ended.
     pub(super) awaits_end: bool,
     /// Remembers across a restart of the daemon that twinblk has stopped the guest, and not a user.
-    pub(super) stopped: Stopped,
+    pub(super) stopped: StopMarker,
     /// The guests whose newest data are in a file on the other host, and which therefore must not start here.
-    pub(super) newer: Arc<NewerThere>,
+    pub(super) newer_data: Arc<NewerThere>,
     /// The host's memory budget for guests, from which a start claims its share.
     pub(super) room: SharedRoom,
     /// The guest's replicated definition, UEFI variables and TPM state; `None` for a guest without libvirt.
@@ -126,14 +127,15 @@ impl Driver {
     fn run(mut self, jobs: &Receiver<Job>) {
         while let Ok((id, order)) = jobs.recv() {
             // Do the job, then probe. `Glance` is a routine probe, for which a cached answer is good enough.
-            let result = self.catch_panic(|it| it.carry_out(order));
-            let looked = self.catch_panic(|it| Ok(it.look(order == GuestAction::Glance)));
-            let (process, seen) = looked.unwrap_or_else(|fault| self.probe_process_only(fault));
+            let result = self.catch_panic(|driver| driver.carry_out(order));
+            let may_use_cache = order == GuestAction::Glance;
+            let probed = self.catch_panic(|driver| Ok(driver.probe(may_use_cache)));
+            let (process, seen) = probed.unwrap_or_else(|fault| self.probe_process_only(fault));
             let freeze_obstacle = match &self.inspection {
                 Some(known) if known.of == seen.process => known.freeze_obstacle.clone(),
                 _ => Some(FreezeObstacle::Unknown),
             };
-            let finished = Finished::Job(Box::new(JobReport {
+            let finished = SupervisorMessage::Job(Box::new(JobReport {
                 resource: self.id,
                 order: id,
                 result,
@@ -148,7 +150,7 @@ impl Driver {
                 freeze_obstacle,
                 failure: self.hypervisor.failure(),
             }));
-            if self.answers.push(finished).is_err() {
+            if self.reports.push(finished).is_err() {
                 tracing::error!(
                     resource = self.resource,
                     "the thread for guests does not answer"
@@ -174,7 +176,7 @@ impl Driver {
         match order {
             GuestAction::Look | GuestAction::Glance => Ok(()),
             GuestAction::Inspect => {
-                let process = self.mark.find().ok().flatten();
+                let process = self.matcher.find().ok().flatten();
                 self.inspect(process.map(|(id, _)| id)).map(drop)
             }
             GuestAction::Create => match self.other_guest() {
@@ -185,7 +187,7 @@ impl Driver {
                 self.stopped.forget();
                 self.guard(process)
             }
-            GuestAction::Resume | GuestAction::Shutdown if self.mark.is_stopped() => {
+            GuestAction::Resume | GuestAction::Shutdown if self.matcher.is_stopped() => {
                 Err(Fault::Said("its QEMU is stopped by SIGSTOP".to_owned()))
             }
             GuestAction::Resume if self.condition == Some(Condition::Suspended) => {
@@ -208,14 +210,14 @@ impl Driver {
 
     /// Why the guest must not be started from the volume, if it has newer data on the other host.
     fn newer_there(&self) -> Option<Fault> {
-        self.newer.place(&self.resource).map(Fault::NewerThere)
+        self.newer_data.place(&self.resource).map(Fault::NewerThere)
     }
 
     /// Creates the guest, paused. Refuses if it would run on stale data: its disk is not the volume, its newest data
     /// are on the peer, or its saved memory is outdated. Also refuses if host memory is short.
     fn create(&mut self) -> Result<(), Fault> {
-        if let Some(newer) = self.newer_there() {
-            return Err(newer);
+        if let Some(newer_data) = self.newer_there() {
+            return Err(newer_data);
         }
         if let Some(Err(error)) = self.state.as_ref().map(GuestState::settle) {
             let why = format!("the installation of its replicated state is incomplete: {error}");
@@ -228,35 +230,32 @@ impl Driver {
             }
             fault => fault,
         };
-        // `false`: the stored definition, not the live one. If the domain is undefined, try to restore it from the
-        // replicated state.
-        let mut definition = self.hypervisor.definition(false);
+        // If the domain is undefined, try to restore it from the replicated state.
+        let mut definition = self.hypervisor.definition(Xml::Next);
         if definition == Err(Fault::NoDomain) {
             (self.start_guard)(self.id, None)?;
-            definition = self.hypervisor.definition(false);
+            definition = self.hypervisor.definition(Xml::Next);
         }
         let definition = definition.map_err(silent)?;
-        match self.inspect_definition(None, clock::now(), &definition) {
-            None => {
-                if let Some(saved) = &mut self.saved_memory {
-                    saved.check_start().map_err(silent)?;
-                }
-                (self.start_guard)(self.id, Some(&definition))?;
-                // The driver claims the memory, and not the state machine, since it has just read the current size.
-                let needed = self.build.memory_bytes.unwrap_or(0);
-                self.room
-                    .lock()
-                    .claim(self.id, needed)
-                    .map_err(Fault::NoRoom)?;
-                self.hypervisor.create()
-            }
-            Some(astray) => Err(astray),
+        if let Some(fault) = self.inspect_definition(None, clock::now(), &definition) {
+            return Err(fault);
         }
+        if let Some(saved) = &mut self.saved_memory {
+            saved.check_start().map_err(silent)?;
+        }
+        (self.start_guard)(self.id, Some(&definition))?;
+        // The driver claims the memory, and not the state machine, since it has just read the current size.
+        let needed = self.build.memory_bytes.unwrap_or(0);
+        let claimed = self.room.lock().claim(self.id, needed);
+        claimed.map_err(Fault::NoRoom)?;
+        self.hypervisor.create()
     }
 
     /// Why the guest's disk is not the resource, by its definition as it is now; `None` if it is.
     fn inspect(&mut self, process: Option<ProcessId>) -> Result<Option<Fault>, Fault> {
-        let definition = self.hypervisor.definition(process.is_some())?;
+        let definition = self
+            .hypervisor
+            .definition(process.map_or(Xml::Next, |_| Xml::Live))?;
         Ok(self.inspect_definition(process, clock::now(), &definition))
     }
 
@@ -270,7 +269,7 @@ impl Driver {
         self.build = virtual_hardware_of(definition);
         self.has_huge_pages = has_huge_pages(definition);
         self.preserves_crash = preserves_crash(definition);
-        let mut astray = self.mark.check_disk(definition).err();
+        let mut astray = self.matcher.check_disk(definition).err();
         if astray.is_none() && process.is_none() {
             astray = self.hypervisor.obstacle();
         }
@@ -281,11 +280,7 @@ impl Driver {
             freeze_obstacle: process.and_then(|id| {
                 definition::freeze_obstacle(definition)
                     .or_else(|| freeze_obstacle::of_process(id.pid))
-                    .or_else(|| {
-                        self.warden
-                            .kills_frozen()
-                            .then_some(FreezeObstacle::OldWarden)
-                    })
+                    .or_else(|| (self.warden.kills_frozen()).then_some(FreezeObstacle::OldWarden))
             }),
         });
         astray
@@ -293,7 +288,7 @@ impl Driver {
 
     /// Like [`Self::inspect`], but reuses a faultless result of the last minute. When that has expired, the definition
     /// in the cached `answer` is used if it is newer.
-    fn astray(&mut self, process: Option<ProcessId>, answer: Option<Answer>) -> Option<Fault> {
+    fn disk_fault(&mut self, process: Option<ProcessId>, answer: Option<Answer>) -> Option<Fault> {
         // An external snapshot changes the definition, and must be known at once.
         let stamp = self.state.as_ref().and_then(GuestState::definition_stamp);
         if stamp != self.definition_stamp
@@ -302,17 +297,18 @@ impl Driver {
             self.definition_stamp = stamp;
             return astray;
         }
-        let known = self.inspection.as_ref().filter(|it| it.of == process);
-        let was_fine = known.is_some_and(|it| it.astray.is_none());
-        let is_recent = known.is_some_and(|it| clock::now().since(it.at) < INSPECT_EVERY);
+        let known = self.inspection.as_ref().filter(|last| last.of == process);
+        let was_fine = known.is_some_and(|last| last.astray.is_none());
+        let is_recent = known.is_some_and(|last| clock::now().since(last.at) < INSPECT_INTERVAL);
         let is_due = !(was_fine && is_recent);
         // After a fault the guest is asked about alone, so that a repair is noticed soon.
-        let answer = answer.filter(|it| was_fine && known.is_some_and(|known| known.at < it.at));
+        let answer =
+            answer.filter(|cached| was_fine && known.is_some_and(|known| known.at < cached.at));
         if is_due && let Some(answer) = answer {
             self.inspect_definition(process, answer.at, &answer.definition);
         } else if is_due && self.inspect(process).is_err() {
             // A result for another process says nothing about this one.
-            self.inspection.take_if(|it| it.of != process);
+            self.inspection.take_if(|last| last.of != process);
         }
         self.inspection.as_ref()?.astray.clone()
     }
@@ -325,9 +321,9 @@ impl Driver {
     }
 
     /// The hypervisor's cached answer and the guest's process, if the two agree on whether the guest exists.
-    fn glance(&mut self) -> Option<(Answer, Option<(ProcessId, PidFd)>)> {
-        let answer = self.hypervisor.known()?;
-        let process = self.mark.find_again().ok()?;
+    fn cached_probe(&mut self) -> Option<(Answer, Option<(ProcessId, PidFd)>)> {
+        let answer = self.hypervisor.cached()?;
+        let process = self.matcher.find_again().ok()?;
         let is_off = answer.status.condition == Condition::Off;
         (process.is_none() == is_off).then_some((answer, process))
     }
@@ -337,7 +333,7 @@ impl Driver {
     /// none once it knows of one.
     fn status_while_halted(&self) -> Option<Result<DomainStatus, Fault>> {
         if self.status.is_some() {
-            return self.status.clone().filter(|_| self.mark.is_stopped());
+            return self.status.clone().filter(|_| self.matcher.is_stopped());
         }
         let guests = guests_in(&self.guardians, &self.resource);
         guests
@@ -348,19 +344,17 @@ impl Driver {
 
     /// Probes the guest: first its state by the hypervisor, then its process by the kernel, which does not hang.
     /// `may_use_cache`: the hypervisor need not be asked if no guest has changed.
-    fn look(&mut self, may_use_cache: bool) -> (Option<(ProcessId, PidFd)>, Seen) {
+    fn probe(&mut self, may_use_cache: bool) -> (Option<(ProcessId, PidFd)>, Seen) {
         let known = self.status_while_halted();
         let is_halted = known.is_some();
-        let cached = if may_use_cache && !is_halted {
-            self.glance()
-        } else {
-            None
-        };
+        let cached = (may_use_cache && !is_halted)
+            .then(|| self.cached_probe())
+            .flatten();
         let (status, answer, process) = match cached {
             Some((answer, process)) => (Ok(answer.status), Some(answer), process),
             None => {
                 let status = known.unwrap_or_else(|| self.hypervisor.status());
-                let process = self.mark.find().unwrap_or_else(|error| {
+                let process = self.matcher.find().unwrap_or_else(|error| {
                     tracing::error!(%error, resource = self.resource, "processes cannot be examined");
                     None
                 });
@@ -370,7 +364,7 @@ impl Driver {
         self.status = Some(status.clone());
         // The hypervisor may hang until the process has gone, or report the guest as off before.
         self.condition = match &process {
-            Some((id, _)) if ProcessStat::of(id.pid).is_ok_and(|it| it.is_ending) => {
+            Some((id, _)) if ProcessStat::of(id.pid).is_ok_and(|stat| stat.is_ending) => {
                 Some(Condition::Exiting)
             }
             _ => status.as_ref().ok().map(|status| status.condition),
@@ -393,18 +387,18 @@ impl Driver {
         });
         // A hypervisor that does not answer is not asked more questions, and what it said last counts.
         let astray = match domain.is_ok() && !is_halted {
-            true => self.astray(id, answer),
+            true => self.disk_fault(id, answer),
             false => {
-                let known = self.inspection.as_ref().filter(|it| it.of == id);
-                known.and_then(|it| it.astray.clone())
+                let known = self.inspection.as_ref().filter(|last| last.of == id);
+                known.and_then(|last| last.astray.clone())
             }
         };
         // If the guest runs here on the Primary although its newest data were on the peer, an operator has given those
         // up.
         if id.is_some() && self.links.until().is_some() {
-            self.newer.note_started(&self.resource);
+            self.newer_data.note_started(&self.resource);
         }
-        let newer = self.newer_there().filter(|_| id.is_none());
+        let newer_data = self.newer_there().filter(|_| id.is_none());
         let disk_error = match domain {
             Ok(DomainState::Paused(PauseReason::IoError)) if !is_halted => {
                 self.hypervisor.disk_error()
@@ -415,7 +409,7 @@ impl Driver {
             process: id,
             domain,
             guarded,
-            astray: (newer.or(astray)).or_else(|| self.saved_memory.as_ref()?.obstacle()),
+            astray: (newer_data.or(astray)).or_else(|| self.saved_memory.as_ref()?.obstacle()),
             disk_error: disk_error.unwrap_or_default(),
         };
         (process, seen)
@@ -438,9 +432,9 @@ impl Driver {
         logged.map_or(state, |how| Ok(DomainState::Off(how)))
     }
 
-    /// Replaces [`Self::look`] when that failed with a `fault`: a guest that runs must not count as stopped.
+    /// Replaces [`Self::probe`] when that failed with a `fault`: a guest that runs must not count as stopped.
     fn probe_process_only(&mut self, fault: Fault) -> (Option<(ProcessId, PidFd)>, Seen) {
-        let found = self.catch_panic(|it| Ok(it.mark.find().ok().flatten()));
+        let found = self.catch_panic(|driver| Ok(driver.matcher.find().ok().flatten()));
         let process = found.unwrap_or_default();
         self.condition = None;
         let seen = Seen {
@@ -459,7 +453,7 @@ impl Driver {
 
     /// Gives `process` a guardian, and registers it with the warden.
     fn guard(&self, process: ProcessId) -> Result<(), Fault> {
-        self.begin_guardian(process)?;
+        self.connect_guardian(process)?;
         // Release older guardians, unless the guest is frozen: it dies with the guardian that traces it.
         if !tracer::is_frozen(process.pid) {
             self.links.retire_others(process, &self.socket_of(process));
@@ -482,22 +476,22 @@ impl Driver {
     }
 
     /// Connects to the guardian of `process`, and starts one if none listens.
-    fn begin_guardian(&self, process: ProcessId) -> Result<(), Fault> {
+    fn connect_guardian(&self, process: ProcessId) -> Result<(), Fault> {
         let socket = self.socket_of(process);
         if self.links.add(&socket) {
             return Ok(());
         }
         let not_active = || Fault::NoGuardian("this node no longer serves the volume".to_owned());
-        let charge = GuardianSpec {
+        let spec = GuardianSpec {
             process,
             socket,
             until: self.links.until().ok_or_else(not_active)?,
             kill_after: self.kill_after,
             name: self.resource.clone(),
         };
-        guardian::start(&charge).map_err(|error| Fault::NoGuardian(error.to_string()))?;
+        guardian::start(&spec).map_err(|error| Fault::NoGuardian(error.to_string()))?;
         // This also tells it what may have changed since it was started.
-        match self.links.add(&charge.socket) {
+        match self.links.add(&spec.socket) {
             true => Ok(()),
             false => Err(Fault::NoGuardian("it does not answer".to_owned())),
         }
@@ -528,7 +522,7 @@ mod tests {
     const KILL_AFTER: Duration = Duration::from_millis(500);
 
     impl Backend for Counting {
-        fn definition(&self, _runs: bool) -> Result<String, Fault> {
+        fn definition(&self, _: Xml) -> Result<String, Fault> {
             Ok(format!("<disk ><source path='{SOCKET}'/></disk>"))
         }
 
@@ -537,11 +531,11 @@ mod tests {
         }
 
         /// Differs from [`Self::status`], so that tests can see which of the two was used.
-        fn known(&self) -> Option<Answer> {
+        fn cached(&self) -> Option<Answer> {
             Some(Answer {
                 at: clock::now(),
                 status: DomainState::Off(Ended::ByHand).into(),
-                definition: self.definition(false).ok()?.into(),
+                definition: self.definition(Xml::Next).ok()?.into(),
             })
         }
 
@@ -577,12 +571,12 @@ mod tests {
             id: ResourceId::of_name("vm-web"),
             resource: "vm-web".to_owned(),
             hypervisor: Box::new(Counting(Arc::clone(made))),
-            mark: Mark::new("web-q35", Path::new(SOCKET)),
+            matcher: ProcessMatcher::new("web-q35", Path::new(SOCKET)),
             links: Arc::default(),
             guardians: dir.clone(),
             warden: Arc::new(Warden::new(dir.clone(), dir, WatchdogMode::Off, None)),
             kill_after: KILL_AFTER,
-            answers: Arc::new(Mailbox::new(1).unwrap()),
+            reports: Arc::new(Mailbox::new(1).unwrap()),
             inspection: None,
             build: Build::default(),
             has_huge_pages: false,
@@ -592,8 +586,8 @@ mod tests {
             was_reset: None,
             status: None,
             awaits_end: false,
-            stopped: Stopped::new(guardians, "vm-web"),
-            newer: Arc::default(),
+            stopped: StopMarker::new(guardians, "vm-web"),
+            newer_data: Arc::default(),
             room: SharedRoom::default(),
             state: None,
             start_guard: Arc::new(|_, _| Ok(())),
@@ -605,14 +599,14 @@ mod tests {
     fn the_log_explains_only_an_end_that_this_daemon_has_seen() {
         let dir = TestDir::new("forgotten-end");
         let mut driver = driver(&dir, &Arc::default());
-        driver.mark = Mark::new("forgotten-end", Path::new(SOCKET));
+        driver.matcher = ProcessMatcher::new("forgotten-end", Path::new(SOCKET));
         let off = |how| Ok(DomainState::Off(how));
-        assert_eq!(driver.look(false).1.domain, off(Ended::Never));
+        assert_eq!(driver.probe(false).1.domain, off(Ended::Never));
         let guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=forgotten-end", SOCKET]);
-        assert!(driver.look(false).0.is_some());
+        assert!(driver.probe(false).0.is_some());
         drop(guest);
-        assert_eq!(driver.look(false).1.domain, off(Ended::ByOthers));
-        assert_eq!(driver.look(false).1.domain, off(Ended::Never));
+        assert_eq!(driver.probe(false).1.domain, off(Ended::ByOthers));
+        assert_eq!(driver.probe(false).1.domain, off(Ended::Never));
     }
 
     /// Story: since a snapshot the guest had written to a file of the other host, which died. `blockcommit` had copied
@@ -622,19 +616,19 @@ mod tests {
         let dir = TestDir::new("newest-elsewhere");
         let made = Arc::new(AtomicUsize::new(0));
         let mut driver = driver(&dir, &made);
-        driver.mark = Mark::new("newest-elsewhere", Path::new(SOCKET));
+        driver.matcher = ProcessMatcher::new("newest-elsewhere", Path::new(SOCKET));
         let place = "kvm-a, where vda is /images/web.b".to_owned();
-        let newer = Fault::NewerThere(place.clone());
-        driver.newer.note("vm-web", Some(place.clone()));
-        assert_eq!(driver.look(false).1.astray, Some(newer.clone()));
-        assert_eq!(driver.carry_out(GuestAction::Create), Err(newer));
+        let newer_data = Fault::NewerThere(place.clone());
+        driver.newer_data.note("vm-web", Some(place.clone()));
+        assert_eq!(driver.probe(false).1.astray, Some(newer_data.clone()));
+        assert_eq!(driver.carry_out(GuestAction::Create), Err(newer_data));
         assert_eq!(made.load(Ordering::Relaxed), 0);
-        driver.newer.note("vm-web", None);
-        assert_eq!(driver.look(false).1.astray, None);
+        driver.newer_data.note("vm-web", None);
+        assert_eq!(driver.probe(false).1.astray, None);
         assert_eq!(driver.carry_out(GuestAction::Create), Ok(()));
 
         // Somebody starts it all the same. That decides, if this node serves the volume.
-        driver.newer.note("vm-web", Some(place));
+        driver.newer_data.note("vm-web", Some(place));
         let _guest = StandIn::start(
             &dir,
             "qemu-system-x86_64",
@@ -642,8 +636,8 @@ mod tests {
         );
         for serves in [false, true] {
             driver.links.set_until(serves.then_some(Instant::NEVER));
-            assert!(driver.look(false).0.is_some());
-            assert_eq!(driver.newer.place("vm-web").is_none(), serves);
+            assert!(driver.probe(false).0.is_some());
+            assert_eq!(driver.newer_data.place("vm-web").is_none(), serves);
         }
     }
 
@@ -652,7 +646,7 @@ mod tests {
     fn a_job_that_panics_is_answered_and_the_next_one_is_done() {
         let dir = TestDir::new("driver-panics");
         let driver = driver(&dir, &Arc::default());
-        let answers = Arc::clone(&driver.answers);
+        let reports = Arc::clone(&driver.reports);
         let jobs = driver.start().unwrap();
         // The driver sends no signals: this order stands for any bug.
         let bug = GuestAction::Freeze(ProcessId { pid: 1, start: 0 });
@@ -660,14 +654,14 @@ mod tests {
             jobs.send((OrderId(nr), job)).unwrap();
             let deadline = clock::now().plus(Duration::from_secs(60));
             let answer = loop {
-                if let Some(answer) = answers.drain().pop_front() {
+                if let Some(answer) = reports.drain().pop_front() {
                     break answer;
                 }
                 assert!(clock::now() < deadline, "no answer to {job:?}");
-                let mut fds = [PollFd::new(answers.as_fd(), PollFlags::POLLIN)];
+                let mut fds = [PollFd::new(reports.as_fd(), PollFlags::POLLIN)];
                 poll_until(&mut fds, Some(deadline));
             };
-            let Finished::Job(report) = answer else {
+            let SupervisorMessage::Job(report) = answer else {
                 panic!("not an answer to a job");
             };
             assert_eq!((report.order, report.result.is_err()), (OrderId(nr), fails));
@@ -679,10 +673,10 @@ mod tests {
     fn a_glance_asks_nothing_unless_something_has_changed() {
         let dir = TestDir::new("glance");
         let mut driver = driver(&dir, &Arc::default());
-        driver.mark = Mark::new("glanced-at", Path::new(SOCKET));
+        driver.matcher = ProcessMatcher::new("glanced-at", Path::new(SOCKET));
         let (known, asked) = (Ended::ByHand, Ended::Never);
         let mut is_said = |how, glances| {
-            let (process, seen) = driver.look(glances);
+            let (process, seen) = driver.probe(glances);
             assert_eq!(seen.domain, Ok(DomainState::Off(how)));
             process.is_some()
         };

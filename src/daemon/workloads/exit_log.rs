@@ -47,7 +47,7 @@ impl ExitLog<'_> {
             self.record(exit, failure);
             if exit.is_unexpected() {
                 shown.unexpected = Some(UnexpectedExit {
-                    number: shown.unexpected.as_ref().map_or(0, |it| it.number) + 1,
+                    number: shown.unexpected.as_ref().map_or(0, |last| last.number) + 1,
                     exit,
                     unix_millis: clock::unix_millis(),
                     failure: failure.map(str::to_owned),
@@ -59,9 +59,7 @@ impl ExitLog<'_> {
     }
 
     fn record(&self, exit: Exit, failure: Option<&str>) {
-        let Self {
-            daemon, history, ..
-        } = self;
+        let (daemon, history) = (self.daemon, self.history);
         let text = sentence(self.config, daemon.name(), exit, failure);
         let (message_id, resource) = (message_ids::GUEST, daemon.resource_name(self.resource));
         tracing::warn!(message_id, resource, "{text}");

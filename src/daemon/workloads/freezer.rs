@@ -35,7 +35,7 @@ struct Shared {
     /// Whether the cgroup should be frozen. Only the newest request counts.
     frozen: AtomicBool,
     /// The freezing method for `status`: `cgroup2`, `cgroup1` or `signal`.
-    way: OnceLock<&'static str>,
+    method: OnceLock<&'static str>,
 }
 
 impl Freezer {
@@ -47,7 +47,7 @@ impl Freezer {
         let run = move || own.serve(&name, process, &woken);
         let thread = spawn_named("freezer", STACK_LEN, run).inspect_err(|error| {
             tracing::warn!(%error, resource, "no thread for its guest's cgroup: only SIGSTOP can freeze it");
-            shared.way.set(BY_SIGNAL).ok();
+            shared.method.set(BY_SIGNAL).ok();
         });
         Self {
             process,
@@ -59,7 +59,7 @@ impl Freezer {
 
     /// Makes `freezer` that of `process`, or none without one.
     pub(super) fn follow(freezer: &mut Option<Self>, resource: &str, process: Option<ProcessId>) {
-        if freezer.as_ref().map(|it| it.process) != process {
+        if freezer.as_ref().map(|freezer| freezer.process) != process {
             *freezer = process.map(|process| Self::start(resource, process));
         }
     }
@@ -76,8 +76,8 @@ impl Freezer {
     }
 
     /// How the guest is frozen, in the words of `status`; `None` until that is known.
-    pub(super) fn way(&self) -> Option<&'static str> {
-        self.shared.way.get().copied()
+    pub(super) fn method(&self) -> Option<&'static str> {
+        self.shared.method.get().copied()
     }
 
     /// Waits until all requests are carried out, for a process that is about to end. May block.
@@ -92,7 +92,7 @@ impl Freezer {
 impl Shared {
     fn serve(&self, resource: &str, process: ProcessId, woken: &Receiver<()>) {
         let by_signal = |why| {
-            self.way.set(BY_SIGNAL).ok();
+            self.method.set(BY_SIGNAL).ok();
             tracing::info!(resource, "only SIGSTOP can freeze its guest: {why}");
         };
         let cgroup = match Cgroup::of(process.pid) {
@@ -103,11 +103,11 @@ impl Shared {
         };
         match cgroup.check() {
             Ok(()) => {
-                let way = match cgroup.version {
+                let method = match cgroup.version {
                     Version::Two => "cgroup2",
                     Version::One => "cgroup1",
                 };
-                self.way.set(way).ok();
+                self.method.set(method).ok();
                 let dir = cgroup.dir.display();
                 tracing::info!(resource, "its guest can be frozen by the cgroup {dir}");
             }

@@ -77,7 +77,7 @@ const RENEWAL_GRACE: Duration = Duration::from_secs(1);
 const QUEUE_LEN: usize = 10;
 
 /// How often it checks the clock, so that a suspension of the machine is noticed soon.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a guardian is started with.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,14 +102,14 @@ pub(super) enum StartError {
 }
 
 /// Starts a guardian and waits until it guards.
-pub(super) fn start(charge: &GuardianSpec) -> Result<(), StartError> {
-    let nanos = u64::try_from(charge.kill_after.as_nanos()).unwrap_or(u64::MAX);
-    let numbers = [charge.process.start, charge.until.0, nanos].map(|number| number.to_string());
+pub(super) fn start(spec: &GuardianSpec) -> Result<(), StartError> {
+    let nanos = u64::try_from(spec.kill_after.as_nanos()).unwrap_or(u64::MAX);
+    let numbers = [spec.process.start, spec.until.0, nanos].map(|number| number.to_string());
     let mut child = Command::new("/proc/self/exe")
         .arg0("twinblk-guardian")
-        .args([GUARDIAN, &charge.name, &charge.process.pid.to_string()])
+        .args([GUARDIAN, &spec.name, &spec.process.pid.to_string()])
         .args(numbers)
-        .arg(&charge.socket)
+        .arg(&spec.socket)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         // In its own process group, signals to the daemon's group do not reach it.
@@ -128,16 +128,16 @@ pub(super) fn start(charge: &GuardianSpec) -> Result<(), StartError> {
 /// The `main` function of a guardian process.
 pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     name_process(c"twinblk-guardian");
-    let Some(charge) = parse(arguments) else {
-        complain("only the daemon starts the guardian");
+    let Some(spec) = parse(arguments) else {
+        log_to_stderr("only the daemon starts the guardian");
         return ExitCode::from(exit::USAGE);
     };
-    match guard(&charge) {
+    match guard(&spec) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // The daemon reads this instead of the greeting.
             writeln!(io::stdout(), "{error}").ok();
-            complain(&format!("{}: no guardian: {error}", charge.name));
+            log_to_stderr(&format!("{}: no guardian: {error}", spec.name));
             ExitCode::FAILURE
         }
     }
@@ -162,23 +162,23 @@ fn parse(arguments: &[OsString]) -> Option<GuardianSpec> {
 
 /// The guardian's loop. Each round reads the daemon's messages, kills, freezes or thaws the guest as the lease
 /// requires, and sleeps. It returns when the guest has ended or was released.
-fn guard(charge: &GuardianSpec) -> io::Result<()> {
+fn guard(spec: &GuardianSpec) -> io::Result<()> {
     let gone = || io::Error::other("its process has ended");
-    let guest = process::hold(charge.process).ok_or_else(gone)?;
-    let socket = listen(&charge.socket)?;
-    let guardians = charge.socket.parent().ok_or_else(gone)?;
-    let record = RecordFile::new(guardians, &charge.name);
-    let service = ServiceFence::of(record, charge.process);
+    let guest = process::hold(spec.process).ok_or_else(gone)?;
+    let socket = listen(&spec.socket)?;
+    let guardians = spec.socket.parent().ok_or_else(gone)?;
+    let record = RecordFile::new(guardians, &spec.name);
+    let service = ServiceFence::of(record, spec.process);
     // Start the threads before the memory is locked: the lock limit may leave no room for their stacks.
-    let tracer = Tracer::start(charge.process)?;
-    let freezer = Freezer::start(&charge.name, charge.process);
+    let tracer = Tracer::start(spec.process)?;
+    let freezer = Freezer::start(&spec.name, spec.process);
     // These make it react faster; without them it is as fast as any other process.
     if realtime::lock_memory().is_ok() {
         program_pages::load().ok();
     }
     realtime::schedule_current_thread().ok();
     writeln!(io::stdout(), "{READY}")?;
-    let mut guardian = Guardian::new(charge.until, charge.kill_after, clock::now());
+    let mut guardian = Guardian::new(spec.until, spec.kill_after, clock::now());
     loop {
         // Read the clock before the messages. In the other order, a stall in between would compare a new time with an
         // old deadline.
@@ -187,8 +187,7 @@ fn guard(charge: &GuardianSpec) -> io::Result<()> {
         let was_confirmed = core::mem::replace(&mut guardian.is_confirmed, tracer.is_confirmed());
         if let Some(kill) = guardian.verdict(now, clock::suspended()) {
             // The source of a migration exits by itself, which may take longer than its lease lasts.
-            let was_exiting =
-                service.is_none() && process::is_dying(charge.process).unwrap_or(true);
+            let was_exiting = service.is_none() && process::is_dying(spec.process).unwrap_or(true);
             // Logged only after the kill, since the log may be slow.
             let (noun, result) = match &service {
                 Some(service) => ("service", service.halt(&guest).map_err(io::Error::other)),
@@ -199,13 +198,13 @@ fn guard(charge: &GuardianSpec) -> io::Result<()> {
             };
             freezer.note_signal(Signal::SIGKILL);
             if !guardian.killed && !was_exiting {
-                let (name, note) = (&charge.name, KillNote::new(guardians, &charge.name));
-                note.write(charge.process, kill).ok();
+                let (name, note) = (&spec.name, KillNote::new(guardians, &spec.name));
+                note.write(spec.process, kill).ok();
                 let why = match kill {
                     Kill::LeaseOver => "the lease was not renewed",
                     kill => kill_reason(kill),
                 };
-                complain(&match result {
+                log_to_stderr(&match result {
                     Ok(()) => format!("{name}: {noun} killed: {why}"),
                     Err(error) => {
                         format!("{name}: {why}, but the {noun} cannot be killed: {error}")
@@ -244,16 +243,16 @@ fn guard(charge: &GuardianSpec) -> io::Result<()> {
             }
         }
         let check = tracer.check_interval().filter(|_| !guardian.killed);
-        let timeout = guardian.timeout(now).min(check.unwrap_or(LOOK_EVERY));
+        let timeout = guardian.timeout(now).min(check.unwrap_or(CHECK_INTERVAL));
         if guardian.released || wait(&socket, &guest, now.plus(timeout)) {
-            fs::remove_file(&charge.socket).ok();
+            fs::remove_file(&spec.socket).ok();
             freezer.finish();
             if !guardian.lease.is_freezing() {
                 tracer.finish();
             }
             let ended = service.filter(|_| guest.has_ended());
-            if let Some(Err(error)) = ended.map(|it| it.finish()) {
-                complain(&format!("{}: {error}", charge.name));
+            if let Some(Err(error)) = ended.map(|fence| fence.finish()) {
+                log_to_stderr(&format!("{}: {error}", spec.name));
             }
             return Ok(());
         }
@@ -369,11 +368,11 @@ impl Guardian {
     fn timeout(&self, now: Instant) -> Duration {
         let spared = self.spared_until.filter(|until| now < *until);
         let next = earliest(self.lease.next_deadline(now), spared);
-        next.map_or(LOOK_EVERY, |at| at.since(now).min(LOOK_EVERY))
+        next.map_or(CHECK_INTERVAL, |at| at.since(now).min(CHECK_INTERVAL))
     }
 }
 
-fn complain(what: &str) {
+fn log_to_stderr(what: &str) {
     // If nobody reads it, nothing is lost.
     writeln!(io::stderr(), "twinblk-guardian: {what}").ok();
 }
@@ -531,10 +530,10 @@ mod tests {
     #[test]
     fn arguments_come_back_as_they_went() {
         let text = ["web", "7", "8", "9", "10", "/run/x"].map(OsString::from);
-        let charge = parse(&text).unwrap();
-        assert_eq!(charge.process, ProcessId { pid: 7, start: 8 });
+        let spec = parse(&text).unwrap();
+        assert_eq!(spec.process, ProcessId { pid: 7, start: 8 });
         assert_eq!(
-            (charge.until, charge.kill_after),
+            (spec.until, spec.kill_after),
             (Instant(9), Duration::from_nanos(10))
         );
         assert_eq!(parse(&text[1..]), None);

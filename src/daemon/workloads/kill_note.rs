@@ -27,15 +27,15 @@ impl KillNote {
     }
 
     pub(super) fn write(&self, process: ProcessId, kill: Kill) -> io::Result<()> {
-        let word = REASONS.iter().find(|it| it.1 == kill).map_or("", |it| it.0);
-        fs::write(&self.0, text(process, word))
+        let reason = REASONS.into_iter().find(|(_, reason)| *reason == kill);
+        fs::write(&self.0, text(process, reason.map_or("", |(word, _)| word)))
     }
 
     /// Why a guardian has killed `process`; `None` if none has.
     pub(super) fn read(&self, process: ProcessId) -> Option<Kill> {
         let found = fs::read_to_string(&self.0).ok()?;
-        let reason = REASONS.iter().find(|it| text(process, it.0) == found);
-        reason.map(|it| it.1)
+        let mut reasons = REASONS.into_iter();
+        reasons.find_map(|(word, kill)| (text(process, word) == found).then_some(kill))
     }
 }
 

@@ -142,7 +142,7 @@ fn parse(text: &str, head: &str) -> Memo {
 /// Like [`parse`], for the exits.
 fn parse_exits(text: &str, head: &str) -> Option<ExitMemo> {
     let mut lines = text.strip_prefix(head)?.lines();
-    serde_json::from_str(lines.find_map(|it| it.strip_prefix("exits "))?).ok()
+    serde_json::from_str(lines.find_map(|line| line.strip_prefix("exits "))?).ok()
 }
 
 #[cfg(test)]

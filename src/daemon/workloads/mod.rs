@@ -1,13 +1,13 @@
-//! Runs workloads, which are guests and services, by their pure state machines ([`twinblk_policy::guests`]). One thread decides
-//! and signals. Each workload has a driver thread, which may hang with its hypervisor, and a guardian process. Each host
-//! has one process that feeds the [`watchdog`].
+//! Runs workloads, which are guests and services, by their pure state machines ([`twinblk_policy::guests`]). One thread
+//! decides and signals. Each workload has a driver thread, which may hang with its hypervisor, and a guardian process.
+//! Each host has one process that feeds the [`watchdog`].
 //!
 //! ```text
 //!   beacon ── lease ends ──▶ guardian process ── SIGKILL ──▶ QEMU        (also when we hang or die)
 //!      └───────────────────▶ warden process ── watchdog ──▶ reset          (also when the kernel hangs)
 //!   board ──▶ guests thread ── machine ──┬── pidfd: freeze, thaw, kill ──▶ QEMU
 //!     ▲            ▲                     └── Job ──▶ driver ── virsh ──▶ libvirt
-//!     └── state    └───────────── Finished ───────────┘
+//!     └── state    └───────────── JobReport ──────────┘
 //! ```
 //!
 //! The guardian spares a guest that its `tracer.rs` keeps frozen.

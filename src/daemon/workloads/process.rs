@@ -1,8 +1,8 @@
 //! Finds the QEMU process of a guest through `/proc`, without asking libvirt, and examines processes.
 //!
 //! twinblk must be able to kill a guest when its lease expires, also while libvirt hangs, and must never signal another
-//! process. So a [`Mark`] recognises the guest by its command line, a process is identified by its id and its start
-//! time, and signals go through a pidfd ([`hold`]). For a service, the process is its keeper, which a record file
+//! process. So a [`ProcessMatcher`] recognises the guest by its command line, a process is identified by its id and its
+//! start time, and signals go through a pidfd ([`hold`]). For a service, the process is its keeper, which a record file
 //! names.
 
 use std::collections::BTreeSet;
@@ -20,6 +20,7 @@ use twinblk_api::PIVOTED_EXTENSION;
 
 use super::service::RecordFile;
 use crate::state::daemon::Daemon;
+use crate::state::entries;
 use twinblk_host::config::{ResourceConfig, vhost_path};
 use twinblk_os::guarded::Guarded;
 use twinblk_os::process_stat::ProcessStat;
@@ -30,18 +31,17 @@ use twinblk_policy::guests::{Fault, ProcessId};
 /// Extended attribute in which Linux keeps a file's access control list.
 const ACCESS_LIST: &str = "system.posix_acl_access";
 
-/// How long [`Mark::find_again`] may miss a new process. Reading about all processes of a host takes milliseconds, and
-/// libvirt reports the guests that it starts.
+/// How long [`ProcessMatcher::find_again`] may miss a new process. Reading about all processes of a host takes
+/// milliseconds, and libvirt reports the guests that it starts.
 const SCAN_EVERY: Duration = Duration::from_secs(30);
 
 /// How a guest's process is recognised: its command line names the domain and the socket of its disk. A guest
 /// that was switched to the resource while it ran lacks the socket there, and is listed in a file beside the socket.
 #[derive(Clone, Debug)]
-pub(super) struct Mark {
+pub(super) struct ProcessMatcher {
     /// The argument `guest=DOMAIN` of QEMU's option `-name`.
     name: Vec<u8>,
-    /// The bytes of `path`, the resource's NBD socket, to search for in command lines.
-    socket: Vec<u8>,
+    /// The resource's NBD socket.
     path: PathBuf,
     /// The vhost-user socket that the guest may have instead.
     vhost_socket: Option<String>,
@@ -53,14 +53,13 @@ pub(super) struct Mark {
     service: Option<RecordFile>,
 }
 
-impl Mark {
+impl ProcessMatcher {
     /// For a libvirt domain whose disk is behind this NBD socket.
     pub(super) fn new(domain: &str, socket: &Path) -> Self {
         // QEMU doubles commas in names.
         let domain = domain.replace(',', ",,");
         Self {
             name: format!("guest={domain}").into_bytes(),
-            socket: socket.as_os_str().as_encoded_bytes().to_vec(),
             path: socket.to_owned(),
             vhost_socket: None,
             others: BTreeSet::new(),
@@ -73,14 +72,11 @@ impl Mark {
     pub(super) fn of(daemon: &Daemon, resource: &ResourceConfig, domain: &str) -> Self {
         // Guests name the path from the root, as `guest xml` prints it.
         let absolute = |socket| std::path::absolute(&socket).unwrap_or(socket);
-        Self::new(domain, &absolute(daemon.nbd_socket(&resource.name)))
-            .or_vhost_socket(Some(absolute(vhost_path(resource, daemon.run_dir()))))
-    }
-
-    /// Also recognises a guest that has the same disk behind this vhost-user socket.
-    pub(super) fn or_vhost_socket(mut self, socket: Option<PathBuf>) -> Self {
-        self.vhost_socket = socket.map(|it| it.to_string_lossy().into_owned());
-        self
+        let vhost_socket = absolute(vhost_path(resource, daemon.run_dir()));
+        Self {
+            vhost_socket: Some(vhost_socket.to_string_lossy().into_owned()),
+            ..Self::new(domain, &absolute(daemon.nbd_socket(&resource.name)))
+        }
     }
 
     /// Looks for the keeper of this service, if it is one, and for no QEMU.
@@ -123,12 +119,17 @@ impl Mark {
     fn pivoted(&self) -> Vec<i32> {
         let list = state_file::read(&self.path.with_extension(PIVOTED_EXTENSION));
         let list = list.unwrap_or_default();
-        list.lines().filter_map(|it| it.parse().ok()).collect()
+        list.lines().filter_map(|line| line.parse().ok()).collect()
     }
 
     fn has_name_and_socket(&self, command_line: &[u8]) -> bool {
-        let has = |socket: &[u8]| command_line.windows(socket.len()).any(|it| it == socket);
-        let has_disk = has(&self.socket) || self.vhost_socket.iter().any(|it| has(it.as_bytes()));
+        let has = |socket: &[u8]| {
+            command_line
+                .windows(socket.len())
+                .any(|window| window == socket)
+        };
+        let has_disk = has(self.path.as_os_str().as_encoded_bytes())
+            || self.vhost_socket.iter().any(|path| has(path.as_bytes()));
         self.is_named_in(command_line) && has_disk
     }
 
@@ -196,7 +197,7 @@ pub(crate) fn kill_guest(
     resource: &ResourceConfig,
     domain: &str,
 ) -> io::Result<bool> {
-    let found = Mark::of(daemon, resource, domain).find()?;
+    let found = ProcessMatcher::of(daemon, resource, domain).find()?;
     let killed = found.map(|(_, process)| process.signal(Signal::SIGKILL));
     Ok(killed.transpose()?.is_some())
 }
@@ -271,11 +272,8 @@ pub(crate) fn qemus_on_device(device: &str) -> Vec<i32> {
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('p'))
     };
     let has_opened = |pid: &i32| {
-        let mut files = fs::read_dir(format!("/proc/{pid}/fd"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        files.any(|file| fs::read_link(file.path()).is_ok_and(is_device))
+        let mut files = entries(format!("/proc/{pid}/fd").as_ref());
+        files.any(|file| fs::read_link(file).is_ok_and(is_device))
     };
     let all = qemus(SCAN_EVERY).unwrap_or_default();
     all.iter().map(|id| id.pid).filter(has_opened).collect()
@@ -309,7 +307,7 @@ fn is_guest(command_line: &[u8]) -> bool {
 
 /// CPU time that all its threads have spent outside of the kernel, a guest's processors included: 100 ticks a second.
 pub(super) fn user_ticks(id: ProcessId) -> io::Result<u64> {
-    ProcessStat::of(id.pid).map(|it| it.user_ticks)
+    ProcessStat::of(id.pid).map(|stat| stat.user_ticks)
 }
 
 /// Whether a SIGKILL has reached the process: it is ending, or will end before it runs any more of its own code. That
@@ -332,7 +330,7 @@ pub(super) fn is_dying(id: ProcessId) -> io::Result<bool> {
 
 /// Start time of a process, in clock ticks since boot.
 pub(super) fn start_of(pid: i32) -> io::Result<u64> {
-    ProcessStat::of(pid).map(|it| it.start)
+    ProcessStat::of(pid).map(|stat| stat.start)
 }
 
 #[cfg(test)]
@@ -373,14 +371,14 @@ mod tests {
 
     #[test]
     fn a_guest_is_its_name_and_its_disk() {
-        let mark = Mark::new("web", Path::new(SOCKET));
+        let matcher = ProcessMatcher::new("web", Path::new(SOCKET));
         let line = |name: &str, path: &str| {
             format!("qemu\0-name\0{name}\0-blockdev\0{{\"path\":\"{path}\"}}\0").into_bytes()
         };
-        assert!(mark.has_name_and_socket(&line("guest=web,debug-threads=on", SOCKET)));
-        assert!(mark.has_name_and_socket(&line("guest=web", SOCKET)));
-        assert!(!mark.has_name_and_socket(&line("guest=web2", SOCKET)));
-        assert!(!mark.has_name_and_socket(&line("guest=web", "/run/other.sock")));
+        assert!(matcher.has_name_and_socket(&line("guest=web,debug-threads=on", SOCKET)));
+        assert!(matcher.has_name_and_socket(&line("guest=web", SOCKET)));
+        assert!(!matcher.has_name_and_socket(&line("guest=web2", SOCKET)));
+        assert!(!matcher.has_name_and_socket(&line("guest=web", "/run/other.sock")));
     }
 
     #[test]
@@ -388,11 +386,16 @@ mod tests {
         let dir = TestDir::new("pivoted");
         let socket = dir.join("vm-web.sock");
         let guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=pivoted", "/old.img"]);
-        let mut mark = Mark::new("pivoted", &socket);
-        assert!(mark.find().unwrap().is_none());
+        let mut matcher = ProcessMatcher::new("pivoted", &socket);
+        assert!(matcher.find().unwrap().is_none());
         fs::write(dir.join("vm-web.pivoted"), format!("1\n{}\n", guest.pid())).unwrap();
-        assert_eq!(mark.find().unwrap().unwrap().0.pid, guest.pid());
-        assert!(Mark::new("other", &socket).find().unwrap().is_none());
+        assert_eq!(matcher.find().unwrap().unwrap().0.pid, guest.pid());
+        assert!(
+            ProcessMatcher::new("other", &socket)
+                .find()
+                .unwrap()
+                .is_none()
+        );
     }
 
     #[test]
@@ -417,23 +420,24 @@ mod tests {
     #[test]
     fn only_what_may_be_qemu_is_asked_for_its_command_line() {
         let dir = TestDir::new("qemu");
-        let mut mark = Mark::new("asked", Path::new(SOCKET));
+        let mut matcher = ProcessMatcher::new("asked", Path::new(SOCKET));
         for (name, asked) in [("sleep", false), ("qemu-system-x86_64", true)] {
             let child = StandIn::start(&dir, name, &["guest=asked", SOCKET]);
-            let found = mark.find().unwrap().map(|(id, _)| id.pid);
+            let found = matcher.find().unwrap().map(|(id, _)| id.pid);
             let own = child.pid();
             assert_eq!(found, asked.then_some(own), "{name}");
             // When another guest is searched for, this is a foreign one, and its command line is read only once.
-            let mut other = Mark::new("other", Path::new(SOCKET));
+            let mut other = ProcessMatcher::new("other", Path::new(SOCKET));
             assert!(other.find().unwrap().is_none());
             assert_eq!(other.others.iter().any(|it| it.pid == own), asked);
             assert!(other.find().unwrap().is_none());
             assert_eq!(other.others.iter().any(|it| it.pid == own), asked);
             // A quick check finds a known process while it lives, and none that has ended.
-            let again = |mark: &mut Mark| mark.find_again().unwrap().map(|(id, _)| id.pid);
-            assert_eq!(again(&mut mark), found);
+            let again =
+                |matcher: &mut ProcessMatcher| matcher.find_again().unwrap().map(|(id, _)| id.pid);
+            assert_eq!(again(&mut matcher), found);
             drop(child);
-            assert_eq!(again(&mut mark), None);
+            assert_eq!(again(&mut matcher), None);
         }
     }
 
@@ -453,8 +457,8 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut mark = Mark::new("later", Path::new(SOCKET));
-        assert!(mark.find().unwrap().is_none());
+        let mut matcher = ProcessMatcher::new("later", Path::new(SOCKET));
+        assert!(matcher.find().unwrap().is_none());
         child.stdin.as_mut().unwrap().write_all(b"go\n").unwrap();
         let mut there = [0];
         child
@@ -464,7 +468,7 @@ mod tests {
             .read_exact(&mut there)
             .unwrap();
         let own = i32::try_from(child.id()).unwrap();
-        let found = mark.find().unwrap();
+        let found = matcher.find().unwrap();
         assert_eq!(found.map(|(id, _)| id.pid), Some(own));
         child.kill().unwrap();
         child.wait().unwrap();
@@ -473,8 +477,8 @@ mod tests {
     #[test]
     fn a_process_is_found_and_not_mistaken_for_its_successor() {
         let domain = format!("mark-{}", std::process::id());
-        let mut mark = Mark::new(&domain, Path::new(SOCKET));
-        assert!(mark.find().unwrap().is_none());
+        let mut matcher = ProcessMatcher::new(&domain, Path::new(SOCKET));
+        assert!(matcher.find().unwrap().is_none());
         let mut child = Command::new("sleep")
             .arg0(format!("guest={domain}"))
             .args(["1000"])
@@ -482,7 +486,7 @@ mod tests {
             .spawn()
             .unwrap();
         // Its disk is not on its command line.
-        assert!(mark.find().unwrap().is_none());
+        assert!(matcher.find().unwrap().is_none());
         let pid = i32::try_from(child.id()).unwrap();
         let id = ProcessId {
             pid,

@@ -1,61 +1,61 @@
 //! Remembers across a restart of the daemon whether twinblk or a user has switched a guest off.
 //!
 //! libvirt reports both in the same way. A guest that a user switched off stays off, perhaps because its disk is being
-//! restored. A guest that twinblk stopped for an order, such as a `move` that was then interrupted, starts again if the
-//! resource stays on this host. So a marker file is created in the run directory before twinblk stops a guest.
+//! restored. A guest that twinblk stopped for a command, such as a `move` that was then interrupted, starts again if
+//! the resource stays on this host. So a marker file is created in the run directory before twinblk stops a guest.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use twinblk_policy::guests::{DomainState, Ended, Fault};
 
-/// What is remembered about one guest.
-pub(super) struct Stopped {
+/// The marker file of one guest.
+pub(super) struct StopMarker {
     file: PathBuf,
-    /// An order under the previous daemon process stopped it. Reset at the hypervisor's first answer.
-    by_order: bool,
+    /// The previous daemon process has stopped the guest. Cleared at the hypervisor's first answer.
+    by_twinblk: bool,
 }
 
-impl Stopped {
+impl StopMarker {
     /// For the guest of `resource`; its file is in `guardians`, the directory of the guardians' sockets.
     pub(super) fn new(guardians: &Path, resource: &str) -> Self {
         let file = Self::file(guardians, resource);
-        let by_order = file.exists();
-        Self { file, by_order }
+        let by_twinblk = file.exists();
+        Self { file, by_twinblk }
     }
 
-    /// Path of the file that orders leave.
+    /// The path of the marker file.
     pub(super) fn file(guardians: &Path, resource: &str) -> PathBuf {
         guardians.join(format!("{resource}.stopped"))
     }
 
-    /// Notes that an order stops the guest.
+    /// Creates the marker, before twinblk stops the guest.
     pub(super) fn note(&self) {
         if let Err(error) = fs::write(&self.file, "") {
             tracing::warn!(%error, "if the daemon starts again now, it takes this guest as switched off by hand");
         }
     }
 
-    /// Notes that the guest runs again.
+    /// Removes the marker, because the guest runs again.
     pub(super) fn forget(&self) {
         fs::remove_file(&self.file).ok();
     }
 
-    /// Returns the state that the hypervisor reported. In its first answer, a guest that an order had stopped does not
+    /// Returns the state that the hypervisor reported. In its first answer, a guest that twinblk had stopped does not
     /// count as switched off on purpose.
     pub(super) fn explain(
         &mut self,
-        said: Result<DomainState, Fault>,
+        reported: Result<DomainState, Fault>,
         has_process: bool,
     ) -> Result<DomainState, Fault> {
         // Of a guest that has only just ended, the next answer says how, and counts as the first one.
-        let is_ending = !has_process && said == Ok(DomainState::ShuttingDown);
-        let by_order = said.is_ok() && !is_ending && core::mem::take(&mut self.by_order);
-        match said {
-            Ok(DomainState::Off(how)) if by_order && how.is_meant() => {
+        let is_ending = !has_process && reported == Ok(DomainState::ShuttingDown);
+        let by_twinblk = reported.is_ok() && !is_ending && core::mem::take(&mut self.by_twinblk);
+        match reported {
+            Ok(DomainState::Off(how)) if by_twinblk && how.is_meant() => {
                 Ok(DomainState::Off(Ended::Never))
             }
-            said => said,
+            reported => reported,
         }
     }
 }
@@ -73,7 +73,7 @@ mod tests {
             Ok(DomainState::Off(Ended::ByHand)),
             Ok(DomainState::Off(Ended::Never)),
         );
-        let new = || Stopped::new(&dir, "vm-web");
+        let new = || StopMarker::new(&dir, "vm-web");
         assert_eq!(new().explain(by_hand.clone(), false), by_hand);
         new().note();
         let mut next = new();
@@ -92,12 +92,12 @@ mod tests {
     #[test]
     fn an_order_explains_an_end_that_libvirt_reports_late() {
         let dir = TestDir::new("stopped-late");
-        Stopped::new(&dir, "vm-web").note();
+        StopMarker::new(&dir, "vm-web").note();
         let (ending, off) = (Ok(DomainState::ShuttingDown), |how| {
             Ok(DomainState::Off(how))
         });
         for (has_process, how) in [(false, Ended::Never), (true, Ended::ByOthers)] {
-            let mut next = Stopped::new(&dir, "vm-web");
+            let mut next = StopMarker::new(&dir, "vm-web");
             assert_eq!(next.explain(ending.clone(), has_process), ending);
             assert_eq!(next.explain(off(Ended::ByOthers), false), off(how));
         }

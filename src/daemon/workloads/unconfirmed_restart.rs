@@ -54,10 +54,10 @@ pub(crate) fn freeze_guests(daemon: &Daemon, warden: &Warden) {
 /// Whether a guest that an earlier daemon process has left may run: this node serves again, with a lease, and nobody
 /// else has served since. Its state machine would thaw it only after a probe, which a frozen QEMU lets time out.
 pub(super) fn may_thaw(role: ResourceRole, now: Instant) -> bool {
-    let ResourceRole::Primary(it) = role else {
+    let ResourceRole::Primary(activation) = role else {
         return false;
     };
-    it.serves && it.taken == 0 && it.lease.is_none_or(|until| until > now)
+    activation.serves && activation.taken == 0 && activation.lease.is_none_or(|until| until > now)
 }
 
 /// Kills the frozen guests that an earlier daemon process has left, if `role` says that they are stale. This does not

@@ -13,7 +13,7 @@ use nix::unistd::geteuid;
 use twinblk_api::{TaskKind, TaskState};
 
 use super::hypervisor::domain_files::DomainFiles;
-use super::hypervisor::guest_state::root_of_test;
+use super::hypervisor::guest_state::libvirt_root;
 use super::hypervisor::qmp::listener_of;
 use super::process::is_qemu;
 use crate::state::board::Board;
@@ -33,7 +33,7 @@ pub(crate) fn check_access(
     pid: Option<i32>,
     uid: Option<u32>,
 ) -> Result<(), AccessRefusal> {
-    let files = DomainFiles::below(&root_of_test(daemon).unwrap_or("/".into()));
+    let files = DomainFiles::below(&libvirt_root(daemon));
     let client = match pid {
         _ if is_privileged(uid) => LocalClient::Privileged,
         Some(pid) => identify(daemon, &files, resource, pid, uid),

@@ -17,20 +17,20 @@ pub(super) struct VolumeClients {
 
 impl VolumeClients {
     /// Whether the process `pid` is among the volume's `clients`, and these have changed since the last
-    /// [`Self::look`] at a running guest. The list is replaced with each change.
+    /// [`Self::has_new_writer`] while the guest ran. The data path replaces the `Arc` with each change.
     pub(super) fn may_have_reconnected(&self, pid: i32, clients: &Arc<[NbdClient]>) -> bool {
         !Arc::ptr_eq(&self.clients_while_running, clients)
-            && clients.iter().any(|it| it.pid == Some(pid))
+            && clients.iter().any(|client| client.pid == Some(pid))
     }
 
-    /// Whether any of the volume's present `clients` came after the guest had ended, and can change something.
-    /// `is_here`: the guest runs.
-    pub(super) fn look(&mut self, is_here: bool, clients: &Arc<[NbdClient]>) -> bool {
+    /// Whether any of the volume's present `clients` has connected after the guest ended, and can write. While the
+    /// guest runs (`is_here`), this only records the clients.
+    pub(super) fn has_new_writer(&mut self, is_here: bool, clients: &Arc<[NbdClient]>) -> bool {
         if is_here {
             self.clients_while_running = Arc::clone(clients);
         }
         let mut clients = clients.iter();
-        clients.any(|it| !it.only_reads && !self.clients_while_running.contains(it))
+        clients.any(|client| !client.only_reads && !self.clients_while_running.contains(client))
     }
 }
 
@@ -48,13 +48,13 @@ mod tests {
         };
         let (guest, backup, repair) = (client(1), client(2), client(3));
         let mut volume_clients = VolumeClients::default();
-        assert!(!volume_clients.look(true, &Arc::from([guest, backup.clone()])));
-        assert!(!volume_clients.look(false, &Arc::from([backup.clone()])));
+        assert!(!volume_clients.has_new_writer(true, &Arc::from([guest, backup.clone()])));
+        assert!(!volume_clients.has_new_writer(false, &Arc::from([backup.clone()])));
         let late = NbdClient {
             only_reads: true,
             ..NbdClient::default()
         };
-        assert!(!volume_clients.look(false, &Arc::from([backup.clone(), late])));
-        assert!(volume_clients.look(false, &Arc::from([backup, repair])));
+        assert!(!volume_clients.has_new_writer(false, &Arc::from([backup.clone(), late])));
+        assert!(volume_clients.has_new_writer(false, &Arc::from([backup, repair])));
     }
 }

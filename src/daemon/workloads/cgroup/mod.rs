@@ -39,16 +39,16 @@ pub(super) enum Version {
 
 /// Why a guest cannot be frozen by its cgroup.
 #[derive(Debug, Error)]
-pub(super) enum Unfit {
+pub(super) enum CgroupError {
     /// No cgroup of the process was made for a guest, or none of those is mounted.
     #[error("it has no cgroup of its own")]
-    NotItsOwn,
+    NoOwnCgroup,
     /// A process that must not be frozen with the guest is in its cgroup.
     #[error("process {pid} is in its cgroup, too")]
     Shared { pid: i32 },
     /// For example, the hierarchy is mounted read-only, or belongs to another user.
     #[error("{}: {error}", path.display())]
-    Barred { path: PathBuf, error: io::Error },
+    Inaccessible { path: PathBuf, error: io::Error },
 }
 
 /// The cgroup of one guest, with everything below it.
@@ -90,7 +90,7 @@ impl Version {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
             let is_hierarchy = match self {
                 Self::Two => controllers.is_empty(),
-                Self::One => controllers.split(',').any(|it| it == FREEZER),
+                Self::One => controllers.split(',').any(|name| name == FREEZER),
             };
             // With `..` it is outside of this process's cgroup namespace.
             (is_hierarchy && !path.starts_with("/..")).then_some(Path::new(path))
@@ -102,7 +102,7 @@ impl Version {
         mounts.iter().rev().find_map(|mount| {
             let is_hierarchy = match (self, mount.fs_type.as_str()) {
                 (Self::Two, "cgroup2") => true,
-                (Self::One, "cgroup") => mount.super_options.iter().any(|it| it == FREEZER),
+                (Self::One, "cgroup") => mount.super_options.iter().any(|option| option == FREEZER),
                 _ => false,
             };
             let below = path.strip_prefix(mount.root.as_ref()?).ok()?;
@@ -118,9 +118,9 @@ pub(super) fn unified_dir(path: &Path) -> Option<PathBuf> {
 
 impl Cgroup {
     /// Opens the cgroup that was made for the guest with this process.
-    pub(super) fn of(guest: i32) -> Result<Self, Unfit> {
+    pub(super) fn of(guest: i32) -> Result<Self, CgroupError> {
         let (cgroups, mounts) = tables_of(&guest.to_string());
-        let mut unfit = Unfit::NotItsOwn;
+        let mut unfit = CgroupError::NoOwnCgroup;
         for version in Version::ALL {
             let own = version.path_in(&cgroups).and_then(nearest_guest_cgroup);
             let Some(dir) = own.and_then(|own| version.dir_in(&mounts, own)) else {
@@ -136,20 +136,20 @@ impl Cgroup {
                         switch,
                     });
                 }
-                Err(error) => unfit = Unfit::Barred { path, error },
+                Err(error) => unfit = CgroupError::Inaccessible { path, error },
             }
         }
         Err(unfit)
     }
 
     /// Checks that it holds only the guest and its helpers, such as a TPM or virtiofsd.
-    pub(super) fn check(&self) -> Result<(), Unfit> {
+    pub(super) fn check(&self) -> Result<(), CgroupError> {
         let mut members = Vec::new();
-        list(&self.dir, &mut members).map_err(|error| self.barred(error))?;
+        list(&self.dir, &mut members).map_err(|error| self.inaccessible(error))?;
         if !members.contains(&self.guest) {
-            return Err(Unfit::NotItsOwn);
+            return Err(CgroupError::NoOwnCgroup);
         }
-        let name_of = |pid| ProcessStat::of(pid).ok().map(|it| it.name);
+        let name_of = |pid| ProcessStat::of(pid).ok().map(|stat| stat.name);
         let guest = name_of(self.guest);
         let is_guest = |name: String| name.starts_with("qemu-system") || Some(name) == guest;
         // A `systemd-run` scope may be that of the shell that started the guest, so no other process in it counts as a
@@ -159,44 +159,44 @@ impl Cgroup {
             is_scope_of_command(&name)
         });
         // Elsewhere, only this process and other guests must not be frozen with the guest.
-        let is_stranger = |pid: &i32| {
+        let is_foreign = |pid: &i32| {
             let is_own = *pid == std::process::id().cast_signed();
             *pid != self.guest && (has_no_helpers || is_own || name_of(*pid).is_some_and(is_guest))
         };
-        let stranger = members.into_iter().find(is_stranger);
-        stranger.map_or(Ok(()), |pid| Err(Unfit::Shared { pid }))
+        let foreign = members.into_iter().find(is_foreign);
+        foreign.map_or(Ok(()), |pid| Err(CgroupError::Shared { pid }))
     }
 
     /// Freezes it, if it passes [`Self::check`] now. Does not wait until all processes stand still.
-    pub(super) fn freeze(&self) -> Result<(), Unfit> {
+    pub(super) fn freeze(&self) -> Result<(), CgroupError> {
         self.check()?;
         self.set(true)
     }
 
     /// Thaws it, whatever it holds by now.
-    pub(super) fn thaw(&self) -> Result<(), Unfit> {
+    pub(super) fn thaw(&self) -> Result<(), CgroupError> {
         self.set(false)
     }
 
-    fn set(&self, frozen: bool) -> Result<(), Unfit> {
+    fn set(&self, frozen: bool) -> Result<(), CgroupError> {
         let word = self.version.word(frozen).as_bytes();
         match self.switch.write_all_at(word, 0) {
             // The cgroup was removed when its last process ended.
             Err(error) if error.raw_os_error() == Some(Errno::ENODEV as i32) => Ok(()),
-            written => written.map_err(|error| self.barred(error)),
+            written => written.map_err(|error| self.inaccessible(error)),
         }
     }
 
-    fn barred(&self, error: io::Error) -> Unfit {
+    fn inaccessible(&self, error: io::Error) -> CgroupError {
         let path = self.dir.clone();
-        Unfit::Barred { path, error }
+        CgroupError::Inaccessible { path, error }
     }
 }
 
 /// The name of the cgroup or scope for a guest without libvirt.
 pub(super) fn name_for(domain: &str) -> String {
-    let plain = |it: char| match it.is_ascii_alphanumeric() || it == '-' {
-        true => it,
+    let plain = |letter: char| match letter.is_ascii_alphanumeric() || letter == '-' {
+        true => letter,
         false => '_',
     };
     let letters = domain.chars().map(plain).take(128);
@@ -220,7 +220,7 @@ pub(super) fn make(name: &str, gets_scope: bool) -> Option<PathBuf> {
         // It may exist, and may even have been left frozen.
         fs::create_dir(&dir).ok();
         let switch = File::options().write(true).open(dir.join(version.switch()));
-        let thaws = |it: File| it.write_all_at(version.word(false).as_bytes(), 0);
+        let thaws = |file: File| file.write_all_at(version.word(false).as_bytes(), 0);
         if switch.and_then(thaws).is_ok() {
             return Some(dir.join(PROCESSES));
         }
@@ -237,8 +237,8 @@ fn tables_of(process: &str) -> (String, Vec<MountEntry>) {
 
 /// The nearest cgroup at or above `path` that was made for a guest. libvirt keeps QEMU's threads in several below it.
 fn nearest_guest_cgroup(path: &Path) -> Option<&Path> {
-    path.ancestors().find(|it| {
-        let name = it.file_name().unwrap_or_default().to_string_lossy();
+    path.ancestors().find(|dir| {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
         // libvirt's names, with systemd and without.
         let of_libvirt = name.starts_with("machine-qemu\\x2d") || name.ends_with(".libvirt-qemu");
         of_libvirt || name.starts_with(PREFIX) || is_scope_of_command(&name)
@@ -253,7 +253,7 @@ fn is_scope_of_command(name: &str) -> bool {
 /// Adds the processes of a cgroup and of all below it to `members`.
 fn list(dir: &Path, members: &mut Vec<i32>) -> io::Result<()> {
     match fs::read_to_string(dir.join(PROCESSES)) {
-        Ok(text) => members.extend(text.lines().filter_map(|it| it.parse::<i32>().ok())),
+        Ok(text) => members.extend(text.lines().filter_map(|pid| pid.parse::<i32>().ok())),
         // A cgroup of threads: their processes are listed above it.
         Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => return Ok(()),
         Err(error) => return Err(error),

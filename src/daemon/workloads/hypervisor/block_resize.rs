@@ -9,7 +9,8 @@ use twinblk_host::qemu_disks::{QemuMonitor, READS_TO_CONNECT, read_node};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::guests::Fault;
 
-/// Lets the guest see `size` bytes of a node whose connection is being closed. Gives up when the guest `has_ended`.
+/// Lets the guest see `size` bytes of the QEMU block `node`, whose NBD connection the daemon is closing. Gives up when
+/// the guest `has_ended`.
 pub(crate) fn resize_node(
     monitor: &impl QemuMonitor,
     node: &str,

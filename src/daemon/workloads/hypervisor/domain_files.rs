@@ -1,7 +1,8 @@
 //! Finds out from libvirt's own files which domain a process runs, and which resources that domain was given.
 //!
 //! libvirt cannot be asked: while a QEMU opens a disk, libvirt waits for that QEMU and answers no question about its
-//! domain. It writes the pid file and the status file before it executes QEMU, into a directory that only root can change.
+//! domain. It writes the pid file and the status file before it executes QEMU, into a directory that only root can
+//! change.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -49,10 +50,9 @@ impl DomainFiles {
             };
             for entry in entries {
                 let name = entry?.file_name().to_string_lossy().into_owned();
-                all.extend(
-                    name.strip_suffix(".xml")
-                        .map(|name| (name.to_owned(), runs)),
-                );
+                if let Some(domain) = name.strip_suffix(".xml") {
+                    all.insert(domain.to_owned(), runs);
+                }
             }
         }
         Ok(all)
@@ -92,9 +92,8 @@ impl DomainFiles {
 }
 
 fn files_in(dir: &Path, extension: &'static str) -> impl Iterator<Item = PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let files = entries.map(|entry| entry.path());
-    files.filter(move |file| file.extension().is_some_and(|own| own == extension))
+    crate::state::entries(dir)
+        .filter(move |file| file.extension().is_some_and(|own| own == extension))
 }
 
 /// The process for which libvirt has made this pid file, if it still runs.
@@ -120,7 +119,8 @@ fn process_of(pid_file: &Path) -> Option<i32> {
     (age + TIME_TOLERANCE >= file_age.unwrap_or_default()).then_some(pid)
 }
 
-/// Whether a definition or status file has a volume of `resource` in a disk, in a block job, or in an argument for QEMU.
+/// Whether a definition or status file has a volume of `resource` in a disk, in a block job, or in an argument for
+/// QEMU.
 fn names_resource(xml: &str, resource: &str) -> bool {
     if !xml.contains(resource) {
         return false;

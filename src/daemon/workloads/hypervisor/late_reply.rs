@@ -1,9 +1,11 @@
-//! Keeps QEMU's reply to a pause from a libvirt that has not asked for it.
+//! Keeps a restarted libvirt from receiving QEMU's reply to a pause that its predecessor has asked for.
 //!
-//! A disk hangs, so the pause of its guest stays unconfirmed, and an administrator restarts libvirt. When the disk is
-//! back, QEMU sends the reply to its next client. The new libvirt takes it for the reply to its own first command,
-//! misreads the next one, and kills the guest. So the daemon queues at QEMU's monitor as soon as the old libvirt has ended.
-//! That takes milliseconds, and the new libvirt needs some tenths of a second to get there.
+//! QEMU confirms a pause only once its disk requests are answered. If a disk hangs, an administrator may restart
+//! libvirt meanwhile. When the disk is back, QEMU sends the reply to the next client of its monitor socket. The new
+//! libvirt takes it for the reply to its own first command, misreads the next one, and kills the guest.
+//!
+//! So the daemon connects to that socket as soon as the old libvirt has ended, and reads the reply itself. It wins the
+//! race, since it needs milliseconds, and the new libvirt some tenths of a second.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,11 +19,11 @@ use twinblk_os::subprocess::tied_command;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_policy::guests::condition::Condition;
 
-/// The processes of the guests that have a thread here.
+/// The pids of the guests that a thread is watching.
 static WATCHED: Guarded<BTreeSet<i32>> = Guarded::new(BTreeSet::new());
 
-/// Call this before a pause, and also if someone else may have asked for one. Its thread ends when the guest is resumed,
-/// or has ended.
+/// Starts a thread that discards QEMU's late reply if libvirt ends during the pause. Call this before a pause, and also
+/// if someone else may have asked for one. The thread ends when the guest is resumed, or has ended.
 pub(crate) fn intercept(control: &Control, pid: i32) {
     let (Control::Libvirt { uri, uuid }, Some(monitor)) = (control, monitor_of(pid)) else {
         return;
@@ -53,7 +55,7 @@ fn watch(domain: &Domain, name: &str, monitor: &Path) {
     }
 }
 
-/// Waits for it. `false` if libvirt ends first.
+/// Waits for the domain's next lifecycle event. Returns `false` if libvirt ends first.
 fn has_next_event(domain: &Domain) -> bool {
     let virsh = domain.await_lifecycle_event(tied_command);
     let end = virsh.and_then(|mut virsh| virsh.wait());

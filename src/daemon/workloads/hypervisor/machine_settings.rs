@@ -1,6 +1,7 @@
 //! Derives the settings of a guest's state machine from the configuration.
 //!
-//! They also depend on the host: during `node evacuate`, the step `kill-at-host-shutdown` of `on-demote` applies.
+//! The key `on-demote` lists the steps by which a guest is stopped before its host gives up the Primary role. Its step
+//! `kill-at-host-shutdown` applies only during `node evacuate`, which moves the guests away before the host shuts down.
 
 use crate::state::daemon::Daemon;
 use twinblk_host::config::{DemoteStep, GuestConfig, ResourceConfig};

@@ -21,7 +21,7 @@ use twinblk_api::text::resync_line;
 pub(crate) use self::record::JobRecord;
 use self::watch::{Job, Report, Watch};
 pub(crate) use self::watch::{Stuck, memory_timeout};
-use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, LibvirtError, MigrationProgress, Pending};
+use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, LibvirtError, Pending};
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::{Deadline, Timeout, Wait, detached};
 use twinblk_os::subprocess::tied_command;
@@ -29,13 +29,13 @@ use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_policy::guests::{DomainState, Fault, PauseReason};
 
 /// How often libvirt is asked how far it is.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How soon it is asked again when the guest has just paused, to learn who has paused it before the migration ends.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(150);
+const QUERY_INTERVAL_PAUSED: Duration = Duration::from_millis(150);
 
 /// Longest pause between two questions on a slow host.
-const ASK_PAUSE_MAX: Duration = Duration::from_secs(5);
+const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// How often the [`JobRecord`] is read. Half of this adds to the guest's pause.
 const RECORD_INTERVAL: Duration = Duration::from_millis(10);
@@ -60,7 +60,7 @@ pub(crate) struct LiveMigration {
     /// Judges from `reports` whether the migration is stuck.
     watch: Watch,
     /// Ends the thread that asks libvirt when it is dropped.
-    _asking: Sender<()>,
+    _polling: Sender<()>,
 }
 
 /// A migration whose target has all of the guest. libvirt is ending the guest's process here, or has done so.
@@ -89,7 +89,7 @@ impl LiveMigration {
         // Check for an operator's pause just before the start, since a small guest may be migrated before the first
         // report.
         let is_paused = domain.status()?.state == DomainState::Paused(PauseReason::Other);
-        let (_asking, reports) = keep_asking(domain.clone())?;
+        let (_polling, reports) = start_polling(domain.clone())?;
         Ok(Self {
             // `tied_command` ends virsh with this thread, since a migration may take hours.
             call: domain.begin_migration(target, tied_command)?,
@@ -98,7 +98,7 @@ impl LiveMigration {
             is_confirmed: false,
             reports,
             watch: Watch::new(clock::now(), guest.memory_bytes, is_paused),
-            _asking,
+            _polling,
         })
     }
 
@@ -128,14 +128,10 @@ impl LiveMigration {
 
     /// How far it is, in the form of a resync's line; `None` before the first byte.
     pub(crate) fn line(&self) -> Option<String> {
-        let MigrationProgress {
-            remaining,
-            memory,
-            rate,
-            ..
-        } = self.watch.progress()?;
-        let done = memory.saturating_sub(remaining);
-        Some(resync_line(&ResyncStatus::new(done, memory, rate, None)))
+        let progress = self.watch.progress()?;
+        let done = progress.memory.saturating_sub(progress.remaining);
+        let status = ResyncStatus::new(done, progress.memory, progress.rate, None);
+        Some(resync_line(&status))
     }
 
     /// How it has ended.
@@ -199,27 +195,30 @@ fn was_cancelled(domain: &Domain) -> bool {
 
 /// Starts a thread that asks libvirt for reports, until the sender is dropped. Libvirt may take seconds to answer, and
 /// a guest that has just arrived must not wait for that.
-fn keep_asking(domain: Domain) -> Result<(Sender<()>, Receiver<Report>), Fault> {
-    let (asking, is_wanted) = channel();
+fn start_polling(domain: Domain) -> Result<(Sender<()>, Receiver<Report>), Fault> {
+    let (polling, is_wanted) = channel();
     let (sender, reports) = sync_channel(1);
     let ask = move || {
-        let (mut pause, mut state) = (ASK_EVERY, None);
+        let (mut pause, mut state) = (QUERY_INTERVAL, None);
         while Wait::new(pause).recv(&is_wanted).is_timeout() {
             let began = clock::now();
             let report = report_on(&domain);
             let has_changed = core::mem::replace(&mut state, report.state) != report.state;
             pause = match report.state {
-                Some(DomainState::Paused(PauseReason::Migration)) if has_changed => ASK_AGAIN_AFTER,
+                Some(DomainState::Paused(PauseReason::Migration)) if has_changed => {
+                    QUERY_INTERVAL_PAUSED
+                }
                 // Each virsh takes processor time from the migration.
-                _ => (clock::now().since(began) * 3).clamp(ASK_EVERY, ASK_PAUSE_MAX),
+                _ => (clock::now().since(began) * 3).clamp(QUERY_INTERVAL, QUERY_INTERVAL_MAX),
             };
             if sender.send(report).is_err() {
                 return;
             }
         }
     };
-    spawn_named("guest-migration", STACK_LEN, ask).map_err(|it| Fault::Said(it.to_string()))?;
-    Ok((asking, reports))
+    spawn_named("guest-migration", STACK_LEN, ask)
+        .map_err(|error| Fault::Said(error.to_string()))?;
+    Ok((polling, reports))
 }
 
 /// Two calls, since libvirt knows the state even while QEMU does not answer.

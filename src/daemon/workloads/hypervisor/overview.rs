@@ -29,7 +29,7 @@ use twinblk_policy::guests::{DomainState, PauseReason};
 const BEGINS_WITHIN: Duration = Duration::from_secs(1);
 
 /// How often libvirt is asked while nothing changes: it reports no change of a guest's disks.
-const ASK_EVERY: Duration = Duration::from_secs(50);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(50);
 
 /// Pause after a wait that ended early. It grows while guests change all the time, or libvirt does not answer.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -96,12 +96,12 @@ impl Overview {
     pub(crate) fn answer(&self, domain: &str) -> Option<Answer> {
         let state = self.lock();
         // Check `virsh event` here, too: the thread notices its end late while it waits for a slow libvirt.
-        let is_still_valid = state.events.as_ref().is_some_and(|it| !it.has_ended());
-        state
-            .answers
-            .get(domain)
-            .filter(|_| is_still_valid)
-            .cloned()
+        let is_still_valid = state
+            .events
+            .as_ref()
+            .is_some_and(|events| !events.has_ended());
+        let answer = state.answers.get(domain)?;
+        is_still_valid.then(|| answer.clone())
     }
 
     /// Keeps answers up to date until `events` ends, or `ask` returns none.
@@ -121,7 +121,7 @@ impl Overview {
                     break;
                 }
                 self.lock().answers = answers;
-                wait = ASK_EVERY.min(wait * 8);
+                wait = REFRESH_INTERVAL.min(wait * 8);
             }
         }
         let mut state = self.lock();

@@ -25,8 +25,9 @@ use serde_json::{Value, json};
 use super::qmp::Monitor;
 use crate::workloads::backend::{Answer, Backend};
 use crate::workloads::cgroup;
-use crate::workloads::process::Mark;
+use crate::workloads::process::ProcessMatcher;
 use twinblk_host::config::QemuConfig;
+use twinblk_host::libvirt::Xml;
 use twinblk_host::wait::{Deadline, Timeout, Wait, scaled, sleep};
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_os::subprocess;
@@ -58,7 +59,7 @@ pub(crate) const SYSTEMD: &str = "/run/systemd/system";
 pub(crate) struct Qemu {
     domain: String,
     config: QemuConfig,
-    mark: Mark,
+    matcher: ProcessMatcher,
     /// The file that gets what the program and QEMU print.
     log: PathBuf,
     /// How the guest ended, or what it means if its process is gone now.
@@ -95,11 +96,11 @@ impl Backend for Qemu {
     }
 
     /// There is no cache, as there is for libvirt: a QMP query is cheap, since it starts no process.
-    fn known(&self) -> Option<Answer> {
+    fn cached(&self) -> Option<Answer> {
         Some(Answer {
             at: clock::now(),
             status: self.status().ok()?,
-            definition: self.definition(true).ok()?.into(),
+            definition: self.definition(Xml::Live).ok()?.into(),
         })
     }
 
@@ -110,8 +111,8 @@ impl Backend for Qemu {
 
     /// There is no definition, so the NBD socket's path stands in for it. The guest's process is recognised by that
     /// socket on its command line, so its disk is always the resource.
-    fn definition(&self, _runs: bool) -> Result<String, Fault> {
-        Ok(self.mark.socket().display().to_string())
+    fn definition(&self, _: Xml) -> Result<String, Fault> {
+        Ok(self.matcher.socket().display().to_string())
     }
 
     fn create(&self) -> Result<(), Fault> {
@@ -171,12 +172,17 @@ impl Backend for Qemu {
 }
 
 impl Qemu {
-    /// For the guest `domain`, whose process `mark` recognises.
-    pub(crate) fn new(domain: &str, config: &QemuConfig, mark: Mark, log: PathBuf) -> Self {
+    /// For the guest `domain`, whose process `matcher` recognises.
+    pub(crate) fn new(
+        domain: &str,
+        config: &QemuConfig,
+        matcher: ProcessMatcher,
+        log: PathBuf,
+    ) -> Self {
         Self {
             domain: domain.to_owned(),
             config: config.clone(),
-            mark,
+            matcher,
             log,
             ended: Cell::new(Ended::Never),
             shutdown_asked_at: Cell::new(None),
@@ -184,7 +190,7 @@ impl Qemu {
     }
 
     fn process(&self) -> Result<Option<PidFd>, Fault> {
-        let found = self.mark.clone().find();
+        let found = self.matcher.clone().find();
         let found = found.map_err(|error| Fault::Said(error.to_string()))?;
         Ok(found.map(|(_, process)| process))
     }
@@ -282,12 +288,12 @@ impl Qemu {
         if answer.is_ok() || clock::now().since(began) < timeout {
             return answer;
         }
-        let Ok(Some((process, _))) = self.mark.clone().find() else {
+        let Ok(Some((process, _))) = self.matcher.clone().find() else {
             return answer;
         };
         let ticks = || {
             ProcessStat::of(process.pid)
-                .map(|it| it.user_ticks + it.system_ticks)
+                .map(|stat| stat.user_ticks + stat.system_ticks)
                 .ok()
         };
         let mut last = ticks();
@@ -339,24 +345,29 @@ impl Qemu {
         }
         // Nobody listened there before the start, so this is its QEMU, even if it lacks what `connect` needs.
         let monitor = Monitor::open(&self.config.monitor, Timeout::Query.get());
-        monitor.and_then(|mut it| it.ask("quit", &json!({}))).ok();
+        monitor
+            .and_then(|mut monitor| monitor.ask("quit", &json!({})))
+            .ok();
         self.destroy().ok();
         self.ended.set(Ended::Never);
     }
 
     /// Truncates the log once it exceeds [`LOG_LEN_MAX`].
     fn bound_log(&self) {
-        if fs::metadata(&self.log).is_ok_and(|it| it.len() > LOG_LEN_MAX) {
+        if fs::metadata(&self.log).is_ok_and(|log| log.len() > LOG_LEN_MAX) {
             let log = File::options().write(true).open(&self.log);
-            log.and_then(|it| it.set_len(0)).ok();
+            log.and_then(|log| log.set_len(0)).ok();
         }
     }
 
     /// The last line that the program or QEMU has printed.
     fn last_log_line(&self) -> Fault {
-        let said = fs::read(&self.log).unwrap_or_default();
-        let said = String::from_utf8_lossy(&said);
-        let mut lines = said.lines().map(str::trim).filter(|it| !it.is_empty());
+        let output = fs::read(&self.log).unwrap_or_default();
+        let output = String::from_utf8_lossy(&output);
+        let mut lines = output
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty());
         Fault::Said(lines.next_back().map_or_else(
             || format!("{} fails without a word", self.config.program.display()),
             |line| line.chars().take(MESSAGE_LEN_MAX).collect(),
@@ -371,7 +382,7 @@ impl Qemu {
         if self.process()?.is_some() {
             return Ok(());
         }
-        let (domain, socket) = (&self.domain, self.mark.socket().display());
+        let (domain, socket) = (&self.domain, self.matcher.socket().display());
         Err(Fault::Said(format!(
             "its QEMU lacks `-name guest={domain}`, or a disk from {socket}"
         )))
@@ -429,8 +440,8 @@ mod tests {
             monitor: dir.join("web.qmp"),
         };
         let domain = format!("test-qemu-{}", std::process::id());
-        let mark = Mark::new(&domain, Path::new(SOCKET));
-        Qemu::new(&domain, &config, mark, dir.join("log"))
+        let matcher = ProcessMatcher::new(&domain, Path::new(SOCKET));
+        Qemu::new(&domain, &config, matcher, dir.join("log"))
     }
 
     /// The guest's state while its QEMU reports this `name` and `status`, and the commands that QEMU got.
@@ -448,14 +459,14 @@ mod tests {
             }
             commands
         };
-        let said = thread::scope(|scope| {
+        let output = thread::scope(|scope| {
             let qemu = scope.spawn(serve);
             (guest.state(), qemu.join().unwrap())
         });
         // It is gone, and its socket stays behind, as if QEMU was killed.
         // Closing alone is not enough: a child that another test has just forked holds a copy until its exec.
         shutdown(monitor.as_raw_fd(), Shutdown::Both).unwrap();
-        said
+        output
     }
 
     /// Story: a guest was switched off from within. Nothing else tells that from a crash, after which it would have to
@@ -473,8 +484,8 @@ mod tests {
             ("shutdown", off(Ended::ByHand), Ended::ByHand, true),
             ("guest-panicked", off(Ended::Crashed), Ended::Crashed, true),
         ] {
-            let (said, commands) = state(&guest, &guest.domain, status);
-            assert_eq!(said, seen, "{status}");
+            let (reported, commands) = state(&guest, &guest.domain, status);
+            assert_eq!(reported, seen, "{status}");
             assert_eq!(commands.iter().any(|it| it == "quit"), quits, "{status}");
             assert_eq!(guest.state(), off(ended), "{status}");
             fs::remove_file(&guest.config.monitor).unwrap();
@@ -490,8 +501,8 @@ mod tests {
         fs::write(&guest.config.program, "").unwrap();
         guest.shutdown_asked_at.set(Some(clock::now()));
         for seen in [DomainState::ShuttingDown, DomainState::Running] {
-            let (said, _) = state(&guest, &guest.domain, "running");
-            assert_eq!(said, Ok(seen));
+            let (reported, _) = state(&guest, &guest.domain, "running");
+            assert_eq!(reported, Ok(seen));
             assert_eq!(guest.state(), Ok(DomainState::Off(Ended::Crashed)));
             fs::remove_file(&guest.config.monitor).unwrap();
         }
@@ -502,8 +513,8 @@ mod tests {
     fn another_guest_at_the_socket_gets_no_orders() {
         let dir = TestDir::new("qemu-other");
         let guest = guest(&dir);
-        let (said, commands) = state(&guest, "db", "shutdown");
-        assert!(matches!(said, Err(Fault::Said(_))), "{said:?}");
+        let (reported, commands) = state(&guest, "db", "shutdown");
+        assert!(matches!(reported, Err(Fault::Said(_))), "{reported:?}");
         assert_eq!(commands, ["qmp_capabilities", "query-name"]);
     }
 
@@ -527,8 +538,8 @@ mod tests {
             .spawn()
             .unwrap();
         let mut there = String::new();
-        let said = program.stdout.take().unwrap();
-        BufReader::new(said).read_line(&mut there).unwrap();
+        let output = program.stdout.take().unwrap();
+        BufReader::new(output).read_line(&mut there).unwrap();
         assert!(guest.process().unwrap().is_some());
         guest.clean_up(&mut program);
         assert!(guest.process().unwrap().is_none());
@@ -540,7 +551,7 @@ mod tests {
         let dir = TestDir::new("qemu-busy");
         let mut guest = guest(&dir);
         guest.domain += "-busy";
-        guest.mark = Mark::new(&guest.domain, Path::new(SOCKET));
+        guest.matcher = ProcessMatcher::new(&guest.domain, Path::new(SOCKET));
         let (qemu, allocated) = (dir.join("qemu-system-x86_64"), dir.join("allocated"));
         symlink("/bin/bash", &qemu).unwrap();
         // It works for one to two seconds, and never listens.
@@ -553,8 +564,10 @@ mod tests {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let said = program.stdout.take().unwrap();
-        BufReader::new(said).read_line(&mut String::new()).unwrap();
+        let output = program.stdout.take().unwrap();
+        BufReader::new(output)
+            .read_line(&mut String::new())
+            .unwrap();
 
         let answer = guest.wait_for_start(
             &mut program,
@@ -584,7 +597,7 @@ mod tests {
     fn only_disks_with_errors_are_named() {
         let drive = json!({ "device": "cd", "removable": true });
         assert_eq!(disk_error_in(&json!([disk("ok", "root"), drive])), None);
-        let said = disk_error_in(&json!([disk("nospace", "root"), disk("failed", "data")]));
-        assert_eq!(said.as_deref(), Some("root: no space, data: I/O error"));
+        let output = disk_error_in(&json!([disk("nospace", "root"), disk("failed", "data")]));
+        assert_eq!(output.as_deref(), Some("root: no space, data: I/O error"));
     }
 }

@@ -1,5 +1,8 @@
 //! A client of QMP, the protocol of QEMU's monitor: commands and answers are JSON objects, one on each line, with
 //! events in between.
+//!
+//! It controls guests that run without libvirt, and also talks to the guest agent, which uses the same framing. A QEMU
+//! may hang, so each connection has one deadline for all its commands.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::AsRawFd;

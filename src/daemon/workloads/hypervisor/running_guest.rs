@@ -14,6 +14,7 @@ use super::command_line;
 use super::qmp::Monitor;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::disk_error_policy;
+use twinblk_host::libvirt::Domain;
 use twinblk_host::libvirt::{Libvirt, Xml, await_overtaken};
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::qemu_disks::delay::{self, DelayError};
@@ -33,8 +34,8 @@ pub(crate) struct RunningGuest {
     pub(crate) control: Option<Control>,
     pid: i32,
     arguments: Vec<String>,
-    /// The libvirt client, with the caller's timeout.
-    libvirt: Libvirt,
+    /// Its domain if libvirt runs it, with the caller's timeout.
+    domain: Option<Domain>,
 }
 
 /// The way to a guest's monitor.
@@ -74,21 +75,19 @@ impl RunningGuest {
             Some(_) => (Management::OtherGuest, None),
             None => (Management::Unmanaged, None),
         };
-        let domain = value("-uuid")
-            .filter(|_| is_of_libvirt)
-            .map(|uuid| Control::Libvirt {
-                uri: libvirt.uri().to_owned(),
-                uuid: uuid.to_owned(),
-            });
+        let uuid = value("-uuid").filter(|_| is_of_libvirt && qemu.is_none());
+        let of_libvirt = uuid.map(|uuid| Control::Libvirt {
+            uri: libvirt.uri().to_owned(),
+            uuid: uuid.to_owned(),
+        });
+        let of_qemu = qemu.map(|qemu| Control::Qmp(qemu.monitor.clone()));
         Some(Self {
             name: name.unwrap_or_else(|| format!("process {pid}")),
             management,
-            control: qemu
-                .map(|qemu| Control::Qmp(qemu.monitor.clone()))
-                .or(domain),
+            control: of_qemu.or(of_libvirt),
             pid,
             arguments: line.split('\0').map(str::to_owned).collect(),
-            libvirt: libvirt.clone(),
+            domain: uuid.map(|uuid| libvirt.domain(uuid)),
         })
     }
 
@@ -112,17 +111,14 @@ impl RunningGuest {
     }
 
     pub(crate) fn is_of_libvirt(&self) -> bool {
-        matches!(self.control, Some(Control::Libvirt { .. }))
+        self.domain.is_some()
     }
 
     /// How each disk on `resource` reacts to a disconnect, by libvirt's definition; `None` if that is not available. A
     /// disk whose reconnect delay twinblk has extended at runtime waits, whatever is defined.
     fn defined_disks(&self, which: Xml, resource: &str) -> Option<Vec<OnDisconnect>> {
-        let Some(Control::Libvirt { uuid, .. }) = &self.control else {
-            return None;
-        };
-        let domain = self.libvirt.domain(uuid);
-        let disks = disk_error_policy::in_definition(&domain.xml(which).ok()?, resource)?;
+        let disks =
+            disk_error_policy::in_definition(&self.domain.as_ref()?.xml(which).ok()?, resource)?;
         let present = |(connection, defined)| match delay::is_extended(self.pid, &connection) {
             true => OnDisconnect::Waits,
             false => defined,
@@ -132,16 +128,13 @@ impl RunningGuest {
 
     /// Makes each of its disks on `resource` wait for the daemon, if the guest would get I/O errors otherwise.
     pub(crate) fn extend_delays(&self, resource: &str) -> Result<(), DelayError> {
-        let Some(Control::Libvirt { uuid, .. }) = &self.control else {
-            return Err(DelayError::NoFormatNode);
-        };
-        let domain = self.libvirt.domain(uuid);
+        let domain = self.domain.as_ref().ok_or(DelayError::NoFormatNode)?;
         let live = domain.xml(Xml::Live);
         let live = live.map_err(|error| DelayError::Monitor(error.into()))?;
         let disks = disk_error_policy::in_definition(&live, resource).unwrap_or_default();
         for (connection, defined) in disks {
             if defined < OnDisconnect::Pauses && !delay::is_extended(self.pid, &connection) {
-                delay::extend(&domain, &[self.pid], &connection)?;
+                delay::extend(domain, &[self.pid], &connection)?;
             }
         }
         Ok(())

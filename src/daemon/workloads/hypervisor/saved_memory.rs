@@ -119,11 +119,8 @@ impl SavedMemory {
         };
         if due_at.is_some_and(|at| at <= clock::now()) {
             let element = run_id::element(&run.id);
-            let failure = self
-                .domain
-                .set_live_metadata(run_id::NAMESPACE, &element)
-                .err();
-            run.record_at = failure.map(|error| {
+            let stored = self.domain.set_live_metadata(run_id::NAMESPACE, &element);
+            run.record_at = stored.err().map(|error| {
                 tracing::warn!(%error, "if {} is saved now, it cannot be restored", self.domain.name());
                 clock::now().plus(RETRY_INTERVAL)
             });
@@ -187,13 +184,10 @@ pub(crate) fn is_restorable(
     // stays so, libvirt has the domain locked for a start from its managed save, so there was a save.
     Wait::new(Timeout::Brief).until(|| state() != SaveState::Unconfirmed);
     // A replica that is not up to date may lack writes that make the save stale.
-    let is_up_to_date = board.read(|board| {
-        let shard = board.shard_state(resource);
-        shard.is_some_and(|shard| shard.engine.disk == DiskState::UpToDate)
-    });
-    is_up_to_date && state() != SaveState::Stale
+    let disk = board.read(|board| Some(board.engine(resource)?.disk));
+    disk == Some(DiskState::UpToDate) && state() != SaveState::Stale
 }
 
 fn generation(board: &Board, resource: ResourceId) -> Option<DataGeneration> {
-    board.read(|board| Some(board.controller_state(resource)?.view?.data_generation))
+    board.read(|board| Some(board.view(resource)?.data_generation))
 }

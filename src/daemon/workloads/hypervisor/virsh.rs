@@ -1,4 +1,7 @@
-//! A libvirt domain as a [`Backend`].
+//! Drives a guest of libvirt: implements [`Backend`], the interface of a guest's driver thread, by running `virsh`.
+//!
+//! Each call may block until its timeout. Routine probes of an idle guest are answered from the [`Overview`], a cache
+//! of libvirt's answers about all guests.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,7 +27,7 @@ impl Backend for Virsh {
         Ok(self.domain.status()?)
     }
 
-    fn known(&self) -> Option<Answer> {
+    fn cached(&self) -> Option<Answer> {
         self.overview.answer(self.domain.name())
     }
 
@@ -36,8 +39,8 @@ impl Backend for Virsh {
         Ok(self.domain.disk_error()?)
     }
 
-    fn definition(&self, runs: bool) -> Result<String, Fault> {
-        Ok(self.domain.xml(if runs { Xml::Live } else { Xml::Next })?)
+    fn definition(&self, which: Xml) -> Result<String, Fault> {
+        Ok(self.domain.xml(which)?)
     }
 
     fn create(&self) -> Result<(), Fault> {

@@ -49,18 +49,22 @@ pub(super) fn facts(addresses: &[Address]) -> Result<Facts, ServiceError> {
         netlink::dump::links().map_err(ServiceError::io("the interfaces of this host"))?;
     for link in &mut links {
         // Skip bridge ports, such as the many tap devices of guests, unless an address is configured on one.
-        if link.master.is_none() || addresses.iter().any(|it| it.interface == link.name) {
+        if link.master.is_none()
+            || addresses
+                .iter()
+                .any(|address| address.interface == link.name)
+        {
             link.sysctls = sysctls_of(&link.name);
         }
     }
-    let floating = addresses.iter().map(|it| FloatingAddress {
+    let floating = addresses.iter().map(|address| FloatingAddress {
         cidr: Cidr {
-            ip: it.ip,
-            len: it.prefix_len,
+            ip: address.ip,
+            len: address.prefix_len,
         },
-        interface: it.interface.clone(),
-        device: device_of(it),
-        mac: it.mac.map(|it| it.0),
+        interface: address.interface.clone(),
+        device: device_of(address),
+        mac: address.mac.map(|mac| mac.0),
     });
     let all = sysctls_of("all");
     Ok(Facts {
@@ -83,10 +87,8 @@ fn sysctls_of(device: &str) -> Sysctls {
 /// Checks that nobody has the addresses, on this host or on the network.
 pub(super) fn probe(addresses: &[Address]) -> Result<(), ServiceError> {
     readiness::check_startable(&facts(addresses)?)?;
-    for &Address {
-        ip, ref interface, ..
-    } in addresses
-    {
+    for address in addresses {
+        let (ip, interface) = (address.ip, &address.interface);
         let failed = ServiceError::io(format!("{ip} cannot be probed on {interface}"));
         if let Some(mac) = neighbors::probe(interface, ip).map_err(failed)? {
             return Err(ServiceError::AddressInUse { ip, mac });
@@ -101,9 +103,8 @@ pub(super) fn maintain(addresses: &[Address]) -> Result<(), ServiceError> {
     for (address, floating) in addresses.iter().zip(&facts.addresses) {
         let Some(plan) = facts.network.plan(floating) else {
             let fault = AddressFault::NoInterface(address.interface.clone());
-            return Err(ServiceError::NotReady(ServiceFinding::Address(
-                address.ip, fault,
-            )));
+            let finding = ServiceFinding::Address(address.ip, fault);
+            return Err(ServiceError::NotReady(finding));
         };
         apply(address, &plan)?;
     }
@@ -129,25 +130,20 @@ fn apply(address: &Address, plan: &Plan) -> Result<(), ServiceError> {
     if plan.change != Change::Keep {
         match netlink::add_address(index, address, plan.has_prefix_route) {
             Ok(()) | Err(Errno::EEXIST) => announce(std::slice::from_ref(address)),
-            Err(errno) => {
-                return Err(ServiceError::io(format!(
-                    "{ip} cannot be added to {device}"
-                ))(errno));
-            }
+            failed => failed.map_err(ServiceError::io(format!(
+                "{ip} cannot be added to {device}"
+            )))?,
         }
     }
-    match plan
-        .source_route
-        .map(|len| netlink::add_source_route(index, ip, len))
-    {
-        None => netlink::delete_source_route(ip),
+    let Some(prefix_len) = plan.source_route else {
+        netlink::delete_source_route(ip);
+        return Ok(());
+    };
+    match netlink::add_source_route(index, ip, prefix_len) {
         // An interface that is down is reported, and does not stop the service.
-        Some(Ok(()) | Err(Errno::ENETDOWN)) => {}
-        Some(Err(errno)) => {
-            return Err(ServiceError::io(format!("no routing rule for {ip}"))(errno));
-        }
+        Err(Errno::ENETDOWN) => Ok(()),
+        added => added.map_err(ServiceError::io(format!("no routing rule for {ip}"))),
     }
-    Ok(())
 }
 
 /// Creates the macvlan device `name` with the service's MAC address, unless it exists, and configures it and sets it
@@ -223,7 +219,7 @@ pub(super) fn announce(addresses: &[Address]) {
 /// Removes all addresses, even after an error, and returns the first error.
 pub(super) fn remove(addresses: &[Address]) -> Result<(), ServiceError> {
     let each = addresses.iter();
-    let each = each.map(|it| delete(it, |index| netlink::delete_address(index, it)));
+    let each = each.map(|address| delete(address, |index| netlink::delete_address(index, address)));
     each.fold(Ok(()), Result::and)
 }
 
@@ -232,8 +228,8 @@ pub(super) fn remove_devices(addresses: &[Address]) -> Result<(), ServiceError> 
     for address in addresses {
         netlink::delete_source_route(address.ip);
     }
-    let each = addresses.iter().filter(|it| it.mac.is_some());
-    let each = each.map(|it| delete(it, netlink::delete_link));
+    let each = addresses.iter().filter(|address| address.mac.is_some());
+    let each = each.map(|address| delete(address, netlink::delete_link));
     each.fold(Ok(()), Result::and)
 }
 
@@ -242,12 +238,9 @@ fn delete(
     address: &Address,
     request: impl FnOnce(u32) -> nix::Result<()>,
 ) -> Result<(), ServiceError> {
-    let device = device_of(address);
+    let (ip, device) = (address.ip, device_of(address));
     match if_nametoindex(device.as_str()).and_then(request) {
-        Ok(()) | Err(Errno::ENODEV | Errno::ENXIO | Errno::EADDRNOTAVAIL) => Ok(()),
-        Err(errno) => Err(ServiceError::io(format!(
-            "{} stays on {device}",
-            address.ip
-        ))(errno)),
+        Err(Errno::ENODEV | Errno::ENXIO | Errno::EADDRNOTAVAIL) => Ok(()),
+        deleted => deleted.map_err(ServiceError::io(format!("{ip} stays on {device}"))),
     }
 }

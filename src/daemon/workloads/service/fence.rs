@@ -2,8 +2,9 @@
 //!
 //! A service consists of mounts, IP addresses and systemd units. Its *keeper* process sets them up, and lists them in a
 //! [`Record`] file. Killing the keeper would leave all of them in place, so this module removes them by the record. It
-//! runs in the daemon ([`ServiceHalter`]) and in the *guardian* ([`ServiceFence`]), the process that enforces the lease if the
-//! daemon hangs. It never touches the service's filesystems, and the part with a deadline ([`halt`]) starts no program.
+//! runs in the daemon ([`ServiceHalter`]) and in the *guardian* ([`ServiceFence`]), the process that enforces the lease
+//! if the daemon hangs. It never touches the service's filesystems, and the part with a deadline ([`halt`]) starts no
+//! program.
 //!
 //! Invariant: twinblk kills a keeper only after the addresses are gone and the units are frozen. So the keeper's end
 //! proves that the service is fenced, as the end of QEMU does for a guest. The supervisor and the watchdog rely on
@@ -68,7 +69,7 @@ fn isolate(record: &Record) -> Result<(), ServiceError> {
 /// Whether the process is the keeper of a service, which a signal alone does not fence.
 pub(in crate::workloads) fn is_keeper(process: ProcessId) -> bool {
     let name = super::keeper::NAME.to_bytes();
-    ProcessStat::of(process.pid).is_ok_and(|it| it.name.as_bytes() == name)
+    ProcessStat::of(process.pid).is_ok_and(|stat| stat.name.as_bytes() == name)
 }
 
 /// The fence of one run of a service, as its guardian has it.
@@ -104,15 +105,22 @@ impl ServiceFence {
         // record is still this keeper's, and not yet undone.
         let own = || -> Result<_, ServiceError> {
             let record = self.file.read()?;
-            Ok(record.filter(|it| it.keeper() == Some(self.keeper) && !it.is_undone))
+            Ok(record.filter(|record| record.keeper() == Some(self.keeper) && !record.is_undone))
         };
-        own()?.map_or(Ok(()), |it| finish(&it))?;
+        own()?.map_or(Ok(()), |record| finish(&record))?;
         let Some(record) = own()? else { return Ok(()) };
-        for volume in record.config.mounts.iter().map(|it| VolumeId(it.volume)) {
+        for volume in record
+            .config
+            .mounts
+            .iter()
+            .map(|mount| VolumeId(mount.volume))
+        {
             let aborted = nbd_device::abort(self.file.run_dir(), &record.resource, volume);
             aborted.map_err(ServiceError::io("its block device stays connected"))?;
         }
-        own()?.map_or(Ok(()), |it| mounts::detach(self.file.run_dir(), &it))
+        own()?.map_or(Ok(()), |record| {
+            mounts::detach(self.file.run_dir(), &record)
+        })
     }
 }
 
@@ -129,7 +137,11 @@ impl ServiceHalter {
 
     /// Begins to [`halt`] the service, unless that is under way. The order to kill is repeated until the keeper ends.
     pub(in crate::workloads) fn begin(&mut self, resource: &str, keeper: ProcessId) {
-        if self.thread.as_ref().is_some_and(|it| !it.is_finished()) {
+        if self
+            .thread
+            .as_ref()
+            .is_some_and(|thread| !thread.is_finished())
+        {
             return;
         }
         let (file, name) = (self.file.clone(), resource.to_owned());

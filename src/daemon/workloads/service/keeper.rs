@@ -54,14 +54,14 @@ const CHECKS_PER_ANNOUNCEMENT: u64 = 30;
 pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     name_process(NAME);
     let [path] = arguments else {
-        complain("only the daemon starts a service");
+        log_to_stderr("only the daemon starts a service");
         return ExitCode::from(exit::USAGE);
     };
     let result = Keeper::new(RecordFile::at(Path::new(path))).and_then(Keeper::run);
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&error.to_string());
+            log_to_stderr(&error.to_string());
             ExitCode::FAILURE
         }
     }
@@ -87,7 +87,7 @@ impl Keeper {
         // The input ends when the daemon has written the record, or has died.
         io::copy(&mut io::stdin(), &mut io::sink()).ok();
         let own = std::process::id().cast_signed();
-        let is_own = |it: &Record| it.keeper().is_some_and(|it| it.pid == own);
+        let is_own = |record: &Record| record.keeper().is_some_and(|keeper| keeper.pid == own);
         let record = file.read()?.filter(is_own).ok_or(ServiceError::NoKeeper)?;
         // If the daemon has died, its successor finds the record.
         writeln!(io::stdout(), "{READY}").ok();
@@ -104,7 +104,7 @@ impl Keeper {
     fn run(mut self) -> Result<(), ServiceError> {
         while !self.may_start && self.wait_unless_stopped(CHECK_INTERVAL) {}
         if let Err(error) = self.start().and_then(|()| self.watch()) {
-            complain(&format!("{}: {error}", self.record.resource));
+            log_to_stderr(&format!("{}: {error}", self.record.resource));
             self.record.failure = Some(self.record.failure_by(&error));
             // The stop must follow in any case, and writes the record again.
             self.file.write(&self.record).ok();
@@ -138,7 +138,7 @@ impl Keeper {
             return Ok(());
         }
         let config = self.record.config.clone();
-        self.update_record(|it| it.phase = Phase::Starting)?;
+        self.update_record(|record| record.phase = Phase::Starting)?;
         for (mount, device) in config.mounts.iter().zip(&self.record.devices) {
             mounts::check_and_mount(mount, device)?;
         }
@@ -147,7 +147,7 @@ impl Keeper {
         }
         // Probe the addresses only now: checking a filesystem may take minutes, and an earlier result would be stale.
         addresses::probe(&config.addresses)?;
-        self.update_record(|it| it.has_addresses = true)?;
+        self.update_record(|record| record.has_addresses = true)?;
         addresses::maintain(&config.addresses)?;
         for unit in &config.units {
             if self.wait_unless_stopped(Duration::ZERO) {
@@ -156,7 +156,7 @@ impl Keeper {
         }
         match self.must_stop {
             true => Ok(()),
-            false => self.update_record(|it| it.phase = Phase::Running),
+            false => self.update_record(|record| record.phase = Phase::Running),
         }
     }
 
@@ -167,7 +167,7 @@ impl Keeper {
             cgroup: None,
             has_exited: false,
         };
-        self.update_record(|it| it.units.push(unit.clone()))?;
+        self.update_record(|record| record.units.push(unit.clone()))?;
         units::start(&unit.name)?;
         while self.check_units()? && self.wait_unless_stopped(START_POLL) {}
         Ok(())
@@ -176,7 +176,12 @@ impl Keeper {
     /// Records each unit's cgroup, and fails if a unit has failed or ended. Returns whether one is still starting or
     /// restarting.
     fn check_units(&mut self) -> Result<bool, ServiceError> {
-        let names: Vec<_> = self.record.units.iter().map(|it| it.name.clone()).collect();
+        let names: Vec<_> = self
+            .record
+            .units
+            .iter()
+            .map(|unit| unit.name.clone())
+            .collect();
         // systemd does not answer while it is upgraded, and its units run on.
         let Ok(states) = units::show(&names) else {
             return Ok(true);
@@ -184,7 +189,7 @@ impl Keeper {
         for (nr, state) in states.iter().enumerate() {
             let unit = state.update(&self.record.units[nr]);
             if unit != self.record.units[nr] {
-                self.update_record(|it| it.units[nr] = unit)?;
+                self.update_record(|record| record.units[nr] = unit)?;
             }
         }
         states.iter().try_for_each(units::UnitState::check_alive)?;
@@ -228,7 +233,7 @@ impl Keeper {
     }
 }
 
-fn complain(what: &str) {
+fn log_to_stderr(what: &str) {
     // If nobody reads it, the record has the reason.
     writeln!(io::stderr(), "twinblk-service: {what}").ok();
 }

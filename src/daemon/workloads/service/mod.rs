@@ -1,7 +1,8 @@
 //! Drives a service (`[resource.NAME.service]`) by the life cycle of a guest.
 //!
-//! A process, the *keeper*, stands where a guest has its QEMU: it is created waiting, gets its guardian, and is then told
-//! to mount, add the addresses and start the units. It outlives the daemon, so a restart of the daemon changes nothing.
+//! A process, the *keeper*, stands where a guest has its QEMU: it is created waiting, gets its guardian, and is then
+//! told to mount, add the addresses and start the units. It outlives the daemon, so a restart of the daemon changes
+//! nothing.
 //!
 //! | who | does |
 //! |---|---|
@@ -21,7 +22,7 @@ mod error;
 pub(super) mod fence;
 pub(crate) mod keeper;
 mod mounts;
-mod neighbors;
+pub(crate) mod neighbors;
 mod netlink;
 mod program;
 pub(crate) mod readiness;
@@ -46,6 +47,7 @@ use super::backend::{Answer, Backend};
 use super::process::start_of;
 use crate::mapping::Mapper;
 use twinblk_host::config::ServiceDefinition;
+use twinblk_host::libvirt::Xml;
 use twinblk_host::wait::{Deadline, Timeout};
 use twinblk_os::greeting::await_greeting;
 use twinblk_os::nbd_device;
@@ -53,7 +55,7 @@ use twinblk_os::threads::{STACK_LEN, WAITER_STACK_LEN, spawn_named};
 use twinblk_policy::guests::condition::DomainStatus;
 use twinblk_policy::guests::{DomainState, Ended, Fault, PauseReason, ProcessId};
 
-/// How often an order to resume checks the start.
+/// How often [`Backend::resume`] checks whether the service runs.
 const START_POLL_MILLIS: u8 = 50;
 
 /// How long a keeper may take to end after SIGKILL.
@@ -61,14 +63,14 @@ const KILL_WAIT_MILLIS: u16 = 5_000;
 
 /// The driver of one service.
 pub(super) struct Service {
-    resource: String,
-    config: ServiceDefinition,
-    file: RecordFile,
+    pub(super) resource: String,
+    pub(super) config: ServiceDefinition,
+    pub(super) file: RecordFile,
     /// The NBD socket of the resource.
-    socket: PathBuf,
-    mapper: Arc<Mapper>,
+    pub(super) socket: PathBuf,
+    pub(super) mapper: Arc<Mapper>,
     /// Why its last keeper has given up.
-    failure: RefCell<Option<Failure>>,
+    pub(super) failure: RefCell<Option<Failure>>,
 }
 
 impl Backend for Service {
@@ -79,8 +81,8 @@ impl Backend for Service {
             return Ok(DomainState::Off(Ended::Crashed).into());
         };
         if record.hold_keeper().is_some() {
-            let mut volumes = record.config.mounts.iter().map(|it| it.volume);
-            let lost = volumes.find(|it| !self.is_mapped(*it));
+            let mut volumes = record.config.mounts.iter().map(|mount| mount.volume);
+            let lost = volumes.find(|volume| !self.is_mapped(*volume));
             match (lost, &record.failure) {
                 (Some(volume), _) => {
                     let failure = record.failure_by(&ServiceError::DeviceLost { volume });
@@ -105,7 +107,7 @@ impl Backend for Service {
         Ok(DomainState::Off(Ended::Crashed).into())
     }
 
-    fn known(&self) -> Option<Answer> {
+    fn cached(&self) -> Option<Answer> {
         None
     }
 
@@ -115,7 +117,7 @@ impl Backend for Service {
 
     /// A service has no definition. The path of the NBD socket stands in for one, so that the driver's check of the
     /// disk passes.
-    fn definition(&self, _runs: bool) -> Result<String, Fault> {
+    fn definition(&self, _: Xml) -> Result<String, Fault> {
         Ok(self.socket.display().to_string())
     }
 
@@ -133,9 +135,9 @@ impl Backend for Service {
             return Err(ServiceError::Runs.into());
         }
         self.failure.replace(None);
-        let mut volumes = self.config.mounts.iter().map(|it| it.volume);
+        let mut volumes = self.config.mounts.iter().map(|mount| mount.volume);
         // Refuse a volume that an operator has mapped by hand, perhaps to format or repair it.
-        if let Some(volume) = volumes.find(|it| self.is_mapped(*it)) {
+        if let Some(volume) = volumes.find(|volume| self.is_mapped(*volume)) {
             let resource = self.resource.clone();
             return Err(ServiceError::MappedByHand { resource, volume }.into());
         }
@@ -158,13 +160,10 @@ impl Backend for Service {
         let Some(keeper) = self.signal(keeper::START)? else {
             return Ok(());
         };
+        let runs = |record: Record| record.phase == Phase::Running && record.failure.is_none();
         let deadline = Deadline::after(Timeout::Brief);
         while !keeper.wait(START_POLL_MILLIS.into()) && !deadline.is_over() {
-            if self
-                .file
-                .read()?
-                .is_none_or(|it| it.phase == Phase::Running && it.failure.is_none())
-            {
+            if self.file.read()?.is_none_or(runs) {
                 break;
             }
         }
@@ -188,23 +187,6 @@ impl Backend for Service {
 }
 
 impl Service {
-    pub(super) fn new(
-        resource: &str,
-        config: &ServiceDefinition,
-        file: RecordFile,
-        socket: &Path,
-        mapper: &Arc<Mapper>,
-    ) -> Self {
-        Self {
-            resource: resource.to_owned(),
-            config: config.clone(),
-            file,
-            socket: socket.to_owned(),
-            mapper: Arc::clone(mapper),
-            failure: RefCell::new(None),
-        }
-    }
-
     /// Checks what can be known before a start, on either host.
     fn check_host(&self) -> Result<(), ServiceError> {
         // With a record, the mounts, addresses and units on this host may be the service's own, and are no conflict.
@@ -220,9 +202,9 @@ impl Service {
     }
 
     fn signal(&self, signal: Signal) -> Result<Option<PidFd>, ServiceError> {
-        let keeper = self.file.read()?.and_then(|it| it.hold_keeper());
+        let keeper = self.file.read()?.and_then(|record| record.hold_keeper());
         // One that has just ended needs no signal.
-        Ok(keeper.filter(|it| it.signal(signal).is_ok()))
+        Ok(keeper.filter(|keeper| keeper.signal(signal).is_ok()))
     }
 
     /// Starts the keeper, which waits for [`keeper::START`].
@@ -289,7 +271,11 @@ fn clear(file: &RecordFile, record: &Record, mapper: &Mapper) -> Result<(), Serv
 /// Whether the service of `resource` has `volume`, if only for a start that will fail.
 pub(crate) fn has_volume(run_dir: &Path, resource: &str, volume: VolumeId) -> bool {
     let record = RecordFile::new(&run_dir.join(super::GUARDIANS), resource).read();
-    matches!(record, Ok(Some(it)) if it.config.mounts.iter().any(|it| it.volume == volume.0))
+    let mut mounts = record
+        .iter()
+        .flatten()
+        .flat_map(|record| &record.config.mounts);
+    mounts.any(|mount| mount.volume == volume.0)
 }
 
 /// Stops a service that was removed from the configuration while no daemon ran. Unlike a guest it must not run on: its
@@ -305,7 +291,8 @@ pub(super) fn retire(file: RecordFile, mapper: Arc<Mapper>) {
             }
         }
         let record = file.read();
-        let cleared = record.and_then(|it| it.map_or(Ok(()), |it| clear(&file, &it, &mapper)));
+        let cleared =
+            record.and_then(|found| found.map_or(Ok(()), |record| clear(&file, &record, &mapper)));
         if let Err(error) = cleared {
             tracing::error!(%error, "a service that is no longer configured was not stopped");
         }

@@ -36,7 +36,7 @@ fn mounted() -> Result<Vec<MountEntry>, ServiceError> {
 }
 
 fn is_mounted(device: &Path) -> Result<bool, ServiceError> {
-    Ok(mounted()?.iter().any(|it| it.source == device))
+    Ok(mounted()?.iter().any(|mount| mount.source == device))
 }
 
 /// The state of the mount points. `is_here`: the service may have mounted them.
@@ -47,7 +47,7 @@ pub(super) fn facts(mounts: &[Mount], is_here: bool) -> Result<Vec<MountFacts>, 
         let is_on_host = !is_here && mounted.is_none() && !is_below_volume(path)?;
         Ok(MountFacts {
             path: path.display().to_string(),
-            is_file: is_on_host && path.symlink_metadata().is_ok_and(|it| it.is_file()),
+            is_file: is_on_host && path.symlink_metadata().is_ok_and(|file| file.is_file()),
             is_mounted_at_boot: at_boot.contains(path),
             mounted,
         })
@@ -57,15 +57,15 @@ pub(super) fn facts(mounts: &[Mount], is_here: bool) -> Result<Vec<MountFacts>, 
 
 /// Whether `path` is on a filesystem of an NBD device, which this thread must not touch.
 fn is_below_volume(path: &Path) -> Result<bool, ServiceError> {
-    let is_volume = |it: &MountEntry| it.source.to_string_lossy().starts_with("/dev/nbd");
+    let is_volume = |mount: &MountEntry| mount.source.to_string_lossy().starts_with("/dev/nbd");
     Ok(mounted()?
         .iter()
-        .any(|it| is_volume(it) && path.starts_with(&it.mount_point)))
+        .any(|mount| is_volume(mount) && path.starts_with(&mount.mount_point)))
 }
 
 fn mounted_at_boot(fstab: Vec<FstabEntry>) -> Vec<PathBuf> {
     let paths = fstab.into_iter().filter_map(|entry| {
-        let has = |option| entry.options.iter().any(|it| it == option);
+        let has = |option| entry.options.iter().any(|own| own == option);
         (!has("noauto") || has("x-systemd.automount")).then_some(entry.mount_point)
     });
     paths.collect()
@@ -87,13 +87,13 @@ pub(super) fn lacks(mounts: &[Mount]) -> Vec<Lack> {
     }
     // The host would not see mounts in a private mount namespace, which `PrivateTmp=` or `ProtectSystem=` gives the
     // daemon.
-    let namespaces = ["self", "1"].map(|it| fs::read_link(format!("/proc/{it}/ns/mnt")));
+    let namespaces = ["self", "1"].map(|pid| fs::read_link(format!("/proc/{pid}/ns/mnt")));
     if matches!(namespaces, [Ok(own), Ok(host)] if own != host) {
         lacks.push(Lack::HostMounts);
     }
     let loaded = fs::read_to_string("/proc/filesystems").unwrap_or_default();
     for Mount { fs_type, .. } in mounts {
-        let has_driver = loaded.split_whitespace().any(|it| it == fs_type)
+        let has_driver = loaded.split_whitespace().any(|word| word == fs_type)
             || is_installed(&format!("mount.{fs_type}"))
             || has_module(&format!("fs-{fs_type}"));
         if !has_driver {
@@ -109,7 +109,7 @@ pub(super) fn lacks(mounts: &[Mount]) -> Vec<Lack> {
 fn source_at(path: &Path) -> Result<Option<String>, ServiceError> {
     let table = mounted()?;
     let topmost = mounts::topmost_at(&table, path);
-    Ok(topmost.map(|it| it.source.display().to_string()))
+    Ok(topmost.map(|mount| mount.source.display().to_string()))
 }
 
 fn check_free(path: &Path) -> Result<(), ServiceError> {
@@ -129,7 +129,7 @@ pub(super) fn check_and_mount(mount: &Mount, device: &Path) -> Result<(), Servic
         Some(NOTHING_FOUND) => String::new(),
         _ => probed
             .success()
-            .map_err(|it| program::failure("blkid", it))?
+            .map_err(|error| program::failure("blkid", error))?
             .trim()
             .to_owned(),
     };
@@ -189,9 +189,7 @@ pub(super) fn unmount(mount: &Mount, device: &Path) -> Result<(), ServiceError> 
         let unmounted = program::check("umount", &["--all-targets"], &[device], NO_TIMEOUT);
         tries += 1;
         match unmounted {
-            Err(_) if tries < UNMOUNT_TRIES => {
-                sleep(UNMOUNT_PAUSE);
-            }
+            Err(_) if tries < UNMOUNT_TRIES => sleep(UNMOUNT_PAUSE),
             unmounted => return synced.and(unmounted).map(drop),
         }
     }
@@ -204,10 +202,15 @@ pub(super) fn detach(run_dir: &Path, record: &Record) -> Result<(), ServiceError
         // The number of a device that is free may be somebody else's by now.
         let mut devices = nbd_device::all(run_dir);
         devices.retain(|device| {
-            let mut volumes = record.config.mounts.iter().map(|it| VolumeId(it.volume));
-            !device.is_live() && volumes.any(|it| device.is_of(&record.resource, it))
+            let mut volumes = record
+                .config
+                .mounts
+                .iter()
+                .map(|mount| VolumeId(mount.volume));
+            !device.is_live() && volumes.any(|volume| device.is_of(&record.resource, volume))
         });
-        let is_own = |it: &MountEntry| devices.iter().any(|device| device.node() == it.source);
+        let is_own =
+            |mount: &MountEntry| devices.iter().any(|device| device.node() == mount.source);
         Ok(mounted()?.into_iter().rfind(is_own))
     };
     // Read the table again after each lazy unmount, which may remove nested mounts, or only one that covers ours. The
@@ -217,14 +220,10 @@ pub(super) fn detach(run_dir: &Path, record: &Record) -> Result<(), ServiceError
             break;
         };
         let options = ["--lazy", "--no-canonicalize", "--internal-only"];
-        run(
-            "umount",
-            &options,
-            &[mounted.mount_point],
-            Timeout::Query.get(),
-        )?;
+        let point = mounted.mount_point;
+        run("umount", &options, &[point], Timeout::Query.get())?;
     }
-    last_own_mount()?.map_or(Ok(()), |it| check_free(&it.mount_point))
+    last_own_mount()?.map_or(Ok(()), |mount| check_free(&mount.mount_point))
 }
 
 #[cfg(test)]

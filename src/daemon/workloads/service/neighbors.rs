@@ -67,10 +67,10 @@ pub(super) fn announce(interface: &str, ip: IpAddr) -> nix::Result<()> {
 
 /// A packet socket on the interface, and its MAC address; `None` if it is no Ethernet.
 fn open(interface: &str) -> nix::Result<Option<(OwnedFd, Mac)>> {
-    let own = getifaddrs()?.filter(|it| it.interface_name == interface);
-    let mut links = own.filter_map(|it| it.address?.as_link_addr().copied());
-    let link = links.find(|it| it.hatype() == ARPHRD_ETHER);
-    let Some((link, mac)) = link.and_then(|it| Some((it, it.addr()?))) else {
+    let own = getifaddrs()?.filter(|entry| entry.interface_name == interface);
+    let mut links = own.filter_map(|entry| entry.address?.as_link_addr().copied());
+    let link = links.find(|link| link.hatype() == ARPHRD_ETHER);
+    let Some((link, mac)) = link.and_then(|link| Some((link, link.addr()?))) else {
         return Ok(None);
     };
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
@@ -123,17 +123,19 @@ fn icmpv6(mac: Mac, from: Ipv6Addr, to: Ipv6Addr, mut message: Vec<u8>) -> Vec<u
     let (from, to) = (from.octets(), to.octets());
     let len = u8::try_from(message.len()).expect("these messages are short");
     let summed = [&from[..], &to, &[0, len, 0, ICMPV6], &message].concat();
-    let words = summed
-        .chunks(2)
-        .map(|it| u16::from_be_bytes([it[0], it[1]]));
-    let sum = words.fold(0_u16, |sum, word| {
-        let (sum, carry) = sum.overflowing_add(word);
-        sum + u16::from(carry)
-    });
-    message[2..4].copy_from_slice(&(!sum).to_be_bytes());
+    message[2..4].copy_from_slice(&internet_checksum(&summed).to_be_bytes());
     let ethernet = [&[0x33, 0x33][..], &to[12..], &mac.0, &IPV6].concat();
     let header = [0x60, 0, 0, 0, 0, len, ICMPV6, u8::MAX];
     [&ethernet[..], &header, &from, &to, &message].concat()
+}
+
+/// The checksum of RFC 1071, over an even number of bytes in which the checksum field is zero.
+pub(crate) fn internet_checksum(bytes: &[u8]) -> u16 {
+    let (words, _) = bytes.as_chunks::<2>();
+    !words.iter().fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carry)
+    })
 }
 
 /// The sender of `frame`, if it says that it has `ip`.

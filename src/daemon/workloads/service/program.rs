@@ -1,4 +1,8 @@
-//! Runs the programs that do a service's work: systemctl, blkid, fsck, mount.
+//! Runs the programs that set up and stop a service (systemctl, blkid, fsck, mount), and turns their failures into a
+//! [`ServiceError`].
+//!
+//! Each program is *tied* to the calling thread: the kernel kills it when that ends. So no child of a fenced service's
+//! process goes on mounting or starting anything.
 
 use std::ffi::OsStr;
 use std::io;

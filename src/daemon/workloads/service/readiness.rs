@@ -40,9 +40,8 @@ pub(crate) fn report(
         }
         Err(error) => {
             let what = format!("{node} cannot check what the service {resource} needs: {error}");
-            report
-                .warnings
-                .push(Problem::new(Code::HostNotReady, what).about(resource));
+            let problem = Problem::new(Code::HostNotReady, what);
+            report.warnings.push(problem.about(resource));
         }
     }
     report
@@ -50,11 +49,11 @@ pub(crate) fn report(
 
 /// Fails if one of the facts forbids a start.
 pub(super) fn check_startable(facts: &Facts) -> Result<(), ServiceError> {
-    let forbids = |it: &ServiceFinding| it.effect() == Effect::NoStart;
+    let forbids = |finding: &ServiceFinding| finding.effect() == Effect::NoStart;
     judge(facts)
         .into_iter()
         .find(forbids)
-        .map_or(Ok(()), |it| Err(ServiceError::NotReady(it)))
+        .map_or(Ok(()), |finding| Err(ServiceError::NotReady(finding)))
 }
 
 pub(super) fn facts(file: &RecordFile, config: &ServiceDefinition) -> Result<Facts, ServiceError> {

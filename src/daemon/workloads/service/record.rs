@@ -97,7 +97,7 @@ impl Record {
     }
 
     pub(super) fn set_keeper(&mut self, keeper: Option<ProcessId>) {
-        self.keeper = keeper.map(|it| (it.pid, it.start));
+        self.keeper = keeper.map(|keeper| (keeper.pid, keeper.start));
     }
 
     /// Opens the keeper; `None` if it has ended.

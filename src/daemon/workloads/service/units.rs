@@ -116,8 +116,8 @@ impl UnitState {
         let user = self.get("User");
         let is_of_host = ["DynamicUser", "RootDirectory", "RootImage"]
             .iter()
-            .all(|it| matches!(self.get(it), "" | "no"));
-        let is_name = user.contains(|it: char| !it.is_ascii_digit());
+            .all(|key| matches!(self.get(key), "" | "no"));
+        let is_name = user.bytes().any(|byte| !byte.is_ascii_digit());
         (is_of_host && is_name && matches!(User::from_name(user), Ok(None))).then_some(user)
     }
 
@@ -125,10 +125,10 @@ impl UnitState {
     fn outlives(&self, unit: &str) -> bool {
         let mut bound = ["BindsTo", "PartOf"]
             .into_iter()
-            .flat_map(|it| self.get(it).split(' '));
+            .flat_map(|key| self.get(key).split(' '));
         self.get("LoadState") == "loaded"
             && self.get("StopWhenUnneeded") != "yes"
-            && !bound.any(|it| it == unit)
+            && !bound.any(|other| other == unit)
     }
 }
 
@@ -155,7 +155,7 @@ fn states_in(said: &str, units: &[String]) -> Vec<UnitState> {
         let pairs = lines.lines().filter_map(|line| line.split_once('='));
         UnitState {
             name: name.clone(),
-            properties: pairs.map(|(key, it)| (key.into(), it.into())).collect(),
+            properties: pairs.map(|(key, pair)| (key.into(), pair.into())).collect(),
         }
     });
     each.collect()
@@ -169,11 +169,11 @@ pub(super) fn has_systemd() -> bool {
 pub(super) fn facts(units: &[String]) -> Result<Vec<UnitFacts>, ServiceError> {
     let each = show(units)?.into_iter().map(|state| {
         let mut facts = state.facts();
-        if state.get("Id") == NFS_SERVER && !units.iter().any(|it| it == NFS_TRACKER) {
+        if state.get("Id") == NFS_SERVER && !units.iter().any(|unit| unit == NFS_TRACKER) {
             let tracker = show(&[NFS_TRACKER.to_owned()])?.pop();
             facts.unbound_helper = tracker
-                .filter(|it| it.outlives(NFS_SERVER))
-                .map(|it| it.name);
+                .filter(|state| state.outlives(NFS_SERVER))
+                .map(|state| state.name);
         }
         Ok(facts)
     });
@@ -217,26 +217,21 @@ pub(super) fn kill(units: &[StartedUnit]) {
     if units.is_empty() {
         return;
     }
-    let names: Vec<_> = units.iter().map(|it| &it.name).collect();
+    let names: Vec<_> = units.iter().map(|unit| &unit.name).collect();
     let stop = |timeout| systemctl(&["stop", "--no-block"], &names, timeout);
     let queued = stop(fixed::UNITS_FROZEN);
     // Linux before 5.14 lacks this file, and a unit that was only starting has no known cgroup.
-    let is_killed = |it: &StartedUnit| {
-        let file = it.cgroup.as_ref().map(|dir| dir.join("cgroup.kill"));
+    let kill_cgroup = |unit: &&StartedUnit| {
+        let file = unit.cgroup.as_ref().map(|dir| dir.join("cgroup.kill"));
         file.is_some_and(|file| fs::write(file, "1").is_ok())
     };
-    let others: Vec<_> = units
-        .iter()
-        .filter(|it| !it.has_exited && !is_killed(it))
-        .collect();
+    // All cgroups are killed before the first `systemctl`, which may be slow.
+    let mut others = Vec::from_iter(units);
+    others.retain(|unit| !unit.has_exited && !kill_cgroup(unit));
     for unit in others {
         // It fails for a unit without processes; `wait_until_dead` has the last word.
-        systemctl(
-            &["kill", "--signal=KILL"],
-            &[&unit.name],
-            fixed::UNITS_FROZEN,
-        )
-        .ok();
+        let words = ["kill", "--signal=KILL"];
+        systemctl(&words, &[&unit.name], fixed::UNITS_FROZEN).ok();
     }
     // Thaw the cgroups, so that stop commands and the next start can run in them.
     write_all(units, "cgroup.freeze", "0").ok();
@@ -245,25 +240,25 @@ pub(super) fn kill(units: &[StartedUnit]) {
     }
 }
 
-/// Waits until systemd has stopped units that were killed. What it starts for that, such as `ExecStop=`, is killed, too;
-/// for a unit that has exited, only after [`Timeout::Cluster`].
+/// Waits until systemd has stopped units that were killed. What it starts for that, such as `ExecStop=`, is killed,
+/// too; for a unit that has exited, only after [`Timeout::Cluster`].
 pub(super) fn wait_until_dead(units: &[StartedUnit]) -> Result<(), ServiceError> {
-    if units.iter().any(|it| it.has_exited)
+    if units.iter().any(|unit| unit.has_exited)
         && kill_until_dead(units, Timeout::Cluster.get()).is_ok()
     {
         return Ok(());
     }
-    let all = units.iter().map(|it| StartedUnit {
+    let all = units.iter().map(|unit| StartedUnit {
         has_exited: false,
-        ..it.clone()
+        ..unit.clone()
     });
     kill_until_dead(&Vec::from_iter(all), Timeout::Query.get())
 }
 
 fn kill_until_dead(units: &[StartedUnit], timeout: Duration) -> Result<(), ServiceError> {
-    let names: Vec<_> = units.iter().map(|it| it.name.clone()).collect();
+    let names: Vec<_> = units.iter().map(|unit| unit.name.clone()).collect();
     let mut wait = Wait::new(timeout);
-    while let Some(alive) = show(&names)?.into_iter().find(|it| !it.is_dead()) {
+    while let Some(alive) = show(&names)?.into_iter().find(|state| !state.is_dead()) {
         kill(units);
         wait.pause()
             .map_err(|_| ServiceError::UnitStays(alive.name))?;
@@ -275,8 +270,8 @@ fn kill_until_dead(units: &[StartedUnit], timeout: Duration) -> Result<(), Servi
 fn write_all(units: &[StartedUnit], file: &str, text: &str) -> io::Result<()> {
     let dirs = units
         .iter()
-        .filter(|it| !it.has_exited)
-        .filter_map(|it| it.cgroup.as_ref());
+        .filter(|unit| !unit.has_exited)
+        .filter_map(|unit| unit.cgroup.as_ref());
     let written = dirs.map(|dir| match fs::write(dir.join(file), text) {
         Err(_) if !dir.exists() => Ok(()),
         written => written,

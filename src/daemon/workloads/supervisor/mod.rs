@@ -34,7 +34,6 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
-use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, Role};
 
 use self::freeze::FreezeEvent;
@@ -44,11 +43,10 @@ use self::watched::Watched;
 use super::GUARDIANS;
 use super::exit_log::{ExitLog, restart_of};
 use super::freezer::Freezer;
-use super::hypervisor::guest_state::{StartGuard, root_of_test};
+use super::hypervisor::guest_state::StartGuard;
 use super::hypervisor::machine_settings::settings_of;
 use super::hypervisor::overview::Overview;
 use super::hypervisor::running_guest::Control;
-use super::hypervisor::virsh::Virsh;
 use super::memory::{SharedRoom, guest_memory};
 use super::service::{self, Failure, RecordFile};
 use super::unconfirmed_restart::{kill_superseded, may_thaw, thaw_guests};
@@ -81,15 +79,15 @@ use twinblk_policy::guests::{
 };
 use twinblk_quorum::controller::Timing;
 
-/// Most messages that may be waiting: one for each guest, and [`Finished::Stop`].
-const ANSWERS_MAX: usize = 8 * 1024;
+/// Most messages that may be waiting: one for each guest, and [`SupervisorMessage::Stop`].
+const MESSAGES_MAX: usize = 8 * 1024;
 
-/// How often the kernel is asked whether a guest that is being stopped has begun to exit. It reports only the end of that.
-/// A frozen guest is checked as often.
+/// How often the kernel is asked whether a guest that is being stopped has begun to exit. It reports only the end of
+/// that. A frozen guest is checked as often.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Messages to the thread. A change of the board only wakes it.
-pub(crate) enum Finished {
+pub(crate) enum SupervisorMessage {
     /// A driver has finished a job.
     Job(Box<JobReport>),
     /// End the thread. Guests run on.
@@ -115,7 +113,7 @@ pub(crate) struct JobReport {
 
 /// The running thread.
 pub(crate) struct GuestsThread {
-    mailbox: Arc<Mailbox<Finished>>,
+    mailbox: Arc<Mailbox<SupervisorMessage>>,
     overview: Arc<Overview>,
     thread: JoinHandle<()>,
 }
@@ -125,7 +123,7 @@ impl GuestsThread {
     pub(crate) fn stop(self) {
         self.overview.stop();
         // A full mailbox would mean a stuck thread; the process ends either way.
-        if self.mailbox.push(Finished::Stop).is_ok() {
+        if self.mailbox.push(SupervisorMessage::Stop).is_ok() {
             self.thread.join().ok();
         }
     }
@@ -146,16 +144,18 @@ pub(crate) fn start(
     timing: &Timing,
 ) -> io::Result<GuestsThread> {
     let board = publisher.board().clone();
-    let mailbox = Arc::new(Mailbox::new(ANSWERS_MAX)?);
+    let mailbox = Arc::new(Mailbox::new(MESSAGES_MAX)?);
     let known = Arc::clone(daemon);
     let domains = move || {
         let resources = known.resources().all();
-        let guests = resources.iter().filter_map(|it| it.guest.as_ref());
-        let guests = guests.filter(|it| it.qemu.is_none() && it.service.is_none());
+        let guests = resources
+            .iter()
+            .filter_map(|resource| resource.guest.as_ref());
+        let guests = guests.filter(|guest| guest.qemu.is_none() && guest.service.is_none());
         guests.map(|guest| guest.domain.clone()).collect::<Vec<_>>()
     };
     let overview = Overview::start(daemon.libvirt(), domains)?;
-    let mut run = Guests {
+    let mut run = Supervisor {
         _essential: PanicGuard::new(shutdown),
         daemon: Arc::clone(daemon),
         history: Arc::clone(history),
@@ -168,14 +168,14 @@ pub(crate) fn start(
         mailbox: Arc::clone(&mailbox),
         watched: BTreeMap::new(),
         overview: Arc::clone(&overview),
-        room: SharedRoom::new(guest_memory(daemon)),
+        room: SharedRoom::default(),
         measurement: Measurement::new(daemon),
         warden_process: None,
         followed: None,
     };
     recall_intents(daemon);
     run.release_unconfigured();
-    run.follow_configuration(Since::DaemonStart);
+    run.follow_configuration(AddedAt::DaemonStart);
     let waker = Arc::clone(&mailbox);
     board.watch(Box::new(move || waker.wake()));
     let thread = spawn_named("guests", STACK_LEN, move || run.run())?;
@@ -186,15 +186,16 @@ pub(crate) fn start(
     })
 }
 
-/// Since when a guest is configured.
+/// When a guest came under supervision: at the daemon's start, or by `adjust`, which applies changed configuration
+/// files.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Since {
+enum AddedAt {
     DaemonStart,
     Adjust,
 }
 
 /// The state of the supervisor thread.
-struct Guests {
+struct Supervisor {
     /// Ends the daemon if this thread panics.
     _essential: PanicGuard,
     daemon: Arc<Daemon>,
@@ -205,7 +206,7 @@ struct Guests {
     warden: Arc<Warden>,
     mapper: Arc<Mapper>,
     timing: GuestTiming,
-    mailbox: Arc<Mailbox<Finished>>,
+    mailbox: Arc<Mailbox<SupervisorMessage>>,
     watched: BTreeMap<ResourceId, Watched>,
     overview: Arc<Overview>,
     room: SharedRoom,
@@ -217,22 +218,22 @@ struct Guests {
     followed: Option<(u64, bool)>,
 }
 
-impl Guests {
+impl Supervisor {
     fn run(mut self) {
         loop {
             self.wait();
             for finished in self.mailbox.drain() {
-                let Finished::Job(report) = finished else {
+                let SupervisorMessage::Job(report) = finished else {
                     return;
                 };
                 // The result is judged by what the node may do now, so update that first.
                 self.update_guest(report.resource);
                 let one = self.watched.get_mut(&report.resource);
-                if let Some(one) = one.filter(|it| it.guest.awaits(report.order)) {
+                if let Some(one) = one.filter(|one| one.guest.awaits(report.order)) {
                     one.job_done(*report);
                 }
             }
-            self.follow_configuration(Since::Adjust);
+            self.follow_configuration(AddedAt::Adjust);
             self.replace_dead_warden();
             (self.measurement).update(&self.daemon, &mut self.watched);
             (self.measurement).distribute_memory(&mut self.room.lock(), &mut self.watched);
@@ -246,13 +247,8 @@ impl Guests {
                 .daemon
                 .read(|board| crowded_out(board, &planned, &self.watched));
             let limit_for_all = limit_for_all(&self.watched);
-            for resource in all {
-                self.show(
-                    resource,
-                    &planned,
-                    left_out.contains(&resource),
-                    limit_for_all,
-                );
+            for id in all {
+                self.show(id, &planned, left_out.contains(&id), limit_for_all);
             }
         }
     }
@@ -260,13 +256,11 @@ impl Guests {
     /// Tells each guest whether it has to wait for others before it is started.
     fn apply_start_priorities(&mut self) {
         // A guest waits while one of higher priority (a lower value) is due for its first start in this activation.
-        let starting = self
-            .watched
-            .values()
-            .filter(|it| it.guest.is_first_start_pending());
-        let first = starting.map(|it| it.priority).min();
+        let all = self.watched.values();
+        let starting = all.filter(|one| one.guest.is_first_start_pending());
+        let first = starting.map(|one| one.priority).min();
         // Right after the daemon has started, it is not known yet which guests use the memory.
-        let is_unknown = |it: &Watched| it.guest.state() == State::Unknown;
+        let is_unknown = |one: &Watched| one.guest.state() == State::Unknown;
         let awaits_memory_use =
             guest_memory(&self.daemon).is_some() && self.watched.values().any(is_unknown);
         for one in self.watched.values_mut() {
@@ -278,12 +272,13 @@ impl Guests {
     /// Notices when the warden was killed: it leaves the watchdog running, and another one has to be started within
     /// seconds.
     fn replace_dead_warden(&mut self) {
-        if self.warden_process.take_if(|it| it.has_ended()).is_some() {
-            let registrations: Vec<_> = self
-                .watched
-                .values()
-                .filter_map(|it| it.registration(self.timing))
-                .collect();
+        if self
+            .warden_process
+            .take_if(|warden| warden.has_ended())
+            .is_some()
+        {
+            let all = self.watched.values();
+            let registrations = Vec::from_iter(all.filter_map(|one| one.registration(self.timing)));
             self.warden.note_end(&registrations);
         }
         if self.warden_process.is_none() {
@@ -311,12 +306,10 @@ impl Guests {
     }
 
     /// Adds, changes and removes guests by the present configuration. None of that stops a guest that runs.
-    fn follow_configuration(&mut self, since: Since) {
+    fn follow_configuration(&mut self, added_at: AddedAt) {
         // Read the version before the resources, so that a change in between is noticed in the next round.
-        let version = Some((
-            self.daemon.resources().version(),
-            self.daemon.power().is_evacuating(),
-        ));
+        let is_evacuating = self.daemon.power().is_evacuating();
+        let version = Some((self.daemon.resources().version(), is_evacuating));
         if self.followed == version {
             return;
         }
@@ -324,8 +317,8 @@ impl Guests {
         set_memory_limit(&mut self.room.lock(), guest_memory(&self.daemon));
         let resources = self.daemon.resources().all();
         self.watched.retain(|id, one| {
-            let resource = resources.iter().find(|it| it.id() == *id);
-            match resource.map(|it| (it, it.guest.as_ref())) {
+            let resource = resources.iter().find(|resource| resource.id() == *id);
+            match resource.map(|resource| (resource, resource.guest.as_ref())) {
                 Some((resource, Some(guest))) if is_same_guest(guest, &one.config) => {
                     one.guest
                         .reconfigure(settings_of(&self.daemon, resource, guest, self.timing));
@@ -361,12 +354,7 @@ impl Guests {
             if self.watched.contains_key(&id) {
                 continue;
             }
-            let virsh = Virsh {
-                domain: self.daemon.libvirt().domain(&guest.domain),
-                overview: Arc::clone(&self.overview),
-                root: root_of_test(&self.daemon).unwrap_or_else(|| "/".into()),
-            };
-            match Watched::start(self, resource, guest, virsh, since) {
+            match Watched::start(self, resource, guest, added_at) {
                 Ok(one) => drop(self.watched.insert(id, one)),
                 // Tried again at the next event of any kind.
                 Err(error) => {
@@ -380,17 +368,12 @@ impl Guests {
     /// Sleeps until a report or a board change arrives, a guest or the warden exits, or a state machine's deadline is
     /// due.
     fn wait(&self) {
-        let next = self
-            .watched
-            .values()
-            .fold(None, |next, one| earliest(next, one.guest.next_deadline()));
-        let awaits_exit = self
-            .watched
-            .values()
-            .any(|one| one.stopping().is_some() || one.freeze.is_frozen());
+        let all = || self.watched.values();
+        let awaits_exit = all().any(|one| one.stopping().is_some() || one.freeze.is_frozen());
         let check = awaits_exit.then(|| clock::now().plus(EXIT_CHECK_INTERVAL));
-        let next = earliest(next, check);
-        let processes = self.watched.values().filter_map(|one| one.process.as_ref());
+        let deadlines = all().filter_map(|one| one.guest.next_deadline());
+        let next = deadlines.chain(check).min();
+        let processes = all().filter_map(|one| one.process.as_ref());
         let mut fds: Vec<_> = processes
             .map(|(_, process)| process.as_fd())
             .chain(self.warden_process.as_ref().map(PidFd::as_fd))
@@ -429,24 +412,22 @@ impl Guests {
                 one.guest.set_fence(&known.guest.fence);
                 let received = known.guest.received;
                 one.guest
-                    .set_arrives_paused(received.is_some_and(|it| it.stays_paused));
+                    .set_arrives_paused(received.is_some_and(|received| received.stays_paused));
             }
             let shard = board.shard_state(one.resource);
-            let controller = board.controller_state(one.resource);
-            let view = controller.and_then(|it| it.view.as_ref());
+            let view = board.view(resource);
             let role = since_added(role_of(board, one.resource, me, until), one.added_in);
             let has_requests = shard.is_some_and(|shard| shard.engine.inflight > 0);
             (
                 one.freeze.follow_role(role, until, has_requests),
                 arrival(board, one.resource),
                 view.is_some_and(|view| view.primary != me),
-                shard.map(|it| Arc::clone(&it.nbd_clients)),
+                shard.map(|shard| Arc::clone(&shard.nbd_clients)),
             )
         };
 
         let (requests, (role, arrival, elsewhere, clients)) =
             self.daemon.workloads().receive(resource, name, read);
-        let (stop, stop_request_id) = (requests.stops.stop, requests.stops.serial);
         if requests.has_departed {
             one.guest.note_departed();
         }
@@ -471,32 +452,29 @@ impl Guests {
             thaw_guests(&self.daemon, &one.name);
         }
         one.guest.set_peer_is_primary(elsewhere);
-        let pid = one.guest.process().map(|it| it.pid);
+        let pid = one.guest.process().map(|process| process.pid);
         let has_reconnected = (pid.zip(clients.as_ref()))
             .is_some_and(|(pid, clients)| one.volume_clients.may_have_reconnected(pid, clients));
         // Whether another client, such as a repair tool, has opened the volume since the guest ended.
-        let used = clients.is_some_and(|it| one.volume_clients.look(pid.is_some(), &it));
+        let used = clients
+            .is_some_and(|clients| one.volume_clients.has_new_writer(pid.is_some(), &clients));
         // That keeps a guest off until an operator starts it. A service has no such manual start, so its start just
         // fails while the other client has the volume.
         one.guest.set_volume_in_use(used && one.service.is_none());
-        one.look(clock::now(), role, (stop, stop_request_id), arrival);
+        one.update(role, requests.stops, arrival);
         // Start requests come after the role: a new activation would withdraw a request that the machine already has.
         if requests.start {
             one.guest.request_start();
             one.needs_publish = true;
-            one.look(clock::now(), role, (stop, stop_request_id), arrival);
+            one.update(role, requests.stops, arrival);
         }
         if requests.resume {
             one.guest.request_resume();
-            one.look(clock::now(), role, (stop, stop_request_id), arrival);
+            one.update(role, requests.stops, arrival);
         }
         // The guest has reconnected to its volume, so it may be resumed if the disconnect has paused it.
         if has_reconnected {
-            let mut orders = Vec::new();
-            let now = clock::now();
-            one.confirm_freeze(now);
-            one.guest.handle_reconnect(now, &mut orders);
-            one.perform(orders);
+            one.handle_reconnect();
         }
         if !one.freeze.tell_guardians(&one.links, &one.guest, role) {
             self.mailbox.wake();
@@ -519,15 +497,12 @@ impl Guests {
         // Pause only a virtual machine that is not being stopped or migrated: a migration would mistake the pause for
         // an operator's, and a stop would end it.
         let is_steady = one.service.is_none() && one.guest.runs_here() && one.stop == Stop::No;
-        let pause = one
-            .guest
-            .process()
-            .filter(|_| is_steady)
-            .and_then(|process| {
-                let control = Control::of(&one.config, &self.daemon.libvirt());
-                let (domain, names) = (one.config.domain.clone(), vec![one.name.clone()]);
-                Pause::new(process.pid, domain, control, names, true).ok()
-            });
+        let process = one.guest.process().filter(|_| is_steady);
+        let pause = process.and_then(|process| {
+            let control = Control::of(&one.config, &self.daemon.libvirt());
+            let (domain, names) = (one.config.domain.clone(), vec![one.name.clone()]);
+            Pause::new(process.pid, domain, control, names, true).ok()
+        });
         let Some(pause) = pause else {
             return may_thaw();
         };
@@ -551,12 +526,9 @@ impl Guests {
                 ),
                 FreezeEvent::Thawed => {
                     one.exits.thaws += 1;
-                    (
-                        "thaw",
-                        format!(
-                            "the guest {domain} continues on {node}: no other host has served its disks"
-                        ),
-                    )
+                    let why = "no other host has served its disks";
+                    let text = format!("the guest {domain} continues on {node}: {why}");
+                    ("thaw", text)
                 }
             };
             note_local(&self.daemon, &self.history, resource, kind, text);
@@ -583,7 +555,6 @@ impl Guests {
         let state = one.guest.state();
         let condition = one.guest.condition().map(|condition| {
             self.daemon
-                .board
                 .read(|board| with_connections(board, resource, one.guest.process(), condition))
         });
         let needed = one.build.memory_bytes.filter(|_| one.guest.can_start());
@@ -608,7 +579,7 @@ impl Guests {
             resource,
             config: &one.config,
         };
-        let failure = one.failure.as_ref().map(|it| it.why.as_str());
+        let failure = one.failure.as_ref().map(|failure| failure.why.as_str());
         // Record a new exit in the history and in `one.exits`.
         let have_exits_changed =
             log.follow(&mut one.guest, failure, &mut one.exits) || have_freezes_changed;
@@ -633,7 +604,10 @@ impl Guests {
             _ => errors::guest_why(&state, noun),
         };
         // Whoever has killed its keeper, a service is here until its driver has removed what is left.
-        let remains = one.service.as_ref().is_some_and(|it| it.file.exists());
+        let remains = one
+            .service
+            .as_ref()
+            .is_some_and(|service| service.file.exists());
         let overdue = || match one.service {
             Some(_) => errors::service_overdue(&state),
             None => errors::guest_overdue(&state, condition),
@@ -645,8 +619,8 @@ impl Guests {
                 .or_else(|| overdue().filter(|_| one.guest.is_overdue())),
             obstacle: errors::guest_obstacle(&state),
             here: one.guest.process().is_some() || remains,
-            pid: one.guest.process().map(|it| it.pid),
-            freezer: one.freezer.as_ref().and_then(Freezer::way),
+            pid: one.guest.process().map(|process| process.pid),
+            freezer: one.freezer.as_ref().and_then(Freezer::method),
             off_by_hand: state == State::OffByHand,
             is_switched_off: one.guest.is_switched_off(),
             has_saved_memory: one.has_saved_memory,
@@ -668,7 +642,10 @@ impl Guests {
             astray: one.guest.astray().cloned(),
             looked: state != State::Unknown,
             activation: one.guest.activation(),
-            given_up: one.guest.given_up().map(|it| errors::given_up(it) + &cause),
+            given_up: one
+                .guest
+                .given_up()
+                .map(|blocked| errors::given_up(blocked) + &cause),
         };
         // A command that waits for its start or probe is answered only once the state machine has finished that
         // request.
@@ -682,7 +659,11 @@ impl Guests {
         {
             return;
         }
-        if one.shown.as_ref().is_none_or(|it| it.word != shown.word) {
+        if one
+            .shown
+            .as_ref()
+            .is_none_or(|before| before.word != shown.word)
+        {
             let (message_id, resource, new) = (message_ids::GUEST, &one.name, shown.word);
             match &shown.why {
                 Some(why) => tracing::warn!(message_id, resource, new, "{noun} {new}: {why}"),
@@ -719,19 +700,14 @@ fn role_of(
     me: NodeId,
     until: Option<Instant>,
 ) -> ResourceRole {
-    let controller = board.controller_state(resource);
-    let view = controller.and_then(|it| it.view.as_ref());
-    let known = board.resources.get(&resource);
-    let activation = known.and_then(|it| it.guest.activation);
-    match (until, activation) {
+    let (view, engine) = (board.view(resource), board.engine(resource));
+    match (until, board.known(resource).guest.activation) {
         (Some(until), Some(activation)) => ResourceRole::Primary(ActivationFacts {
             number: activation.number,
             taken: activation.taken,
             lossy: activation.lossy,
             change: activation.change,
-            serves: known
-                .and_then(|it| it.shard.as_ref())
-                .is_some_and(|it| it.engine.role == Role::Primary),
+            serves: engine.is_some_and(|engine| engine.role == Role::Primary),
             lease: (until != Instant::NEVER).then_some(until),
         }),
         _ => ResourceRole::Secondary {
@@ -757,7 +733,6 @@ fn since_added(mut role: ResourceRole, added_in: u64) -> ResourceRole {
 
 /// How far an incoming live migration of the guest is, if there is one.
 fn arrival(board: &BoardState, resource: ResourceId) -> Arrival {
-    let known = board.resources.get(&resource);
-    let incoming = known.and_then(|it| it.guest.incoming);
-    incoming.map_or(Arrival::None, |it| it.arrival)
+    let incoming = board.known(resource).guest.incoming;
+    incoming.map_or(Arrival::None, |incoming| incoming.arrival)
 }

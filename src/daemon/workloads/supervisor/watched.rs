@@ -1,6 +1,6 @@
 //! Connects the state machine of one guest or service to its process and its hypervisor.
 //!
-//! The state machine ([`Guest`]) does no I/O. The supervisor thread gives it facts through [`Watched::look`] and
+//! The state machine ([`Guest`]) does no I/O. The supervisor thread gives it facts through [`Watched::update`] and
 //! [`Watched::job_done`], and [`Watched::perform`] carries out the actions that it returns. A signal, such as the kill
 //! after a lost lease, goes straight to the process, so that a hung libvirt cannot delay it. Every other action is a
 //! job for the driver.
@@ -17,6 +17,7 @@
 //!
 //! "Guest" includes a service, unless a comment says "virtual machine".
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
@@ -29,26 +30,28 @@ use replicator::io::pidfd::PidFd;
 use replicator::types::{Instant, ResourceId};
 
 use super::freeze::FreezeWatch;
-use super::{Guests, JobReport, Since, arrival};
+use super::{AddedAt, JobReport, Supervisor, arrival};
 use crate::report::errors;
 use crate::state::board::{BoardState, GuestShown};
 use crate::state::exits::ExitBoard;
 use crate::state::guardian_links::GuardLinks;
+use crate::state::workload_handle::Stops;
 use crate::workloads::GUARDIANS;
 use crate::workloads::backend::Backend;
 use crate::workloads::driver::{Driver, Job};
 use crate::workloads::freezer::Freezer;
 use crate::workloads::hypervisor::guest_state::GuestState;
+use crate::workloads::hypervisor::guest_state::libvirt_root;
 use crate::workloads::hypervisor::machine_settings::settings_of;
 use crate::workloads::hypervisor::qemu::Qemu;
 use crate::workloads::hypervisor::saved_memory::SavedMemory;
 use crate::workloads::hypervisor::virsh::Virsh;
 use crate::workloads::kill_note::KillNote;
 use crate::workloads::memo::MemoFile;
-use crate::workloads::process::Mark;
+use crate::workloads::process::ProcessMatcher;
 use crate::workloads::service::fence::ServiceHalter;
 use crate::workloads::service::{Failure, RecordFile, Service};
-use crate::workloads::stopped::Stopped;
+use crate::workloads::stopped::StopMarker;
 use crate::workloads::volume_clients::VolumeClients;
 use crate::workloads::watchdog::{Registration, Warden};
 use twinblk_host::config::{GuestConfig, ResourceConfig, ServiceDefinition};
@@ -127,53 +130,47 @@ pub(super) struct Watched {
 
 impl Watched {
     /// Starts the driver thread for `guest`, and recovers the guardians and the state that an earlier daemon process
-    /// has left. This does not start the guest. `virsh` is used only if libvirt runs the guest.
+    /// has left. This does not start the guest.
     pub(super) fn start(
-        supervisor: &Guests,
+        supervisor: &Supervisor,
         resource: &ResourceConfig,
         guest: &GuestConfig,
-        virsh: Virsh,
-        since: Since,
+        added_at: AddedAt,
     ) -> io::Result<Self> {
-        let timing = supervisor.timing;
-        let id = resource.id();
-        let links = supervisor
-            .daemon
-            .resources()
-            .guards_of(id)
-            .unwrap_or_default();
-        let guardians = supervisor.daemon.run_dir().join(GUARDIANS);
-        links.find(&guardians, &resource.name);
-        let stop_marker = Stopped::file(&guardians, &resource.name);
-        let record = RecordFile::new(&guardians, &resource.name);
+        let (daemon, timing) = (&supervisor.daemon, supervisor.timing);
+        let (id, name) = (resource.id(), &resource.name);
+        let links = daemon.resources().guards_of(id).unwrap_or_default();
+        let guardians = daemon.run_dir().join(GUARDIANS);
+        links.find(&guardians, name);
+        let stop_marker = StopMarker::file(&guardians, name);
+        let record = RecordFile::new(&guardians, name);
         let service = guest.service.as_ref().map(|_| record.clone());
-        let mark = Mark::of(&supervisor.daemon, resource, &guest.domain);
-        let mark = mark.of_service(service.clone());
-        let log = guardians.join(format!("{}.log", resource.name));
-        let definition = guest.service.as_ref().map(ServiceDefinition::of);
+        let matcher =
+            ProcessMatcher::of(daemon, resource, &guest.domain).of_service(service.clone());
+        let domain = daemon.libvirt().domain(&guest.domain);
         let has_libvirt = guest.qemu.is_none() && service.is_none();
         let saved_memory = has_libvirt.then(|| {
-            let watch = supervisor.daemon.save_watch(&resource.name);
-            SavedMemory::new(
-                virsh.domain.clone(),
-                id,
-                supervisor.daemon.board.clone(),
-                watch,
-            )
+            let watch = daemon.save_watch(name);
+            SavedMemory::new(domain.clone(), id, daemon.board.clone(), watch)
         });
-        let hypervisor: Box<dyn Backend> = match (definition, &guest.qemu) {
-            (Some(config), _) => {
-                let (name, socket) = (&resource.name, mark.socket());
-                Box::new(Service::new(
-                    name,
-                    config,
-                    record,
-                    socket,
-                    &supervisor.mapper,
-                ))
+        let hypervisor: Box<dyn Backend> = match (&guest.service, &guest.qemu) {
+            (Some(service), _) => Box::new(Service {
+                resource: name.clone(),
+                config: ServiceDefinition::of(service).clone(),
+                file: record,
+                socket: matcher.socket().to_owned(),
+                mapper: Arc::clone(&supervisor.mapper),
+                failure: RefCell::default(),
+            }),
+            (None, Some(qemu)) => {
+                let log = guardians.join(format!("{name}.log"));
+                Box::new(Qemu::new(&guest.domain, qemu, matcher.clone(), log))
             }
-            (None, Some(qemu)) => Box::new(Qemu::new(&guest.domain, qemu, mark.clone(), log)),
-            (None, None) => Box::new(virsh),
+            (None, None) => Box::new(Virsh {
+                domain,
+                overview: Arc::clone(&supervisor.overview),
+                root: libvirt_root(daemon),
+            }),
         };
         let memo = MemoFile::open(&guardians, &resource.name, &guest.domain);
         let kill_note = KillNote::new(&guardians, &resource.name);
@@ -181,16 +178,15 @@ impl Watched {
             id,
             resource: resource.name.clone(),
             hypervisor,
-            stopped: Stopped::new(&guardians, &resource.name),
-            mark,
+            stopped: StopMarker::new(&guardians, &resource.name),
+            matcher,
             links: Arc::clone(&links),
             guardians,
             warden: Arc::clone(&supervisor.warden),
             kill_after: timing.kill_after,
-            answers: Arc::clone(&supervisor.mailbox),
+            reports: Arc::clone(&supervisor.mailbox),
             room: supervisor.room.clone(),
-            state: has_libvirt
-                .then(|| GuestState::new(&supervisor.daemon, &resource.name, &guest.domain)),
+            state: has_libvirt.then(|| GuestState::new(daemon, name, &guest.domain)),
             start_guard: Arc::clone(&supervisor.start_guard),
             definition_stamp: None,
             inspection: None,
@@ -202,25 +198,21 @@ impl Watched {
             has_huge_pages: false,
             saved_memory,
             preserves_crash: false,
-            newer: Arc::clone(supervisor.placement_file.newer_there()),
+            newer_data: Arc::clone(supervisor.placement_file.newer_there()),
         };
-        let mut machine = Guest::new(
-            settings_of(&supervisor.daemon, resource, guest, timing),
-            clock::now(),
-        );
+        let mut machine = Guest::new(settings_of(daemon, resource, guest, timing), clock::now());
         // Restore what the state machine knew in the previous daemon process.
         machine.recall(memo.known());
         machine.recall_exits(memo.exits());
         // The current activation, if this node serves the resource now.
-        let added_in = supervisor.daemon.read(|board| {
-            let known = board.resources.get(&id)?;
-            let view = known.controller.as_ref()?.view.as_ref()?;
-            let serves = view.primary == supervisor.daemon.node() && !view.held;
-            known.guest.activation.filter(|_| serves)
+        let added_in = daemon.read(|board| {
+            let view = board.view(id)?;
+            let serves = view.primary == daemon.node() && !view.held;
+            board.known(id).guest.activation.filter(|_| serves)
         });
         if service.is_some() {
             machine.note_service();
-        } else if since == Since::Adjust && added_in.is_none() {
+        } else if added_at == AddedAt::Adjust && added_in.is_none() {
             // A virtual machine that is added while this node is not Primary may have been started by hand. That cannot
             // happen to a service: only twinblk starts a keeper, so an existing one is always ours.
             machine.note_added_elsewhere();
@@ -230,14 +222,14 @@ impl Watched {
             resource: id,
             priority: resource.priority,
             config: guest.clone(),
-            added_in: added_in.map_or(0, |it| it.number),
+            added_in: added_in.map_or(0, |activation| activation.number),
             links,
             guest: machine,
             driver: driver.start()?,
             process: None,
             freezer: None,
             freeze: FreezeWatch::default(),
-            may_be_frozen: service.is_none() && since != Since::Adjust,
+            may_be_frozen: service.is_none() && added_at != AddedAt::Adjust,
             service: service.map(ServiceHalter::new),
             failure: None,
             stop: Stop::No,
@@ -245,9 +237,7 @@ impl Watched {
             stop_marker,
             memo,
             kill_note,
-            exits: supervisor
-                .daemon
-                .read(|board| board.known(id).guest.exits.clone()),
+            exits: daemon.read(|board| board.known(id).guest.exits.clone()),
             is_libvirt_silent: false,
             volume_clients: VolumeClients::default(),
             build: Build::default(),
@@ -263,11 +253,13 @@ impl Watched {
     /// Whether the guest is being started, stopped or migrated, or a service still has mounts, addresses or units here.
     /// Its removal from the configuration has to wait then, since an unsupervised guest might stay paused.
     pub(super) fn is_in_transit(&self, board: &BoardState) -> bool {
-        let known = board.resources.get(&self.resource);
-        let has_stop_request = known.is_some_and(|it| it.guest.stop != Stop::No);
+        let has_stop_request = board.known(self.resource).guest.stop != Stop::No;
         let arrives = arrival(board, self.resource) != Arrival::None;
         let starts = self.process.is_some() && self.guest.state() == State::Starting;
-        let remains = self.service.as_ref().is_some_and(|it| it.file.exists());
+        let remains = self
+            .service
+            .as_ref()
+            .is_some_and(|service| service.file.exists());
         has_stop_request || arrives || starts || remains || self.guest.is_being_created()
     }
 
@@ -302,23 +294,18 @@ impl Watched {
     }
 
     /// Gives the state machine the present facts, and performs the resulting actions. `role` says whether this node is
-    /// Primary and holds a lease, `stop` whether commands want the guest stopped, and `arrival` how far a live
+    /// Primary and holds a lease, `stops` whether commands want the guest stopped, and `arrival` how far a live
     /// migration to this host is.
-    pub(super) fn look(
-        &mut self,
-        now: Instant,
-        role: ResourceRole,
-        (stop, stop_request_id): (Stop, u64),
-        arrival: Arrival,
-    ) {
-        let is_exiting = |id: ProcessId| ProcessStat::of(id.pid).is_ok_and(|it| it.is_ending);
+    pub(super) fn update(&mut self, role: ResourceRole, stops: Stops, arrival: Arrival) {
+        let (now, stop, stop_request_id) = (clock::now(), stops.stop, stops.serial);
+        let is_exiting = |id: ProcessId| ProcessStat::of(id.pid).is_ok_and(|stat| stat.is_ending);
         if self.stopping().is_some_and(is_exiting) {
             self.guest.note_exiting();
         }
-        let mut orders = Vec::new();
+        let mut actions = Vec::new();
         self.confirm_freeze(now);
-        self.guest.handle_arrival(now, arrival, &mut orders);
-        self.guest.handle_role(now, role, &mut orders);
+        self.guest.handle_arrival(now, arrival, &mut actions);
+        self.guest.handle_role(now, role, &mut actions);
         let is_new_request = core::mem::replace(&mut self.stop_request_id, stop_request_id)
             != stop_request_id
             && self.stop != Stop::No;
@@ -326,25 +313,33 @@ impl Watched {
         if is_new_request || has_changed {
             match is_new_request {
                 // One request to stop ended and another began since the last check.
-                true => self.guest.handle_next_stop(now, stop, &mut orders),
-                false => self.guest.handle_stop(now, stop, &mut orders),
+                true => self.guest.handle_next_stop(now, stop, &mut actions),
+                false => self.guest.handle_stop(now, stop, &mut actions),
             }
             let process = self.process.as_ref();
-            if stop == Stop::No && process.is_some_and(|(_, it)| !it.has_ended()) {
+            if stop == Stop::No && process.is_some_and(|(_, held)| !held.has_ended()) {
                 // The stop request has ended and the guest still runs, so the marker is out of date. If the guest
                 // shuts down late, the memo still records that twinblk had asked for it.
                 fs::remove_file(&self.stop_marker).ok();
             }
         }
         if let Some((id, _)) = self.process.take_if(|(_, process)| process.has_ended()) {
-            self.guest.handle_exit(now, id, &mut orders);
+            self.guest.handle_exit(now, id, &mut actions);
         }
-        self.perform(orders);
+        self.perform(actions);
+    }
+
+    /// Tells the state machine that the guest has connected to its volume again, and performs the resulting actions.
+    pub(super) fn handle_reconnect(&mut self) {
+        let (now, mut actions) = (clock::now(), Vec::new());
+        self.confirm_freeze(now);
+        self.guest.handle_reconnect(now, &mut actions);
+        self.perform(actions);
     }
 
     /// Tells the state machine whether the guardian keeps the guest frozen. Without that, it kills a guest whose lease
     /// has expired.
-    pub(super) fn confirm_freeze(&mut self, now: Instant) {
+    fn confirm_freeze(&mut self, now: Instant) {
         let process = self.process.as_ref().map(|(id, _)| *id);
         self.freeze.confirm(now, process, &mut self.guest);
     }
@@ -391,27 +386,27 @@ impl Watched {
         }
         // A process that has vanished for no known reason may have been killed by its guardian.
         let unexplained = self.guest.unexplained_process();
-        let gone = unexplained.filter(|it| seen.process != Some(*it));
-        if let Some(kill) = gone.and_then(|it| self.kill_note.read(it)) {
+        let gone = unexplained.filter(|id| seen.process != Some(*id));
+        if let Some(kill) = gone.and_then(|id| self.kill_note.read(id)) {
             self.guest.note_guardian_kill(kill);
         }
-        let mut orders = Vec::new();
+        let mut actions = Vec::new();
         let now = clock::now();
         self.confirm_freeze(now);
-        let failure = self.failure.as_ref().filter(|it| it.at_start);
-        (self.guest).set_start_failure(failure.map(|it| Fault::Said(it.why.clone())));
+        let failure = self.failure.as_ref().filter(|failure| failure.at_start);
+        (self.guest).set_start_failure(failure.map(|failure| Fault::Said(failure.why.clone())));
         self.guest
-            .handle_done(now, report.order, report.result, seen, &mut orders);
-        self.perform(orders);
+            .handle_done(now, report.order, report.result, seen, &mut actions);
+        self.perform(actions);
     }
 
     /// Carries out the state machine's actions: signals at once, everything else through the driver.
-    pub(super) fn perform(&mut self, orders: Vec<(OrderId, GuestAction)>) {
+    fn perform(&mut self, actions: Vec<(OrderId, GuestAction)>) {
         let process = self.process.as_ref().map(|(id, _)| *id);
         let freezes = process.filter(|_| self.service.is_none());
         Freezer::follow(&mut self.freezer, &self.name, freezes);
         let mut jobs = Vec::new();
-        for (id, order) in orders {
+        for (id, order) in actions {
             match order {
                 GuestAction::Freeze(process) => self.signal(process, Signal::SIGSTOP),
                 GuestAction::Thaw(process) => self.signal(process, Signal::SIGCONT),
@@ -446,12 +441,10 @@ impl Watched {
         );
         match held.signal(signal) {
             Ok(()) | Err(Errno::ESRCH) => {}
-            Err(errno) => tracing::error!(
-                resource = self.name,
-                "{signal} to process {}: {}",
-                process.pid,
-                errno.desc()
-            ),
+            Err(errno) => {
+                let (pid, why) = (process.pid, errno.desc());
+                tracing::error!(resource = self.name, "{signal} to process {pid}: {why}");
+            }
         }
         if let Some(freezer) = &self.freezer {
             freezer.note_signal(signal);

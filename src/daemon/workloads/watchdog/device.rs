@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use replicator::io::watchdog::Watchdog;
 
-use super::settings::Terms;
+use super::settings::WardenSettings;
 
 /// Where the kernel describes watchdogs and their drivers; [`DEV`] has their devices.
 pub(super) const SYS: &str = "/sys";
@@ -26,7 +26,7 @@ const IN_USE: &str = "another program uses it, such as systemd with RuntimeWatch
 
 /// A watchdog that was opened and is stopped.
 #[derive(Debug)]
-pub(super) struct Taken {
+pub(super) struct OpenWatchdog {
     pub(super) watchdog: Watchdog,
     pub(super) path: PathBuf,
     /// Its name, according to its driver.
@@ -59,11 +59,11 @@ struct Candidate {
 pub(super) fn take(
     sys: &Path,
     dev: &Path,
-    terms: Terms,
+    settings: WardenSettings,
     left: Option<&Path>,
-) -> Result<Taken, String> {
-    first_usable(sys, dev, terms, left, |found, path| {
-        open(found, path, terms.timeout)
+) -> Result<OpenWatchdog, String> {
+    first_usable(sys, dev, settings, left, |found, path| {
+        open(found, path, settings.timeout)
     })
 }
 
@@ -71,17 +71,17 @@ pub(super) fn take(
 pub(super) fn rehearse(
     sys: &Path,
     dev: &Path,
-    terms: Terms,
+    settings: WardenSettings,
     own: Option<&Path>,
 ) -> Result<(), String> {
-    first_usable(sys, dev, terms, own, |found, path| {
+    first_usable(sys, dev, settings, own, |found, path| {
         access(path, AccessFlags::W_OK).map_err(|errno| refusal(&errno.into()))?;
         let says = |name| attribute(&sys.join("class/watchdog").join(&found.name), name);
         if says("state") == "active" && Some(path) != own {
             return Err(IN_USE.to_owned());
         }
         match says("min_timeout").parse::<u32>() {
-            Ok(min) if min > terms.timeout => Err(too_short(terms.timeout)),
+            Ok(min) if min > settings.timeout => Err(too_short(settings.timeout)),
             _ => Ok(()),
         }
     })
@@ -92,7 +92,7 @@ pub(super) fn rehearse(
 fn first_usable<T>(
     sys: &Path,
     dev: &Path,
-    terms: Terms,
+    settings: WardenSettings,
     left: Option<&Path>,
     try_one: impl Fn(&Candidate, &Path) -> Result<T, String>,
 ) -> Result<T, String> {
@@ -102,7 +102,7 @@ fn first_usable<T>(
     for found in all {
         let path = dev.join(&found.name);
         // softdog is used only if a watchdog is required, or if it is running already and so must be fed or stopped.
-        let allows_software = terms.required || Some(path.as_path()) == left;
+        let allows_software = settings.required || Some(path.as_path()) == left;
         let taken = match found.kind == Kind::Software && !allows_software {
             true => Err(ONLY_SOFTWARE.to_owned()),
             false if found.is_nowayout => Err(NOWAYOUT.to_owned()),
@@ -122,9 +122,11 @@ fn first_usable<T>(
 /// Checks whether there is a watchdog that can be used, without opening one: that would start it.
 pub(super) fn survey(sys: &Path, takes_software: bool) -> Result<(), String> {
     let all = find(sys);
-    let usable = |it: &&Candidate| it.kind != Kind::Software || takes_software;
+    let usable = |found: &&Candidate| found.kind != Kind::Software || takes_software;
     match all.iter().find(usable) {
-        Some(_) if all.iter().filter(usable).all(|it| it.is_nowayout) => Err(NOWAYOUT.to_owned()),
+        Some(_) if all.iter().filter(usable).all(|found| found.is_nowayout) => {
+            Err(NOWAYOUT.to_owned())
+        }
         Some(_) => Ok(()),
         None if all.is_empty() => Err(NONE.to_owned()),
         None => Err(ONLY_SOFTWARE.to_owned()),
@@ -178,12 +180,12 @@ fn attribute(dir: &Path, name: &str) -> String {
 }
 
 /// Opens a watchdog, disables its pretimeout, and sets a timeout of at most `timeout` seconds.
-fn open(found: &Candidate, path: &Path, timeout: u32) -> Result<Taken, String> {
+fn open(found: &Candidate, path: &Path, timeout: u32) -> Result<OpenWatchdog, String> {
     let watchdog = Watchdog::open(path).map_err(|error| refusal(&error))?;
     // Clear the pretimeout first: a management controller refuses a timeout that is shorter than it.
     without_pretimeout(|| watchdog.pretimeout(), || watchdog.clear_pretimeout())?;
     match set_timeout(&watchdog, timeout) {
-        Some(timeout) => Ok(Taken {
+        Some(timeout) => Ok(OpenWatchdog {
             watchdog,
             path: path.to_owned(),
             identity: found.identity.clone(),
@@ -238,7 +240,7 @@ mod tests {
     use super::*;
     use test_common::TestDir;
 
-    const REQUIRED: Terms = Terms {
+    const REQUIRED: WardenSettings = WardenSettings {
         timeout: 3,
         required: true,
     };
@@ -281,7 +283,7 @@ mod tests {
             why.starts_with(&dev.join("watchdog0").display().to_string()),
             "{why}"
         );
-        let auto = Terms {
+        let auto = WardenSettings {
             required: false,
             ..REQUIRED
         };

@@ -25,7 +25,7 @@ pub(in crate::workloads) struct Registration {
 
 /// One message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum Message {
     /// Answer for a new guest, or update what is known about one.
     Guard(Registration),
     /// Until when guests may run, by resource. A resource that is not named keeps its value.
@@ -68,7 +68,7 @@ impl Registration {
     }
 }
 
-impl Word {
+impl Message {
     pub(super) fn text(&self) -> String {
         match self {
             Self::Guard(registration) => format!("guard {}", registration.text()),
@@ -103,7 +103,9 @@ impl Word {
 }
 
 fn numbers(text: &str) -> Option<Vec<u64>> {
-    text.split_whitespace().map(|it| it.parse().ok()).collect()
+    text.split_whitespace()
+        .map(|word| word.parse().ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -123,12 +125,12 @@ mod tests {
         };
         let until = vec![(ResourceId(1), Instant(2)), (ResourceId(3), Instant::NEVER)];
         for word in [
-            Word::Guard(registration),
-            Word::Until(until),
-            Word::Until(Vec::new()),
-            Word::Timeout(3),
+            Message::Guard(registration),
+            Message::Until(until),
+            Message::Until(Vec::new()),
+            Message::Timeout(3),
         ] {
-            assert_eq!(Word::parse(&word.text()), Some(word));
+            assert_eq!(Message::parse(&word.text()), Some(word));
         }
         for wrong in [
             "",
@@ -140,7 +142,7 @@ mod tests {
             "timeout -1",
             "go",
         ] {
-            assert_eq!(Word::parse(wrong), None, "{wrong}");
+            assert_eq!(Message::parse(wrong), None, "{wrong}");
         }
     }
 }

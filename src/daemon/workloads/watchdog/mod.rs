@@ -37,6 +37,7 @@ use super::GUARDIANS;
 use super::guardian::START_TIMEOUT;
 use crate::state::daemon::timing;
 use crate::state::guardian_links::GuardLinks;
+use crate::state::guardian_links::connect;
 use twinblk_host::config::{QuorumConfig, WatchdogMode};
 use twinblk_os::greeting::{NotReady, await_greeting};
 use twinblk_os::guarded::Guarded;
@@ -44,23 +45,23 @@ use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
 use twinblk_policy::guests::watchdog_timeout;
 
 use marker::Marker;
+use message::Message;
 pub(super) use message::Registration;
-use message::Word;
 pub(crate) use process::main;
-use settings::Terms;
+use settings::WardenSettings;
 use state::State;
 
 /// First argument with which the daemon's program runs as the warden.
 pub(crate) const WARDEN: &str = "--warden";
 
 /// What the warden prints once it has a watchdog. Any other line is the reason why it has none.
-const KEEPS: &str = "keeps";
+const READY: &str = "keeps";
 
 /// Name of the warden's socket, in the directory of the guardians' sockets.
 const SOCKET: &str = "warden";
 
 /// The file there in which a warden that spares frozen guests leaves its process id.
-const SPARES: &str = "warden.spares";
+const SPARES_FILE: &str = "warden.spares";
 
 /// Most leases in one datagram: each takes 42 bytes at most.
 const LEASES_MAX: usize = message::LEN_MAX / 64;
@@ -76,7 +77,7 @@ pub(crate) struct Warden {
     /// The configured mode: off, automatic or required.
     wanted: WatchdogMode,
     /// The warden's settings, or why no watchdog is armed.
-    terms: Result<Terms, String>,
+    settings: Result<WardenSettings, String>,
     /// The connected socket to the warden.
     link: Guarded<Option<UnixDatagram>>,
     /// A warden runs, or did so a moment ago.
@@ -106,17 +107,10 @@ pub(crate) fn check_required(quorum: &QuorumConfig, run_dir: &Path) -> Result<()
     if quorum.watchdog != WatchdogMode::Required {
         return Ok(());
     }
-    let terms = Terms::new(quorum.watchdog, watchdog_timeout(&timing(quorum.timing)))?;
-    let own = match State::read(&run_dir.join(GUARDIANS)) {
-        Some(State::Held { device, .. }) => Some(PathBuf::from(device)),
-        _ => None,
-    };
-    device::rehearse(
-        Path::new(device::SYS),
-        Path::new(device::DEV),
-        terms,
-        own.as_deref(),
-    )
+    let settings = WardenSettings::new(quorum.watchdog, watchdog_timeout(&timing(quorum.timing)))?;
+    let own = State::device_in(&run_dir.join(GUARDIANS));
+    let (sys, dev) = (Path::new(device::SYS), Path::new(device::DEV));
+    device::rehearse(sys, dev, settings, own.as_deref())
 }
 
 impl Warden {
@@ -128,27 +122,30 @@ impl Warden {
         wanted: WatchdogMode,
         longest: Option<u32>,
     ) -> Self {
-        let terms = Terms::new(wanted, longest).and_then(|terms| {
-            if !terms.required {
+        let settings = WardenSettings::new(wanted, longest).and_then(|settings| {
+            if !settings.required {
                 // A marker file of an earlier boot means that the watchdog may have reset this host. To avoid a loop of
                 // resets, it is then armed only if it is required.
                 let marker = Marker::new(&state_dir).map_err(|error| error.to_string())?;
                 marker.check()?;
             }
-            Ok(terms)
+            Ok(settings)
         });
         let warden = Self {
             dir,
             state_dir,
             wanted,
-            terms,
+            settings,
             link: Guarded::default(),
             expected: AtomicBool::new(false),
             missed: AtomicBool::new(false),
         };
         // A timeout of 0 tells a surviving warden that no watchdog is wanted any more.
-        let timeout = warden.terms.as_ref().map_or(0, |it| it.timeout);
-        let is_there = match warden.send(&Word::Timeout(timeout)) {
+        let timeout = warden
+            .settings
+            .as_ref()
+            .map_or(0, |settings| settings.timeout);
+        let is_there = match warden.send(&Message::Timeout(timeout)) {
             Ok(()) => true,
             Err(error) => error.kind() == io::ErrorKind::WouldBlock,
         };
@@ -164,7 +161,7 @@ impl Warden {
         }
         for part in leases.chunks(LEASES_MAX) {
             // If the warden has died, the guests' thread starts another one.
-            if self.send(&Word::Until(part.to_vec())).is_err() {
+            if self.send(&Message::Until(part.to_vec())).is_err() {
                 self.missed.store(true, Ordering::Release);
             }
         }
@@ -174,7 +171,7 @@ impl Warden {
     /// lost.
     pub(super) fn release(&self, resource: ResourceId) {
         self.tell(&[(resource, Instant::NEVER)]);
-        self.send(&Word::Release(resource)).ok();
+        self.send(&Message::Release(resource)).ok();
     }
 
     /// Whether all leases have to be sent again although they have not changed, because a message was lost: *for ever*
@@ -196,8 +193,8 @@ impl Warden {
         if self.wanted == WatchdogMode::Off {
             return Ok(());
         }
-        let terms = self.terms.clone();
-        let result = terms.and_then(|terms| self.try_guard(registration, terms, &newest));
+        let settings = self.settings.clone();
+        let result = settings.and_then(|settings| self.try_guard(registration, settings, &newest));
         match (result, self.wanted) {
             (Ok(()), _) => {
                 self.expected.store(true, Ordering::Release);
@@ -218,7 +215,7 @@ impl Warden {
     fn try_guard(
         &self,
         registration: &Registration,
-        terms: Terms,
+        settings: WardenSettings,
         newest: impl Fn() -> Option<Instant>,
     ) -> Result<(), String> {
         let mut registration = registration.clone();
@@ -226,13 +223,13 @@ impl Warden {
             // To start the warden may take as long as a lease, so use the newest one: no guest is killed for the end
             // of an old one.
             registration.bound.until = newest().unwrap_or(registration.bound.until);
-            if self.send(&Word::Guard(registration.clone())).is_ok() {
+            if self.send(&Message::Guard(registration.clone())).is_ok() {
                 return Ok(());
             }
             let mut child = self
-                .spawn(terms, &[], Stdio::piped())
+                .spawn(settings, &[], Stdio::piped())
                 .map_err(|error| error.to_string())?;
-            let said = await_greeting(&mut child, KEEPS, START_TIMEOUT);
+            let said = await_greeting(&mut child, READY, START_TIMEOUT);
             reap_in_background(child);
             match said {
                 Ok(()) => {}
@@ -275,7 +272,7 @@ impl Warden {
             // A driver has started another one already.
             return;
         }
-        let Ok(terms) = self.terms else {
+        let Ok(settings) = self.settings else {
             stop_orphan_in(&self.dir);
             return;
         };
@@ -283,7 +280,7 @@ impl Warden {
             running,
             "the process that feeds this host's watchdog was killed; a new one is started"
         );
-        match self.spawn(terms, registrations, Stdio::null()) {
+        match self.spawn(settings, registrations, Stdio::null()) {
             Ok(child) => reap_in_background(child),
             Err(error) => tracing::error!(%error, "it cannot be started"),
         }
@@ -292,14 +289,14 @@ impl Warden {
     /// State of the watchdog. `None`: there is one that no guest has needed yet, or the warden was killed a moment
     /// ago.
     fn state(&self) -> Option<State> {
-        let terms = match &self.terms {
-            Ok(terms) => terms,
+        let settings = match &self.settings {
+            Ok(settings) => settings,
             Err(why) => return Some(State::None { why: why.clone() }),
         };
         match State::read(&self.dir) {
             Some(State::Held { .. }) if !self.is_there() => None,
             Some(state) => Some(state),
-            None => device::survey(Path::new(device::SYS), terms.required)
+            None => device::survey(Path::new(device::SYS), settings.required)
                 .err()
                 .map(|why| State::None { why }),
         }
@@ -312,7 +309,7 @@ impl Warden {
             return false;
         };
         self.is_there()
-            && std::fs::read_to_string(self.dir.join(SPARES)).ok() != Some(pid.to_string())
+            && std::fs::read_to_string(self.dir.join(SPARES_FILE)).ok() != Some(pid.to_string())
     }
 
     /// What `status` shows of the watchdog; `None`: none is wanted.
@@ -352,29 +349,21 @@ impl Warden {
     }
 
     /// Sends one datagram without blocking. After a failure, the next call connects again.
-    fn send(&self, word: &Word) -> io::Result<()> {
+    fn send(&self, word: &Message) -> io::Result<()> {
         let mut link = self.link.lock();
-        let socket = match link.take() {
-            Some(socket) => socket,
-            None => {
-                let socket = UnixDatagram::unbound()?;
-                socket.connect(self.dir.join(SOCKET))?;
-                socket.set_nonblocking(true)?;
-                socket
-            }
-        };
+        let socket = link
+            .take()
+            .map_or_else(|| connect(&self.dir.join(SOCKET)), Ok)?;
         let sent = socket.send(word.text().as_bytes()).map(drop);
         // A full queue shows that the warden is there, so the connection is kept then, too.
-        let is_gone = sent
-            .as_ref()
-            .is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock);
+        let is_gone = matches!(&sent, Err(error) if error.kind() != io::ErrorKind::WouldBlock);
         *link = (!is_gone).then_some(socket);
         sent
     }
 
     fn spawn(
         &self,
-        terms: Terms,
+        settings: WardenSettings,
         registrations: &[Registration],
         stdout: Stdio,
     ) -> io::Result<Child> {
@@ -383,7 +372,7 @@ impl Warden {
             .arg(WARDEN)
             .arg(&self.dir)
             .arg(&self.state_dir)
-            .args(terms.words())
+            .args(settings.words())
             .args(registrations.iter().map(Registration::text))
             .stdin(Stdio::null())
             .stdout(stdout)
@@ -455,7 +444,7 @@ mod tests {
         let hears = |socket: &UnixDatagram| {
             let mut buffer = [0; 100];
             let len = socket.recv(&mut buffer).unwrap();
-            Word::parse(core::str::from_utf8(&buffer[..len]).unwrap()).unwrap()
+            Message::parse(core::str::from_utf8(&buffer[..len]).unwrap()).unwrap()
         };
         let first = listen();
         let warden = Warden::new(
@@ -464,17 +453,17 @@ mod tests {
             WatchdogMode::Auto,
             Some(10),
         );
-        assert_eq!(hears(&first), Word::Timeout(10));
+        assert_eq!(hears(&first), Message::Timeout(10));
         let lease = vec![(ResourceId(1), Instant(5))];
         warden.tell(&lease);
-        assert_eq!(hears(&first), Word::Until(lease.clone()));
+        assert_eq!(hears(&first), Message::Until(lease.clone()));
         assert!(!warden.take_needs_resend());
         drop(first);
         warden.tell(&lease);
         let second = listen();
         assert!(warden.take_needs_resend(), "it is told again");
         warden.tell(&lease);
-        assert_eq!(hears(&second), Word::Until(lease));
+        assert_eq!(hears(&second), Message::Until(lease));
         assert!(!warden.take_needs_resend());
     }
 
@@ -502,7 +491,7 @@ mod tests {
             None,
         );
         for (pid, is_old) in [("6", true), ("7", false)] {
-            std::fs::write(dir.join(SPARES), pid).unwrap();
+            std::fs::write(dir.join(SPARES_FILE), pid).unwrap();
             assert_eq!(warden.kills_frozen(), is_old);
         }
         drop(listener);

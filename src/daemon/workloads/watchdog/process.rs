@@ -27,12 +27,12 @@ use replicator::io::{clock, realtime};
 use replicator::types::Instant;
 use twinblk_api::exit;
 
-use super::device::{self, Taken};
+use super::device::{self, OpenWatchdog};
 use super::marker::Marker;
-use super::message::{LEN_MAX, Registration, Word};
-use super::settings::Terms;
+use super::message::{LEN_MAX, Message, Registration};
+use super::settings::WardenSettings;
 use super::state::State;
-use super::{KEEPS, SOCKET, SPARES};
+use super::{READY, SOCKET, SPARES_FILE};
 use crate::workloads::service::fence::is_keeper;
 use crate::workloads::{process, tracer};
 use twinblk_host::lock::{LockError, PrivilegedLock};
@@ -44,38 +44,34 @@ use twinblk_policy::guests::{CpuIdleDetector, Feeder, Step};
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// How often a guest is checked that was killed and still exists.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const KILLED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The `main` function of the warden's process.
 pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     name_process(c"twinblk-warden");
-    let Some((dir, state_dir, terms, registrations)) = parse(arguments) else {
-        complain("only the daemon starts the warden");
+    let Some((dir, state_dir, settings, registrations)) = parse(arguments) else {
+        log_to_stderr("only the daemon starts the warden");
         return ExitCode::from(exit::USAGE);
     };
-    match watch(&dir, &state_dir, terms, registrations) {
+    match watch(&dir, &state_dir, settings, registrations) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("no warden: {error}"));
+            log_to_stderr(&format!("no warden: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
-fn parse(arguments: &[OsString]) -> Option<(PathBuf, PathBuf, Terms, Vec<Registration>)> {
+fn parse(arguments: &[OsString]) -> Option<(PathBuf, PathBuf, WardenSettings, Vec<Registration>)> {
     let [dir, state_dir, timeout, word, registrations @ ..] = arguments else {
         return None;
     };
-    let terms = Terms::parse(timeout.to_str()?, word.to_str()?)?;
+    let settings = WardenSettings::parse(timeout.to_str()?, word.to_str()?)?;
     let registrations = registrations
         .iter()
-        .map(|it| Registration::parse(it.to_str()?));
-    Some((
-        dir.into(),
-        state_dir.into(),
-        terms,
-        registrations.collect::<Option<_>>()?,
-    ))
+        .map(|text| Registration::parse(text.to_str()?));
+    let registrations = registrations.collect::<Option<_>>()?;
+    Some((dir.into(), state_dir.into(), settings, registrations))
 }
 
 /// Takes the lock and a watchdog, answers the daemon on stdout, serves until no guest is left, and removes its files.
@@ -83,27 +79,24 @@ fn parse(arguments: &[OsString]) -> Option<(PathBuf, PathBuf, Terms, Vec<Registr
 fn watch(
     dir: &Path,
     state_dir: &Path,
-    terms: Terms,
+    settings: WardenSettings,
     registrations: Vec<Registration>,
 ) -> io::Result<()> {
     let _lock = match PrivilegedLock::on_file(dir, "warden.lock") {
         Ok(lock) => lock,
         // Another warden was faster, and gets the same messages.
-        Err(LockError::Held { .. }) => return writeln!(io::stdout(), "{KEEPS}"),
+        Err(LockError::Held { .. }) => return writeln!(io::stdout(), "{READY}"),
         Err(error) => return Err(io::Error::other(error)),
     };
     // A warden that was killed left its watchdog running, which must not run out.
-    let left = match State::read(dir) {
-        Some(State::Held { device, .. }) => Some(PathBuf::from(device)),
-        _ => None,
-    };
+    let left = State::device_in(dir);
     let (sys, dev) = (Path::new(device::SYS), Path::new(device::DEV));
-    let take = || device::take(sys, dev, terms, left.as_deref());
+    let take = || device::take(sys, dev, settings, left.as_deref());
     // `take` leaves a watchdog stopped. Do that first, before anything that takes time or may fail.
     let stopped = left.is_some().then(take);
     let protected = realtime::lock_all_memory().and_then(|()| realtime::schedule_current_thread());
     if let Err(errno) = protected {
-        complain(&format!(
+        log_to_stderr(&format!(
             "no real-time priority or no locked memory: {errno}"
         ));
     }
@@ -111,12 +104,12 @@ fn watch(
     // Write the marker file that says that the watchdog is armed in this boot. It is stopped now, so a slow disk does
     // no harm.
     let noted = || match marker.set() {
-        Err(error) if !terms.required => Err(format!(
+        Err(error) if !settings.required => Err(format!(
             "the note that the watchdog is armed cannot be written: {error}"
         )),
         _ => Ok(()),
     };
-    let fit = terms.check_feeder(protected).and_then(|()| noted());
+    let fit = settings.check_feeder(protected).and_then(|()| noted());
     let taken = match stopped {
         None => fit.and_then(|()| take()),
         Some(stopped) => stopped.and_then(|taken| fit.map(|()| taken)),
@@ -130,8 +123,7 @@ fn watch(
         }
     };
     // A host that shuts down asks every process to end: the warden does so after the guests.
-    let mut signals = SigSet::empty();
-    signals.add(Signal::SIGTERM);
+    let signals = SigSet::from(Signal::SIGTERM);
     signals.thread_block()?;
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
     fs::remove_file(dir.join(SOCKET)).ok();
@@ -150,20 +142,20 @@ fn watch(
         warden.guard(registration);
     }
     // Show the daemon that this warden, unlike older versions, does not kill frozen guests.
-    fs::write(dir.join(SPARES), std::process::id().to_string()).ok();
+    fs::write(dir.join(SPARES_FILE), std::process::id().to_string()).ok();
     let shown = warden.state().write(dir)?;
-    writeln!(io::stdout(), "{KEEPS}")?;
+    writeln!(io::stdout(), "{READY}")?;
     warden.serve(&shown, &socket, &signals);
     // A daemon that does not reach this warden from now on starts another one.
     fs::remove_file(dir.join(SOCKET)).ok();
-    fs::remove_file(dir.join(SPARES)).ok();
+    fs::remove_file(dir.join(SPARES_FILE)).ok();
     State::remove(dir);
     marker.clear();
     Ok(())
 }
 
 /// A registered guest. A `CpuIdleDetector` watches its CPU time to tell whether it has stopped running.
-struct Held {
+struct WatchedGuest {
     registration: Registration,
     process: PidFd,
     /// Set once this process has killed the guest: shows whether it still runs.
@@ -174,7 +166,7 @@ struct Held {
     has_stopped: bool,
 }
 
-impl Held {
+impl WatchedGuest {
     /// Sets the new end of the lease. A frozen guest may be thawed under it, so it is watched again.
     fn renew(&mut self, until: Instant) {
         self.registration.bound.until = until;
@@ -187,26 +179,26 @@ impl Held {
     /// (G1). One that still uses CPU time is killed early enough to prevent the reset.
     fn is_spared(&mut self, now: Instant) -> bool {
         let (guest, bound) = (self.registration.process, self.registration.bound);
-        let mut still = self.frozen.take();
+        let mut detector = self.frozen.take();
         let ticks = process::user_ticks(guest).ok();
         let Some(ticks) = ticks.filter(|_| self.killed.is_none() && tracer::is_frozen(guest.pid))
         else {
             return false;
         };
-        self.has_stopped = still
+        self.has_stopped = detector
             .get_or_insert(CpuIdleDetector::new(now, ticks))
             .look(now, ticks);
         let has_time = bound.dead_by().since(now) > bound.kill_after / 2;
-        self.frozen = still.filter(|_| self.has_stopped || has_time);
+        self.frozen = detector.filter(|_| self.has_stopped || has_time);
         self.frozen.is_some()
     }
 }
 
 /// The state of the warden's loop. `taken` is the open watchdog.
 struct Warden {
-    taken: Taken,
+    taken: OpenWatchdog,
     feeder: Feeder,
-    registrations: Vec<Held>,
+    registrations: Vec<WatchedGuest>,
     idle_since: Instant,
     /// The warden ends as soon as it has no guest: it has got SIGTERM, or cannot use the new timeout.
     leaving: bool,
@@ -223,11 +215,11 @@ impl Warden {
         loop {
             while let Ok(len) = socket.recv(&mut buffer) {
                 let text = core::str::from_utf8(&buffer[..len]).unwrap_or_default();
-                if let Some(word) = Word::parse(text) {
+                if let Some(word) = Message::parse(text) {
                     self.on_message(word);
                 }
             }
-            self.leaving |= signals.read_signal().is_ok_and(|it| it.is_some());
+            self.leaving |= signals.read_signal().is_ok_and(|signal| signal.is_some());
             let now = clock::now();
             self.enforce_deadlines(now);
             let was_running = self.feeder.is_running();
@@ -245,16 +237,13 @@ impl Warden {
         }
     }
 
-    fn on_message(&mut self, word: Word) {
+    fn on_message(&mut self, word: Message) {
         match word {
-            Word::Guard(registration) => self.guard(registration),
-            Word::Until(all) => {
+            Message::Guard(registration) => self.guard(registration),
+            Message::Until(all) => {
                 for (resource, until) in all {
-                    let its = self
-                        .registrations
-                        .iter_mut()
-                        .filter(|it| it.registration.resource == resource);
-                    for held in its {
+                    let all = self.registrations.iter_mut();
+                    for held in all.filter(|held| held.registration.resource == resource) {
                         held.renew(until);
                         if !held.has_stopped {
                             self.feeder
@@ -263,21 +252,19 @@ impl Warden {
                     }
                 }
             }
-            Word::Release(resource) => {
-                for held in self
-                    .registrations
-                    .extract_if(.., |it| it.registration.resource == resource)
-                {
+            Message::Release(resource) => {
+                let is_released = |held: &mut WatchedGuest| held.registration.resource == resource;
+                for held in self.registrations.extract_if(.., is_released) {
                     self.feeder.release(held.registration.process);
                 }
             }
-            Word::Timeout(seconds) => self.set_timeout(seconds),
+            Message::Timeout(seconds) => self.set_timeout(seconds),
         }
     }
 
     /// Registers a guest, or updates its deadline.
     fn guard(&mut self, registration: Registration) {
-        let known = |held: &&mut Held| held.registration.process == registration.process;
+        let known = |held: &&mut WatchedGuest| held.registration.process == registration.process;
         match self.registrations.iter_mut().find(known) {
             Some(held) if held.has_stopped => return,
             Some(held) => held.registration = registration.clone(),
@@ -294,12 +281,10 @@ impl Warden {
                 // Do not register a guest that this process may not signal: a missing permission must not reset the
                 // host.
                 if kill(Pid::from_raw(registration.process.pid), None) == Err(Errno::EPERM) {
-                    return complain(&format!(
-                        "{}: its guest cannot be sent signals",
-                        registration.name
-                    ));
+                    let name = &registration.name;
+                    return log_to_stderr(&format!("{name}: its guest cannot be sent signals"));
                 }
-                self.registrations.push(Held {
+                self.registrations.push(WatchedGuest {
                     registration: registration.clone(),
                     process,
                     killed: None,
@@ -323,7 +308,7 @@ impl Warden {
         self.feeder = Feeder::new(Duration::from_secs(u64::from(self.taken.timeout)));
         match taken {
             Some(_) => {
-                for held in self.registrations.iter().filter(|it| !it.has_stopped) {
+                for held in self.registrations.iter().filter(|held| !held.has_stopped) {
                     self.feeder
                         .guard(held.registration.process, held.registration.bound);
                 }
@@ -352,9 +337,9 @@ impl Warden {
             }
             let process = held.registration.process;
             match (&mut held.killed, process::user_ticks(process)) {
-                (Some(still), Ok(ticks)) => {
+                (Some(detector), Ok(ticks)) => {
                     let dying = process::is_dying(process).unwrap_or(false);
-                    held.has_stopped = still.look(now, ticks) && dying;
+                    held.has_stopped = detector.look(now, ticks) && dying;
                 }
                 // Never kill a service's keeper here: its end must prove that the guardian or the daemon has removed
                 // the service's addresses. Only watch it.
@@ -364,10 +349,8 @@ impl Warden {
                 (None, ticks) => match held.process.signal(Signal::SIGKILL) {
                     Ok(()) | Err(Errno::ESRCH) => {
                         held.killed = ticks.ok().map(|ticks| CpuIdleDetector::new(now, ticks));
-                        complain(&format!(
-                            "{}: guest killed, because its lease is over",
-                            held.registration.name
-                        ));
+                        let name = &held.registration.name;
+                        log_to_stderr(&format!("{name}: guest killed, because its lease is over"));
                     }
                     // Tried again: nothing else can be done.
                     Err(_) => {}
@@ -398,7 +381,7 @@ impl Warden {
         };
         self.has_announced_reset = false;
         if let Err(error) = result {
-            complain(&format!("the watchdog cannot be {what}: {error}"));
+            log_to_stderr(&format!("the watchdog cannot be {what}: {error}"));
         }
     }
 
@@ -408,7 +391,7 @@ impl Warden {
         let was_unstopped = core::mem::replace(&mut self.has_failed_to_stop, stopped.is_err());
         let Err(error) = stopped else { return };
         if !was_unstopped {
-            complain(&format!(
+            log_to_stderr(&format!(
                 "the watchdog cannot be stopped: {error}; it is still fed"
             ));
         }
@@ -419,7 +402,7 @@ impl Warden {
     /// Announces a coming reset, also in the kernel's log, which may reach another machine: it is the last that is
     /// seen of this host.
     fn announce_reset(&mut self, now: Instant) {
-        let survives_kill = |held: &&Held| {
+        let survives_kill = |held: &&WatchedGuest| {
             let left = held.registration.bound.dead_by().since(now);
             held.killed.is_some()
                 && !held.has_stopped
@@ -433,7 +416,7 @@ impl Warden {
                 "{}: the guest cannot be killed, and may be started elsewhere, so this host is reset",
                 held.registration.name
             );
-            complain(&text);
+            log_to_stderr(&text);
             fs::write("/dev/kmsg", format!("<2>twinblk: {text}\n")).ok();
         }
     }
@@ -442,8 +425,12 @@ impl Warden {
     fn wait(&self, socket: &UnixDatagram, signals: &SignalFd, now: Instant) {
         let alive = self.registrations.iter().filter(|held| !held.has_stopped);
         let deaths = alive.map(|held| match held.killed {
-            Some(_) => now.plus(LOOK_EVERY),
-            None => held.registration.bound.kill_at().max(now.plus(LOOK_EVERY)),
+            Some(_) => now.plus(KILLED_CHECK_INTERVAL),
+            None => held
+                .registration
+                .bound
+                .kill_at()
+                .max(now.plus(KILLED_CHECK_INTERVAL)),
         });
         let idle = self
             .registrations
@@ -462,24 +449,18 @@ impl Warden {
     }
 
     fn state(&self) -> State {
-        let Taken {
-            path,
-            identity,
-            timeout,
-            ..
-        } = &self.taken;
         State::Held {
             pid: i32::try_from(std::process::id()).unwrap_or_default(),
             running: self.feeder.is_running(),
-            timeout: *timeout,
-            device: path.display().to_string(),
-            identity: identity.clone(),
+            timeout: self.taken.timeout,
+            device: self.taken.path.display().to_string(),
+            identity: self.taken.identity.clone(),
         }
     }
 }
 
 /// Writes a message to stderr, if that does not block.
-fn complain(what: &str) {
+fn log_to_stderr(what: &str) {
     let stderr = io::stderr();
     let mut fds = [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)];
     if poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| ready > 0) {
@@ -501,7 +482,7 @@ mod tests {
         let registration =
             Registration::parse(&format!("vm-web 1 {pid} {start} 1 500000000")).unwrap();
         let (id, bound) = (registration.process, registration.bound);
-        let mut held = Held {
+        let mut held = WatchedGuest {
             registration,
             process: process::hold(id).unwrap(),
             killed: None,
@@ -514,7 +495,7 @@ mod tests {
         let guardian = tracer::Tracer::start(id).unwrap();
         guardian.freeze();
         for _ in (0..6000).take_while(|_| !guardian.is_confirmed()) {
-            poll_until(&mut [], Some(clock::now().plus(LOOK_EVERY)));
+            poll_until(&mut [], Some(clock::now().plus(KILLED_CHECK_INTERVAL)));
         }
         assert!(!held.is_spared(bound.dead_by()), "too late to measure");
         assert!(held.is_spared(bound.kill_at()) && !held.has_stopped);

@@ -14,14 +14,14 @@ const AUTO_TIMEOUT_MIN: u32 = 10;
 
 /// The settings that the warden is started with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Terms {
+pub(super) struct WardenSettings {
     /// Longest timeout of the watchdog, in seconds.
     pub(super) timeout: u32,
     /// The configuration says "required": it accepts the risks of any watchdog.
     pub(super) required: bool,
 }
 
-impl Terms {
+impl WardenSettings {
     /// `longest`: longest timeout that the leases allow, in seconds. `Err` says why no watchdog is armed.
     pub(super) fn new(wanted: WatchdogMode, longest: Option<u32>) -> Result<Self, String> {
         let required = match wanted {
@@ -77,8 +77,8 @@ mod tests {
     fn by_default_no_host_is_armed_that_a_busy_cpu_could_cost() {
         let armed = |wanted| {
             [Timing::FAST, Timing::DEFAULT, Timing::RELAXED].map(|timing| {
-                let terms = Terms::new(wanted, watchdog_timeout(&timing));
-                terms.ok().map(|it| it.timeout)
+                let settings = WardenSettings::new(wanted, watchdog_timeout(&timing));
+                settings.ok().map(|it| it.timeout)
             })
         };
         assert_eq!(armed(WatchdogMode::Off), [None, None, None]);
@@ -89,20 +89,20 @@ mod tests {
     #[test]
     fn who_may_be_starved_feeds_only_what_is_required() {
         for (wanted, may) in [(WatchdogMode::Auto, false), (WatchdogMode::Required, true)] {
-            let terms = Terms::new(wanted, Some(10)).unwrap();
-            assert_eq!(terms.check_feeder(Err(Errno::EPERM)).is_ok(), may);
-            assert_eq!(terms.check_feeder(Ok(())), Ok(()));
+            let settings = WardenSettings::new(wanted, Some(10)).unwrap();
+            assert_eq!(settings.check_feeder(Err(Errno::EPERM)).is_ok(), may);
+            assert_eq!(settings.check_feeder(Ok(())), Ok(()));
         }
     }
 
     #[test]
     fn terms_come_back_as_they_went() {
         for wanted in [WatchdogMode::Auto, WatchdogMode::Required] {
-            let terms = Terms::new(wanted, Some(10)).unwrap();
-            let [timeout, word] = terms.words();
-            assert_eq!(Terms::parse(&timeout, &word), Some(terms));
+            let settings = WardenSettings::new(wanted, Some(10)).unwrap();
+            let [timeout, word] = settings.words();
+            assert_eq!(WardenSettings::parse(&timeout, &word), Some(settings));
         }
-        assert_eq!(Terms::parse("10", "off"), None);
-        assert_eq!(Terms::parse("x", "auto"), None);
+        assert_eq!(WardenSettings::parse("10", "off"), None);
+        assert_eq!(WardenSettings::parse("x", "auto"), None);
     }
 }

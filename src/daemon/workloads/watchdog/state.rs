@@ -92,6 +92,14 @@ impl State {
         Self::parse(&fs::read_to_string(dir.join(NAME)).ok()?)
     }
 
+    /// The device of the watchdog that a warden has, or had when it was killed.
+    pub(super) fn device_in(dir: &Path) -> Option<PathBuf> {
+        match Self::read(dir)? {
+            Self::Held { device, .. } => Some(device.into()),
+            Self::None { .. } => None,
+        }
+    }
+
     /// The device of a watchdog that was left counting down. `is_there`: a warden still listens, so there is none.
     pub(super) fn orphan(self, is_there: bool) -> Option<PathBuf> {
         match self {

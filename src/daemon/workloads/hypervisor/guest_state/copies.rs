@@ -1,7 +1,7 @@
 //! The copies of a guest's replaced state, in `guests/RES/replaced/` of the state directory.
 //!
-//! A copy is a directory with `domain.xml`, `nvram`, `tpm` and `number`. Its name is its time and the suffix of its kind.
-//! The numbers give the order, since a clock may have been wrong.
+//! A copy is a directory with `domain.xml`, `nvram`, `tpm` and `number`. Its name is its time and the suffix of its
+//! kind. The numbers give the order, since a clock may have been wrong.
 //!
 //! A guest's state is its libvirt definition, UEFI variables and TPM state. Losing the TPM state can make an encrypted
 //! disk unreadable, so a copy is kept before state is overwritten by anything that may not be a later version of it.
@@ -88,11 +88,9 @@ impl Copies {
             time += 1;
         }
         let copy = path_at(time);
+        let number = last.saturating_add(1).to_string();
         let parts = [
-            (
-                NUMBER,
-                Some(last.saturating_add(1).to_string().into_bytes()),
-            ),
+            (NUMBER, Some(number.into_bytes())),
             ("nvram", decode(state.nvram.as_deref())?),
             ("tpm", decode(state.tpm.as_deref())?),
             (DEFINITION, state.definition.clone().map(String::into_bytes)),

@@ -52,13 +52,9 @@ pub(super) fn read(path: &Path, len_max: usize) -> Result<Option<Vec<u8>>, State
 
 /// The readable XML files of a directory: their names without the extension, and their texts.
 pub(super) fn xml_in(directory: PathBuf) -> impl Iterator<Item = (String, String)> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter_map(|entry| {
-        let name = entry.file_name().to_str()?.strip_suffix(".xml")?.to_owned();
-        Some((
-            name,
-            String::from_utf8(read(&entry.path(), LEN_MAX).ok()??).ok()?,
-        ))
+    crate::state::entries(&directory).filter_map(|path| {
+        let name = path.file_name()?.to_str()?.strip_suffix(".xml")?.to_owned();
+        Some((name, String::from_utf8(read(&path, LEN_MAX).ok()??).ok()?))
     })
 }
 
@@ -108,13 +104,12 @@ pub(super) fn install(part: StatePart, path: &Path, content: &[u8]) -> Result<()
 
 /// Removes one of libvirt's state files, so that the next start creates a blank one.
 pub(super) fn discard(part: StatePart, path: &Path) -> Result<(), StateError> {
-    match path
-        .parent()
-        .filter(|directory| part == StatePart::Tpm && directory.exists())
-    {
+    match path.parent() {
         // libvirt gives a TPM its certificates only if it has to create this directory.
-        Some(directory) => fs::remove_dir_all(directory).map_err(at(directory)),
-        None => remove(path),
+        Some(directory) if part == StatePart::Tpm && directory.exists() => {
+            fs::remove_dir_all(directory).map_err(at(directory))
+        }
+        _ => remove(path),
     }
 }
 

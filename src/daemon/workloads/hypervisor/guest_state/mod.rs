@@ -143,7 +143,7 @@ impl GuestState {
     pub(crate) fn new(daemon: &Daemon, resource: &str, domain: &str) -> Self {
         Self {
             domain: daemon.libvirt().domain(domain),
-            root: root_of_test(daemon).unwrap_or_else(|| "/".into()),
+            root: libvirt_root(daemon),
             store: Store::new(daemon.state_dir(), resource),
         }
     }
@@ -177,12 +177,8 @@ impl GuestState {
 
     /// The definition for the next start, with its secrets; `None` if the domain is not defined.
     pub(crate) fn definition(&self) -> Result<Option<String>, StateError> {
-        let (transport, place) = self
-            .domain
-            .libvirt()
-            .uri()
-            .split_once("://")
-            .unwrap_or_default();
+        let libvirt = self.domain.libvirt();
+        let (transport, place) = libvirt.uri().split_once("://").unwrap_or_default();
         if !["qemu", "qemu+unix"].contains(&transport) || !place.starts_with("/system") {
             return Err(StateError::OtherLibvirt);
         }
@@ -217,7 +213,7 @@ impl GuestState {
     }
 
     pub(crate) fn file_stamps(&self, files: &StateFiles) -> [Option<Stamp>; 2] {
-        [&files.nvram, &files.tpm].map(|it| Stamp::of(&self.path(it.as_ref()?)))
+        [&files.nvram, &files.tpm].map(|path| Stamp::of(&self.path(path.as_ref()?)))
     }
 
     /// The present state. The guest may run.
@@ -279,12 +275,13 @@ impl GuestState {
     /// Whether `state` is what the last installation has left and recorded.
     pub(crate) fn matches_last_install(&self, state: &Parts) -> bool {
         let is_whole = matches!(self.store.pending(), Ok(None)) && self.store.record().is_some();
-        is_whole && (self.store.receipt()).is_some_and(|it| it.installed == digests(state))
+        is_whole
+            && (self.store.receipt()).is_some_and(|receipt| receipt.installed == digests(state))
     }
 
     /// Whether the files of `state` are those that were received last.
     pub(crate) fn has_received_files(&self, state: &Parts) -> bool {
-        (self.store.receipt()).is_some_and(|it| it.received.has_files_of(&digests(state)))
+        (self.store.receipt()).is_some_and(|receipt| receipt.received.has_files_of(&digests(state)))
     }
 
     /// Digest of the definition that was received last.
@@ -420,7 +417,7 @@ impl GuestState {
         }
         // A file that was kept although it differs is still this host's own, and is backed up before it is replaced.
         let forget_if_different = |digest: &mut Option<String>, received: &Option<String>| {
-            digest.take_if(|it| Some(&*it) != received.as_ref());
+            digest.take_if(|own| Some(&*own) != received.as_ref());
         };
         forget_if_different(&mut installed.nvram, &received.nvram);
         forget_if_different(&mut installed.tpm, &received.tpm);
@@ -441,7 +438,7 @@ impl GuestState {
         refused: Parts,
         mut receipt: Receipt,
     ) -> Result<(), StateError> {
-        let layout = |it: &str| Some((state_files(it).ok()?, nvram_template(it)));
+        let layout = |xml: &str| Some((state_files(xml).ok()?, nvram_template(xml)));
         let fits =
             own.as_deref().and_then(layout) == refused.definition.as_deref().and_then(layout);
         let has_files = refused.nvram.is_some() || refused.tpm.is_some();
@@ -494,11 +491,11 @@ impl GuestState {
 
     /// Refuses to touch what belongs to another domain of this host.
     fn check_own(&self, files: &StateFiles, definition: Option<&str>) -> Result<(), StateError> {
-        let local = definition.and_then(|it| state_files(it).ok());
-        if let Some(other) = local.as_ref().filter(|it| it.uuid != files.uuid) {
+        let local = definition.and_then(|xml| state_files(xml).ok());
+        if let Some(other) = local.as_ref().filter(|local| local.uuid != files.uuid) {
             return Err(StateError::OtherUuid(other.uuid.clone()));
         }
-        let known = local.and_then(|it| it.nvram);
+        let known = local.and_then(|local| local.nvram);
         let Some(nvram) = files.nvram.as_ref().filter(|_| files.nvram != known) else {
             return Ok(());
         };
@@ -513,7 +510,7 @@ impl GuestState {
     fn apply(&self, pending: &Parts, is_defined: bool) -> Result<(), StateError> {
         let files = self.files_of(pending)?;
         let target = |path: &Option<String>, content: &Option<String>| {
-            let path = path.as_deref().map(|it| self.path(it));
+            let path = path.as_deref().map(|path| self.path(path));
             Ok::<_, StateError>(path.zip(decode(content.as_deref())?))
         };
         let nvram = target(&files.nvram, &pending.nvram)?;
@@ -579,6 +576,11 @@ impl GuestState {
     }
 }
 
+/// The directory below which this host's libvirt has its files: `/`, except in a test.
+pub(crate) fn libvirt_root(daemon: &Daemon) -> PathBuf {
+    root_of_test(daemon).unwrap_or_else(|| "/".into())
+}
+
 pub(crate) fn root_of_test(daemon: &Daemon) -> Option<PathBuf> {
     let stem = env::var(ROOT_OF_TEST).ok()?;
     Some(format!("{stem}{}", daemon.node().index()).into())
@@ -602,7 +604,7 @@ fn encode(content: &[u8]) -> String {
 }
 
 fn decode(part: Option<&str>) -> Result<Option<Vec<u8>>, StateError> {
-    let content = part.map(|it| BASE64.decode(it)).transpose();
+    let content = part.map(|text| BASE64.decode(text)).transpose();
     content.map_err(|_| StateError::Malformed)
 }
 

@@ -41,22 +41,16 @@ impl Naming<'_> {
     /// none.
     pub(crate) fn other_name(&self) -> Option<String> {
         let socket = format!("/{}.sock", self.0.store.resource);
-        if self
-            .0
-            .stored_definition()
-            .is_some_and(|xml| xml.contains(&socket))
-        {
+        let definition = self.0.stored_definition();
+        if definition.is_some_and(|xml| xml.contains(&socket)) {
             return None;
         }
         let uuid = self
             .recorded()
-            .map(|files| format!("<uuid>{}</uuid>", files.uuid))
-            .unwrap_or_default();
-        Some(
-            self.other_domains()
-                .find(|(_, xml)| xml.contains(&socket) && xml.contains(&uuid))?
-                .0,
-        )
+            .map_or_else(String::new, |files| format!("<uuid>{}</uuid>", files.uuid));
+        let mut others = self.other_domains();
+        let (name, _) = others.find(|(_, xml)| xml.contains(&socket) && xml.contains(&uuid))?;
+        Some(name)
     }
 
     /// Another domain that uses this file of UEFI variables.
@@ -115,10 +109,8 @@ impl Naming<'_> {
         let Some((old, mut record)) = outdated().zip(guest.store.record()) else {
             return Ok(());
         };
-        record.state.definition = record
-            .state
-            .definition
-            .and_then(|xml| with_name(&xml, name));
+        let definition = &mut record.state.definition;
+        *definition = definition.as_ref().and_then(|xml| with_name(xml, name));
         let new = guest.files_of(&record.state)?;
         let paths = old.nvram.as_ref().zip(new.nvram.as_ref());
         let Some((from, to)) = paths.filter(|(from, to)| from != to) else {
@@ -129,11 +121,8 @@ impl Naming<'_> {
         // If a new guest has the old name, it may have written to the old file. The recorded variables are used then.
         let from = self.other_user(from).is_none().then(|| guest.path(from));
         let content = from.as_ref().map(|path| files::read(path, STATE_LEN_MAX));
-        if let Some(content) = content
-            .transpose()?
-            .flatten()
-            .or(decode(record.state.nvram.as_deref())?)
-        {
+        let content = content.transpose()?.flatten();
+        if let Some(content) = content.or(decode(record.state.nvram.as_deref())?) {
             let present = guest.with_files(&new, record.state.definition.clone())?;
             if present.nvram.is_some() {
                 guest.copies().keep(&present, CopyKind::Own)?;

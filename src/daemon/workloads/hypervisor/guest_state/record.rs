@@ -41,10 +41,18 @@ pub(crate) struct Recorder<'a>(pub(super) &'a GuestState);
 /// What a definition says about the state: the UUID, the paths of both files, and the firmware's template of blank
 /// variables.
 pub(crate) fn state_layout(definition: &str) -> Result<StateLayout, StateError> {
-    let (files, mut layout) = (state_files(definition)?, StateLayout::default());
-    (layout.uuid, layout.nvram, layout.tpm) = (files.uuid, files.nvram, files.tpm);
-    layout.template = nvram_template(definition);
-    Ok(layout)
+    let files = state_files(definition)?;
+    Ok(StateLayout {
+        uuid: files.uuid,
+        nvram: files.nvram,
+        template: nvram_template(definition),
+        tpm: files.tpm,
+    })
+}
+
+/// The length of the firmware's file of blank UEFI variables, if this host has that file.
+pub(super) fn template_len(layout: &StateLayout) -> Option<u64> {
+    Some(fs::metadata(layout.template.as_ref()?).ok()?.len())
 }
 
 /// Decodes a state. One without a definition is empty.
@@ -82,12 +90,7 @@ impl Recorder<'_> {
         present: &Unit,
         recorded: &'a Unit,
     ) -> Result<FileCondition<'a>, Misfit> {
-        let template = present
-            .layout
-            .template
-            .as_ref()
-            .and_then(|path| fs::metadata(path).ok());
-        examine(part, present, recorded, template.map(|file| file.len()))
+        examine(part, present, recorded, template_len(&present.layout))
     }
 
     /// The next record: `state`, with its lost parts taken from the present record.
@@ -204,11 +207,9 @@ impl Recorder<'_> {
         // Compare as if the record had the present UUID, which is also part of the TPM's path.
         let uuid = &present.layout.uuid;
         let old_uuid = std::mem::replace(&mut recorded.layout.uuid, uuid.clone());
-        recorded.layout.tpm = recorded
-            .layout
-            .tpm
-            .take()
-            .map(|path| path.replace(&old_uuid, uuid));
+        if let Some(path) = &mut recorded.layout.tpm {
+            *path = path.replace(&old_uuid, uuid);
+        }
         for part in StatePart::ALL {
             match self.examine(part, &present, &recorded) {
                 Ok(FileCondition::Sound) | Err(Misfit::OtherTpm) => {}

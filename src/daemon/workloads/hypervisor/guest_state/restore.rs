@@ -1,11 +1,13 @@
-//! Puts back the definition, UEFI variables and TPM state of a snapshot or backup as one unit, or says what is left out.
+//! Restores the guest state that a snapshot or backup has saved, or says what of it is left out.
 //!
-//! For example, a guest has changed its firmware since the snapshot. The saved variables are of no use to the new
-//! firmware, so the definition has to go back with them.
+//! The state is the guest's libvirt definition, UEFI variables and TPM state. They go back as one unit: if a guest has
+//! changed its firmware since the snapshot, the saved variables are of no use to the new firmware, so the definition
+//! has to go back with them. If the saved definition cannot be used, the guest keeps its present one, and gets only the
+//! files that fit it.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::slice::from_ref;
-use std::{fmt, fs};
 
 use thiserror::Error;
 use twinblk_api::{StateLayout, StatePart};
@@ -53,23 +55,23 @@ pub(crate) struct LeftOut {
 
 impl fmt::Display for LeftOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let definition = self
-            .obstacle
-            .iter()
-            .map(|why| format!("it keeps its present definition, since {why}"));
-        let unfit = self.unfit.iter().map(|part| match part {
+        let mut parts = Vec::new();
+        if let Some(why) = &self.obstacle {
+            parts.push(format!("it keeps its present definition, since {why}"));
+        }
+        parts.extend(self.unfit.iter().map(|part| match part {
             StatePart::Tpm => format!("its present TPM cannot use the saved {part}"),
             _ => format!("its present firmware cannot use the saved {part}"),
-        });
-        let later = self
-            .later
-            .iter()
-            .map(|part| format!("it keeps its present {part}, since it had none then"));
-        let copy = self
-            .copy
-            .iter()
-            .map(|path| format!("the whole saved state is in {}", path.display()));
-        f.write_str(&Vec::from_iter(definition.chain(unfit).chain(later).chain(copy)).join("; "))
+        }));
+        for part in &self.later {
+            parts.push(format!(
+                "it keeps its present {part}, since it had none then"
+            ));
+        }
+        if let Some(path) = &self.copy {
+            parts.push(format!("the whole saved state is in {}", path.display()));
+        }
+        f.write_str(&parts.join("; "))
     }
 }
 
@@ -82,10 +84,8 @@ impl GuestState {
         saved: Parts,
         is_replicated: bool,
     ) -> Result<Option<LeftOut>, StateError> {
-        let (has_definition, has_files) = (
-            saved.definition.is_some(),
-            !saved.has_files_of(&Parts::default()),
-        );
+        let has_definition = saved.definition.is_some();
+        let has_files = !saved.has_files_of(&Parts::default());
         // If the guest was renamed in libvirt, touch nothing: another guest may have its configured name now.
         let restored = match self.naming().other_name() {
             Some(name) => Err(StateError::Renamed(name)),
@@ -147,8 +147,7 @@ impl GuestState {
         };
         left_out.obstacle = Some(obstacle);
         left_out.copy = self.copies().keep(&saved, CopyKind::Own).ok();
-        let template_len =
-            (now.template.as_ref()).and_then(|path| Some(fs::metadata(path).ok()?.len()));
+        let template_len = super::record::template_len(&now);
         for part in StatePart::ALL {
             let file = decode(saved.file_mut(part).as_deref())?;
             if file.is_some_and(|file| !fits(part, file.len() as u64, &then, &now, template_len)) {
@@ -162,8 +161,8 @@ impl GuestState {
     }
 }
 
-/// What this host lacks to start the guest with the `saved` definition, unless the `present` one needs that, too. libvirt
-/// accepts a definition whose installation medium is long deleted.
+/// What this host lacks to start the guest with the `saved` definition, unless the `present` one needs that, too.
+/// libvirt accepts a definition whose installation medium is long deleted.
 fn unmet_need(
     daemon: &Daemon,
     domain: &str,
@@ -186,16 +185,11 @@ fn unmet_need(
         home: daemon.name(),
         offers_copy: false,
     };
-    let mut unmet = findings.iter().filter(|finding| {
-        matches!(
-            finding,
-            GuestFinding::Unmet {
-                prevents_start: true,
-                ..
-            }
-        )
+    let unmet = findings.iter().find(|finding| match finding {
+        GuestFinding::Unmet { prevents_start, .. } => *prevents_start,
+        _ => false,
     });
-    Ok(unmet.next().map(|finding| problem(finding, &subject).what))
+    Ok(unmet.map(|finding| problem(finding, &subject).what))
 }
 
 /// Why the saved definition cannot replace the present one, if so. A restore does not change which volumes the resource

@@ -47,11 +47,10 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn new(state_dir: &Path, resource: &str) -> Self {
-        let dir = state_dir.join("guests").join(resource);
         Self {
             state_dir: state_dir.to_owned(),
             resource: resource.to_owned(),
-            dir,
+            dir: state_dir.join("guests").join(resource),
         }
     }
 

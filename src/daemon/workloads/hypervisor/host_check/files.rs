@@ -17,7 +17,9 @@ use std::time::Duration;
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 use nix::unistd::{Gid, User, getgrouplist};
 
-use super::kernel::{entries, text};
+use super::kernel::text;
+use crate::state::entries;
+use twinblk_host::program;
 use twinblk_host::wait::{Timeout, Wait, detached};
 use twinblk_host::{mounts, overlay};
 use twinblk_os::guarded::Guarded;
@@ -117,10 +119,10 @@ fn examine_path(need: &Need, path: &Path, qemu_uid: u32) -> (Supply, Option<Need
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return (Supply::Remote, None),
         Err(error) => return (Supply::Lacking(Lack::Rejected(error.to_string())), None),
     };
-    let filesystem = statfs(path).ok().map(|it| it.filesystem_type());
+    let filesystem = statfs(path).ok().map(|stat| stat.filesystem_type());
     let is_shared = filesystem
-        .and_then(|it| u32::try_from(it.0).ok())
-        .is_some_and(|it| SHARED_FILESYSTEMS.contains(&it))
+        .and_then(|kind| u32::try_from(kind.0).ok())
+        .is_some_and(|magic| SHARED_FILESYSTEMS.contains(&magic))
         || filesystem == Some(FUSE_SUPER_MAGIC) && is_shared_fuse(metadata.dev());
     // Debian empties /tmp at boot, also where it is on a disk.
     let is_volatile = filesystem == Some(TMPFS_MAGIC) || path.starts_with("/tmp");
@@ -160,21 +162,21 @@ fn is_created_at_boot(directory: &Path) -> bool {
     let directory = directory.canonicalize().unwrap_or_default();
     let lists = ["/etc/tmpfiles.d", "/usr/lib/tmpfiles.d"]
         .into_iter()
-        .flat_map(|it| entries(it.as_ref()));
+        .flat_map(|dir| entries(dir.as_ref()));
     let mut lists = lists.map(text);
     let names_it = |line: &str| {
         line.split_whitespace()
             .nth(1)
-            .is_some_and(|it| Path::new(it).starts_with(&directory))
+            .is_some_and(|path| Path::new(path).starts_with(&directory))
     };
     let holds_mount_point = || {
         let table = mounts::read().unwrap_or_default();
         table
             .iter()
-            .any(|it| it.mount_point.starts_with(&directory))
+            .any(|mount| mount.mount_point.starts_with(&directory))
     };
     directory == Path::new("/tmp")
-        || lists.any(|it| it.lines().any(names_it))
+        || lists.any(|list| list.lines().any(names_it))
         || holds_mount_point()
 }
 
@@ -182,30 +184,22 @@ fn is_created_at_boot(directory: &Path) -> bool {
 fn closed_directory(file: &Path, uid: u32) -> Option<String> {
     let is_member = |gid| {
         let user = User::from_uid(uid.into()).ok()??;
-        Some(
-            getgrouplist(&CString::new(user.name).ok()?, user.gid)
-                .ok()?
-                .contains(&Gid::from(gid)),
-        )
+        let groups = getgrouplist(&CString::new(user.name).ok()?, user.gid).ok()?;
+        Some(groups.contains(&Gid::from(gid)))
     };
     let is_closed = |directory: &&Path| {
-        let admits = |it: fs::Metadata| {
-            it.mode() & 0o1 != 0
-                || it.uid() == uid
-                || it.mode() & 0o10 != 0 && is_member(it.gid()) == Some(true)
+        let admits = |dir: fs::Metadata| {
+            dir.mode() & 0o1 != 0
+                || dir.uid() == uid
+                || dir.mode() & 0o10 != 0 && is_member(dir.gid()) == Some(true)
         };
         !fs::metadata(directory).is_ok_and(admits)
             && rustix::fs::getxattr(*directory, "system.posix_acl_access", &mut [0_u8; 0][..])
                 .is_err()
     };
     let file = file.canonicalize().ok().filter(|_| uid != 0)?;
-    Some(
-        file.ancestors()
-            .skip(1)
-            .find(is_closed)?
-            .display()
-            .to_string(),
-    )
+    let closed = file.ancestors().skip(1).find(is_closed)?;
+    Some(closed.display().to_string())
 }
 
 /// Length and checksum by which the hosts compare a regular file.
@@ -228,10 +222,9 @@ fn backing_file(image: &Path) -> Option<Need> {
     Some(Need::input(overlay::beneath(image)?.to_str()?, true))
 }
 
-fn is_installed(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut directories = std::env::split_paths(&path).chain(HELPER_DIRECTORIES.map(Into::into));
-    directories.any(|it| it.join(program).is_file())
+fn is_installed(name: &str) -> bool {
+    let is_helper = |directory: &&str| Path::new(directory).join(name).is_file();
+    program::is_installed(name) || HELPER_DIRECTORIES.iter().any(is_helper)
 }
 
 #[cfg(test)]

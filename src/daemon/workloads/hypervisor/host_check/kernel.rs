@@ -13,6 +13,7 @@ use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::sysinfo::sysinfo;
 use twinblk_api::Processor;
 
+use crate::state::entries;
 use twinblk_host::mounts::{self, MountEntry};
 use twinblk_policy::guests::definition::needs::{Need, id_set};
 use twinblk_policy::readiness::guest::{Lack, Supply};
@@ -34,16 +35,13 @@ const BOOT_SETTINGS: [&str; 9] = [
 /// What this host has for `need`; `None` if the kernel knows nothing about that kind. `memory_limit_bytes` is the
 /// configured `guest-memory`.
 pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Supply> {
-    let present_if = |holds, lack| {
-        if holds {
-            Supply::Present
-        } else {
-            Supply::Lacking(lack)
-        }
+    let present_if = |holds, lack| match holds {
+        true => Supply::Present,
+        false => Supply::Lacking(lack),
     };
     Some(match need {
         Need::Memory { .. } => {
-            let installed = sysinfo().map_or(u64::MAX, |it| it.ram_total());
+            let installed = sysinfo().map_or(u64::MAX, |info| info.ram_total());
             Supply::Bytes {
                 available: installed.min(memory_limit_bytes.unwrap_or(u64::MAX)),
                 survives_boot: true,
@@ -70,8 +68,9 @@ pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Sup
             let has = |device: &Path, file, id| {
                 u32::from_str_radix(text(device.join(file)).trim(), 16) == Ok(id)
             };
-            let is_wanted =
-                |it: PathBuf| has(&it, "idVendor", *vendor) && has(&it, "idProduct", *product);
+            let is_wanted = |device: PathBuf| {
+                has(&device, "idVendor", *vendor) && has(&device, "idProduct", *product)
+            };
             present_if(
                 entries("/sys/bus/usb/devices".as_ref()).any(is_wanted),
                 Lack::Missing,
@@ -90,40 +89,32 @@ pub(super) fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-pub(super) fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|it| it.path())
-}
-
 fn has_hugetlbfs(mounts: &[MountEntry], page_bytes: Option<u64>) -> bool {
     // The kernel prints the size in this form, whichever the mount was given.
     let option = page_bytes.map(|bytes| match bytes >> 20 {
         0 => format!("pagesize={}K", bytes >> 10),
         mib => format!("pagesize={mib}M"),
     });
-    let fits = |mount: &MountEntry| option.iter().all(|it| mount.super_options.contains(it));
+    let fits = |mount: &MountEntry| {
+        option
+            .iter()
+            .all(|option| mount.super_options.contains(option))
+    };
     mounts
         .iter()
-        .any(|it| it.fs_type == "hugetlbfs" && fits(it))
+        .any(|mount| mount.fs_type == "hugetlbfs" && fits(mount))
 }
 
 /// The bytes available in huge pages of this size, on the NUMA `nodes` if given. They count as surviving a reboot if a
 /// file of [`BOOT_SETTINGS`] mentions huge pages.
 fn huge_pages(sysfs: &Path, page_bytes: Option<u64>, nodes: Option<&BTreeSet<u32>>) -> Supply {
     let default_kib = || {
-        text("/proc/meminfo")
-            .split_once("Hugepagesize:")?
-            .1
-            .split_whitespace()
-            .next()?
-            .parse()
-            .ok()
+        let meminfo = text("/proc/meminfo");
+        let (_, rest) = meminfo.split_once("Hugepagesize:")?;
+        rest.split_whitespace().next()?.parse().ok()
     };
     let kib: u64 = page_bytes
-        .map(|it| it / 1024)
+        .map(|bytes| bytes / 1024)
         .or_else(default_kib)
         .unwrap_or(0);
     let count_in = |place: &str, name: &str| {
@@ -143,13 +134,13 @@ fn huge_pages(sysfs: &Path, page_bytes: Option<u64>, nodes: Option<&BTreeSet<u32
     let pages = unreserved.min(on_nodes).saturating_add(on_demand);
     let reserves = |file: PathBuf| {
         file.is_file()
-            && text(file)
-                .lines()
-                .any(|it| it.contains("hugepages") && !it.trim_start().starts_with(['#', ';']))
+            && text(file).lines().any(|line| {
+                line.contains("hugepages") && !line.trim_start().starts_with(['#', ';'])
+            })
     };
     let mut files = BOOT_SETTINGS
         .iter()
-        .flat_map(|it| entries(it.as_ref()).chain([it.into()]));
+        .flat_map(|path| entries(path.as_ref()).chain([path.into()]));
     Supply::Bytes {
         available: pages.saturating_mul(kib * 1024),
         survives_boot: files.any(reserves),

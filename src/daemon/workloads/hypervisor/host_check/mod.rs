@@ -23,6 +23,7 @@ use twinblk_api::MigrationSource;
 pub(crate) use self::files::fingerprint;
 pub(crate) use self::kernel::processor;
 use crate::state::daemon::Daemon;
+use crate::state::entries;
 use crate::workloads::memory::guest_memory;
 use twinblk_host::libvirt::{Libvirt, Xml, qemu_uid_in};
 use twinblk_policy::guests::Fault;
@@ -107,12 +108,13 @@ impl HostCheck {
         for _ in 0..DEPTH_MAX {
             let mut needs = Vec::new();
             for need in asked {
-                if !needs.contains(&need) && !facts.iter().any(|it| it.need == need) {
+                if !needs.contains(&need) && !facts.iter().any(|fact| fact.need == need) {
                     needs.push(need);
                 }
             }
             let mut found = self.libvirt.objects(&needs)?;
-            if self.qemu_uid.is_none() && needs.iter().any(|it| matches!(it, Need::File { .. })) {
+            if self.qemu_uid.is_none() && needs.iter().any(|need| matches!(need, Need::File { .. }))
+            {
                 self.qemu_uid = Some(qemu_uid_in(&self.libvirt.capabilities()?).unwrap_or(0));
             }
             found.extend(files::facts(&needs, self.qemu_uid.unwrap_or(0)));
@@ -126,17 +128,13 @@ impl HostCheck {
                     implies: Vec::new(),
                 }));
             }
-            asked = found.iter().flat_map(|it| it.implies.clone()).collect();
+            asked = found.iter().flat_map(|fact| fact.implies.clone()).collect();
             facts.extend(found);
         }
+        let resources = daemon.resources().all().into_iter();
         Ok(Host {
             facts,
-            resources: daemon
-                .resources()
-                .all()
-                .iter()
-                .map(|it| it.name.clone())
-                .collect(),
+            resources: resources.map(|resource| resource.name.clone()).collect(),
             has_start_hook: has_start_hook(Path::new(HOOKS)),
         })
     }
@@ -144,7 +142,7 @@ impl HostCheck {
     /// libvirt's verdict on a need such as a machine type; `None` if libvirt does not judge that kind. Acceptances are
     /// cached.
     fn ask_libvirt(&mut self, need: &Need) -> Result<Option<Supply>, Fault> {
-        if self.accepted.iter().any(|(it, _)| it == need) {
+        if self.accepted.iter().any(|(accepted, _)| accepted == need) {
             return Ok(Some(Supply::Present));
         }
         let supply = self.libvirt.judge(need)?;
@@ -158,12 +156,12 @@ impl HostCheck {
 /// Whether libvirt has an executable QEMU hook other than twinblk's. It might provide a missing need when the guest
 /// starts.
 fn has_start_hook(hooks: &Path) -> bool {
-    let is_foreign = |it: &PathBuf| {
-        it.file_name()
-            .is_some_and(|it| !it.to_string_lossy().contains("twinblk"))
+    let is_foreign = |hook: &PathBuf| {
+        hook.file_name()
+            .is_some_and(|name| !name.to_string_lossy().contains("twinblk"))
     };
-    let mut all = kernel::entries(&hooks.join("qemu.d"))
+    let mut all = entries(&hooks.join("qemu.d"))
         .filter(is_foreign)
         .chain([hooks.join("qemu")]);
-    all.any(|it| fs::metadata(it).is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0))
+    all.any(|hook| fs::metadata(hook).is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0))
 }

@@ -1,4 +1,7 @@
-//! Describes this host and its guests to the other host, which judges their live migration.
+//! Describes this host and its guests to the other host, which judges whether they could migrate live to it.
+//!
+//! libvirt supplies most of the description. This file adds what libvirt does not report: the `migration_host` of
+//! `qemu.conf`, the processor's features, and the time zone, which matters for a guest whose clock keeps local time.
 
 use twinblk_api::MigrationSource;
 
@@ -25,7 +28,8 @@ fn migration_host(qemu_conf: &str) -> Option<&str> {
     value.split(['"', '\'']).nth(1)
 }
 
-/// QEMU reads the file anew at each start, and without this daemon's environment. So does `date`.
+/// The zone's offsets from UTC in January and in July. `date` is run because this process may have an outdated zone or
+/// its own `TZ`, while QEMU reads the file anew at each start.
 fn utc_offsets(zone_file: &str) -> Option<Vec<String>> {
     let date = Program::new("date")
         .c_locale()

@@ -10,7 +10,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use crate::state::daemon::Daemon;
-use crate::workloads::hypervisor::guest_state::root_of_test;
+use crate::workloads::hypervisor::guest_state::libvirt_root;
 
 /// The status file of the domain that one process runs.
 pub(crate) struct JobRecord {
@@ -20,8 +20,7 @@ pub(crate) struct JobRecord {
 
 impl JobRecord {
     pub(crate) fn of(daemon: &Daemon, domain: &str, pid: i32) -> Self {
-        let root = root_of_test(daemon).unwrap_or("/".into());
-        let path = root.join(format!("run/libvirt/qemu/{domain}.xml"));
+        let path = libvirt_root(daemon).join(format!("run/libvirt/qemu/{domain}.xml"));
         Self { path, pid }
     }
 
@@ -37,7 +36,7 @@ fn confirms(status: &str, pid: i32) -> bool {
     let own = lines.take_while(|line| !line.starts_with("<domain "));
     let has = |element: &str, attributes: &[&str]| {
         let mut found = own.clone().filter(|line| line.starts_with(element));
-        found.any(|line| attributes.iter().all(|it| line.contains(it)))
+        found.any(|line| attributes.iter().all(|attribute| line.contains(attribute)))
     };
     has(
         "<domstatus ",

@@ -16,7 +16,7 @@ use nix::libc::{O_NOFOLLOW, O_PATH};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use crate::state::daemon::Daemon;
-use crate::workloads::hypervisor::guest_state::root_of_test;
+use crate::workloads::hypervisor::guest_state::libvirt_root;
 use twinblk_os::socket_group;
 
 /// The sockets of the modular and of the monolithic system daemon.
@@ -48,7 +48,10 @@ fn libvirt_sockets(uri: &str) -> Vec<PathBuf> {
     if !["qemu:///system", "qemu+unix:///system"].contains(&base) {
         return Vec::new();
     }
-    match query.split('&').find_map(|it| it.strip_prefix("socket=")) {
+    match query
+        .split('&')
+        .find_map(|option| option.strip_prefix("socket="))
+    {
         Some(path) => vec![percent_decoded(path)],
         None => SYSTEM_SOCKETS.map(PathBuf::from).to_vec(),
     }
@@ -59,8 +62,8 @@ pub(crate) fn libvirt_uri(socket: &Path) -> String {
     format!("qemu+unix:///system?socket={}", percent_encoded(socket))
 }
 
-/// The socket for the memory of one migration. libvirt uses one path on both hosts: the target's QEMU listens there, and
-/// so does the source's daemon.
+/// The socket for the memory of one migration. libvirt uses one path on both hosts: the target's QEMU listens there,
+/// and so does the source's daemon.
 pub(crate) struct MemorySocket {
     /// As libvirt sees it.
     path: PathBuf,
@@ -82,15 +85,15 @@ impl Drop for SocketDir {
 impl MemorySocket {
     /// `None` if the name of the domain does not fit into a socket's path.
     pub(crate) fn of(daemon: &Daemon, domain: &str, ticket: u64) -> Option<Self> {
-        // libvirt's AppArmor profile of a guest allows `/run/libvirt/**/*.tunnelmigrate.dest.NAME`. So this QEMU needs no
-        // further rule, and no other one can create the socket.
+        // libvirt's AppArmor profile of a guest allows `/run/libvirt/**/*.tunnelmigrate.dest.NAME`. So this QEMU needs
+        // no further rule, and no other one can create the socket.
         let dir = format!("run/libvirt/twinblk-{ticket:016x}");
         let name = format!("m.tunnelmigrate.dest.{domain}");
         let path = PathBuf::from(format!("/{dir}/{name}"));
         let fits = SocketAddr::from_pathname(&path).is_ok() && !domain.contains('/');
         fits.then(|| Self {
             path,
-            dir: root_of_test(daemon).unwrap_or("/".into()).join(dir),
+            dir: libvirt_root(daemon).join(dir),
             name,
             model: daemon.nbd_socket("any"),
         })

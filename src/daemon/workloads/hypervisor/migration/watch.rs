@@ -1,7 +1,7 @@
 //! Judges by libvirt's reports whether a migration will end, and whether its guest is meant to stay paused.
 //!
-//! For example, a network that swallows everything leaves the guest paused for as long as TCP tries. Such a migration is
-//! given up, but not one whose libvirt is merely slow to report.
+//! For example, a network that swallows everything leaves the guest paused for as long as TCP tries. Such a migration
+//! is given up, but not one whose libvirt is merely slow to report.
 
 use std::time::Duration;
 
@@ -94,10 +94,9 @@ impl Watch {
             progressed_at: now,
             answered_at: now,
             ran_at: now,
-            pause: if is_paused {
-                Pause::Deliberate
-            } else {
-                Pause::No
+            pause: match is_paused {
+                true => Pause::Deliberate,
+                false => Pause::No,
             },
         }
     }

@@ -32,7 +32,7 @@ const TRIES: usize = 20;
 pub(in super::super) fn links() -> nix::Result<Vec<Link>> {
     let mut links = dump(&GetLink(LinkMessage::default()), link_in)?;
     for (index, address) in dump(&GetAddress(AddressMessage::default()), address_in)? {
-        if let Some(link) = links.iter_mut().find(|it| it.index == index) {
+        if let Some(link) = links.iter_mut().find(|link| link.index == index) {
             link.addresses.push(address);
         }
     }
