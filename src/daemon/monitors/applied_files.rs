@@ -27,8 +27,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// Compares the files with each other node while they may differ.
 #[derive(Default)]
 pub(crate) struct AppliedFilesMonitor {
-    /// Which nodes were heard at the last pass.
-    seen: [bool; 3],
+    /// Whose heartbeats arrived at the last pass, by [`NodeId`].
+    heard: [bool; 3],
     /// Whether something is left to deliver, or a conflict is shown, so that the next pass comes soon.
     is_pending: bool,
     /// Why each node did not take its files, as it was logged last.
@@ -43,7 +43,7 @@ impl AppliedFilesMonitor {
     }
 }
 
-fn seen(board: &BoardState) -> [bool; 3] {
+fn heard(board: &BoardState) -> [bool; 3] {
     NodeId::ALL.map(|id| is_heard(board, id))
 }
 
@@ -56,36 +56,36 @@ impl Monitor for AppliedFilesMonitor {
     }
 
     fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
-        daemon.ledger().has_changed() || seen(board) != self.seen
+        daemon.ledger().has_changed() || heard(board) != self.heard
     }
 
     fn run(&mut self, node: &Node) {
         let (daemon, ledger) = (&*node.daemon, node.daemon.ledger());
-        let alone = ledger.lock_for_sending();
+        let sending_lock = ledger.lock_for_sending();
         ledger.note_compared();
-        self.seen = node.daemon.read(seen);
+        self.heard = node.daemon.read(heard);
         self.is_pending = node.daemon.read(|board| !board.file_conflicts.is_empty());
-        for other in others(daemon).filter(|it| self.seen[it.index()]) {
+        for other in others(daemon).filter(|id| self.heard[id.index()]) {
             let files = ledger.of(other);
-            let has_offers = files.values().any(|it| it.offer.is_some());
-            if !has_offers && !self.is_pending && files.values().all(|it| it.bases.len() <= 1) {
+            let has_offers = files.values().any(|file| file.offer.is_some());
+            if !has_offers && !self.is_pending && files.values().all(|file| file.bases.len() <= 1) {
                 continue;
             }
             let refusal = deliver(daemon, &node.peers, other).err();
             let refusal = refusal.filter(|_| has_offers);
             // A version that cannot receive files refuses them until it is upgraded.
-            let is_older = |it: &ErrorReport| it.id == Code::BadRequest;
+            let is_older = |report: &ErrorReport| report.id == Code::BadRequest;
             self.is_pending |= has_offers && !refusal.as_ref().is_some_and(is_older);
-            let words = refusal.map(|it| format!("{} ({})", it.what, it.why));
+            let reason = refusal.map(|report| format!("{} ({})", report.what, report.why));
             let logged = &mut self.logged[other.index()];
-            if let Some(words) = words.as_ref().filter(|_| words != *logged) {
+            if let Some(reason) = reason.as_ref().filter(|_| reason != *logged) {
                 let name = daemon.node_name(other);
-                tracing::warn!("{name} has not taken the applied files: {words}");
+                tracing::warn!("{name} has not taken the applied files: {reason}");
             }
-            *logged = words;
+            *logged = reason;
         }
-        drop(alone);
-        match self.seen[daemon.peer().index()] {
+        drop(sending_lock);
+        match self.heard[daemon.peer().index()] {
             true => self.is_pending |= self.backups.send(daemon, &node.peers),
             // It may return with an empty state directory.
             false => self.backups = BackupSender::default(),

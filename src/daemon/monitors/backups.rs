@@ -26,6 +26,7 @@ pub(crate) use self::targets::BackupTargetMonitor;
 use self::worker::{BackupWorker, WorkerState};
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::commands::backup::{self, Pending};
+use crate::commands::local::Local;
 use crate::state::board::{BoardState, GuestBoard};
 use crate::state::daemon::Daemon;
 use crate::state::replicas::serves;
@@ -50,7 +51,7 @@ const FALLBACK_AFTER: Duration = Duration::from_secs(4 * 3600);
 /// How long a new Primary waits for clients to reconnect.
 const SETTLE_TIME: Duration = Duration::from_secs(120);
 
-/// The conditions under which a backup was tried. If any of them changes, it is tried again at once.
+/// The conditions under which a backup was tried. If any of them changes, the backup is tried again at once.
 #[derive(PartialEq)]
 struct Situation {
     plan: BackupPlan,
@@ -76,7 +77,7 @@ struct Attempt {
 }
 
 pub(crate) struct BackupMonitor {
-    /// [`Daemon::live`] at the last pass.
+    /// The configuration at the last pass. Each `adjust` replaces the `Arc`, which shows the change.
     live: Arc<Config>,
     /// The whole configuration at that time.
     config: Config,
@@ -108,11 +109,10 @@ impl BackupMonitor {
         let (schedule, plan) = node.daemon.backup_of(name).plan(name)?;
         let view = node
             .daemon
-            .read(|board| board.controller_state(id)?.view)
-            .filter(|it| !it.is_end())?;
+            .read(|board| board.view(id).filter(|view| !view.is_end()))?;
         let pending = backup::pending(&node.daemon, name, schedule)?;
         node.daemon.read(|board| {
-            let engine = &board.shard_state(id)?.engine;
+            let engine = board.engine(id)?;
             (engine.disk == DiskState::UpToDate && !board.stopping).then_some(Situation {
                 plan,
                 pending,
@@ -128,7 +128,7 @@ impl BackupMonitor {
     fn is_shutting_down(&self, node: &Node) -> bool {
         node.daemon.read(|board| {
             let held_until = board.operations.backups_held_until;
-            board.power.is_stopped() || held_until.is_some_and(|it| clock::now() < it)
+            board.power.is_stopped() || held_until.is_some_and(|until| clock::now() < until)
         })
     }
 
@@ -140,30 +140,34 @@ impl BackupMonitor {
         resource: &ResourceConfig,
         earlier: Option<Attempt>,
     ) -> Option<Attempt> {
-        let (name, situation, now) = (
-            &resource.name,
-            self.situation(node, resource)?,
-            clock::now(),
-        );
-        let due_unix_seconds = situation.pending.due_unix_seconds;
+        let situation = self.situation(node, resource)?;
+        let (name, now) = (&resource.name, clock::now());
+        let due = situation.pending.due_unix_seconds;
         // The time that the Secondary gets restarts only when roles change, not with each due time. Otherwise a Primary
         // would never take over an hourly backup.
         let first = (earlier.as_ref())
-            .filter(|it| it.situation.has_same_roles(&situation))
-            .map_or(now, |it| it.first);
-        let repeated = earlier.as_ref().filter(|it| it.situation == situation);
+            .filter(|earlier| earlier.situation.has_same_roles(&situation))
+            .map_or(now, |earlier| earlier.first);
+        let repeated = earlier
+            .as_ref()
+            .filter(|earlier| earlier.situation == situation);
         let records = store::records(&node.daemon.board);
-        let due = (name.as_str(), due_unix_seconds);
-        if repeated.is_some_and(|it| now.since(it.last) < it.pause)
-            || must_wait(&records, node.daemon.name(), due, clock::unix_millis())
+        if repeated.is_some_and(|tried| now.since(tried.last) < tried.pause)
+            || must_wait(
+                &records,
+                node.daemon.name(),
+                name,
+                due,
+                clock::unix_millis(),
+            )
             || self.is_shutting_down(node)
         {
             return earlier;
         }
-        let pause = repeated.map_or(RETRY_MIN, |it| RETRY_MAX.min(2 * it.pause));
+        let pause = repeated.map_or(RETRY_MIN, |tried| RETRY_MAX.min(2 * tried.pause));
         let job = Job::Backup {
             plan: Box::new(situation.plan.clone()),
-            due_unix_seconds,
+            due_unix_seconds: due,
             is_fallback: situation.pending.has_failed
                 || now.since(first) >= situation.fallback_after,
         };
@@ -223,7 +227,7 @@ impl BackupMonitor {
         for (name, (mut worker, attempt)) in std::mem::take(&mut self.stalled) {
             if worker.poll(Duration::ZERO, self.is_shutting_down(node)) == WorkerState::Over {
                 let attempt = self.conclude(node, &name, attempt, worker.finish());
-                self.attempts.extend(attempt.map(|it| (name, it)));
+                self.attempts.extend(attempt.map(|attempt| (name, attempt)));
             } else {
                 self.stalled.insert(name, (worker, attempt));
             }
@@ -244,10 +248,8 @@ impl BackupMonitor {
         }
         if !node.daemon.read(|board| serves(board, resource)) {
             self.settled_at.remove(&resource.name);
-            return node
-                .daemon
-                .board
-                .engine(resource, |it| it.role == Role::Primary);
+            return Local::new(&node.daemon, resource)
+                .engine(|engine| engine.role == Role::Primary);
         }
         let now = clock::now();
         let settled_at = self
@@ -264,28 +266,29 @@ impl BackupMonitor {
     }
 }
 
-/// Whether `node` may not begin the backup of a resource and a due time now. A backup that runs there may also be an
-/// operator's, or one from before a restart of the daemon.
+/// Whether `node` has to delay the backup of `resource` that was `due` at this time, in seconds since 1970. A backup
+/// that runs there may also be an operator's, or one from before a restart of the daemon.
 fn must_wait(
     records: &[TaskRecord],
     node: &str,
-    (resource, due): (&str, u64),
+    resource: &str,
+    due: u64,
     unix_millis: u64,
 ) -> bool {
-    records.iter().any(|it| {
-        let (is_here, is_same) = (it.node == node, it.resource == resource);
-        match it.kind {
-            TaskKind::Backup if it.is_stalled() => is_here && is_same,
-            TaskKind::Backup if it.is_running() => is_here || is_same,
-            TaskKind::Backup if it.is_cancelled => {
-                let age = it
+    records.iter().any(|task| {
+        let (is_here, is_same) = (task.node == node, task.resource == resource);
+        match task.kind {
+            TaskKind::Backup if task.is_stalled() => is_here && is_same,
+            TaskKind::Backup if task.is_running() => is_here || is_same,
+            TaskKind::Backup if task.is_cancelled => {
+                let age = task
                     .ended_unix_millis
                     .map_or(0, |at| at.abs_diff(unix_millis));
                 is_same
-                    && it.started_unix_millis / 1000 >= due
+                    && task.started_unix_millis / 1000 >= due
                     && Duration::from_millis(age) < PAUSE_AFTER_CANCEL
             }
-            _ => it.is_running() && is_same,
+            _ => task.is_running() && is_same,
         }
     })
 }
@@ -300,11 +303,11 @@ fn pause_after(pause: Duration, took: Duration) -> Duration {
 /// (`has_shut_down_late`), or is on its way up.
 fn may_start(guest: &GuestBoard) -> bool {
     use GuestPhase::{Starting, WaitingForDisk, WaitingForFence, WaitingToRetry};
-    guest.shown.as_ref().is_none_or(|it| {
-        !it.looked
-            || it.has_shut_down_late
+    guest.shown.as_ref().is_none_or(|shown| {
+        !shown.looked
+            || shown.has_shut_down_late
             || matches!(
-                it.phase(),
+                shown.phase(),
                 Starting | WaitingForDisk | WaitingForFence | WaitingToRetry
             )
     })
@@ -330,23 +333,21 @@ impl Monitor for BackupMonitor {
         let old = (!Arc::ptr_eq(&live, &self.live))
             .then(|| std::mem::replace(&mut self.config, node.daemon.config_in_force()));
         let mut resources = node.daemon.resources().all();
-        resources.sort_by_key(|it| it.priority);
+        resources.sort_by_key(|resource| resource.priority);
         self.collect_stalled(node);
         let mut earlier = std::mem::take(&mut self.attempts);
         for resource in resources {
             let name = &resource.name;
-            if self.must_wait_for_clients(
-                node,
-                &resource,
-                old.iter()
-                    .any(|old| old.backup_of(name) != self.config.backup_of(name)),
-            ) || self.stalled.contains_key(&resource.name)
+            let backup = |config: &Config| config.backup_of(name);
+            let is_new_table = old.iter().any(|old| backup(old) != backup(&self.config));
+            if self.must_wait_for_clients(node, &resource, is_new_table)
+                || self.stalled.contains_key(name)
             {
                 continue;
             }
-            let attempt = self.try_backup(node, &resource, earlier.remove(&resource.name));
-            self.attempts
-                .extend(attempt.map(|it| (resource.name.clone(), it)));
+            if let Some(attempt) = self.try_backup(node, &resource, earlier.remove(name)) {
+                self.attempts.insert(name.clone(), attempt);
+            }
         }
     }
 }
@@ -388,7 +389,7 @@ mod tests {
     fn a_stalled_backup_delays_only_the_next_one_of_its_resource_and_host() {
         let waiting = |backup: &TaskRecord| {
             [("a", "web"), ("a", "db"), ("b", "web"), ("b", "db")]
-                .map(|(node, name)| must_wait(std::slice::from_ref(backup), node, (name, 1000), 0))
+                .map(|(node, name)| must_wait(std::slice::from_ref(backup), node, name, 1000, 0))
         };
         let mut backup = backup_of_web_on_a();
         assert_eq!(waiting(&backup), [true, true, true, false]);
@@ -402,7 +403,7 @@ mod tests {
         backup.state = twinblk_api::TaskState::Failed;
         (backup.is_cancelled, backup.ended_unix_millis) = (true, Some(1_100_000));
         let records = [backup];
-        let waits = |due, seconds: u64| must_wait(&records, "b", due, seconds * 1000);
+        let waits = |(name, due), seconds: u64| must_wait(&records, "b", name, due, seconds * 1000);
         assert!(waits(("web", 1000), 4699));
         assert!(!waits(("web", 1000), 4700));
         assert!(!waits(("web", 2000), 2000));

@@ -82,11 +82,8 @@ fn attempt(node: &Node, pid: i32, check: &Check) -> bool {
     if !is_guest(pid) {
         return true;
     }
-    if node
-        .daemon
-        .read(|board| halt_of(board, check.resource))
-        .is_some()
-    {
+    let (daemon, id) = (&node.daemon, check.resource);
+    if daemon.read(|board| halt_of(board, id)).is_some() {
         return false;
     }
     let text = match advance_clock(&check.control, pid) {
@@ -100,11 +97,8 @@ fn attempt(node: &Node, pid: i32, check: &Check) -> bool {
             guest_fault(&fault)
         ),
     };
-    tracing::info!(
-        resource = node.daemon.resource_name(check.resource),
-        "{text}"
-    );
-    note_local(&node.daemon, &node.history, check.resource, "guest", text);
+    tracing::info!(resource = daemon.resource_name(id), "{text}");
+    note_local(daemon, &node.history, id, "guest", text);
     true
 }
 

@@ -173,15 +173,10 @@ impl Watch {
             .is_due(clock::now(), view, &self.stamps(&local))
         {
             let before = self.stamps_before_transfer(&local);
+            let is_installed = |state| local.matches_last_install(&state);
             let result = match primary == daemon.node() {
                 true => transfer.send().map(drop),
-                false
-                    if local
-                        .capture()
-                        .is_ok_and(|it| local.matches_last_install(&it)) =>
-                {
-                    Ok(())
-                }
+                false if local.capture().is_ok_and(is_installed) => Ok(()),
                 false => transfer.pull(history, copies).map(drop),
             };
             copy.error = result.err().map(|report| report.why);
@@ -199,10 +194,10 @@ impl Watch {
             self.paths.retain(|_| primary == daemon.node());
         }
         copy.is_overdue =
-            (self.failing_since).is_some_and(|it| clock::now().since(it) >= OVERDUE_AFTER);
+            (self.failing_since).is_some_and(|since| clock::now().since(since) >= OVERDUE_AFTER);
         // `replaced` is the saved copy of local state that a transfer has overwritten. Stop showing it once it is
         // deleted.
-        let is_removed = copy.replaced.as_ref().is_some_and(|it| !it.exists());
+        let is_removed = copy.replaced.as_ref().is_some_and(|path| !path.exists());
         if copy != shown || is_removed {
             copies.note_checked(id, copy, shown.replaced.as_ref().filter(|_| is_removed));
         }
@@ -238,7 +233,7 @@ impl Watch {
         let seconds = clock::now().since(Instant::ZERO).as_secs();
         Stamps {
             definition,
-            files: (self.files.as_ref()).map_or([None; 2], |it| local.file_stamps(it)),
+            files: (self.files.as_ref()).map_or([None; 2], |files| local.file_stamps(files)),
             round: definition.map_or(seconds / POLL_INTERVAL.as_secs(), |_| 0),
         }
     }
@@ -251,16 +246,14 @@ impl Watch {
         self.files = state_files(&local.definition().ok()??).ok();
         let stamps = self.stamps(local);
         let mut all = stamps.files.into_iter().chain([definition]).flatten();
-        (all.all(|it| it.is_settled(now)) && stamps.definition == definition).then_some(stamps)
+        (all.all(|stamp| stamp.is_settled(now)) && stamps.definition == definition)
+            .then_some(stamps)
     }
 
     /// Says how old the state is with which the guest starts after a failover.
     fn report_failover(&mut self, transfer: &Transfer<'_>, history: &History) {
         let (daemon, resource) = (transfer.daemon, transfer.resource);
-        let activation = transfer
-            .daemon
-            .board
-            .read(|it| it.resources.get(&resource.id())?.guest.activation);
+        let activation = daemon.read(|board| board.known(resource.id()).guest.activation);
         let Some(activation) = activation else {
             return;
         };

@@ -32,7 +32,7 @@ const STEADY_AFTER: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct GuestWatchdogMonitor {
     /// The guests' processes at the last pass.
-    pids: BTreeMap<ResourceId, i32>,
+    guest_pids: BTreeMap<ResourceId, i32>,
     watchdogs: BTreeMap<ResourceId, Watchdog>,
 }
 
@@ -55,7 +55,7 @@ impl Watchdog {
         options.find(|pair| pair[0] == "-device" && pair[1].contains("ib700"))?;
         let action = words.windows(2).rev().find_map(|pair| match pair[0] {
             "-watchdog-action" => Some(pair[1]),
-            "-action" => (pair[1].split(',')).find_map(|it| it.strip_prefix("watchdog=")),
+            "-action" => (pair[1].split(',')).find_map(|option| option.strip_prefix("watchdog=")),
             _ => None,
         });
         Some(Self {
@@ -86,11 +86,11 @@ impl Watchdog {
             true => Some(true),
             false => (is_lapsing && !is_frozen).then_some(false),
         };
-        wanted.filter(|it| self.is_armed != Some(*it))
+        wanted.filter(|arms| self.is_armed != Some(*arms))
     }
 }
 
-fn pids(board: &BoardState) -> BTreeMap<ResourceId, i32> {
+fn guest_pids(board: &BoardState) -> BTreeMap<ResourceId, i32> {
     let all = board.resources.iter();
     all.filter_map(|(id, known)| Some((*id, known.guest.shown.as_ref()?.pid?)))
         .collect()
@@ -105,32 +105,26 @@ impl Monitor for GuestWatchdogMonitor {
     }
 
     fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
-        pids(board) != self.pids
+        guest_pids(board) != self.guest_pids
     }
 
     fn run(&mut self, node: &Node) {
         let (now, resources) = (clock::now(), node.daemon.resources());
-        let before = std::mem::replace(&mut self.pids, node.daemon.read(pids));
-        (self.watchdogs).retain(|id, _| before.get(id) == self.pids.get(id));
-        for (id, pid) in self
-            .pids
-            .iter()
-            .filter(|(id, pid)| before.get(id) != Some(pid))
-        {
+        let before = std::mem::replace(&mut self.guest_pids, node.daemon.read(guest_pids));
+        (self.watchdogs).retain(|id, _| before.get(id) == self.guest_pids.get(id));
+        let guest_pids = self.guest_pids.iter();
+        for (id, pid) in guest_pids.filter(|(id, pid)| before.get(id) != Some(pid)) {
             let line = command_line::read(*pid).unwrap_or_default();
             let watchdog = Watchdog::of(&line, now);
-            self.watchdogs.extend(watchdog.map(|it| (*id, it)));
+            self.watchdogs
+                .extend(watchdog.map(|watchdog| (*id, watchdog)));
         }
         let changes = Vec::from_iter(self.watchdogs.iter_mut().filter_map(|(id, watchdog)| {
-            let shown = node
-                .daemon
-                .read(|board| Some(board.known(*id).guest.shown.as_ref()?.phase()));
+            let shown = node.daemon.read(|board| Some(board.guest(*id)?.phase()));
             let until = resources.guards_of(*id)?.until();
             let arms = watchdog.change(now, until, shown == Some(GuestPhase::Frozen))?;
-            let control = Control::of(
-                resources.with_id(*id)?.guest.as_ref()?,
-                &node.daemon.libvirt(),
-            );
+            let resource = resources.with_id(*id)?;
+            let control = Control::of(resource.guest.as_ref()?, &node.daemon.libvirt());
             let action = if arms { &watchdog.action } else { "none" };
             Some((*id, arms, control, json!({ "watchdog": action })))
         }));

@@ -73,14 +73,12 @@ struct Observation {
 
 impl Observation {
     fn of(board: &BoardState, id: ResourceId) -> Option<Self> {
-        let shown = board.known(id).guest.shown.as_ref()?;
+        let shown = board.guest(id)?;
         let (pid, phase) = (shown.pid?, shown.phase());
-        let held = board.shard_state(id).and_then(|shard| shard.engine.held);
+        let held = board.engine(id).and_then(|engine| engine.held);
         let is_paused_by_task = board.operations.records.iter().any(|record| {
-            record
-                .undo
-                .iter()
-                .any(|undo| undo.action == UndoAction::Resume)
+            let mut undos = record.undo.iter();
+            undos.any(|undo| undo.action == UndoAction::Resume)
                 && ResourceId::of_name(&record.resource) == id
         });
         Some(Self {
@@ -113,9 +111,7 @@ impl Tracked {
         // The guest may run only on a Primary with a valid lease, and not while the daemon restarts (`again`) or stops.
         let is_allowed = lease_end > Some(now)
             && !(board.again || board.stopping)
-            && board
-                .shard_state(id)
-                .is_some_and(|shard| shard.engine.role == Role::Primary)
+            && board.engine(id).map(|engine| engine.role) == Some(Role::Primary)
             && !matches!(
                 seen.phase,
                 GuestPhase::Frozen | GuestPhase::Killing | GuestPhase::Incoming
@@ -175,10 +171,8 @@ impl HeldIoMonitor {
             Step::Pause => {
                 tracked.pause = Some((clock::now(), PidFd::open(seen.pid).ok()?));
                 let time = duration(PAUSE_AFTER.as_secs());
-                (
-                    "pause",
-                    format!("{domain} is paused, because its I/O has been held for {time}"),
-                )
+                let text = format!("{domain} is paused, because its I/O has been held for {time}");
+                ("pause", text)
             }
             Step::Resume => {
                 let time = duration(clock::now().since(tracked.pause.take()?.0).as_secs());
@@ -247,10 +241,9 @@ fn request_pauses(pauses: &Pauses, due: &[Pause]) {
 
 impl Monitor for HeldIoMonitor {
     fn interval(&self) -> Duration {
-        if self.guests.is_empty() {
-            IDLE
-        } else {
-            CHECK_INTERVAL
+        match self.guests.is_empty() {
+            true => IDLE,
+            false => CHECK_INTERVAL,
         }
     }
 
@@ -267,14 +260,8 @@ impl Monitor for HeldIoMonitor {
         let ids = Vec::from_iter(self.guests.keys().copied());
         let due = Vec::from_iter(ids.into_iter().filter_map(|id| {
             let resource = node.daemon.resources().with_id(id)?;
-            self.follow(
-                node,
-                id,
-                resource
-                    .guest
-                    .as_ref()
-                    .filter(|guest| guest.service.is_none())?,
-            )
+            let guest = resource.guest.as_ref();
+            self.follow(node, id, guest.filter(|guest| guest.service.is_none())?)
         }));
         if !due.is_empty() {
             // The disk that hangs may also have `virsh` on it, and no timeout ends the start of a program.

@@ -1,7 +1,8 @@
-//! Notices when the keys of this node are being replaced, and ends that: as soon as every other node has used the new
-//! keys, the old ones are deleted and no longer accepted (docs/dev/design.md#key-rotation).
+//! A background monitor that completes a rotation of the keys with which the nodes authenticate each other
+//! (docs/dev/design.md#key-rotation).
 //!
-//! While the files are on a disk that hangs, both sets of keys stay valid.
+//! During a rotation, a node has an old and a new set of keys, and accepts both. Once every other node has used the new
+//! set, this monitor deletes the old one. While the key files are on a disk that hangs, both sets stay valid.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +17,16 @@ use twinblk_host::identity::files::{self, KeysError};
 use twinblk_net::security::{LogRateLimiter, Security};
 
 /// How often to check.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shortest time between two messages that the files cannot be read or changed.
-const TELL_INTERVAL: Duration = Duration::from_secs(600);
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Follows a replacement of the keys.
 pub(crate) struct KeyMonitor {
     publisher: Publisher<subject::Keys>,
     security: Arc<Security>,
-    told: LogRateLimiter,
+    log_limit: LogRateLimiter,
 }
 
 impl KeyMonitor {
@@ -33,59 +34,59 @@ impl KeyMonitor {
         Self {
             publisher,
             security,
-            told: LogRateLimiter::new(),
+            log_limit: LogRateLimiter::new(),
         }
     }
 
     /// Checks once.
     pub(crate) fn check(&self, daemon: &Daemon) {
-        if let Err(report) = self.look(daemon)
-            && self.told.is_due(clock::now(), TELL_INTERVAL)
+        if let Err(report) = self.advance_rotation(daemon)
+            && self.log_limit.is_due(clock::now(), LOG_INTERVAL)
         {
             tracing::error!(id = report.id.code(), "{} ({})", report.what, report.why);
         }
     }
 
-    fn look(&self, daemon: &Daemon) -> Result<(), ErrorReport> {
+    /// Loads changed keys, deletes the old ones once no node needs them, and publishes which nodes still do.
+    fn advance_rotation(&self, daemon: &Daemon) -> Result<(), ErrorReport> {
         if self.security.is_outdated() {
-            self.security.reload(&daemon.config().cluster)?;
-            tracing::info!("{}", words(&self.security));
+            self.reload(daemon)?;
         }
         let missing = self.security.without_next_keys();
         if missing.as_ref().is_some_and(Vec::is_empty) {
             match files::replace(daemon.state_dir()) {
                 // An operator was faster.
                 Ok(()) | Err(KeysError::Missing(_)) => {}
-                Err(error) => return Err(unreplaced(&error)),
+                Err(error) => {
+                    let what = "the old keys cannot be deleted, so they are still accepted";
+                    return Err(Code::KeysUnusable.error(what, error.to_string()));
+                }
             }
-            self.security.reload(&daemon.config().cluster)?;
-            tracing::info!("{}", words(&self.security));
+            self.reload(daemon)?;
         }
         let missing = self.security.without_next_keys().unwrap_or_default();
         self.publisher.set(|step| step.without_next_keys(), missing);
+        Ok(())
+    }
+
+    /// Reads the key files again, and logs which keys are accepted now.
+    fn reload(&self, daemon: &Daemon) -> Result<(), ErrorReport> {
+        self.security.reload(&daemon.config().cluster)?;
+        let text = match self.security.without_next_keys() {
+            Some(_) => "the keys are being replaced: the old ones and the new ones are accepted",
+            None => "the keys were replaced: the old ones are no longer accepted",
+        };
+        tracing::info!("{text}");
         Ok(())
     }
 }
 
 impl Monitor for KeyMonitor {
     fn interval(&self) -> Duration {
-        LOOK_EVERY
+        CHECK_INTERVAL
     }
 
     fn run(&mut self, node: &Node) {
         self.check(&node.daemon);
-    }
-}
-
-fn unreplaced(error: &KeysError) -> ErrorReport {
-    let what = "the old keys cannot be deleted, so they are still accepted";
-    Code::KeysUnusable.error(what, error.to_string())
-}
-
-/// What is accepted now.
-fn words(security: &Security) -> &'static str {
-    match security.without_next_keys() {
-        Some(_) => "the keys are being replaced: the old ones and the new ones are accepted",
-        None => "the keys were replaced: the old ones are no longer accepted",
     }
 }

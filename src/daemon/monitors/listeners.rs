@@ -26,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct ListenerMonitor {
     process: Arc<ProcessStatus>,
     closed: Vec<OptionalListener>,
-    /// What else the start has lacked. It has problems of its own.
+    /// The other needs that the start could not meet. The resources or guests that they concern report them.
     others: Vec<Lack>,
     metrics: Option<Server>,
     pause: Duration,
@@ -34,14 +34,8 @@ pub(crate) struct ListenerMonitor {
 
 impl ListenerMonitor {
     /// Publishes what the start has lacked. Call it before the first `status` can be asked.
-    pub(crate) fn new(
-        node: &Node,
-        process: &Arc<ProcessStatus>,
-        Optional {
-            listeners,
-            shortfalls,
-        }: Optional,
-    ) -> Self {
+    pub(crate) fn new(node: &Node, process: &Arc<ProcessStatus>, optional: Optional) -> Self {
+        let (listeners, shortfalls) = (optional.listeners, optional.shortfalls);
         let of_listeners = listeners.iter().flat_map(OptionalListener::shortfalls);
         for Shortfall { need, cause } in shortfalls.iter().chain(of_listeners) {
             let consequence = need.consequence();
@@ -52,8 +46,8 @@ impl ListenerMonitor {
                 cause.why
             );
         }
-        let lack = |it: Shortfall| Lack {
-            need: it.need,
+        let lack = |shortfall: Shortfall| Lack {
+            need: shortfall.need,
             problem: None,
         };
         let mut monitor = Self {
@@ -75,9 +69,9 @@ impl ListenerMonitor {
                 self.put_to_use(node, listener);
                 continue;
             }
-            lacking.extend(listener.shortfalls().iter().map(|it| Lack {
-                need: it.need.clone(),
-                problem: Some(self.problem(node, &listener, it)),
+            lacking.extend(listener.shortfalls().iter().map(|shortfall| Lack {
+                need: shortfall.need.clone(),
+                problem: Some(self.problem(node, &listener, shortfall)),
             }));
             self.closed.push(listener);
         }
@@ -89,11 +83,8 @@ impl ListenerMonitor {
         if matches!(listener.purpose(), Purpose::Metrics { .. }) {
             let audience = Audience::at(address);
             let source = Arc::clone(&node.reporter);
-            match listener
-                .into_socket()
-                .map(|it| Server::start(it, source, audience))
-                .transpose()
-            {
+            let start = |socket| Server::start(socket, source, audience);
+            match listener.into_socket().map(start).transpose() {
                 Ok(server) => self.metrics = server,
                 Err(error) => tracing::error!(%error, "no metrics: their thread cannot be started"),
             }
@@ -118,9 +109,11 @@ impl ListenerMonitor {
     ) -> Problem {
         let serves = || {
             let resources = node.daemon.resources().all();
-            resources
-                .iter()
-                .any(|it| node.daemon.board.engine(it, |it| it.role == Role::Primary))
+            resources.iter().any(|resource| {
+                node.daemon
+                    .board
+                    .engine(resource, |engine| engine.role == Role::Primary)
+            })
         };
         let severity = match listener.purpose() {
             Purpose::Metrics { is_default: true } => Severity::Note,

@@ -64,10 +64,8 @@ impl PeerSync {
             Records::Power => (board.power.news, false),
             Records::Operations => {
                 let known = &board.operations;
-                let has_lock = known
-                    .records
-                    .iter()
-                    .any(|record| !record.incomplete.is_empty());
+                let mut records = known.records.iter();
+                let has_lock = records.any(|record| !record.incomplete.is_empty());
                 (known.news, has_lock || known.store_error.is_some())
             }
         };
@@ -136,10 +134,8 @@ impl Monitor for PeerSync {
         let trigger = node.daemon.read(|board| self.trigger(&node.daemon, board));
         self.seen = Some(trigger);
         let is_settled = self.settle(node);
-        let is_unheard = matches!(
-            self.exchange(node, trigger.is_peer_seen),
-            Err(PeerError::NoAnswer(_))
-        );
+        let exchanged = self.exchange(node, trigger.is_peer_seen);
+        let is_unheard = matches!(exchanged, Err(PeerError::NoAnswer(_)));
         if self.records == Records::Power {
             let exists = |name: &str| node.daemon.resources().named(name).is_some();
             node.daemon.memory_uses().save(exists);

@@ -95,10 +95,8 @@ impl Source {
             (self.pools, self.read_at) = (pools, self.asked_at);
         } else if self.running.is_none() || now.since(self.asked_at) >= Timeout::Cluster.get() {
             if self.pools.is_empty() {
-                self.pools.push(PoolStatus::new(
-                    directory.to_string_lossy(),
-                    PoolKind::Filesystem,
-                ));
+                let name = directory.to_string_lossy();
+                self.pools.push(PoolStatus::new(name, PoolKind::Filesystem));
             }
             for pool in &mut self.pools {
                 *pool = PoolStatus::unknown(&pool.name, pool.kind, "it does not answer");
@@ -108,11 +106,8 @@ impl Source {
 }
 
 fn attached(board: &BoardState) -> usize {
-    let shards = board
-        .resources
-        .values()
-        .filter_map(|known| known.shard.as_ref());
-    shards.filter(|shard| shard.devices.is_some()).count()
+    let resources = board.resources.values();
+    resources.filter(|known| known.is_attached()).count()
 }
 
 /// Whether a disk has failed. That is a problem of its own, and explains a pool that cannot be read.

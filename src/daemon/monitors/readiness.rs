@@ -5,6 +5,7 @@
 //! publishes a report for each resource, which `status` and the checks before a move read.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -14,7 +15,7 @@ use twinblk_api::{Code, Problem};
 use super::scheduler::{IDLE, Monitor, Node};
 use crate::commands::guest::check::reaches_peer;
 use crate::readiness::transport::TransportCheck;
-use crate::readiness::{Assessment, HostCheck, assess_all};
+use crate::readiness::{HostCheck, assess_all};
 use crate::state::board::{BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::primary_of;
@@ -22,14 +23,15 @@ use crate::state::readiness::{self, FailedMigration};
 use crate::state::replicas::serves;
 use twinblk_host::config::ResourceConfig;
 
-/// With the copy of a changed definition before it, and the peer's probe after it, a change shows within 30 s. A pass
-/// costs a few `virsh`, however many guests there are.
+/// A changed definition is first copied to this host, then checked here, and then fetched by the peer's probe. With
+/// this interval, all three take at most 30 s. A pass costs a few `virsh`, however many guests there are.
 const INTERVAL: Duration = Duration::from_secs(15);
 
-/// While there is a problem somebody may be waiting for its end.
+/// The shortest interval while there is a problem, since an operator may be waiting for its end.
 const INTERVAL_WITH_PROBLEM: Duration = Duration::from_secs(3);
 
-/// But a problem may stand for weeks, so a slow host pauses this many times as long as a pass takes, up to [`INTERVAL`].
+/// A problem may last for weeks, so a slow host pauses this many times as long as a pass takes, up to
+/// [`INTERVAL`].
 const PAUSE_FACTOR: u32 = 20;
 
 pub(crate) struct ReadinessMonitor {
@@ -70,7 +72,7 @@ impl ReadinessMonitor {
             .migration
             .as_ref()
             .filter(|_| !has_left)
-            .map(|it| reaches_peer(daemon, &node.peers, name, it));
+            .map(|migration| reaches_peer(daemon, &node.peers, name, migration));
         if reaches.is_none_or(|reaches| reaches && was_unreached) {
             record.forget();
             return None;
@@ -113,22 +115,15 @@ impl Monitor for ReadinessMonitor {
         self.followed = Some(node.daemon.resources().version());
         self.served = node.daemon.read(|board| served_here(&node.daemon, board));
         let all = node.daemon.resources().all();
-        let all: Vec<_> = all.iter().map(|it| &**it).collect();
-        self.interval = if all.iter().any(|it| it.guest.is_some()) {
-            INTERVAL
-        } else {
-            IDLE
-        };
+        let all: Vec<_> = all.iter().map(Arc::as_ref).collect();
+        let has_workloads = all.iter().any(|resource| resource.guest.is_some());
+        self.interval = if has_workloads { INTERVAL } else { IDLE };
         let began = clock::now();
         let assessments = assess_all(&node.daemon, Some(&node.peers), &mut self.check, &all);
         for (resource, assessment) in all.into_iter().zip(assessments) {
             // If libvirt does not answer, the last report stays. That silence is reported elsewhere.
-            let Ok(Assessment {
-                mut report, guest, ..
-            }) = assessment
-            else {
-                continue;
-            };
+            let Ok(assessment) = assessment else { continue };
+            let (mut report, guest) = (assessment.report, assessment.guest);
             let id = resource.id();
             // If the peer does not answer, the last known migration blockers stay.
             if report.migration_blockers.is_none() {

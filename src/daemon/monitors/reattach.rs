@@ -118,19 +118,13 @@ impl ReattachMonitor {
             Replica::Unwanted => None,
             _ => watched.cause,
         };
-        let cause = watched.cause;
-        match watched
-            .policy
-            .next(now, state, cause == Some(DiskError::NoSpace))
-        {
+        let (cause, is_full) = (watched.cause, watched.cause == Some(DiskError::NoSpace));
+        match watched.policy.next(now, state, is_full) {
             None => {}
             Some(Step::Announce) => announce(node, resource, watched),
             Some(step) => {
-                let (node, claims, resource) = (
-                    Arc::clone(&self.node),
-                    Arc::clone(&self.claims),
-                    Arc::clone(resource),
-                );
+                let (node, claims) = (Arc::clone(&self.node), Arc::clone(&self.claims));
+                let resource = Arc::clone(resource);
                 let run = move || match step {
                     Step::Probe if needs_peer(state, cause) => StepResult::With(Outcome::Fails),
                     Step::Probe => {
@@ -217,10 +211,9 @@ fn state_of(node: &Node, resource: &ResourceConfig) -> Replica {
 /// `Unwanted` that nothing is to be done, and `Unsettled` that it must be left alone for now.
 fn classify_replica(board: &BoardState, here: NodeId, id: ResourceId) -> Replica {
     let known = board.known(id);
-    let closed = if known.retried {
-        Replica::Closed
-    } else {
-        Replica::Unwanted
+    let closed = match known.retried {
+        true => Replica::Closed,
+        false => Replica::Unwanted,
     };
     let shard = match (known.presence, &known.shard) {
         _ if board.stopping => return Replica::Unwanted,
@@ -228,9 +221,7 @@ fn classify_replica(board: &BoardState, here: NodeId, id: ResourceId) -> Replica
         (Presence::Away, _) => return closed,
         _ => return Replica::Unwanted,
     };
-    let in_sync = board
-        .controller_state(id)
-        .and_then(|state| Some(state.view?.in_sync));
+    let in_sync = known.view().map(|view| view.in_sync);
     let is_in_sync = in_sync.is_some_and(|in_sync| in_sync.contains(here));
     let (engine, serves) = (&shard.engine, shard.engine.role == Role::Primary);
     // Leave a failed replica alone while a vote about it may be open, or while it is in sync and there is no quorum: it
@@ -241,14 +232,13 @@ fn classify_replica(board: &BoardState, here: NodeId, id: ResourceId) -> Replica
         DiskState::Diskless => closed,
         DiskState::Attaching | DiskState::Detaching => Replica::Unsettled,
         DiskState::Failed if shard.unfinished || awaits_vote => Replica::Unsettled,
-        // The Primary's disk has failed, and the view does not record that yet. `is_failed_disk_intact`: the failure has lost
-        // no writes.
+        // The Primary's disk has failed, and the view does not record that yet. `is_failed_disk_intact`: the failure
+        // has lost no writes.
         DiskState::Failed if serves && in_sync == Some(InSync::BOTH) => {
-            Replica::Failed(if known.is_failed_disk_intact {
-                Stake::Stranded
-            } else {
-                Stake::StrandedWithLoss
-            })
+            match known.is_failed_disk_intact {
+                true => Replica::Failed(Stake::Stranded),
+                false => Replica::Failed(Stake::StrandedWithLoss),
+            }
         }
         DiskState::Failed if is_in_sync => Replica::Failed(Stake::Needed),
         DiskState::Failed => Replica::Failed(Stake::Spare),
@@ -345,11 +335,8 @@ fn announce(node: &Node, resource: &ResourceConfig, watched: &mut Watched) {
         Some(DiskError::Gone) => ("gone", "it had disappeared"),
         _ => ("failed", "it had reported errors"),
     };
-    let what = format!(
-        "the disk of {} on {} is in use again",
-        resource.name,
-        node.daemon.name()
-    );
+    let (name, here) = (&resource.name, node.daemon.name());
+    let what = format!("the disk of {name} on {here} is in use again");
     record(node, resource, format!("{what}: {why}"));
     watched.shown.newest = Some(Box::new(ExitReport {
         resource: resource.name.clone(),

@@ -54,30 +54,19 @@ struct Tracked {
 /// Whether a guest may have its connections, and a read would be answered at once.
 pub(super) fn may_reconnect(board: &BoardState, resource: ResourceId) -> bool {
     use GuestPhase::{Incoming, Killing, Starting, Unknown, WaitingForFence};
-    let (Some(controller), Some(shard)) = (
-        board.controller_state(resource),
-        board.shard_state(resource),
-    ) else {
+    let Some((controller, engine)) = board.controller_state(resource).zip(board.engine(resource))
+    else {
         return false;
     };
     let is_served =
-        controller.activated && !controller.lease_lapsed && shard.engine.role == Role::Primary;
+        controller.activated && !controller.lease_lapsed && engine.role == Role::Primary;
     // `suspend-io` holds only writes.
-    let is_held = shard
-        .engine
-        .held
-        .is_some_and(|reason| reason != HeldReason::User);
-    let is_in_transition = board
-        .known(resource)
-        .guest
-        .shown
-        .as_ref()
-        .is_some_and(|guest| {
-            matches!(
-                guest.phase(),
-                Unknown | WaitingForFence | Starting | Incoming | Killing
-            )
-        });
+    let is_held = engine.held.is_some_and(|reason| reason != HeldReason::User);
+    let phase = board.guest(resource).map(|guest| guest.phase());
+    let is_in_transition = matches!(
+        phase,
+        Some(Unknown | WaitingForFence | Starting | Incoming | Killing)
+    );
     is_served && !is_held && !is_in_transition && halt_of(board, resource).is_none()
 }
 
@@ -137,11 +126,8 @@ impl ReconnectMonitor {
         }
         self.guests.retain(|id, _| all.contains_key(id));
         for (id, unconnected) in all {
-            if self
-                .guests
-                .get(&id)
-                .is_none_or(|it| it.unconnected != unconnected)
-            {
+            let known = self.guests.get(&id);
+            if known.is_none_or(|tracked| tracked.unconnected != unconnected) {
                 let tracked = Tracked {
                     unconnected,
                     attempt_at: Some(clock::now().plus(FIRST_DELAY)),
@@ -184,22 +170,23 @@ impl ReconnectMonitor {
             self.publisher.publish(|step| *step.harmless(id) = harmless);
         };
         // The block device of a service connects by itself.
-        let Some(guest) = resource.guest.as_ref().filter(|it| it.service.is_none()) else {
+        let Some(guest) = resource
+            .guest
+            .as_ref()
+            .filter(|guest| guest.service.is_none())
+        else {
             note_harmless(lacking.disks.clone());
             return Ok(true);
         };
         let monitor = Control::of(guest, &node.daemon.libvirt());
         let nodes = nodes_to_reconnect(&monitor, resource, lacking)?;
-        let others = lacking.disks.iter().copied();
-        note_harmless(
-            others
-                .filter(|disk| nodes.iter().all(|(own, _)| own != disk))
-                .collect(),
-        );
+        let mut others = lacking.disks.clone();
+        others.retain(|disk| nodes.iter().all(|(own, _)| own != disk));
+        note_harmless(others);
 
         let is_lacking = |board: &BoardState, disk: &DiskIndex| {
             unconnected(board, id)
-                .is_some_and(|it| it.pid == lacking.pid && it.disks.contains(disk))
+                .is_some_and(|now| now.pid == lacking.pid && now.disks.contains(disk))
         };
         for _ in 0..READS_TO_CONNECT {
             for (disk, name) in &nodes {
@@ -218,12 +205,16 @@ impl ReconnectMonitor {
 
 impl Monitor for ReconnectMonitor {
     fn interval(&self) -> Duration {
-        let next = self.guests.values().filter_map(|it| it.attempt_at).min();
+        let next = self
+            .guests
+            .values()
+            .filter_map(|tracked| tracked.attempt_at)
+            .min();
         next.map_or(IDLE, |at| at.since(clock::now()))
     }
 
     fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
-        let tracked = |id| self.guests.get(id).map(|it| &it.unconnected);
+        let tracked = |id| self.guests.get(id).map(|tracked| &tracked.unconnected);
         let mut ids = board.resources.keys();
         ids.any(|id| unconnected(board, *id).as_ref() != tracked(id))
     }
@@ -234,7 +225,7 @@ impl Monitor for ReconnectMonitor {
         let due = self
             .guests
             .iter()
-            .filter(|(_, it)| it.attempt_at.is_some_and(|at| at <= now));
+            .filter(|(_, tracked)| tracked.attempt_at.is_some_and(|at| at <= now));
         let due = Vec::from_iter(due.map(|(id, _)| *id).take(PARALLEL_MAX));
         let results = in_parallel("reconnect", &due, |id| self.attempt(node, *id));
         for (id, result) in due.iter().zip(results) {

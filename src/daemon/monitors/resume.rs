@@ -63,8 +63,10 @@ fn frozen_count(board: &BoardState) -> usize {
     let shown = board
         .resources
         .values()
-        .filter_map(|it| it.guest.shown.as_ref());
-    shown.filter(|it| it.phase() == GuestPhase::Frozen).count()
+        .flat_map(|known| &known.guest.shown);
+    shown
+        .filter(|shown| shown.phase() == GuestPhase::Frozen)
+        .count()
 }
 
 /// The resources whose guests `HeldIoMonitor` keeps paused.
@@ -86,10 +88,7 @@ fn held_io_problem(resource: &ResourceConfig) -> Option<Problem> {
 
 /// The number of connections that this node forwards. It drops when the Primary interrupts them.
 fn forwarded_count(board: &BoardState) -> usize {
-    let shards = board
-        .resources
-        .values()
-        .filter_map(|known| known.shard.as_ref());
+    let shards = board.resources.values().flat_map(|known| &known.shard);
     shards
         .filter(|shard| shard.engine.role == Role::Secondary)
         .map(|shard| shard.nbd_clients.len())
@@ -123,13 +122,11 @@ impl ResumeMonitor {
         let all = monitor.pauses.all();
         // QEMU may confirm a pause only after libvirt has restarted, too. Intercept that late reply, which the new
         // libvirt does not expect.
-        for pause in all.iter().filter(|it| it.was_running) {
+        for pause in all.iter().filter(|pause| pause.was_running) {
             late_reply::intercept(&pause.control, pause.pid);
         }
-        monitor.publish(
-            daemon,
-            &Vec::from_iter(all.iter().map(|pause| (pause, ResumeBlocker::NotServed))),
-        );
+        let left = Vec::from_iter(all.iter().map(|pause| (pause, ResumeBlocker::NotServed)));
+        monitor.publish(daemon, &left);
         monitor
     }
 
@@ -158,17 +155,10 @@ impl ResumeMonitor {
 
     /// Reconnects the guest's disks and ends its pause, or says why it must stay paused.
     fn resume(&self, node: &Node, pause: &Pause) -> Result<(), ResumeBlocker> {
-        let resources = Vec::from_iter(
-            pause
-                .resources
-                .iter()
-                .filter_map(|name| node.daemon.resources().named(name)),
-        );
-        let forwarded = Vec::from_iter(
-            resources
-                .iter()
-                .filter(|resource| self.is_forwarded(node, resource)),
-        );
+        let named = |name: &String| node.daemon.resources().named(name);
+        let resources = Vec::from_iter(pause.resources.iter().filter_map(named));
+        let mut forwarded = resources.clone();
+        forwarded.retain(|resource| self.is_forwarded(node, resource));
         let is_forwarded = |id| forwarded.iter().any(|resource| resource.id() == id);
         let is_served = |board: &BoardState| {
             let is_ending = board.again || board.stopping;
@@ -192,11 +182,9 @@ impl ResumeMonitor {
         }));
         let is_connected = |board: &BoardState| {
             disks.iter().all(|(_, resource, index)| {
-                let mut clients = board
-                    .shard_state(*resource)
-                    .into_iter()
-                    .flat_map(|shard| shard.nbd_clients.iter())
-                    .filter(|client| client.pid == Some(pause.pid));
+                let shard = &board.known(*resource).shard;
+                let clients = shard.iter().flat_map(|shard| shard.nbd_clients.iter());
+                let mut clients = clients.filter(|client| client.pid == Some(pause.pid));
                 match is_forwarded(*resource) {
                     // Only the Primary knows which volume a connection has.
                     true => {
@@ -232,11 +220,8 @@ impl ResumeMonitor {
                     .daemon
                     .read(|board| is_served(board) && is_connected(board))
         };
-        if !self
-            .pauses
-            .end(pause.pid, may_run)
-            .map_err(ResumeBlocker::Hypervisor)?
-        {
+        let has_ended = self.pauses.end(pause.pid, may_run);
+        if !has_ended.map_err(ResumeBlocker::Hypervisor)? {
             return Err(ResumeBlocker::NotServed);
         }
         if pause.was_running {
@@ -252,12 +237,11 @@ impl ResumeMonitor {
             // Wait until the board shows the guest as running. A move would otherwise mistake the pause for the
             // administrator's, and keep the guest paused.
             node.daemon.wait(Timeout::Thread, |board| {
-                let mut conditions = resources
+                let mut guests = resources
                     .iter()
-                    .map(|resource| board.known(resource.id()).guest.condition);
-                conditions
-                    .all(|condition| condition != Some(Condition::Paused))
-                    .then_some(())
+                    .map(|resource| &board.known(resource.id()).guest);
+                let runs = guests.all(|guest| guest.condition != Some(Condition::Paused));
+                runs.then_some(())
             });
         }
         Ok(())
@@ -273,15 +257,11 @@ impl ResumeMonitor {
             .filter_map(|id| daemon.resources().with_id(*id));
         let mut problems = Vec::from_iter(held.filter_map(|resource| held_io_problem(&resource)));
         for (pause, obstacle) in left {
-            let overdue_at = earlier
-                .get(&pause.pid)
-                .copied()
-                .unwrap_or(now.plus(OVERDUE_AFTER));
+            let overdue_at = *earlier.get(&pause.pid).unwrap_or(&now.plus(OVERDUE_AFTER));
             self.overdue_at.insert(pause.pid, overdue_at);
-            let severity = if now < overdue_at {
-                Severity::Note
-            } else {
-                Severity::Warning
+            let severity = match now < overdue_at {
+                true => Severity::Note,
+                false => Severity::Warning,
             };
             problems.extend(pause.resources.iter().map(|resource| Problem {
                 severity,
@@ -331,12 +311,8 @@ impl Monitor for ResumeMonitor {
         self.frozen_count = node.daemon.read(frozen_count);
         let (mut all, mut left) = (self.pauses.all(), Vec::new());
         let held = node.daemon.read(paused_for_io);
-        all.retain(|pause| {
-            !pause
-                .resources
-                .iter()
-                .any(|name| held.contains(&ResourceId::of_name(name)))
-        });
+        let is_held = |name: &String| held.contains(&ResourceId::of_name(name));
+        all.retain(|pause| !pause.resources.iter().any(is_held));
         if held != self.paused_for_io {
             self.paused_for_io = held;
             // Publish the pauses that have just become resumable before working on them, since a move has to wait for

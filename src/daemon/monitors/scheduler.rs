@@ -1,9 +1,9 @@
 //! The loop that runs the monitors: the daemon's background checks. A monitor runs one pass when its interval is over,
 //! or when it sees news on the board, the state that all threads of the daemon share.
 //!
-//! A pass may hang on a disk or on another node, so each monitor has a worker, and the loop itself only waits. A monitor
-//! whose pass hangs is not run again until that has ended; no other one is delayed by it. The workers start with the
-//! loop, so monitors go on when the host can start no more threads.
+//! A pass may hang on a disk or on another node, so each monitor has a worker, and the loop itself only waits. A
+//! monitor whose pass hangs is not run again until that has ended; no other one is delayed by it. The workers start
+//! with the loop, so monitors go on when the host can start no more threads.
 
 use std::io;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ pub(crate) trait Monitor: Send + 'static {
     fn interval(&self) -> Duration;
 
     /// Whether a pass is due before that. Asked after changes of the board, which is locked meanwhile.
-    fn has_news(&self, _settings: &Daemon, _board: &BoardState) -> bool {
+    fn has_news(&self, _daemon: &Daemon, _board: &BoardState) -> bool {
         false
     }
 
@@ -71,13 +71,8 @@ impl Monitors {
             spawn_named(name, STACK_LEN, move || work(&node, passes, &done))?;
             idle.push(Scheduled::new(monitor, worker));
         }
-        let scheduler = Scheduler {
-            node,
-            idle,
-            finished,
-            seen: None,
-        };
-        spawn_named("monitors", STACK_LEN, move || scheduler.run()).map(drop)
+        let run = move || schedule(&node.daemon, idle, &finished);
+        spawn_named("monitors", STACK_LEN, run).map(drop)
     }
 }
 
@@ -108,39 +103,28 @@ impl Scheduled {
     }
 }
 
-struct Scheduler {
-    node: Arc<Node>,
-    idle: Vec<Scheduled>,
-    /// A monitor comes back this way after its pass, so it holds each at most once.
-    finished: Receiver<Scheduled>,
-    /// The board's generation and its count of wake-ups when the monitors were last asked for news.
-    seen: Option<(u64, u64)>,
-}
-
-impl Scheduler {
-    fn run(mut self) {
-        while let Some(due) = self.wait() {
-            for one in due {
-                one.worker.clone().send(one).ok();
-            }
-        }
-    }
-
-    /// Waits until there may be something to do, and takes the monitors that are due. `None`: the node stops.
-    fn wait(&mut self) -> Option<Vec<Scheduled>> {
-        let next = self.idle.iter().map(|it| it.due).min();
+/// Sends each of the `idle` monitors to its worker when it is due, until the node stops. A monitor comes back through
+/// `finished` after its pass.
+fn schedule(daemon: &Daemon, mut idle: Vec<Scheduled>, finished: &Receiver<Scheduled>) {
+    let version = |board: &BoardState| Some((board.generation, board.wakeups));
+    // The board's version when the monitors were last asked for news.
+    let mut seen = None;
+    loop {
+        let next = idle.iter().map(|scheduled| scheduled.due).min();
         let timeout = next.map_or(IDLE, |at| at.since(clock::now()));
-        let daemon = &self.node.daemon;
-        let version = |board: &BoardState| Some((board.generation, board.wakeups));
-        (daemon.board).wait_batched(timeout, |board| (version(board) != self.seen).then_some(()));
-        daemon.read(|board| {
-            self.seen = version(board);
-            self.idle.extend(self.finished.try_iter());
+        (daemon.board).wait_batched(timeout, |board| (version(board) != seen).then_some(()));
+        let due = daemon.read(|board| {
+            seen = version(board);
+            idle.extend(finished.try_iter());
             let now = clock::now();
             let is_due =
                 |one: &mut Scheduled| now >= one.due || one.monitor.has_news(daemon, board);
-            (!board.stopping).then(|| self.idle.extract_if(.., is_due).collect())
-        })
+            (!board.stopping).then(|| Vec::from_iter(idle.extract_if(.., is_due)))
+        });
+        let Some(due) = due else { return };
+        for scheduled in due {
+            scheduled.worker.clone().send(scheduled).ok();
+        }
     }
 }
 

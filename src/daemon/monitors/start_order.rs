@@ -8,6 +8,7 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -67,26 +68,22 @@ impl Monitor for StartOrderMonitor {
             let held = node.daemon.read(|board| {
                 let is_held = is_held(board, id, Some(resource)) && serves(board, resource);
                 let guest = &board.resources.get(&id).filter(|_| is_held)?.guest;
-                let is_here = guest.shown.as_ref().is_some_and(|it| it.here);
-                Some((
-                    guest.activation?.number,
-                    is_here,
-                    guest.rules.waits_for.clone(),
-                ))
+                let is_here = guest.shown.as_ref().is_some_and(|shown| shown.here);
+                let waits_for = guest.rules.waits_for.clone();
+                Some((guest.activation?.number, is_here, waits_for))
             });
             let Some(((activation, is_here, shown), guest)) = held.zip(resource.guest.as_ref())
             else {
                 continue;
             };
             let since = earlier.get(&id).copied().unwrap_or_else(clock::now);
-            let count = Workloads::of(all.iter().map(|it| &**it))
-                .predecessors(&guest.domain)
-                .len();
+            let rules = Workloads::of(all.iter().map(Arc::as_ref));
+            let count = rules.predecessors(&guest.domain).len();
             let mut waits_for = guest.after.clone();
             waits_for.retain(|name| {
                 let other = all
                     .iter()
-                    .find(|it| it.guest.iter().any(|it| it.domain == *name));
+                    .find(|other| other.guest.iter().any(|guest| guest.domain == *name));
                 other.filter(|_| !is_here).is_some_and(|other| {
                     let known = node.daemon.read(|board| progress_here(board, other));
                     let progress = known.unwrap_or_else(|| progress_there(&peer, other));
@@ -110,26 +107,30 @@ impl Monitor for StartOrderMonitor {
 
 /// `None` if the peer serves the resource.
 fn progress_here(board: &BoardState, resource: &ResourceConfig) -> Option<Progress> {
-    let controller = board.controller_state(resource.id());
     if serves(board, resource) {
-        let guest = &board.resources.get(&resource.id())?.guest;
-        let activation = guest.activation.map(|it| it.number);
-        let shown = guest
-            .shown
-            .as_ref()
-            .filter(|it| Some(it.activation) == activation);
-        return Some(shown.map_or(Progress::Expected, |it| progress_of(it.phase())));
+        let activation = board
+            .known(resource.id())
+            .guest
+            .activation
+            .map(|activation| activation.number);
+        let shown = board
+            .guest(resource.id())
+            .filter(|shown| Some(shown.activation) == activation);
+        return Some(shown.map_or(Progress::Expected, |shown| progress_of(shown.phase())));
     }
-    match controller {
-        Some(it) if it.peer.is_some_and(|it| it.active) => None,
-        Some(it) if it.view.is_some_and(|it| it.held) => Some(Progress::NotComing),
+    let peer = board
+        .controller_state(resource.id())
+        .and_then(|state| state.peer);
+    match board.view(resource.id()) {
+        _ if peer.is_some_and(|peer| peer.active) => None,
+        Some(view) if view.held => Some(Progress::NotComing),
         _ => Some(Progress::Expected),
     }
 }
 
 fn progress_there(peer: &PeerView, resource: &ResourceConfig) -> Progress {
     let guest = peer.guest(&resource.name);
-    guest.map_or(Progress::Expected, |it| progress_of(it.phase()))
+    guest.map_or(Progress::Expected, |shown| progress_of(shown.phase()))
 }
 
 fn progress_of(phase: GuestPhase) -> Progress {

@@ -35,14 +35,15 @@ struct Attempt {
 
 #[derive(Default)]
 pub(crate) struct OffsiteMonitor {
-    /// [`Daemon::live`] at the last pass.
+    /// The configuration at the last pass. Each `adjust` replaces the `Arc`, which shows the change.
     live: Arc<Config>,
     has_commands: bool,
     /// By the name of the resource.
     attempts: BTreeMap<String, Attempt>,
 }
 
-/// Runs the worker to its end, and returns why it has failed. It is killed if its command is no longer wanted.
+/// Runs the worker to its end, and returns why the copy has failed, if it has. The worker is killed if its command is
+/// changed or removed in the configuration meanwhile.
 fn run_worker(
     daemon: &Daemon,
     schedule: Schedule,
@@ -63,7 +64,8 @@ fn run_worker(
         }
     }
     let group = Pid::from_raw(process.id().cast_signed());
-    // The command of a killed worker would keep the directory's lock, without a timeout, and beside the next copy.
+    // If the worker was killed, kill its command, too. That would keep the backup directory's lock without any timeout,
+    // and run beside the next copy.
     let answer = worker::answer_of(process).inspect_err(|_| _ = killpg(group, Signal::SIGKILL));
     Ok(match answer? {
         Reply::Error(report) => Some(format!("{}: {}", report.what, report.why)),

@@ -1,7 +1,7 @@
 //! A background monitor that reports a directory to which this host could not write its next scheduled backup.
 //!
-//! Opening the directory wakes its disks, and keeps an automount mounted. So a good one is opened only after a change of
-//! the configuration or of its mount, and once before each backup. In between, only the mount table is read.
+//! Opening the directory wakes its disks, and keeps an automount mounted. So a good one is opened only after a change
+//! of the configuration or of its mount, and once before each backup. In between, only the mount table is read.
 //!
 //! A worker, a `twinadm` process, opens it, since a file server may hang for any time. A worker that hangs is kept and
 //! asked again, so that such processes do not pile up.
@@ -31,14 +31,14 @@ const LEAD_SECONDS: u64 = 12 * 3600;
 
 /// The circumstances of a check. A good result holds until they change.
 #[derive(Debug, PartialEq)]
-struct Occasion {
+struct Circumstances {
     /// The mount at the mount point, or the automounter that makes it. That stays while its mounts come and go.
     mount: Option<MountEntry>,
     /// The due time of the next backup that is further away than [`LEAD_SECONDS`].
     due: Option<u64>,
 }
 
-impl Occasion {
+impl Circumstances {
     fn of(table: &[MountEntry], point: &Path, schedules: &[Schedule], unix_seconds: u64) -> Self {
         let is_automounter = |mount: &&MountEntry| {
             mount.fs_type == "autofs" && point.starts_with(&mount.mount_point)
@@ -57,10 +57,10 @@ impl Occasion {
 
 pub(crate) struct BackupTargetMonitor {
     publisher: Publisher<subject::BackupTargets>,
-    /// [`Daemon::live`] at the last pass.
+    /// The configuration at the last pass. Each `adjust` replaces the `Arc`, which shows the change.
     live: Arc<Config>,
     has_targets: bool,
-    good: BTreeMap<BackupTarget, Occasion>,
+    good: BTreeMap<BackupTarget, Circumstances>,
     hanging: BTreeMap<BackupTarget, Running>,
 }
 
@@ -131,21 +131,16 @@ impl Monitor for BackupTargetMonitor {
         self.has_targets = !targets.is_empty();
         self.hanging
             .retain(|target, _| targets.contains_key(target));
-        let (table, now) = (
-            mounts::read().unwrap_or_default(),
-            clock::unix_millis() / 1000,
-        );
+        let table = mounts::read().unwrap_or_default();
+        let now = clock::unix_millis() / 1000;
         let mut problems = Vec::new();
         for (target, schedules) in targets {
-            let occasion = Occasion::of(&table, &target.mount_point, &schedules, now);
-            let is_known = self
-                .good
-                .remove(&target)
-                .is_some_and(|checked| checked == occasion);
+            let circumstances = Circumstances::of(&table, &target.mount_point, &schedules, now);
+            let is_known = self.good.remove(&target).as_ref() == Some(&circumstances);
             if !is_known && let Some(problem) = self.problem(&node.daemon, &target) {
                 problems.push(problem);
             } else {
-                self.good.insert(target, occasion);
+                self.good.insert(target, circumstances);
             }
         }
         self.publisher.set(|step| step.unusable(), problems);
@@ -160,25 +155,32 @@ mod tests {
 
     const SHARE: &str = "40 30 0:50 / /mnt/nas rw - nfs4 nas:/backup rw\n";
 
-    fn occasion(table: &str, hour: u64) -> Occasion {
+    fn circumstances(table: &str, hour: u64) -> Circumstances {
         let nightly = Vec::from_iter(parse_schedule("01:00").unwrap());
         let table = mounts::parse(table.as_bytes());
-        Occasion::of(&table, Path::new("/mnt/nas"), &nightly, (240 + hour) * 3600)
+        Circumstances::of(&table, Path::new("/mnt/nas"), &nightly, (240 + hour) * 3600)
     }
 
     #[test]
     fn a_lost_mount_is_checked_at_once_but_an_automount_may_expire() {
-        assert_ne!(occasion(SHARE, 0), occasion("", 0));
-        assert_ne!(occasion(SHARE, 0), occasion(&SHARE.replace("rw", "ro"), 0));
+        assert_ne!(circumstances(SHARE, 0), circumstances("", 0));
+        assert_ne!(
+            circumstances(SHARE, 0),
+            circumstances(&SHARE.replace("rw", "ro"), 0)
+        );
         for point in ["/mnt/nas", "/mnt"] {
             let idle = format!("30 1 0:40 / {point} rw - autofs systemd-1 rw\n");
-            assert_eq!(occasion(&idle, 0), occasion(&format!("{idle}{SHARE}"), 0));
+            assert_eq!(
+                circumstances(&idle, 0),
+                circumstances(&format!("{idle}{SHARE}"), 0)
+            );
         }
     }
 
     #[test]
     fn the_directory_of_a_nightly_backup_is_opened_once_a_day() {
-        let checks = (1..=48).filter(|hour| occasion(SHARE, hour - 1) != occasion(SHARE, *hour));
+        let checks =
+            (1..=48).filter(|hour| circumstances(SHARE, hour - 1) != circumstances(SHARE, *hour));
         assert_eq!(Vec::from_iter(checks), [13, 37]);
     }
 }

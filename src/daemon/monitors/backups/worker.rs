@@ -27,7 +27,7 @@ const NICE: i32 = 10;
 pub(super) enum WorkerState {
     Working,
     Stalled,
-    /// It has ended, or nothing more is expected of it.
+    /// The process has ended, its task was interrupted, or it has no running task during a shutdown.
     Over,
 }
 
@@ -36,17 +36,17 @@ pub(super) struct BackupWorker {
     board: Board,
     began: Instant,
     node: String,
-    /// The ids of the records from before its start. One of them may name an earlier process with its id.
+    /// The ids of the task records that existed before the worker. One of them may belong to an earlier process with
+    /// the same pid.
     older: BTreeSet<String>,
 }
 
 impl BackupWorker {
     pub(super) fn start(daemon: &Daemon, job: &Job) -> Result<Self, ErrorReport> {
-        let older = store::records(&daemon.board)
-            .iter()
-            .map(|it| it.id.clone())
-            .collect();
-        // The worker inherits the priority of a thread that takes no locks.
+        let records = store::records(&daemon.board);
+        let older = records.iter().map(|record| record.id.clone()).collect();
+        // The worker inherits the nice value of the thread that starts it. A thread of its own is used, since one with
+        // a low priority must hold none of the daemon's locks.
         let start = || {
             setpriority_process(None, NICE).ok();
             worker::start(daemon, job)
@@ -66,13 +66,13 @@ impl BackupWorker {
         })
     }
 
-    /// Waits at most `timeout` for its end.
+    /// Waits at most `timeout` for the process to end, and otherwise judges it by its task records.
     pub(super) fn poll(&mut self, timeout: Duration, is_shutting_down: bool) -> WorkerState {
         if self.process.ends_within(timeout) {
             return WorkerState::Over;
         }
         let records = self.records();
-        match records.iter().find(|it| it.is_running()) {
+        match records.iter().find(|record| record.is_running()) {
             Some(record) if record.is_stalled() => WorkerState::Stalled,
             Some(_) => WorkerState::Working,
             // A shutdown finds only backups that have a record.
@@ -87,9 +87,9 @@ impl BackupWorker {
         }
     }
 
-    /// Its result. Kills it if it has not ended.
+    /// The result of the backup. Kills the process if it does not end soon.
     pub(super) fn finish(mut self) -> Result<(), ErrorReport> {
-        let is_cancelled = self.records().iter().any(|it| it.is_cancelled);
+        let is_cancelled = self.records().iter().any(|record| record.is_cancelled);
         let answer = match self.process.ends_within(Timeout::Brief.get()) {
             true => worker::answer_of(self.process),
             false => {
@@ -110,14 +110,11 @@ impl BackupWorker {
 
     fn records(&self) -> Vec<TaskRecord> {
         let pid = i32::try_from(self.process.id()).ok();
-        let is_own = |it: &&TaskRecord| {
-            it.pid == pid && it.node == self.node && !self.older.contains(&it.id)
+        let is_own = |record: &&TaskRecord| {
+            record.pid == pid && record.node == self.node && !self.older.contains(&record.id)
         };
-        store::records(&self.board)
-            .iter()
-            .filter(is_own)
-            .cloned()
-            .collect()
+        let all = store::records(&self.board);
+        all.iter().filter(is_own).cloned().collect()
     }
 }
 

@@ -75,27 +75,20 @@ impl Hardware {
             .filter_map(|speeds| speeds[RequestKind::Probe as usize]);
         let best = probes.min_by_key(|speed| speed.service);
         for ((disk, window), mut speeds) in disks.iter_mut().zip(&windows).zip(speeds) {
-            let Watched {
-                part,
-                health,
-                is_probed,
-                ..
-            } = &mut **disk;
             let probe = &mut speeds[RequestKind::Probe as usize];
-            *probe = probe.or(best.filter(|_| *is_probed));
-            health.note_window(speeds, window.is_silent(), |kind| twin(part, kind));
+            *probe = probe.or(best.filter(|_| disk.is_probed));
+            let twin = |kind| twin(&disk.part, kind);
+            disk.health.note_window(speeds, window.is_silent(), twin);
         }
         if self
             .rounds
             .iter()
             .all(|(round_start, _)| now.since(*round_start) >= ROUND_STUCK)
         {
-            self.begin_round(
-                disks,
-                windows
-                    .iter()
-                    .any(|window| window.latency_max() >= STRAINED),
-            );
+            let is_strained = windows
+                .iter()
+                .any(|window| window.latency_max() >= STRAINED);
+            self.begin_round(disks, is_strained);
         }
     }
 
@@ -138,19 +131,12 @@ impl Hardware {
         } else {
             ROUND_PART.max(disks.len().div_ceil(ROUND_PART))
         });
-        let due = Vec::from_iter(
-            failed
-                .iter()
-                .chain(&others)
-                .map(|disk| (disk.path.clone(), disk.probe.clone())),
-        );
-        // Healthy hardware gets one thread for all probes (one chunk of `usize::MAX`), and otherwise each probe gets
-        // its own.
+        let due = failed.iter().chain(&others);
+        let due = Vec::from_iter(due.map(|disk| (disk.path.clone(), disk.probe.clone())));
+        // Healthy hardware gets one thread for all probes. Otherwise each probe gets its own.
         let is_healthy = failed.is_empty() && self.rounds.is_empty();
-        for due in due
-            .chunks(if is_healthy { usize::MAX } else { 1 })
-            .map(<[_]>::to_vec)
-        {
+        let probes_per_thread = if is_healthy { usize::MAX } else { 1 };
+        for due in due.chunks(probes_per_thread).map(<[_]>::to_vec) {
             let round = spawn_named("disk-probe", STACK_LEN, move || run_round(due));
             self.rounds.extend(round.map(|round| (clock::now(), round)));
         }

@@ -137,10 +137,8 @@ impl Disks {
     fn update_list(&mut self, node: &Node) {
         let daemon = &node.daemon;
         let pasts = self.pasts.get_or_insert_with(|| {
-            Stored::open(
-                Kind::volatile(Format::JSON).at(daemon.run_dir(), "slow-disks"),
-                BTreeMap::new,
-            )
+            let file = Kind::volatile(Format::JSON).at(daemon.run_dir(), "slow-disks");
+            Stored::open(file, BTreeMap::new)
         });
         let store = daemon.state_dir().join(STORE_FILE);
         if self.system.as_ref().is_none_or(|(path, _)| *path != store) {
@@ -207,11 +205,8 @@ fn attached(node: &Node) -> Vec<(Part, PathBuf, DiskProbe)> {
                 return Some((Part::Metadata(name), resource.meta(here).path, probe));
             };
             let volume = resource.volumes.iter().find(|volume| volume.id == id)?;
-            Some((
-                Part::Volume(name, id),
-                volume.replica(here).disk.clone(),
-                probe,
-            ))
+            let path = volume.replica(here).disk.clone();
+            Some((Part::Volume(name, id), path, probe))
         }));
     }
     all

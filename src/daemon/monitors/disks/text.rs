@@ -1,4 +1,8 @@
-//! The figures and warnings of disks, as `status` shows them.
+//! Words the latency figures and the warnings about dead or slow disks, as `status` shows them.
+//!
+//! The disk monitor passes in each disk that it watches, with the verdict of its health check. A disk's *backing* is
+//! the physical hardware below it, and its *twin* is the disk with the same content on the peer. The *service time* is
+//! the latency divided by the work that the disk has completed meanwhile, so it does not depend on the queue depth.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +19,7 @@ use crate::state::daemon::Daemon;
 use crate::state::disks::DiskReport;
 
 pub(super) fn report(daemon: &Daemon, disks: &[Watched]) -> DiskReport {
-    let (mut report, mut told) = (DiskReport::default(), BTreeSet::new());
+    let (mut report, mut reported) = (DiskReport::default(), BTreeSet::new());
     for disk in disks {
         report.speeds.extend(
             RequestKind::ALL
@@ -35,7 +39,7 @@ pub(super) fn report(daemon: &Daemon, disks: &[Watched]) -> DiskReport {
         }
         // The parts of a resource on the same hardware have one cause and one remedy.
         if let Some(verdict) = disk.health.verdict()
-            && told.insert((
+            && reported.insert((
                 disk.part.labels().0,
                 &disk.backing,
                 matches!(verdict, DiskDiagnosis::Slow(_)),
@@ -49,31 +53,25 @@ pub(super) fn report(daemon: &Daemon, disks: &[Watched]) -> DiskReport {
 
 fn speed(disk: &Watched, kind: RequestKind) -> Option<DiskSpeed> {
     let (recent, (resource, label)) = (disk.health.recent(kind)?, disk.part.labels());
-    let mut speed = DiskSpeed::default();
-    (speed.resource, speed.disk) = (resource.map(str::to_owned), label);
-    speed.op = kind.word().to_owned();
-    speed.latency_seconds = recent.latency.as_secs_f64();
-    speed.service_seconds = recent.service.as_secs_f64();
-    speed.usual_seconds = disk
-        .health
-        .past
-        .usual(kind)
-        .unwrap_or_default()
-        .as_secs_f64();
-    Some(speed)
+    let usual = disk.health.past.usual(kind).unwrap_or_default();
+    Some(DiskSpeed {
+        resource: resource.map(str::to_owned),
+        disk: label,
+        op: kind.word().to_owned(),
+        latency_seconds: recent.latency.as_secs_f64(),
+        service_seconds: recent.service.as_secs_f64(),
+        usual_seconds: usual.as_secs_f64(),
+    })
 }
 
 fn problem(daemon: &Daemon, disk: &Watched, verdict: DiskDiagnosis) -> Problem {
     // All clusters of an arbitrator get the same text, and each may know it by another name.
     let is_host = daemon.node().is_data();
-    let (node, path) = (
-        if is_host {
-            daemon.name()
-        } else {
-            "the arbitrator"
-        },
-        disk.path.display(),
-    );
+    let node = match is_host {
+        true => daemon.name(),
+        false => "the arbitrator",
+    };
+    let path = disk.path.display();
     let subject = match &disk.part {
         Part::Volume(name, volume) => {
             format!("{name}: the disk of volume {} on {node} ({path})", volume.0)
@@ -134,19 +132,13 @@ fn problem(daemon: &Daemon, disk: &Watched, verdict: DiskDiagnosis) -> Problem {
     .about(name)
 }
 
-fn figures(
-    daemon: &Daemon,
-    Slowness {
-        kind,
-        speed,
-        usual,
-        twin,
-    }: Slowness,
-) -> String {
-    let request = if kind == RequestKind::Probe {
-        "test read"
-    } else {
-        kind.word()
+fn figures(daemon: &Daemon, slowness: Slowness) -> String {
+    let Slowness {
+        speed, usual, twin, ..
+    } = slowness;
+    let request = match slowness.kind {
+        RequestKind::Probe => "test read",
+        kind => kind.word(),
     };
     let usual = usual.map(|usual| format!(", usually {}", millis(usual)));
     let twin = twin.map(|twin| format!(", {} on {}", millis(twin), daemon.peer_name()));

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId};
-use twinblk_api::{ClusterStatus, ConfigDigest};
+use twinblk_api::ClusterStatus;
 
 use super::placement::newer_there::look_for_newer_data;
 use super::scheduler::{Monitor, Node};
+use crate::commands::apply::files::others;
 use crate::commands::query::version::config_digest;
-use crate::peer::relay::PeerClient;
 use crate::state::board::{BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
@@ -36,10 +36,10 @@ const FIRST_COMPARE_DELAY: Duration = Duration::from_secs(3);
 
 /// How often the peer is asked where the newest data of its guests are. If its host dies before that is known, a guest
 /// may be started here from older data.
-const GUESTS_EVERY: Duration = Duration::from_secs(10);
+const GUESTS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often the arbitrator is asked about a peer that is silent here.
-const WITNESS_EVERY: Duration = Duration::from_secs(2);
+const WITNESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Margin for the fact that a dying node's last heartbeat may reach the arbitrator a little later than this node.
 const HEARD_LATER: Duration = Duration::from_secs(1);
@@ -71,9 +71,7 @@ impl DriftMonitor {
             guests_at: first,
             two_arbitrators: false,
             never_heard: false,
-            silent: node
-                .daemon
-                .read(|board| peer_is_silent(&node.daemon, board)),
+            silent: is_peer_silent(&node.daemon),
         }
     }
 
@@ -81,13 +79,11 @@ impl DriftMonitor {
     /// `Some(false)` if it has lost the peer, too, and `None` if that is unknown.
     fn ask_witness(&mut self, node: &Node) {
         let was_never_heard = core::mem::take(&mut self.never_heard);
-        let silent = node
-            .daemon
-            .read(|board| peer_is_silent(&node.daemon, board));
+        let silent = is_peer_silent(&node.daemon);
         let peer = node.daemon.peer_name();
         let answer = || {
             let report = node.peers.query(NodeId::ARBITRATOR, rpc::quorum()).ok()?;
-            let voter = report.voters.iter().find(|it| it.node == peer)?;
+            let voter = report.voters.iter().find(|voter| voter.node == peer)?;
             // `None` if this process has never heard the peer.
             let silent_for = node.daemon.read(|board| peer_silence(&node.daemon, board));
             match (voter.seen, voter.last_seen_seconds) {
@@ -133,17 +129,14 @@ impl DriftMonitor {
     fn compare_files(&self, node: &Node) {
         let own = config_digest(&node.daemon);
         let known = node.daemon.read(|board| board.config_drift.clone());
-        let others = NodeId::ALL.into_iter().filter(|it| {
-            let configured = node.daemon.config().node(*it).is_some();
-            configured && *it != node.daemon.node()
-        });
-        let differ = others.filter(|other| match ask_for_digest(&node.peers, *other) {
+        let digest_of = |other| node.peers.query(other, rpc::version()).ok()?.config;
+        let differ = others(&node.daemon).filter(|other| match digest_of(*other) {
             Some(theirs) => own.differs(&theirs),
             // Without an answer its last one still counts.
             None => known.contains(other),
         });
         let differ: Vec<_> = differ.collect();
-        for other in differ.iter().filter(|it| !known.contains(it)) {
+        for other in differ.iter().filter(|other| !known.contains(other)) {
             let name = node.daemon.node_name(*other);
             tracing::warn!(
                 "{name} runs with other files than this node: make them the same, then run twinadm adjust on both"
@@ -156,40 +149,41 @@ impl DriftMonitor {
 impl Monitor for DriftMonitor {
     fn interval(&self) -> Duration {
         match self.silent {
-            true => WITNESS_EVERY,
+            true => WITNESS_INTERVAL,
             false => self.compare_at.min(self.guests_at).since(clock::now()),
         }
     }
 
     fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
-        peer_is_silent(daemon, board) != self.silent
+        hears_only_arbitrator(daemon, board) != self.silent
     }
 
     fn run(&mut self, node: &Node) {
         self.ask_witness(node);
         if !self.silent && clock::now() >= self.guests_at {
             look_for_newer_data(node);
-            self.guests_at = clock::now().plus(GUESTS_EVERY);
+            self.guests_at = clock::now().plus(GUESTS_INTERVAL);
         }
         if clock::now() >= self.compare_at {
             self.compare_files(node);
             self.count_arbitrators(node);
             let differ = node.daemon.read(|board| !board.config_drift.is_empty());
             let is_urgent = differ && !self.two_arbitrators;
-            self.compare_at = clock::now().plus(if is_urgent {
-                COMPARE_INTERVAL_WHILE_DIFFERENT
-            } else {
-                COMPARE_INTERVAL
+            self.compare_at = clock::now().plus(match is_urgent {
+                true => COMPARE_INTERVAL_WHILE_DIFFERENT,
+                false => COMPARE_INTERVAL,
             });
         }
-        self.silent = node
-            .daemon
-            .read(|board| peer_is_silent(&node.daemon, board));
+        self.silent = is_peer_silent(&node.daemon);
     }
 }
 
+fn is_peer_silent(daemon: &Daemon) -> bool {
+    daemon.read(|board| hears_only_arbitrator(daemon, board))
+}
+
 /// Whether this node hears the arbitrator but not its peer.
-fn peer_is_silent(daemon: &Daemon, board: &BoardState) -> bool {
+fn hears_only_arbitrator(daemon: &Daemon, board: &BoardState) -> bool {
     let sees = |node| is_heard(board, node);
     daemon.node().is_data() && sees(NodeId::ARBITRATOR) && !sees(daemon.peer())
 }
@@ -201,14 +195,10 @@ fn peer_silence(daemon: &Daemon, board: &BoardState) -> Option<Duration> {
     Some(last_seen + status_age)
 }
 
-fn ask_for_digest(peers: &PeerClient, other: NodeId) -> Option<ConfigDigest> {
-    peers.query(other, rpc::version()).ok()?.config
-}
-
 /// Whether this node, which gets answers from the arbitrator, reaches another copy of it than `peer` does. One
 /// arbitrator would hear every node that it answers.
 fn are_two_arbitrators(peer: &ClusterStatus, arbitrator: &ClusterStatus) -> bool {
-    let answers_peer = peer.arbitrator.as_ref().is_some_and(|it| it.seen);
+    let answers_peer = peer.arbitrator.as_ref().is_some_and(|voter| voter.seen);
     answers_peer && arbitrator.voters_seen < arbitrator.voters
 }
 

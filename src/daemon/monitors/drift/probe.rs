@@ -11,6 +11,7 @@ use replicator::types::{Instant, NodeId, Role};
 use twinblk_api::{Code, Problem, Status};
 
 use super::shared_problems;
+use crate::commands::apply::files::others;
 use crate::commands::role::accept_loss::{AcceptedLosses, follow_accepted_losses};
 use crate::monitors::scheduler::{Monitor, Node};
 use crate::state::board::{Probed, Publisher, subject};
@@ -69,18 +70,15 @@ impl Series {
     /// The published findings without the problems that have ended, as after a move. They do not wait until their
     /// successors are confirmed.
     fn without_ended(&self, mut published: Probed) -> Probed {
-        for (problems, found) in [
-            (&mut published.readiness, &self.newest.readiness),
-            (
-                &mut published.takeover_blockers,
-                &self.newest.takeover_blockers,
-            ),
-            (&mut published.alarms, &self.newest.alarms),
-        ] {
+        let drop_ended = |problems: &mut Vec<Problem>, found: &[Problem]| {
             problems.retain(|old| {
                 (found.iter()).any(|new| (new.id, &new.resource) == (old.id, &old.resource))
             });
-        }
+        };
+        let newest = &self.newest;
+        drop_ended(&mut published.readiness, &newest.readiness);
+        drop_ended(&mut published.takeover_blockers, &newest.takeover_blockers);
+        drop_ended(&mut published.alarms, &newest.alarms);
         published
     }
 
@@ -102,12 +100,10 @@ impl ProbeMonitor {
         losses: &Arc<AcceptedLosses>,
         publisher: Publisher<subject::Probes>,
     ) -> Self {
-        let is_other = |id: &NodeId| *id != daemon.node() && daemon.config().node(*id).is_some();
-        let others = NodeId::ALL.into_iter().filter(is_other);
         Self {
             losses: Arc::clone(losses),
             publisher,
-            others: others.map(|id| (id, Series::default())).collect(),
+            others: others(daemon).map(|id| (id, Series::default())).collect(),
         }
     }
 }
@@ -169,7 +165,7 @@ fn probe(node: &Node, other: NodeId, publisher: &Publisher<subject::Probes>) -> 
     let lacks_files = node.daemon.read(|board| !board.without_file.is_empty());
     let answer = match (ask(brief.as_ref().map(|first| &*first.name)), brief) {
         (Err(RpcError::Refused(_)), Some(_)) => ask(None),
-        (Ok(it), Some(_)) if it.cluster.problems > 0 || lacks_files => ask(None),
+        (Ok(status), Some(_)) if status.cluster.problems > 0 || lacks_files => ask(None),
         (answer, _) => answer,
     };
     if other.is_data() && node.daemon.node().is_data() {
@@ -200,24 +196,21 @@ fn probe(node: &Node, other: NodeId, publisher: &Publisher<subject::Probes>) -> 
 fn compare(own: &Status, theirs: &Status, seen: bool, is_mismatched: bool) -> Probed {
     let this_node = theirs.cluster.other_node(&own.node);
     // `from_copy`: the other node drops this node's heartbeats, because they seem to come from a stale clone of it.
-    let ignores_this_node = this_node.is_some_and(|it| it.from_copy);
+    let ignores_this_node = this_node.is_some_and(|node| node.from_copy);
     // UDP silence is not blamed on a firewall if a failure drill has cut a node off, or if versions or keys mismatch.
     let is_drill = own.cluster.cut_off || theirs.cluster.cut_off;
     let is_explained = is_drill || is_mismatched || refuses_this_node(own, theirs);
     // If the peer takes this node for an old copy, so does the arbitrator, which cannot say so.
-    let is_ignored = own
-        .cluster
-        .other_nodes
-        .iter()
-        .any(|it| it.ignores_this_node);
+    let mut other_nodes = own.cluster.other_nodes.iter();
+    let is_ignored = other_nodes.any(|other| other.ignores_this_node);
     let served = theirs.resources.iter();
-    let served = served.filter(|it| it.role == Some(Role::Primary));
+    let served = served.filter(|resource| resource.role == Some(Role::Primary));
     Probed {
         udp_blocked: !(seen || ignores_this_node || is_ignored || is_explained),
         ignores_this_node,
         tcp_error: None,
-        tcp_error_there: this_node.and_then(|it| it.tcp_error.clone()),
-        serves: (served.map(|it| it.name.clone()))
+        tcp_error_there: this_node.and_then(|node| node.tcp_error.clone()),
+        serves: (served.map(|resource| resource.name.clone()))
             .filter(|name| own.cluster.without_file.contains(name))
             .collect(),
         ..shared_problems::of(own, theirs)
@@ -227,9 +220,17 @@ fn compare(own: &Status, theirs: &Status, seen: bool, is_mismatched: bool) -> Pr
 /// Whether the mismatch that another node reports is one with this node. Its status names the sender only in words, but
 /// a third node that works with either of the two cannot be the cause.
 fn refuses_this_node(own: &Status, theirs: &Status) -> bool {
-    let sees =
-        |status: &Status, node: &str| status.cluster.other_node(node).is_some_and(|it| it.seen);
-    let others = own.cluster.other_nodes.iter().map(|it| it.node.as_str());
+    let sees = |status: &Status, node: &str| {
+        status
+            .cluster
+            .other_node(node)
+            .is_some_and(|node| node.seen)
+    };
+    let others = own
+        .cluster
+        .other_nodes
+        .iter()
+        .map(|node| node.node.as_str());
     let mut third = others.filter(|node| *node != theirs.node);
     (theirs.cluster.tls_mismatch.is_some() || theirs.cluster.version_mismatch.is_some())
         && third.all(|node| sees(own, node) || sees(theirs, node))

@@ -26,9 +26,6 @@ use twinblk_policy::evidence::Fact;
 use twinblk_policy::fencing::{ArbitratorReport, Contact, Method, Step};
 use twinblk_policy::guests::Fence;
 
-/// The hook's file name.
-const NAME: &str = FENCE;
-
 impl BoardState {
     fn guests_that_wait(&self) -> Vec<Waiting> {
         let waiting = self.resources.iter().filter_map(|(id, known)| {
@@ -69,7 +66,7 @@ impl BoardState {
     /// Whether nothing was heard from `peer` since `then`. If it was heard, it may have booted again after the fencing.
     fn was_silent_since(&self, peer: NodeId, then: Instant) -> bool {
         let both = self.contact(peer).zip(self.node_at);
-        both.is_none_or(|(contact, at)| contact.was_silent_for(at.since(then)))
+        both.is_some_and(|(contact, at)| contact.was_silent_for(at.since(then)))
     }
 }
 
@@ -90,19 +87,21 @@ impl Fencer {
             Some((Step::Attempt(method), waiting)) => (method, waiting),
         };
         self.fences.begin_attempt(method);
-        let end = move |fencer: &Self, has_failed| fencer.fences.end_attempt(method, has_failed);
         let (fencer, status) = (Arc::clone(self), Arc::clone(status));
-        let run = move || match method {
-            Method::Hook => end(&fencer, !fencer.call_fence(&waiting, &status, now)),
-            Method::Query => {
-                fencer.ask_peer_about(&waiting);
-                // A question costs little, so its pauses do not grow.
-                end(&fencer, false);
-            }
+        let run = move || {
+            let has_failed = match method {
+                Method::Hook => !fencer.call_fence(&waiting, &status, now),
+                Method::Query => {
+                    fencer.ask_peer_about(&waiting);
+                    // A query costs little, so its pauses do not grow.
+                    false
+                }
+            };
+            fencer.fences.end_attempt(method, has_failed);
         };
         if let Err(error) = spawn_named("hooks-ask", STACK_LEN, run) {
-            tracing::error!(%error, "no thread can be started for the hook {NAME}");
-            end(self, true);
+            tracing::error!(%error, "no thread can be started for the hook {FENCE}");
+            self.fences.end_attempt(method, true);
         }
     }
 
@@ -110,19 +109,19 @@ impl Fencer {
     fn call_fence(&self, waiting: &[Waiting], status: &Status, begun: Instant) -> bool {
         let peer = self.node.daemon.peer_name();
         let subject = Subject {
-            hook: NAME,
+            hook: FENCE,
             resource: None,
             reason: "takeover",
         };
-        tracing::warn!(peer, "guests wait for the hook {NAME}");
+        tracing::warn!(peer, "guests wait for the hook {FENCE}");
         self.fences.begin_hook(waiting);
         let why = match ask_hook(&self.node.daemon, subject, status, fixed::FENCE_HOOK) {
-            Said::No(why) | Said::Nothing(why) => format!("the hook {NAME} failed: {why}"),
+            Said::No(why) | Said::Nothing(why) => format!("the hook {FENCE} failed: {why}"),
             Said::Yes => {
                 self.fences.confirm_by_hook(|board| {
                     board.was_silent_since(self.node.daemon.peer(), begun)
                 });
-                let text = format!("the hook {NAME} reports that {peer} is fenced");
+                let text = format!("the hook {FENCE} reports that {peer} is fenced");
                 tracing::info!(peer, "{text}");
                 for (id, _) in waiting {
                     self.note(*id, text.clone());
@@ -132,8 +131,8 @@ impl Fencer {
         };
         tracing::warn!(peer, "{why}");
         // Also those that have begun to wait meanwhile.
-        for one in self.node.daemon.read(BoardState::guests_that_wait) {
-            self.note_unfenced(one, why.clone());
+        for guest in self.node.daemon.read(BoardState::guests_that_wait) {
+            self.note_unfenced(guest, why.clone());
         }
         false
     }
@@ -142,14 +141,17 @@ impl Fencer {
     fn ask_peer_about(&self, waiting: &[Waiting]) {
         let peer_view = self.node.peers.view(None);
         let (here, peer) = (self.node.daemon.name(), self.node.daemon.peer_name());
-        for one in waiting {
-            let name = self.node.daemon.resource_name(one.0);
+        for guest in waiting {
+            let name = self.node.daemon.resource_name(guest.0);
             if peer_view.fact(|status| lacks_guest(status, &name, here)) != Fact::Yes {
                 let why =
                     format!("{peer} answers, but has not reported that the guest has ended there");
-                self.note_unfenced(*one, why);
-            } else if self.fences.settle(*one, Fence::Proved) {
-                self.note(one.0, format!("{peer} answers, and does not run the guest"));
+                self.note_unfenced(*guest, why);
+            } else if self.fences.settle(*guest, Fence::Proved) {
+                self.note(
+                    guest.0,
+                    format!("{peer} answers, and does not run the guest"),
+                );
             }
         }
     }
@@ -161,11 +163,11 @@ impl Fencer {
         let spared = Fence::Owed {
             failure: Some(why.clone()),
         };
-        for one in waiting {
+        for guest in waiting {
             // Recording the reason changes the board, which triggers another pass, so record it only once.
-            let is_recorded = |board: &BoardState| board.known(one.0).guest.fence == spared;
+            let is_recorded = |board: &BoardState| board.known(guest.0).guest.fence == spared;
             if !self.node.daemon.read(is_recorded) {
-                self.note_unfenced(*one, why.clone());
+                self.note_unfenced(*guest, why.clone());
             }
         }
     }
@@ -175,10 +177,10 @@ impl Fencer {
     }
 
     /// Records why the guest still waits, on the board and in the history.
-    fn note_unfenced(&self, one: Waiting, why: String) {
+    fn note_unfenced(&self, guest: Waiting, why: String) {
         let failure = Some(why.clone());
-        if self.fences.settle(one, Fence::Owed { failure }) {
-            self.note(one.0, why);
+        if self.fences.settle(guest, Fence::Owed { failure }) {
+            self.note(guest.0, why);
         }
     }
 }
@@ -186,9 +188,9 @@ impl Fencer {
 /// Whether the node that made `status` has looked for the guest of `resource` and has not found it, and knows that
 /// `successor` is the Primary. It names itself as the guest's node as long as the process is there.
 fn lacks_guest(status: &Status, resource: &str, successor: &str) -> bool {
-    let shown = status.resources.iter().find(|it| it.name == resource);
-    let guest = shown.and_then(|it| it.guest.as_ref());
-    guest.is_some_and(|it| it.can_start.is_some() && it.node.as_deref() == Some(successor))
+    let shown = status.resources.iter().find(|shown| shown.name == resource);
+    let guest = shown.and_then(|resource| resource.guest.as_ref());
+    guest.is_some_and(|guest| guest.can_start.is_some() && guest.node.as_deref() == Some(successor))
 }
 
 #[cfg(test)]
@@ -260,6 +262,7 @@ mod tests {
         let mut board = board(9);
         assert!(!board.was_silent_since(NodeId::A, at(90)));
         assert!(board.was_silent_since(NodeId::A, at(92)));
+        assert!(!BoardState::default().was_silent_since(NodeId::A, at(92)));
         assert!(!board.settle((VM, 0), Fence::Proved), "another activation");
         assert!(board.settle((VM, 1), Fence::Proved));
         let failure = Some("late".to_owned());

@@ -5,8 +5,9 @@
 //! those about roles: a failover script does not wait for a notification. Nothing in the daemon waits for these
 //! hooks except its orderly stop, and that not for long.
 //!
-//! Only two hooks are asked, and may say no: `pre_promote` and `fence`. The thread that watches starts a thread for each
-//! of their calls. The board is the daemon's shared state, and its generation counts its changes. No hook can delay a write.
+//! Only two hooks are asked, and may say no: `pre_promote` and `fence`. The thread that watches starts a thread for
+//! each of their calls. The board is the daemon's shared state, and its generation counts its changes. No hook can
+//! delay a write.
 
 mod fence;
 mod triggers;
@@ -26,7 +27,7 @@ use twinblk_host::wait::{Wait, fixed};
 use self::fence::Fencer;
 use self::triggers::{Call, Observer};
 use crate::commands::role::pre_promote::PrePromoteRunner;
-use crate::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
+use crate::hooks::{DIRECTORY, SCHEMA, defect, run};
 use crate::monitors::scheduler::Node;
 use crate::state::board::Board;
 use crate::state::daemon::timing;
@@ -42,7 +43,7 @@ use twinblk_quorum::controller::Input;
 const CALLS_MAX: usize = 1024;
 
 /// Longest pause between two looks at the status, and at whether there are any hooks.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How far the hook threads have got, for an orderly stop that waits for them.
 #[derive(Default)]
@@ -111,19 +112,14 @@ struct Queues {
 }
 
 impl Queues {
-    fn of(&self, hook: Hook) -> &SyncSender<QueuedCall> {
-        match hook.is_of_roles() {
-            true => &self.roles,
-            false => &self.others,
-        }
-    }
-
     /// Queues a call. Returns false if its queue is full.
-    fn take(&self, queued: QueuedCall) -> bool {
-        let hook = queued.call.hook;
-        let of_roles = usize::from(hook.is_of_roles());
+    fn push(&self, queued: QueuedCall) -> bool {
+        let (queue, of_roles) = match queued.call.hook.is_of_roles() {
+            true => (&self.roles, 1),
+            false => (&self.others, 0),
+        };
         self.progress.roles.fetch_add(of_roles, Ordering::AcqRel);
-        let is_queued = self.of(hook).try_send(queued).is_ok();
+        let is_queued = queue.try_send(queued).is_ok();
         if !is_queued {
             self.progress.roles.fetch_sub(of_roles, Ordering::AcqRel);
         }
@@ -194,8 +190,8 @@ impl HooksThread {
         self.barrier.set(true);
     }
 
-    /// Waits until the hooks for the present roles have run, at most [`fixed::STOP_HOOKS`]. There is time for that: this
-    /// node still answers its peer, and no guest depends on a lease that runs out meanwhile.
+    /// Waits until the hooks for the present roles have run, at most [`fixed::STOP_HOOKS`]. There is time for that:
+    /// this node still answers its peer, and no guest depends on a lease that runs out meanwhile.
     pub(crate) fn settle(&self) {
         let newest = self.board.read(|board| board.generation);
         let progress = &self.progress;
@@ -243,7 +239,10 @@ impl HookWatcher {
             let last = ending.load(Ordering::Acquire);
             // Only a directory that is certainly absent counts as empty: an unreadable one may hold a hook `fence`.
             let found = std::fs::metadata(&directory).map_err(|error| error.kind());
-            if found.map_or_else(|kind| kind == io::ErrorKind::NotFound, |it| !it.is_dir()) {
+            if found.map_or_else(
+                |kind| kind == io::ErrorKind::NotFound,
+                |entry| !entry.is_dir(),
+            ) {
                 observer = None;
                 self.note_installed(Installed::default());
                 // Without hooks no call is ever due, so every generation counts as handled.
@@ -257,18 +256,16 @@ impl HookWatcher {
                 if clock::now() >= fences_from {
                     self.fencer.start_fence_attempt_if_due(&status);
                 }
-                let status = Arc::new(without_scratch(
-                    &node.daemon.board,
-                    Arc::unwrap_or_clone(status),
-                ));
+                let status = Arc::unwrap_or_clone(status);
+                let status = Arc::new(without_scratch(&node.daemon.board, status));
                 let observer = observer.get_or_insert_with(Observer::default);
-                for call in observer.look(clock::now(), &status) {
+                for call in observer.update(clock::now(), &status) {
                     let queued = QueuedCall {
                         call,
                         status: Arc::clone(&status),
                     };
                     let name = queued.call.hook.name();
-                    if !queues.take(queued) {
+                    if !queues.push(queued) {
                         tracing::error!(
                             "{name}: {CALLS_MAX} calls of hooks are already waiting; it is not called"
                         );
@@ -280,7 +277,9 @@ impl HookWatcher {
                 return;
             }
             let deadline = observer.as_ref().and_then(Observer::next_deadline);
-            let wait = deadline.map_or(LOOK_EVERY, |at| at.since(clock::now()).min(LOOK_EVERY));
+            let wait = deadline.map_or(CHECK_INTERVAL, |at| {
+                at.since(clock::now()).min(CHECK_INTERVAL)
+            });
             let follows = observer.is_some();
             node.daemon.board.wait_batched(wait, |board| {
                 let changed = follows && board.generation != seen;
@@ -315,22 +314,16 @@ impl Runner {
             Ok(false) => return,
             Ok(true) => {
                 let (status, call) = (&queued.status, &queued.call);
+                let problem = call.problem.as_ref().map_or("", Code::code);
                 let variables = [
                     ("TWINBLK_HOOK", hook.name()),
                     ("TWINBLK_NODE", status.node.as_str()),
                     ("TWINBLK_RESOURCE", call.resource.as_deref().unwrap_or("")),
-                    (
-                        "TWINBLK_PROBLEM",
-                        call.problem.as_ref().map(Code::code).unwrap_or(""),
-                    ),
+                    ("TWINBLK_PROBLEM", problem),
                 ];
-                run::run(
-                    subprocess::command(&path),
-                    &variables,
-                    &stdin_for(queued),
-                    fixed::HOOK,
-                )
-                .map_err(|why| defect::find(&path).map_or(why.to_string(), run::cannot_run))
+                let input = stdin_for(queued);
+                run::run(subprocess::command(&path), &variables, &input, fixed::HOOK)
+                    .map_err(|why| defect::find(&path).map_or(why.to_string(), run::cannot_run))
             }
             Err(refusal) => Err(refusal.to_string()),
         };

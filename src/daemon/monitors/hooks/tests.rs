@@ -51,18 +51,21 @@ fn held(why: &str) -> Status {
 #[test]
 fn roles_and_resyncs_are_told_as_they_change() {
     let (mut observer, serving) = (Observer::default(), quiet());
-    assert_eq!(hooks(&observer.look(at(0), &serving)), [Hook::PostPromote]);
-    assert_eq!(observer.look(at(1), &serving), []);
+    assert_eq!(
+        hooks(&observer.update(at(0), &serving)),
+        [Hook::PostPromote]
+    );
+    assert_eq!(observer.update(at(1), &serving), []);
     let mut status = serving.clone();
     status.resources[0].role = Some(Role::Secondary);
     status.resources[0].peers[0].volumes[0].replication = ReplicationState::SyncTarget;
-    assert_eq!(hooks(&observer.look(at(2), &status)), [Hook::PostDemote]);
+    assert_eq!(hooks(&observer.update(at(2), &status)), [Hook::PostDemote]);
     assert_eq!(observer.next_deadline(), Some(at(3)));
-    assert_eq!(hooks(&observer.look(at(3), &status)), [Hook::ResyncStart]);
-    let calls = observer.look(at(4), &serving);
+    assert_eq!(hooks(&observer.update(at(3), &status)), [Hook::ResyncStart]);
+    let calls = observer.update(at(4), &serving);
     assert_eq!(hooks(&calls), [Hook::PostPromote, Hook::ResyncDone]);
     status.resources.clear();
-    assert_eq!(hooks(&observer.look(at(5), &status)), [Hook::PostDemote]);
+    assert_eq!(hooks(&observer.update(at(5), &status)), [Hook::PostDemote]);
 }
 
 /// Story: a switch failed, and a host was cut off from the other nodes, but not from the guests' network. It kept the
@@ -70,19 +73,19 @@ fn roles_and_resyncs_are_told_as_they_change() {
 #[test]
 fn a_primary_that_lost_its_lease_counts_as_demoted_until_it_has_one_again() {
     let (mut observer, serving) = (Observer::default(), quiet());
-    observer.look(at(0), &serving);
+    observer.update(at(0), &serving);
     for (second, why) in [(1, "quorum"), (4, "io-error")] {
-        assert_eq!(observer.look(at(second), &held(why)), []);
+        assert_eq!(observer.update(at(second), &held(why)), []);
         let due = observer.next_deadline().unwrap();
         assert!(due < at(second + 1), "{due:?}");
-        assert_eq!(hooks(&observer.look(due, &held(why))), [Hook::PostDemote]);
-        let calls = observer.look(at(second + 1), &serving);
+        assert_eq!(hooks(&observer.update(due, &held(why))), [Hook::PostDemote]);
+        let calls = observer.update(at(second + 1), &serving);
         assert_eq!(hooks(&calls), [Hook::PostPromote]);
         // The host stood still for some seconds, and nobody took over.
-        assert_eq!(observer.look(at(second + 2), &held(why)), []);
-        assert_eq!(observer.look(at(second + 2), &serving), []);
+        assert_eq!(observer.update(at(second + 2), &held(why)), []);
+        assert_eq!(observer.update(at(second + 2), &serving), []);
     }
-    assert_eq!(observer.look(at(7), &held("peer")), [], "it goes on soon");
+    assert_eq!(observer.update(at(7), &held("peer")), [], "it goes on soon");
 }
 
 /// Story: a host that was cut off saw the arbitrator again a moment before it heard of its successor. It announced the
@@ -93,12 +96,12 @@ fn a_primary_that_lost_its_lease_is_not_promoted_before_it_serves_again() {
     superseded.resources[0].role = Some(Role::Secondary);
     for (end, called) in [(superseded, vec![]), (quiet(), vec![Hook::PostPromote])] {
         let mut observer = Observer::default();
-        observer.look(at(0), &quiet());
-        assert_eq!(observer.look(at(1), &held("quorum")), []);
-        let calls = observer.look(at(2), &held("quorum"));
+        observer.update(at(0), &quiet());
+        assert_eq!(observer.update(at(1), &held("quorum")), []);
+        let calls = observer.update(at(2), &held("quorum"));
         assert_eq!(hooks(&calls), [Hook::PostDemote]);
-        assert_eq!(observer.look(at(3), &held("peer")), []);
-        assert_eq!(hooks(&observer.look(at(4), &end)), called);
+        assert_eq!(observer.update(at(3), &held("peer")), []);
+        assert_eq!(hooks(&observer.update(at(4), &end)), called);
     }
 }
 
@@ -107,15 +110,15 @@ fn what_a_daemon_that_died_served_is_told_to_be_served_no_more() {
     let mut status = quiet();
     status.resources[0].role = None;
     let mut observer = Observer::default();
-    assert_eq!(observer.look(at(0), &status), []);
+    assert_eq!(observer.update(at(0), &status), []);
     assert_eq!(observer.next_deadline(), Some(at(10)));
-    assert_eq!(hooks(&observer.look(at(10), &status)), [Hook::PostDemote]);
-    assert_eq!(observer.look(at(11), &status), []);
+    assert_eq!(hooks(&observer.update(at(10), &status)), [Hook::PostDemote]);
+    assert_eq!(observer.update(at(11), &status), []);
     assert_eq!(observer.next_deadline(), None);
 
     let mut observer = Observer::default();
-    assert_eq!(observer.look(at(0), &status), []);
-    let calls = observer.look(at(4), &quiet());
+    assert_eq!(observer.update(at(0), &status), []);
+    let calls = observer.update(at(4), &quiet());
     assert_eq!(hooks(&calls), [Hook::PostPromote], "it serves again");
 }
 
@@ -126,17 +129,17 @@ fn a_problem_is_told_when_it_lasts_and_when_it_is_over() {
     let name = well.resources[0].name.clone();
     let mut ill = well.clone();
     ill.resources[0].problem = Some(Code::PeerAway);
-    observer.look(at(0), &well);
+    observer.update(at(0), &well);
     assert_eq!(observer.next_deadline(), None, "its role was told");
-    assert_eq!(observer.look(at(1), &ill), []);
-    assert_eq!(observer.look(at(2), &well), [], "it was short");
-    assert_eq!(observer.look(at(10), &ill), []);
+    assert_eq!(observer.update(at(1), &ill), []);
+    assert_eq!(observer.update(at(2), &well), [], "it was short");
+    assert_eq!(observer.update(at(10), &ill), []);
     assert_eq!(observer.next_deadline(), Some(at(13)));
-    let calls = observer.look(at(13), &ill);
+    let calls = observer.update(at(13), &ill);
     assert_eq!(problems(&calls), [(Some(&*name), Some("W0108"))]);
-    assert_eq!(observer.look(at(30), &ill), [], "once");
-    assert_eq!(observer.look(at(40), &well), []);
-    let calls = observer.look(at(43), &well);
+    assert_eq!(observer.update(at(30), &ill), [], "once");
+    assert_eq!(observer.update(at(40), &well), []);
+    let calls = observer.update(at(43), &well);
     assert_eq!(problems(&calls), [(Some(&*name), None)]);
     assert_eq!(observer.next_deadline(), None);
 }
@@ -146,8 +149,8 @@ fn what_concerns_the_whole_cluster_has_no_resource() {
     let mut observer = Observer::default();
     let mut status = quiet();
     status.cluster.store_error = Some("no space left on device".to_owned());
-    observer.look(at(0), &status);
-    let calls = observer.look(at(5), &status);
+    observer.update(at(0), &status);
+    let calls = observer.update(at(5), &status);
     assert_eq!(problems(&calls), [(None, Some("W0138"))]);
 }
 
@@ -161,8 +164,8 @@ fn a_standing_problem_of_a_resource_hides_no_later_one() {
             .cluster
             .self_check
             .push(Problem::new(id, "it stands").about(&name));
-        observer.look(at(second), &status);
-        let calls = observer.look(at(second + 5), &status);
+        observer.update(at(second), &status);
+        let calls = observer.update(at(second + 5), &status);
         assert_eq!(problems(&calls), [(Some(&*name), Some(id.code()))]);
     }
 }
@@ -179,8 +182,8 @@ fn a_warning_of_a_resource_hides_no_critical_problem() {
     ] {
         let problem = Problem::new(id, "besides").about(&name);
         status.cluster.self_check.push(problem);
-        observer.look(at(second), &status);
-        let calls = observer.look(at(second + 5), &status);
+        observer.update(at(second), &status);
+        let calls = observer.update(at(second + 5), &status);
         assert_eq!(problems(&calls), [(Some(&*name), Some(expected))]);
     }
 }
@@ -220,7 +223,7 @@ fn what_is_due_while_the_daemon_leaves_is_called_if_it_cannot() {
     };
     let (sender, done) = mpsc::channel();
     let queued = QueuedCall {
-        call: Observer::default().look(at(0), &quiet()).remove(0),
+        call: Observer::default().update(at(0), &quiet()).remove(0),
         status: Arc::new(quiet()),
     };
     let run = thread::spawn(move || {

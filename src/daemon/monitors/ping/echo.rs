@@ -6,8 +6,9 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::OwnedFd;
 
+use crate::workloads::service::neighbors::internet_checksum;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
 /// Random bytes that show that an answer is for this process and for this round.
@@ -32,34 +33,14 @@ const QUEUED_MAX: usize = 4096;
 fn request(is_v6: bool, token: &Token) -> [u8; ECHO_LEN] {
     let mut packet = [0; ECHO_LEN];
     packet[0] = if is_v6 { TYPES_V6.0 } else { TYPES_V4.0 };
-    packet[4..6].copy_from_slice(&identifier().to_be_bytes());
+    packet[4..6].copy_from_slice(&std::process::id().to_be_bytes()[2..]);
     packet[8..].copy_from_slice(token);
     if !is_v6 {
         // For IPv6 the kernel computes it, since the checksum covers the addresses.
-        let sum = checksum(&packet);
+        let sum = internet_checksum(&packet);
         packet[2..4].copy_from_slice(&sum.to_be_bytes());
     }
     packet
-}
-
-fn identifier() -> u16 {
-    let [.., high, low] = std::process::id().to_be_bytes();
-    u16::from_be_bytes([high, low])
-}
-
-/// The internet checksum (RFC 1071) of a packet whose checksum field is zero.
-fn checksum(packet: &[u8; ECHO_LEN]) -> u16 {
-    let words = packet
-        .as_chunks::<2>()
-        .0
-        .iter()
-        .map(|it| u16::from_be_bytes(*it));
-    let mut sum: u32 = words.map(u32::from).sum();
-    while sum > 0xFFFF {
-        sum = (sum & 0xFFFF) + (sum >> 16);
-    }
-    let [_, _, high, low] = (!sum).to_be_bytes();
-    u16::from_be_bytes([high, low])
 }
 
 /// Whether a received packet answers the request with that token.
@@ -70,15 +51,15 @@ fn is_answer(packet: &[u8], is_v6: bool, token: &Token) -> bool {
         _ => 0,
     };
     let answer = if is_v6 { TYPES_V6.1 } else { TYPES_V4.1 };
-    packet.get(header..).is_some_and(|it| {
-        it.len() == ECHO_LEN && it[0] == answer && it[1] == 0 && it[8..] == token[..]
+    packet.get(header..).is_some_and(|echo| {
+        echo.len() == ECHO_LEN && echo[0] == answer && echo[1] == 0 && echo[8..] == token[..]
     })
 }
 
 /// A socket for the addresses of one family.
 pub(super) struct Echo {
-    socket: UdpSocket,
-    is_v6: bool,
+    pub(super) socket: UdpSocket,
+    pub(super) is_v6: bool,
 }
 
 impl Echo {
@@ -99,7 +80,7 @@ impl Echo {
     }
 
     /// Discards what has arrived since the socket was last read.
-    pub(super) fn forget(&self) {
+    pub(super) fn discard_queued(&self) {
         let mut packet = [0; 1];
         let mut left = QUEUED_MAX;
         while left > 0 && self.socket.recv_from(&mut packet).is_ok() {
@@ -108,7 +89,7 @@ impl Echo {
     }
 
     /// Sends a request. Errors are ignored: an address without a route does not answer either.
-    pub(super) fn ask(&self, address: IpAddr, token: &Token) {
+    pub(super) fn send_request(&self, address: IpAddr, token: &Token) {
         _ = self
             .socket
             .send_to(&request(self.is_v6, token), SocketAddr::new(address, 0));
@@ -123,16 +104,6 @@ impl Echo {
             Some(is_answer(&packet[..len], self.is_v6, token).then_some(from.ip()))
         };
         std::iter::from_fn(received).take(PACKETS_MAX).flatten()
-    }
-
-    /// Whether the socket is for IPv6 addresses.
-    pub(super) fn is_v6(&self) -> bool {
-        self.is_v6
-    }
-
-    /// The descriptor, for `poll`.
-    pub(super) fn descriptor(&self) -> BorrowedFd<'_> {
-        self.socket.as_fd()
     }
 }
 
@@ -151,9 +122,9 @@ mod tests {
     #[test]
     fn the_checksum_of_a_whole_request_is_zero() {
         let mut packet = request(false, &TOKEN);
-        assert_eq!(checksum(&packet), 0);
+        assert_eq!(internet_checksum(&packet), 0);
         packet[9] ^= 1;
-        assert_ne!(checksum(&packet), 0);
+        assert_ne!(internet_checksum(&packet), 0);
     }
 
     #[test]

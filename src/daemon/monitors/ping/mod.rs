@@ -6,6 +6,7 @@ mod echo;
 
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -62,7 +63,7 @@ impl Monitor for PingMonitor {
     fn run(&mut self, _: &Node) {
         let begin = clock::now();
         if self.pinger.round(begin) {
-            self.pinger.tell(&self.publisher);
+            self.pinger.publish(&self.publisher);
         }
         self.rest = ROUND.saturating_sub(clock::now().since(begin));
     }
@@ -80,7 +81,7 @@ impl Pinger {
         let mut sockets = Vec::new();
         let mut refused = None;
         for is_v6 in [false, true] {
-            if addresses.iter().any(|it| it.is_ipv6() == is_v6) {
+            if addresses.iter().any(|ip| ip.is_ipv6() == is_v6) {
                 match Echo::open(is_v6) {
                     Ok(socket) => sockets.push(socket),
                     Err(error) => refused = Some(error),
@@ -108,13 +109,13 @@ impl Pinger {
         }
         // A raw socket also receives the packets of other programs, which fill it between two rounds.
         for socket in &self.sockets {
-            socket.forget();
+            socket.discard_queued();
         }
         for target in &self.targets {
             let address = target.address();
             let mut sockets = self.sockets.iter();
-            if let Some(socket) = sockets.find(|it| it.is_v6() == address.is_ipv6()) {
-                socket.ask(address, &token);
+            if let Some(socket) = sockets.find(|echo| echo.is_v6 == address.is_ipv6()) {
+                socket.send_request(address, &token);
             }
         }
         let mut silent: Vec<_> = self.targets.iter().map(Target::address).collect();
@@ -123,8 +124,8 @@ impl Pinger {
             if left.is_zero() || !self.wait(left) {
                 break;
             }
-            for address in self.sockets.iter().flat_map(|it| it.answers(&token)) {
-                silent.retain(|it| *it != address);
+            for address in self.sockets.iter().flat_map(|echo| echo.answers(&token)) {
+                silent.retain(|other| *other != address);
             }
         }
         let now = clock::now();
@@ -137,11 +138,8 @@ impl Pinger {
 
     /// Waits for a packet. `false` if none has come in time.
     fn wait(&self, timeout: Duration) -> bool {
-        let mut waited: Vec<_> = self
-            .sockets
-            .iter()
-            .map(|it| PollFd::new(it.descriptor(), PollFlags::POLLIN))
-            .collect();
+        let sockets = self.sockets.iter().map(|echo| echo.socket.as_fd());
+        let mut waited = Vec::from_iter(sockets.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::ZERO);
         match poll(&mut waited, timeout) {
             Ok(ready) => ready > 0,
@@ -149,9 +147,9 @@ impl Pinger {
         }
     }
 
-    fn tell(&self, publisher: &Publisher<subject::Ping>) {
+    fn publish(&self, publisher: &Publisher<subject::Ping>) {
         let now = clock::now();
-        for seen in self.targets.iter().filter_map(|it| it.seen(now)) {
+        for seen in self.targets.iter().filter_map(|target| target.seen(now)) {
             let address = seen.address;
             match seen.reached {
                 true => tracing::info!("{address} of `ping` answers"),

@@ -2,9 +2,9 @@
 //!
 //! The placement monitor calls this once a second. A guest is given up when its supervisor has stopped retrying the
 //! start. Each pass records how the guest fares in its [`Trial`](twinblk_policy::guests::Trial), which is stored in the
-//! placement file and so survives a restart of the daemon. For a guest that was given up, the pure [`MoveBackFacts`] decides
-//! whether to move back, from this node's facts and the peer's answer. The move is an ordinary one, with all its
-//! checks.
+//! placement file and so survives a restart of the daemon. For a guest that was given up, the pure [`MoveBackFacts`]
+//! decides whether to move back, from this node's facts and the peer's answer. The move is an ordinary one, with all
+//! its checks.
 //!
 //! An activation is one period in which this node is Primary. The board is the daemon's shared state.
 
@@ -34,7 +34,7 @@ use twinblk_policy::reception::Reason;
 use twinblk_quorum::controller::placement::{Facts, Placement, PlacementPolicy};
 
 /// How often the other node is asked whether it takes a guest back.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const PEER_QUERY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// After this many checks in a row that find a client at the volume of a guest that was given up, somebody is
 /// working on it. A guest that has just ended leaves a connection for a moment.
@@ -57,7 +57,7 @@ struct GuestHistory {
     /// Since when the guest is switched off by hand.
     off_since: Option<Instant>,
     /// How many checks in a row found a client although the guest was given up.
-    used: u32,
+    checks_in_use: u32,
     /// When the peer was last asked whether it takes the guest back, and its answer.
     peer_answer: Option<(Instant, MoveBackAnswer)>,
 }
@@ -66,22 +66,21 @@ impl Placer<'_> {
     /// Remembers which guests run here and which could not be started, and moves a resource back if it is time.
     pub(super) fn check_failed_starts(&self, placement: &mut Placement, trials: &mut Trials) {
         for resource in self.daemon.resources().all() {
-            let starts = |it: &GuestConfig| it.start_on_failover;
+            let starts = |guest: &GuestConfig| guest.start_on_failover;
             if !resource.guest.as_ref().is_some_and(starts) {
                 continue;
             }
-            let seen = trials.0.entry(resource.id()).or_default();
-            let Some(why) = self.record_start_progress(&resource, seen) else {
-                self.show_way_back(&resource, None);
+            let history = trials.0.entry(resource.id()).or_default();
+            let id = resource.id();
+            let Some(why) = self.record_start_progress(&resource, history) else {
+                self.publisher.set(|step| step.way_back(id), None);
                 continue;
             };
-            let obstacle = self.obstacle(&resource, placement, seen);
-            self.show_way_back(
-                &resource,
-                describe_way_back(obstacle.as_ref(), &names_of(self.daemon, &resource)),
-            );
+            let obstacle = self.obstacle(&resource, placement, history);
+            let status = describe_way_back(obstacle.as_ref(), &names_of(self.daemon, &resource));
+            self.publisher.set(|step| step.way_back(id), status);
             if obstacle.is_none() {
-                seen.peer_answer = None;
+                history.peer_answer = None;
                 self.move_back(&resource, placement, &why);
             }
         }
@@ -91,7 +90,10 @@ impl Placer<'_> {
     fn move_back(&self, resource: &ResourceConfig, placement: &mut Placement, why: &str) {
         let name = &resource.name;
         let (here, peer) = (self.daemon.name(), self.daemon.peer_name());
-        let domain = resource.guest.as_ref().map_or("", |it| it.domain.as_str());
+        let domain = resource
+            .guest
+            .as_ref()
+            .map_or("", |guest| guest.domain.as_str());
         let noun = resource.guest.as_ref().map_or("guest", GuestConfig::noun);
         let message_id = message_ids::PLACEMENT;
         tracing::warn!(
@@ -100,15 +102,11 @@ impl Placer<'_> {
             "going back to {peer}: its {noun} {domain} does not start on {here}: {why}"
         );
         // Somebody may have fixed the cause, and be starting the guest right now.
-        let outcome = self.move_to_peer(
-            Reason::FailedStart,
-            Stop::KeptOff,
-            resource,
-            placement,
-            |placement| {
-                (!self.may_still_move_back(resource, placement)).then(|| CHANGED.to_owned())
-            },
-        );
+        let obstacle = |placement: &mut Placement| {
+            (!self.may_still_move_back(resource, placement)).then(|| CHANGED.to_owned())
+        };
+        let (reason, stop) = (Reason::FailedStart, Stop::KeptOff);
+        let outcome = self.move_to_peer(reason, stop, resource, placement, obstacle);
         let text = match &outcome {
             Ok(Reply::Done { message, .. }) => {
                 format!("{message}, since {domain} did not start on {here}: {why}")
@@ -124,42 +122,42 @@ impl Placer<'_> {
     fn record_start_progress(
         &self,
         resource: &ResourceConfig,
-        seen: &mut GuestHistory,
+        history: &mut GuestHistory,
     ) -> Option<String> {
         let id = resource.id();
         let old = self.placement_file.trial(&resource.name);
         let now = clock::now();
-        let (look, past_mirror, is_used) = self.daemon.read(|board| {
-            let shown = board.known(id).guest.shown.as_ref();
+        let (check, writes_to_overlay, is_used) = self.daemon.read(|board| {
+            let shown = board.guest(id);
             (
-                attempt(board, resource, seen, now),
-                shown.is_some_and(|it| it.writes_to_overlay()),
+                attempt(board, resource, history, now),
+                shown.is_some_and(|shown| shown.writes_to_overlay()),
                 is_used(board, resource),
             )
         });
-        let is_given_up = matches!(look, Some((_, Attempt::GivenUp(_))));
-        seen.used = match is_given_up && is_used {
-            true => seen.used.saturating_add(1),
+        let is_given_up = matches!(check, Some((_, Attempt::GivenUp(_))));
+        history.checks_in_use = match is_given_up && is_used {
+            true => history.checks_in_use.saturating_add(1),
             false => 0,
         };
-        let mut trial = match &look {
+        let mut trial = match &check {
             Some((taken, attempt)) => {
-                let arrived = *taken > core::mem::replace(&mut seen.taken, *taken);
-                remember(&old, arrived, attempt, past_mirror)
+                let arrived = *taken > core::mem::replace(&mut history.taken, *taken);
+                remember(&old, arrived, attempt, writes_to_overlay)
             }
             None => old.clone(),
         };
         // `came` means that the resource arrived from the peer, and may go back. Clear it for good if a client keeps
         // using the volume: an operator is repairing the guest, and must not lose the volume between two steps.
-        trial.came &= seen.used < IN_USE_CHECKS;
+        trial.came &= history.checks_in_use < IN_USE_CHECKS;
         if trial != old {
             self.placement_file.note_trial(&resource.name, &trial);
         }
         self.mover.moves.show_trial(id, trial);
-        match look {
+        match check {
             Some((_, Attempt::GivenUp(why))) => Some(why),
             _ => {
-                seen.peer_answer = None;
+                history.peer_answer = None;
                 None
             }
         }
@@ -170,39 +168,36 @@ impl Placer<'_> {
         &self,
         resource: &ResourceConfig,
         placement: &Placement,
-        seen: &mut GuestHistory,
+        history: &mut GuestHistory,
     ) -> Option<MoveBackBlocker> {
-        let peer_answer = |seen: &GuestHistory| {
-            seen.peer_answer
-                .as_ref()
-                .map(|(_, peer_answer)| peer_answer.clone())
-        };
-        let way = self.way_back(resource, placement, false);
-        let is_due = |(at, _): &(Instant, MoveBackAnswer)| clock::now().since(*at) >= ASK_EVERY;
-        if way.obstacle().is_none() && seen.peer_answer.as_ref().is_none_or(is_due) {
-            let says = says(
-                &self.peers.view(Some(&resource.name)),
-                &resource.name,
-                self.daemon.peer_name(),
-            );
-            seen.peer_answer = Some((clock::now(), says));
+        let facts_here = self.move_back_facts(resource, placement, false);
+        let is_due =
+            |(at, _): &(Instant, MoveBackAnswer)| clock::now().since(*at) >= PEER_QUERY_INTERVAL;
+        if facts_here.obstacle().is_none() && history.peer_answer.as_ref().is_none_or(is_due) {
+            let view = self.peers.view(Some(&resource.name));
+            let answer = answer_of_peer(&view, &resource.name, self.daemon.peer_name());
+            history.peer_answer = Some((clock::now(), answer));
         }
-        let peer = peer_answer(seen).unwrap_or(MoveBackAnswer::Nothing);
-        MoveBackFacts { peer, ..way }.obstacle()
+        let peer =
+            (history.peer_answer.clone()).map_or(MoveBackAnswer::Nothing, |(_, answer)| answer);
+        MoveBackFacts { peer, ..facts_here }.obstacle()
     }
 
-    /// The facts for deciding on a move back, assuming that the peer agrees. With `own`, the caller is that move
-    /// itself, whose stop request is then no obstacle.
-    fn way_back(
+    /// The facts for deciding on a move back, assuming that the peer agrees. With `is_under_way`, the caller is that
+    /// move itself, whose stop request is then no obstacle.
+    fn move_back_facts(
         &self,
         resource: &ResourceConfig,
         placement: &Placement,
-        own: bool,
+        is_under_way: bool,
     ) -> MoveBackFacts {
         let policy = placement_policy(self.daemon, resource);
-        let (facts, is_used) = self
-            .daemon
-            .read(|board| (facts(board, resource, false, own), is_used(board, resource)));
+        let (facts, is_used) = self.daemon.read(|board| {
+            (
+                facts(board, resource, false, is_under_way),
+                is_used(board, resource),
+            )
+        });
         let now = clock::now();
         // A guest that is off blocks a failback, but is the very reason for this move.
         let moves = Facts {
@@ -228,17 +223,11 @@ impl Placer<'_> {
 
     /// Checks again right before the step that cannot be undone: somebody may be working on the guest.
     fn may_still_move_back(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
-        let look = |board: &BoardState| {
+        let check = |board: &BoardState| {
             attempt(board, resource, &mut GuestHistory::default(), clock::now())
         };
-        let is_given_up = matches!(self.daemon.read(look), Some((_, Attempt::GivenUp(_))));
-        is_given_up && (self.way_back(resource, placement, true).obstacle()).is_none()
-    }
-
-    /// Puts the way back on the board, if it is news.
-    fn show_way_back(&self, resource: &ResourceConfig, fresh: Option<MoveBackStatus>) {
-        let id = resource.id();
-        self.publisher.set(|step| step.way_back(id), fresh);
+        let is_given_up = matches!(self.daemon.read(check), Some((_, Attempt::GivenUp(_))));
+        is_given_up && (self.move_back_facts(resource, placement, true).obstacle()).is_none()
     }
 }
 
@@ -247,34 +236,34 @@ impl Placer<'_> {
 fn attempt(
     board: &BoardState,
     resource: &ResourceConfig,
-    seen: &mut GuestHistory,
+    history: &mut GuestHistory,
     now: Instant,
 ) -> Option<(u64, Attempt)> {
     let guest = &board.resources.get(&resource.id())?.guest;
     let activation = guest.activation.filter(|_| serves(board, resource));
     let Some(activation) = activation else {
-        (seen.runs_since, seen.off_since) = (None, None);
+        (history.runs_since, history.off_since) = (None, None);
         return None;
     };
     // What was reported for an earlier activation does not count any more.
     let shown = guest.shown.as_ref();
-    let shown = shown.filter(|it| it.activation == activation.number);
-    let look = GuestCheck {
-        runs: shown.is_some_and(|it| it.runs),
-        past_mirror: shown.is_some_and(|it| it.writes_to_overlay()),
-        off_by_hand: shown.is_some_and(|it| it.off_by_hand),
-        given_up: shown.and_then(|it| it.given_up.clone()),
+    let shown = shown.filter(|shown| shown.activation == activation.number);
+    let check = GuestCheck {
+        runs: shown.is_some_and(|shown| shown.runs),
+        writes_to_overlay: shown.is_some_and(|shown| shown.writes_to_overlay()),
+        off_by_hand: shown.is_some_and(|shown| shown.off_by_hand),
+        given_up: shown.and_then(|shown| shown.given_up.clone()),
     };
-    Some((activation.taken, seen.judge(look, now)))
+    Some((activation.taken, history.judge(check, now)))
 }
 
-/// What is remembered of a guest after a check on the node that serves. `past_mirror`: a file of this host is in front
-/// of the volume.
-fn remember(old: &Trial, arrived: bool, attempt: &Attempt, past_mirror: bool) -> Trial {
+/// What is remembered of a guest after a check on the node that serves. `writes_to_overlay`: a file of this host is in
+/// front of the volume.
+fn remember(old: &Trial, arrived: bool, attempt: &Attempt, writes_to_overlay: bool) -> Trial {
     let mut trial = old.after(arrived, attempt);
     // A guest that has run here with an overlay file has its newest data in that file. It keeps counting as having run
     // here, however long it is off.
-    trial.ran |= old.ran && past_mirror && !arrived;
+    trial.ran |= old.ran && writes_to_overlay && !arrived;
     trial
 }
 
@@ -282,7 +271,7 @@ fn remember(old: &Trial, arrived: bool, attempt: &Attempt, past_mirror: bool) ->
 struct GuestCheck {
     runs: bool,
     /// It writes to a file of this host instead of the volume.
-    past_mirror: bool,
+    writes_to_overlay: bool,
     off_by_hand: bool,
     given_up: Option<String>,
 }
@@ -290,14 +279,15 @@ struct GuestCheck {
 impl GuestHistory {
     /// Classifies the guest's start by this check and the earlier ones: running, given up, off on purpose, or still
     /// open.
-    fn judge(&mut self, look: GuestCheck, now: Instant) -> Attempt {
+    fn judge(&mut self, check: GuestCheck, now: Instant) -> Attempt {
         let since = |is_so: bool, old| is_so.then(|| earliest(old, Some(now))).flatten();
-        self.runs_since = since(look.runs, self.runs_since);
-        self.off_since = since(look.off_by_hand, self.off_since);
-        let lasts = |since: Option<Instant>, long| since.is_some_and(|it| now.since(it) >= long);
-        match look.given_up {
-            _ if look.runs => Attempt::Runs {
-                settled: look.past_mirror || lasts(self.runs_since, SETTLED),
+        self.runs_since = since(check.runs, self.runs_since);
+        self.off_since = since(check.off_by_hand, self.off_since);
+        let lasts =
+            |since: Option<Instant>, long| since.is_some_and(|since| now.since(since) >= long);
+        match check.given_up {
+            _ if check.runs => Attempt::Runs {
+                settled: check.writes_to_overlay || lasts(self.runs_since, SETTLED),
             },
             Some(why) => Attempt::GivenUp(why),
             None if lasts(self.off_since, OFF_DELIBERATELY_AFTER) => Attempt::Off,
@@ -310,13 +300,13 @@ impl GuestHistory {
 /// QEMU that libvirt is creating (`is_being_created`) has to be excluded.
 fn is_used(board: &BoardState, resource: &ResourceConfig) -> bool {
     let shard = board.shard_state(resource.id());
-    let guest = board.known(resource.id()).guest.shown.as_ref();
-    let uses = |it: &ShardSnapshot| it.nbd_clients.iter().any(|client| !client.only_reads);
-    shard.is_some_and(uses) && !guest.is_some_and(|it| it.is_being_created)
+    let guest = board.guest(resource.id());
+    let uses = |shard: &ShardSnapshot| shard.nbd_clients.iter().any(|client| !client.only_reads);
+    shard.is_some_and(uses) && !guest.is_some_and(|guest| guest.is_being_created)
 }
 
 /// The answer of the other node, named `peer`, according to its status of this one resource.
-fn says(view: &PeerView, resource: &str, peer: &str) -> MoveBackAnswer {
+fn answer_of_peer(view: &PeerView, resource: &str, peer: &str) -> MoveBackAnswer {
     let Ok(status) = view.status() else {
         return MoveBackAnswer::Nothing;
     };
@@ -388,20 +378,20 @@ mod tests {
     /// that was off for the whole evening does not.
     #[test]
     fn a_guest_that_went_down_with_its_host_is_one_that_ran_there() {
-        let look = |runs| GuestCheck {
+        let check = |runs| GuestCheck {
             runs,
-            past_mirror: false,
+            writes_to_overlay: false,
             off_by_hand: !runs,
             given_up: None,
         };
         for (minutes, ran) in [(25, true), (31, false)] {
-            let (mut seen, mut trial) = (GuestHistory::default(), Trial::default());
+            let (mut history, mut trial) = (GuestHistory::default(), Trial::default());
             let begin = Instant(1);
-            trial = trial.after(false, &seen.judge(look(true), begin));
+            trial = trial.after(false, &history.judge(check(true), begin));
             assert!(trial.ran);
             for second in 0..=minutes * 60 {
                 let now = begin.plus(Duration::from_secs(second));
-                trial = trial.after(false, &seen.judge(look(false), now));
+                trial = trial.after(false, &history.judge(check(false), now));
             }
             assert_eq!(trial.ran, ran, "{minutes}");
         }
@@ -417,12 +407,12 @@ mod tests {
         };
         let given_up = Attempt::GivenUp("vda is /images/web.b".to_owned());
         for attempt in [given_up, Attempt::Off] {
-            for (arrived, past_mirror, kept) in [
+            for (arrived, writes_to_overlay, kept) in [
                 (false, true, true),
                 (false, false, false),
                 (true, true, false),
             ] {
-                let trial = remember(&ran, arrived, &attempt, past_mirror);
+                let trial = remember(&ran, arrived, &attempt, writes_to_overlay);
                 assert_eq!(trial.ran, kept, "{attempt:?}");
             }
         }
@@ -432,16 +422,16 @@ mod tests {
     /// and booted it without what it had written since.
     #[test]
     fn a_guest_that_wrote_to_a_snapshots_file_here_is_not_given_back() {
-        for past_mirror in [false, true] {
-            let look = GuestCheck {
+        for writes_to_overlay in [false, true] {
+            let check = GuestCheck {
                 runs: true,
-                past_mirror,
+                writes_to_overlay,
                 off_by_hand: false,
                 given_up: None,
             };
             let came = Trial::default().after(true, &Attempt::Open);
-            let trial = came.after(false, &GuestHistory::default().judge(look, Instant(1)));
-            assert_eq!(trial.came, !past_mirror);
+            let trial = came.after(false, &GuestHistory::default().judge(check, Instant(1)));
+            assert_eq!(trial.came, !writes_to_overlay);
         }
     }
 }

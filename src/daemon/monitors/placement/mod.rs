@@ -54,7 +54,7 @@ use twinblk_quorum::controller::placement::{
 };
 
 /// How often to check whether a resource may go back.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `status` corrects the remaining time only when it is off by more than this.
 const SHOWN_SLACK: Duration = Duration::from_secs(2);
@@ -98,7 +98,7 @@ impl PlacementMonitor {
 
 impl Monitor for PlacementMonitor {
     fn interval(&self) -> Duration {
-        LOOK_EVERY
+        CHECK_INTERVAL
     }
 
     fn run(&mut self, node: &Node) {
@@ -239,7 +239,7 @@ impl Placer<'_> {
         outcome
     }
 
-    /// Notes how each resource stands to its preferred node. Returns the one that should go back now.
+    /// Publishes for each resource whether it may fail back, or why not. Returns the one that should go back now.
     fn find_due_failback(&self, placement: &mut Placement) -> Option<Arc<ResourceConfig>> {
         let resources = self.daemon.resources().all();
         let mut due = Vec::new();
@@ -248,7 +248,7 @@ impl Placer<'_> {
             self.daemon.power().note_saved(name, &saved);
         }
         for resource in &resources {
-            self.end_mark(resource);
+            self.clear_mark_if_returned(resource);
             let clocks = clocks();
             correct_move_times(self.placement_file, resource, placement, clocks);
             let (serves, has_shut_down_late) = self
@@ -262,25 +262,27 @@ impl Placer<'_> {
             if state == PlacementState::Due {
                 due.push((resource.id(), resource.priority));
             }
-            self.show_place(resource, state, clocks);
+            self.publish_state(resource, state, clocks);
         }
         let next = placement.next(due.into_iter(), clock::now());
-        resources.into_iter().find(|it| Some(it.id()) == next)
+        resources
+            .into_iter()
+            .find(|resource| Some(resource.id()) == next)
     }
 
-    /// Whether a failback is due, or why not. With `own`, the caller is a running failback, whose own locks and stop
-    /// request are then no obstacles.
+    /// Whether a failback is due, or why not. With `is_under_way`, the caller is a running failback, whose own locks
+    /// and stop request are then no obstacles.
     fn state_of(
         &self,
         resource: &ResourceConfig,
         placement: &mut Placement,
         clocks: Clocks,
-        own: bool,
+        is_under_way: bool,
     ) -> PlacementState {
         let id = resource.id();
         let policy = placement_policy(self.daemon, resource);
         placement.set_policy(id, &policy, clocks.now);
-        let mut facts = self.facts_of(resource, own);
+        let mut facts = self.facts_of(resource, is_under_way);
         // Looking for idle clients is costly, so do it only for resources that could fail back.
         if resource.prefer == Some(self.daemon.peer()) {
             self.count_idle_clients(resource, &mut facts);
@@ -289,10 +291,10 @@ impl Placer<'_> {
     }
 
     /// The facts on the board: clients without a connection are not among them.
-    fn facts_of(&self, resource: &ResourceConfig, own: bool) -> Facts {
-        let by_hand = is_pinned_here(self.placement_file, resource);
+    fn facts_of(&self, resource: &ResourceConfig, is_under_way: bool) -> Facts {
+        let is_pinned = is_pinned_here(self.placement_file, resource);
         self.daemon
-            .read(|board| facts(board, resource, by_hand, own))
+            .read(|board| facts(board, resource, is_pinned, is_under_way))
     }
 
     /// Adds clients without a connection: an idle guest would lose its disk.
@@ -317,28 +319,22 @@ impl Placer<'_> {
 
     /// Removes the mark of an operator's choice of node once the resource is Primary on the other node again, however
     /// it got there.
-    fn end_mark(&self, resource: &ResourceConfig) {
+    fn clear_mark_if_returned(&self, resource: &ResourceConfig) {
         let name = &resource.name;
         let Some(mark) = self.placement_file.mark(name) else {
             return;
         };
         // Use only what was heard since the daemon started: a view that was read from the disk may be old.
-        let (here, there) = self.daemon.read(|board| {
-            let controller = board.controller_state(resource.id());
-            let primary = controller.and_then(|it| Some(it.view?.primary));
-            let here = controller.is_some_and(|it| it.activated);
-            let there = controller.is_some_and(|it| it.peer.is_some_and(|it| it.active));
-            (
-                here && primary == Some(self.daemon.node()),
-                there && primary == Some(self.daemon.peer()),
-            )
+        let over = self.daemon.read(|board| {
+            let controller = board.controller_state(resource.id())?;
+            let primary = controller.view?.primary;
+            Some(match mark.chosen {
+                Chosen::Away => controller.activated && primary == self.daemon.node(),
+                Chosen::Here => controller.peer?.active && primary == self.daemon.peer(),
+                Chosen::Unknown => false,
+            })
         });
-        let over = match mark.chosen {
-            Chosen::Away => here,
-            Chosen::Here => there,
-            Chosen::Unknown => false,
-        };
-        if over
+        if over == Some(true)
             && !self.placement_file.is_under_way(name, clock::now())
             && let Err(error) = self.placement_file.end_mark(name)
         {
@@ -346,17 +342,14 @@ impl Placer<'_> {
         }
     }
 
-    /// Puts the state on the board, if it is news.
-    fn show_place(&self, resource: &ResourceConfig, state: PlacementState, clocks: Clocks) {
+    /// Puts the state on the board, unless the one there is still accurate.
+    fn publish_state(&self, resource: &ResourceConfig, state: PlacementState, clocks: Clocks) {
         let id = resource.id();
         let fresh = PlacementShown {
             state,
             at: clocks.now,
         };
-        let shown = self
-            .publisher
-            .board()
-            .read(|board| board.known(id).placement);
+        let shown = self.daemon.read(|board| board.known(id).placement);
         if shown.is_none_or(|old| !old.is_still_accurate(&fresh)) {
             self.publisher
                 .publish(|step| *step.placement(id) = Some(fresh));
@@ -384,17 +377,17 @@ fn is_pinned_here(placement_file: &PlacementFile, resource: &ResourceConfig) -> 
     mark.is_some_and(|mark| mark.chosen != Chosen::Away)
 }
 
-/// Whether the guest shut down only after the order that had asked it to had given up.
+/// Whether the guest has obeyed a shutdown request only after the command had stopped waiting for it.
 fn has_shut_down_late(board: &BoardState, resource: &ResourceConfig) -> bool {
-    let shown = board.known(resource.id()).guest.shown.as_ref();
-    shown.is_some_and(|it| it.has_shut_down_late)
+    let shown = board.guest(resource.id());
+    shown.is_some_and(|shown| shown.has_shut_down_late)
 }
 
-/// Whether the kernel is ending the guest's process. The board does not show that, since libvirt answers nothing about a
-/// domain while it waits for its process.
+/// Whether the kernel is ending the guest's process. The board does not show that, since libvirt answers nothing about
+/// a domain while it waits for its process.
 fn is_exiting(board: &Board, resource: &ResourceConfig) -> bool {
-    let pid = board.read(|board| board.known(resource.id()).guest.shown.as_ref()?.pid);
-    pid.is_some_and(|pid| ProcessStat::of(pid).is_ok_and(|it| it.is_ending))
+    let pid = board.read(|board| board.guest(resource.id())?.pid);
+    pid.is_some_and(|pid| ProcessStat::of(pid).is_ok_and(|stat| stat.is_ending))
 }
 
 /// Whether a failback takes a guest along although it does not run: it is woken or resumed, or migrates as it is.
@@ -403,33 +396,39 @@ fn follows_failback(guest: &GuestConfig, condition: Option<Condition>) -> bool {
         Some(_) => Transfer::Live,
         None => Transfer::Reboot,
     };
-    let treatment = condition.map(|it| treatment(it, Action::Failback(transfer)));
+    let treatment = condition.map(|condition| treatment(condition, Action::Failback(transfer)));
     matches!(
         treatment,
         Some(Treatment::AsIs | Treatment::Resume | Treatment::Wake)
     )
 }
 
-/// Collects the facts for [`Placement`]. `own`: a failback is under way, and its own effects do not count.
-fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool) -> Facts {
+/// Collects the facts for [`Placement`]. `is_pinned`: an operator has chosen this node. `is_under_way`: a failback is
+/// under way, and its own effects do not count.
+fn facts(
+    board: &BoardState,
+    resource: &ResourceConfig,
+    is_pinned: bool,
+    is_under_way: bool,
+) -> Facts {
     let known = board.known(resource.id());
     let controller = board.controller_state(resource.id());
     let shard = board.shard_state(resource.id());
-    let engine = shard.map(|it| &it.engine);
+    let engine = shard.map(|shard| &shard.engine);
     let guest = known.guest.shown.as_ref();
     // A client that is not the configured guest would lose its disk, and nobody would start it on the other host.
     // With `forward`, too: its connection is older than this node's role as Secondary would be.
-    let clients = shard.map(|it| &it.nbd_clients);
+    let clients = shard.map(|shard| &shard.nbd_clients);
     let is_used = resource.guest.is_none()
-        && clients.is_some_and(|it| it.iter().any(NbdClient::needs_this_node));
+        && clients.is_some_and(|clients| clients.iter().any(NbdClient::needs_this_node));
     Facts {
         serves: serves(board, resource),
-        by_hand,
+        by_hand: is_pinned,
         maintenance: board.automation.forbids_automatic_moves(),
         lossy: known.unaccepted_loss().is_some(),
-        peer_ready_since: controller.and_then(|it| it.peer_ready_since),
-        blocker: controller.and_then(|it| it.move_blocker),
-        busy: match engine.and_then(|engine| busy(known, engine, own)) {
+        peer_ready_since: controller.and_then(|state| state.peer_ready_since),
+        blocker: controller.and_then(|state| state.move_blocker),
+        busy: match engine.and_then(|engine| busy(known, engine, is_under_way)) {
             busy if busy.is_none_or(Busy::may_be_interrupted)
                 && pins_primary(&board.operations.records, &resource.name) =>
             {
@@ -438,28 +437,30 @@ fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool
             busy if is_used && busy.is_none_or(Busy::may_be_interrupted) => Some(Busy::Clients),
             busy => busy,
         },
-        guest_idle: !own
+        guest_idle: !is_under_way
             && resource.guest.as_ref().is_some_and(|configured| {
                 // The guest counts as idle, which blocks a failback, unless it runs or would run on the peer. So it
                 // does while libvirt here does not answer, since it could not be asked to shut down.
-                let asked = |it: &GuestShown| it.can_start || !configured.start_on_failover;
+                let asked = |shown: &GuestShown| shown.can_start || !configured.start_on_failover;
                 let follows = follows_failback(configured, known.guest.condition);
-                !guest.is_some_and(|it| (it.runs || follows || it.has_shut_down_late) && asked(it))
+                !guest.is_some_and(|shown| {
+                    (shown.runs || follows || shown.has_shut_down_late) && asked(shown)
+                })
             }),
     }
 }
 
 /// What a move would interrupt.
-fn busy(known: &ResourceBoard, engine: &Snapshot, own: bool) -> Option<Busy> {
-    let resyncs = engine.resync.is_some_and(|it| it.ended.is_none());
+fn busy(known: &ResourceBoard, engine: &Snapshot, is_under_way: bool) -> Option<Busy> {
+    let resyncs = engine.resync.is_some_and(|resync| resync.ended.is_none());
     let verify = engine.verify.as_ref();
     let verifies = verify.is_some_and(|report| report.end.is_none() && !report.background);
-    let grows = engine.grow.is_some_and(|it| it.end.is_none());
+    let grows = engine.grow.is_some_and(|grow| grow.end.is_none());
     // Another command is at work: `up` or `down` (`claimed`), a stop request other than the caller's own, a role change
     // or `suspend-io` (`passage`), an invalidation, or a resize.
     let ordered = known.claimed
-        || known.guest.stop_request_count > usize::from(own)
-        || !(own || known.passage.is_free())
+        || known.guest.stop_request_count > usize::from(is_under_way)
+        || !(is_under_way || known.passage.is_free())
         || engine.invalidate_pending
         || grows;
     if engine.held.is_some() || engine.suspension.is_some() {
@@ -480,7 +481,7 @@ fn busy(known: &ResourceBoard, engine: &Snapshot, own: bool) -> Option<Busy> {
 impl PlacementShown {
     /// Whether `fresh` follows from this one, so that the board need not change.
     fn is_still_accurate(&self, fresh: &Self) -> bool {
-        let left = |it: &Self| match it.state {
+        let left = |shown: &Self| match shown.state {
             PlacementState::Stays(stay) => stay.left(),
             _ => None,
         };

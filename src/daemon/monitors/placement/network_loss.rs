@@ -101,14 +101,14 @@ impl Placer<'_> {
         }
         let mut resources = self.daemon.resources().all();
         // Guests that have shut down late, after an earlier request, come first: they are off already.
-        resources.sort_by_key(|it| (!placement.is_late(it.id()), it.priority));
+        resources.sort_by_key(|resource| (!placement.is_late(resource.id()), resource.priority));
         let now = clock::now();
         let cancelled = loss.evacuations.iter().filter(|(id, evacuation)| {
-            let resource = resources.iter().find(|it| it.id() == **id);
+            let resource = resources.iter().find(|resource| resource.id() == **id);
             // Cancel if the guest has not stopped by its deadline, or the resource may no longer move (`true`: ignoring
             // this evacuation's own stop request).
             let hangs = now >= evacuation.deadline && !evacuation.stopped.is_over();
-            hangs || !resource.is_some_and(|it| self.may_leave(it, placement, true))
+            hangs || !resource.is_some_and(|resource| self.may_leave(resource, placement, true))
         });
         let cancelled: Vec<_> = cancelled.map(|(id, _)| *id).collect();
         cancel_evacuations(&mut loss.evacuations, &cancelled, placement);
@@ -116,7 +116,7 @@ impl Placer<'_> {
         for resource in &resources {
             let evacuation = loss.evacuations.get(&resource.id());
             // Each move takes a second or more, and the peer may fail meanwhile.
-            if evacuation.is_some_and(|it| it.stopped.is_over())
+            if evacuation.is_some_and(|evacuation| evacuation.stopped.is_over())
                 && is_lost()
                 && self.may_leave(resource, placement, true)
                 && self.finish_evacuation(resource, placement, loss)
@@ -133,8 +133,8 @@ impl Placer<'_> {
         placement: &Placement,
         loss: &mut NetworkLoss,
     ) {
-        // The peer reports whether each guest would fit into its memory alone, not whether several would together. With a
-        // memory limit there, guests therefore leave one at a time.
+        // The peer reports whether each guest would fit into its memory alone, not whether several would together. With
+        // a memory limit there, guests therefore leave one at a time.
         let is_limited = self.daemon.guest_memory(self.daemon.peer()).is_some();
         let at_once = if is_limited { 1 } else { EVACUATIONS_MAX };
         let before = loss.evacuations.len();
@@ -148,8 +148,8 @@ impl Placer<'_> {
         let view = OnceCell::new();
         for resource in resources {
             let (id, reason) = (resource.id(), loss.reason(resource.id()));
-            // A resource that was refused is not checked again while others are leaving: the checks may be slow, and would
-            // delay the moves of guests that are off already.
+            // A resource that was refused is not checked again while others are leaving: the checks may be slow, and
+            // would delay the moves of guests that are off already.
             let must_wait = loss.evacuations.len() >= at_once
                 || loss.is_leaving() && loss.refused.contains_key(&id);
             if must_wait
@@ -208,10 +208,8 @@ impl Placer<'_> {
         loss: &mut NetworkLoss,
     ) -> bool {
         let addresses = name_lost_addresses(&self.daemon.board);
-        let (evacuation, reason) = (
-            loss.evacuations.remove(&resource.id()),
-            loss.reason(resource.id()),
-        );
+        let evacuation = loss.evacuations.remove(&resource.id());
+        let reason = loss.reason(resource.id());
         let outcome = self.move_to_peer(reason, Stop::Asked, resource, placement, |placement| {
             // This runs just before the handover. The move has its own stop request by now, which keeps the guest off.
             drop(evacuation);
@@ -264,11 +262,7 @@ impl Placer<'_> {
 }
 
 fn name_lost_addresses(board: &Board) -> String {
-    let addresses: Vec<_> = lost_addresses(board)
-        .iter()
-        .map(IpAddr::to_string)
-        .collect();
-    addresses.join(", ")
+    Vec::from_iter(lost_addresses(board).iter().map(IpAddr::to_string)).join(", ")
 }
 
 /// Ends the evacuations of the `cancelled` resources. Their guests were asked to shut down for nothing, so `placement`

@@ -12,7 +12,7 @@ use twinblk_api::Status;
 use crate::commands::role::move_resource::peer_claim;
 use crate::monitors::scheduler::Node;
 use crate::report::errors::NEWEST_ELSEWHERE;
-use crate::state::newer_there::Tellings;
+use crate::state::newer_there::ReportCount;
 use crate::state::placement::PlacementFile;
 use twinblk_host::config::ResourceConfig;
 use twinblk_policy::evidence::Fact;
@@ -34,20 +34,23 @@ fn failed_for_newer_data(trial: &Trial) -> bool {
 /// Asks the peer, for the guests that it runs, where their newest data are.
 pub(crate) fn look_for_newer_data(node: &Node) {
     let mut theirs = node.daemon.resources().all();
-    let is_there =
-        |it: &ResourceConfig| peer_claim(&node.daemon.board, it).is_some_and(|claim| claim.active);
-    theirs.retain(|it| it.guest.is_some() && is_there(it));
+    let is_there = |resource: &ResourceConfig| {
+        peer_claim(&node.daemon.board, resource).is_some_and(|claim| claim.active)
+    };
+    theirs.retain(|resource| resource.guest.is_some() && is_there(resource));
     let Some(first) = theirs.first() else {
         return;
     };
-    let mut trials = theirs.iter().map(|it| node.placement_file.trial(&it.name));
+    let mut trials = theirs
+        .iter()
+        .map(|resource| node.placement_file.trial(&resource.name));
     let is_noted = !node.placement_file.newer_there().is_empty()
-        || trials.any(|it| failed_for_newer_data(&it));
+        || trials.any(|trial| failed_for_newer_data(&trial));
     // The whole status of hundreds of resources costs much more.
     if !is_noted && node.peers.view(Some(&first.name)).fact(has_no_problems) != Fact::No {
         return;
     }
-    let asked = node.placement_file.newer_there().tellings();
+    let asked = node.placement_file.newer_there().report_count();
     let view = node.peers.view(None);
     let peer = node.daemon.peer_name();
     for resource in theirs {
@@ -55,7 +58,7 @@ pub(crate) fn look_for_newer_data(node: &Node) {
         let shown = view
             .resource(name)
             .filter(|shown| shown.role == Some(Role::Primary));
-        let Some(guest) = shown.and_then(|it| it.guest.as_ref()) else {
+        let Some(guest) = shown.and_then(|shown| shown.guest.as_ref()) else {
             continue;
         };
         let (phase, can_start) = (guest.phase(), guest.can_start);
@@ -78,7 +81,7 @@ pub(crate) fn look_for_newer_data(node: &Node) {
 }
 
 /// Also forgets that the guest was not started here because of newer data: that says nothing about this host.
-fn end_note(placement_file: &PlacementFile, name: &str, asked: Tellings) {
+fn end_note(placement_file: &PlacementFile, name: &str, asked: ReportCount) {
     if placement_file.newer_there().end(name, asked) {
         tracing::info!(resource = name, "its guest may be started here again");
     }

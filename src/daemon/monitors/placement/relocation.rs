@@ -57,20 +57,23 @@ impl Placer<'_> {
         state.next_at = Some(now.plus(CHECK_INTERVAL));
         let is_return_period_over = now.since(*state.started.get_or_insert(now)) > RETURN_WITHIN;
         let all = self.daemon.resources().all();
-        let workloads = Workloads::of(all.iter().map(|it| &**it));
+        let workloads = Workloads::of(all.iter().map(Arc::as_ref));
         let peer = LazyCell::new(|| self.peers.view(None));
         for resource in &all {
             let Some(guest) = &resource.guest else {
                 continue;
             };
             let (id, partners) = (resource.id(), workloads.partners(&guest.domain));
-            let partners: Vec<_> = partners.iter().filter_map(|it| named(&all, it)).collect();
+            let partners: Vec<_> = partners
+                .iter()
+                .filter_map(|name| named(&all, name))
+                .collect();
             self.end_departure(resource, &partners, is_return_period_over);
             let since = self
                 .daemon
-                .read(|it| it.controller_state(id)?.peer_ready_since);
+                .read(|board| board.controller_state(id)?.peer_ready_since);
             let shares_host_with_partner =
-                self.runs_here(resource) && partners.iter().any(|it| self.runs_here(it));
+                self.runs_here(resource) && partners.iter().any(|partner| self.runs_here(partner));
             let separation = shares_host_with_partner.then(|| {
                 let plan = since.and_then(|_| {
                     self.separation(&all, &workloads.sides(&guest.domain)?, resource, &peer)
@@ -112,7 +115,7 @@ impl Placer<'_> {
 
     fn runs_here(&self, resource: &ResourceConfig) -> bool {
         self.daemon
-            .read(|it| serves(it, resource) && has_guest(it, resource.id()))
+            .read(|board| serves(board, resource) && has_guest(board, resource.id()))
     }
 
     /// Forgets why a guest has left, once it is back, or the operator's choice no longer breaks a rule.
@@ -122,15 +125,16 @@ impl Placer<'_> {
         partners: &[&ResourceConfig],
         is_return_period_over: bool,
     ) {
-        let is_served = |resource: &ResourceConfig| self.daemon.read(|it| serves(it, resource));
+        let is_served =
+            |resource: &ResourceConfig| self.daemon.read(|board| serves(board, resource));
         let is_over = match self.rules(resource).departure {
             None => false,
             Some(Departure::Shutdown) => {
                 (is_return_period_over || is_served(resource))
-                    && !self.daemon.read(|it| it.automation.standby)
+                    && !self.daemon.read(|board| board.automation.standby)
             }
             Some(Departure::ByHand) => {
-                is_served(resource) || partners.iter().all(|it| is_served(it))
+                is_served(resource) || partners.iter().all(|partner| is_served(partner))
             }
         };
         if is_over {
@@ -142,7 +146,7 @@ impl Placer<'_> {
     /// here.
     fn is_wanted_back(&self, resource: &ResourceConfig, peer: &PeerView) -> bool {
         let guest = peer.guest(&resource.name);
-        guest.is_some_and(|it| it.wanted_back)
+        guest.is_some_and(|guest| guest.wanted_back)
             && resource.prefer != Some(self.daemon.node())
             && resource.failback != Failback::Never
     }
@@ -157,7 +161,7 @@ impl Placer<'_> {
         peer: &PeerView,
     ) -> Option<Separation> {
         let mut group = Vec::new();
-        for (name, side) in sides {
+        for (name, &side) in sides {
             let other = named(all, name)?;
             let there = peer.resource(&other.name)?;
             let guest = there.guest.as_ref()?;
@@ -169,30 +173,25 @@ impl Placer<'_> {
                 false if self.runs_here(other) => self.daemon.node(),
                 false => continue,
             };
+            let placement = there.placement.as_ref();
             let is_pinned = placement_policy(self.daemon, other).manual
                 || self.placement_file.mark(&other.name).is_some()
-                || there
-                    .placement
-                    .as_ref()
-                    .is_some_and(|it| it.word == "by-hand");
+                || placement.is_some_and(|shown| shown.word == "by-hand");
             // The node on which the guest belongs for other reasons, if any. A guest that an operator has placed stays
             // where it is.
             let home = match other.prefer {
                 _ if is_pinned => Some(node),
                 _ if self.is_wanted_back(other, peer) => Some(self.daemon.peer()),
-                prefer => prefer.filter(|it| *it == node || other.failback != Failback::Never),
+                prefer => {
+                    prefer.filter(|prefer| *prefer == node || other.failback != Failback::Never)
+                }
             };
-            group.push((
-                other,
-                Member {
-                    side: *side,
-                    node,
-                    home,
-                },
-            ));
+            group.push((other, Member { side, node, home }));
         }
-        group.sort_by_key(|(it, _)| it.priority);
-        let at = group.iter().position(|(it, _)| it.name == resource.name)?;
+        group.sort_by_key(|(member, _)| member.priority);
+        let at = group
+            .iter()
+            .position(|(member, _)| member.name == resource.name)?;
         let members: Vec<_> = group.iter().map(|(_, member)| *member).collect();
         separate(&members).get(at).copied()
     }
@@ -200,16 +199,17 @@ impl Placer<'_> {
     /// Whether an automatic move is allowed now: within the failback window, with nothing to interrupt, and below the
     /// limits on flapping.
     fn may_relocate(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
-        let (id, policy, clocks) = (
-            resource.id(),
-            placement_policy(self.daemon, resource),
-            clocks(),
-        );
-        // The two flags: no operator's choice is taken into account, and no move of this monitor is under way.
+        let (id, clocks) = (resource.id(), clocks());
+        let policy = placement_policy(self.daemon, resource);
+        // An operator's choice of node is not taken into account here.
+        let (is_pinned, is_under_way) = (false, false);
         let facts = self
             .daemon
-            .read(|board| facts(board, resource, false, false));
-        let is_outside_window = matches!(policy.failback, Failback::Window(it) if !it.opens_in(clocks.unix_seconds).is_zero());
+            .read(|board| facts(board, resource, is_pinned, is_under_way));
+        let is_outside_window = match policy.failback {
+            Failback::Window(window) => !window.opens_in(clocks.unix_seconds).is_zero(),
+            _ => false,
+        };
         !is_outside_window
             && facts.busy.is_none()
             && placement.may_leave(id, &policy, &facts, clocks)
@@ -249,6 +249,6 @@ impl Placer<'_> {
 
 /// The resource whose guest is called `domain`.
 fn named<'a>(all: &'a [Arc<ResourceConfig>], domain: &str) -> Option<&'a ResourceConfig> {
-    let mut all = all.iter().map(|it| &**it);
-    all.find(|it| it.guest.iter().any(|it| it.domain == domain))
+    let mut all = all.iter().map(Arc::as_ref);
+    all.find(|resource| resource.guest.iter().any(|guest| guest.domain == domain))
 }

@@ -26,7 +26,6 @@ use crate::report::progress::{Nobody, Progress};
 use crate::state::automation::AutomationFile;
 use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
-use crate::state::replicas::serves;
 use crate::tasks::reconcile::is_peer_seen;
 use crate::tasks::store;
 use twinblk_host::config::ResourceConfig;
@@ -85,11 +84,8 @@ impl ClusterStopMonitor {
         }
         let may_park = (are_off || now >= stop.kill_at())
             && node.daemon.read(|board| {
-                stop.may_park(
-                    now,
-                    is_peer_seen(&node.daemon, board),
-                    &board.power.peer.stop,
-                )
+                let is_peer_seen = is_peer_seen(&node.daemon, board);
+                stop.may_park(now, is_peer_seen, &board.power.peer.stop)
             });
         if may_park {
             self.park(node, stop);
@@ -109,8 +105,8 @@ impl ClusterStopMonitor {
             list.push(resource.name.clone());
         }
         // Running backups count as unfinished until the task monitor has ended them.
-        for backup in store::records(&node.daemon.board).iter().filter(|it| {
-            it.kind == TaskKind::Backup && it.is_running() && it.node == node.daemon.name()
+        for backup in store::records(&node.daemon.board).iter().filter(|task| {
+            task.kind == TaskKind::Backup && task.is_running() && task.node == node.daemon.name()
         }) {
             if !leftovers.unfinished.contains(&backup.resource) {
                 leftovers.unfinished.push(backup.resource.clone());
@@ -127,8 +123,11 @@ impl ClusterStopMonitor {
             .power()
             .advance_cluster_stop(stop, phase, |board| {
                 // Guests whose newest data is in a local file on top of the volume, and so not on the peer.
-                unmirrored.retain(|it| board.known(it.id()).guest.left_out().is_some());
-                leftovers.unmirrored = unmirrored.iter().map(|it| it.name.clone()).collect();
+                unmirrored.retain(|resource| board.known(resource.id()).guest.left_out().is_some());
+                leftovers.unmirrored = unmirrored
+                    .iter()
+                    .map(|resource| resource.name.clone())
+                    .collect();
                 leftovers
             });
     }
@@ -136,11 +135,9 @@ impl ClusterStopMonitor {
     fn served_resources(&self, node: &Node) -> Vec<Arc<ResourceConfig>> {
         let mut all = node.daemon.resources().all();
         node.daemon.read(|board| {
-            all.retain(|it| {
-                serves(board, it)
-                    || board
-                        .controller_state(it.id())
-                        .is_some_and(|it| it.activated)
+            all.retain(|resource| {
+                let controller = board.controller_state(resource.id());
+                controller.is_some_and(|controller| controller.activated)
             });
         });
         all
@@ -157,13 +154,13 @@ impl ClusterStopMonitor {
         let has_idle = !idle_clients(Local::new(&node.daemon, resource)).is_empty();
         node.daemon.read(|board| {
             let shard = board.shard_state(resource.id())?;
-            let view = board.controller_state(resource.id())?.view?;
+            let view = board.view(resource.id())?;
             let peer_is_resyncing = view.in_sync != InSync::BOTH
                 && shard.engine.connection == ConnectionState::Connected
                 && shard.engine.peer_disk != DiskState::Diskless;
             if may_run_here(board, resource) {
                 Some(ParkBlocker::Workload)
-            } else if has_idle || shard.nbd_clients.iter().any(|it| !it.only_reads) {
+            } else if has_idle || shard.nbd_clients.iter().any(|client| !client.only_reads) {
                 Some(ParkBlocker::Clients)
             } else {
                 (peer_is_resyncing && clock::now() < stop.kill_at()).then_some(ParkBlocker::Resync)
@@ -176,7 +173,7 @@ impl ClusterStopMonitor {
     fn park(&self, node: &Node, stop: &ClusterStop) {
         node.quorum.set_parked(true);
         let mut ready = self.served_resources(node);
-        ready.retain(|it| self.obstacle(node, it, stop).is_none());
+        ready.retain(|resource| self.obstacle(node, resource, stop).is_none());
         let begin = |resource: &Arc<ResourceConfig>| {
             self.send_guest_state(node, resource, stop);
             node.quorum
@@ -187,7 +184,7 @@ impl ClusterStopMonitor {
             if matches!(node.quorum.end_order(order, || true), Some(Ok(_))) {
                 node.daemon
                     .board
-                    .wait_engine(resource, INTERVAL, |it| it.role != Role::Primary);
+                    .wait_engine(resource, INTERVAL, |engine| engine.role != Role::Primary);
             }
         }
     }
@@ -213,17 +210,14 @@ impl ClusterStopMonitor {
         tracing::info!("the cluster starts again");
         node.quorum.set_parked(false);
         node.daemon.wait(Timeout::Disk, |board| {
-            let mut all = board
-                .resources
-                .values()
-                .filter_map(|it| it.controller.as_ref());
+            let mut all = board.resources.values().flat_map(|known| &known.controller);
             // Settled: each resource is down, is not to be served (no view, or held by an operator), or has an active
             // Primary here or on the peer.
-            let is_settled = all.all(|it| {
-                !it.up
-                    || it.view.is_none_or(|it| it.held)
-                    || it.activated
-                    || it.peer.is_some_and(|it| it.active)
+            let is_settled = all.all(|state| {
+                !state.up
+                    || state.view.is_none_or(|state| state.held)
+                    || state.activated
+                    || state.peer.is_some_and(|state| state.active)
             });
             (is_settled || board.power.stop.is_on() || !is_peer_seen(&node.daemon, board))
                 .then_some(())
@@ -237,11 +231,7 @@ impl ClusterStopMonitor {
 
 impl Monitor for ClusterStopMonitor {
     fn interval(&self) -> Duration {
-        if self.shutdowns.is_some() {
-            INTERVAL
-        } else {
-            IDLE
-        }
+        self.shutdowns.as_ref().map_or(IDLE, |_| INTERVAL)
     }
 
     fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {

@@ -1,4 +1,5 @@
-//! Keeps both hosts agreed on what runs, and carries out a cluster stop.
+//! Carries out `twinadm cluster stop` on this host: `cluster_stop` is the background monitor, and `workloads` shuts the
+//! guests and services down for it.
 
 pub(crate) mod cluster_stop;
 mod workloads;

@@ -22,7 +22,7 @@ use twinblk_policy::guests::Stop;
 /// An `on-demote` that allows less than this was shortened on purpose: no default is shorter.
 const USUAL_SHUTDOWN: Duration = Duration::from_secs(60);
 
-/// Dropping this withdraws its requests.
+/// The shutdown requests of one cluster stop. Dropping this withdraws them.
 #[derive(Default)]
 pub(super) struct Shutdowns {
     /// For the workloads that were on at the last pass.
@@ -36,7 +36,8 @@ struct Request {
 }
 
 impl Shutdowns {
-    /// Asks or kills those whose time has come. Returns whether all are off.
+    /// Asks the workloads whose rank is due to shut down, and kills them after the stop's kill time. Returns whether
+    /// all workloads of this host are off.
     pub(super) fn advance(&mut self, daemon: &Daemon, stop: &ClusterStop) -> bool {
         let (all, now) = (daemon.resources().all(), clock::now());
         let ranked = ranked(&all);
@@ -51,12 +52,10 @@ impl Shutdowns {
         for (rank, resource, guest) in ranked {
             let id = resource.id();
             let is_on = daemon.read(|board| may_run_here(board, resource));
-            // With `on-demote = "destroy"`, too: the administrator needs to know which guests will recover as from a crash.
-            if self
-                .requests
-                .get(&id)
-                .is_some_and(|request| request.asked.kill().is_some())
-            {
+            // With `on-demote = "destroy"`, too: the administrator needs to know which guests will recover as from a
+            // crash.
+            let request = self.requests.get(&id);
+            if request.is_some_and(|request| request.asked.kill().is_some()) {
                 self.killed.insert(guest.domain.clone());
             }
             if !is_on {
@@ -84,7 +83,8 @@ impl Shutdowns {
     }
 }
 
-/// A workload gets all the time there is, unless its operator has shortened `on-demote`.
+/// A workload may take until the stop's kill time (`Graceful`), unless its operator has shortened `on-demote`, whose
+/// steps then apply (`Asked`).
 fn request_for(guest: &GuestConfig) -> Stop {
     match time_to_shut_down(&guest.on_demote) < USUAL_SHUTDOWN {
         true => Stop::Asked,
@@ -93,7 +93,7 @@ fn request_for(guest: &GuestConfig) -> Stop {
 }
 
 fn ranked(all: &[Arc<ResourceConfig>]) -> Vec<(Rank, &ResourceConfig, &GuestConfig)> {
-    let rules = Workloads::of(all.iter().map(|it| &**it));
+    let rules = Workloads::of(all.iter().map(Arc::as_ref));
     let ranked = all.iter().filter_map(|resource| {
         let guest = resource.guest.as_ref()?;
         Some((rules.rank(&guest.domain), &**resource, guest))

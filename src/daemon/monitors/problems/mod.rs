@@ -1,7 +1,7 @@
 //! Reports the problems of `status` once they have lasted for a while, and again when they are over.
 //!
-//! `ProblemMonitor`, a background monitor, logs each problem. `Problems` chooses the one worst problem of each
-//! resource, for which the hook thread calls the hook `problem`. Both debounce with `Settling`. The submodules are
+//! `ProblemMonitor`, a background monitor, logs each problem. `WorstProblems` chooses the one worst problem of each
+//! resource, for which the hook thread calls the hook `problem`. Both debounce with `Debounced`. The submodules are
 //! monitors that find further problems, or send notifications. The board is the daemon's shared state, and its
 //! generation counts its changes.
 
@@ -26,27 +26,31 @@ const DEBOUNCE_TIME: Duration = Duration::from_secs(3);
 
 /// How often the monitor looks at the status, if anything changed: rarely enough to cost nothing with hundreds of
 /// resources whose counters change all the time.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Logs problems that have lasted, and their ends.
 #[derive(Default)]
 pub(crate) struct ProblemMonitor {
     problems: ProblemLog,
     /// The generation of the board that was last examined.
-    seen: u64,
+    generation: u64,
 }
 
 impl Monitor for ProblemMonitor {
     fn interval(&self) -> Duration {
         let next = self.problems.next_deadline();
-        next.map_or(LOOK_EVERY, |at| at.since(clock::now()).min(LOOK_EVERY))
+        next.map_or(CHECK_INTERVAL, |at| {
+            at.since(clock::now()).min(CHECK_INTERVAL)
+        })
     }
 
     fn run(&mut self, node: &Node) {
         let generation = node.daemon.read(|board| board.generation);
         let now = clock::now();
-        if generation != self.seen || self.problems.next_deadline().is_some_and(|at| at <= now) {
-            self.seen = generation;
+        if generation != self.generation
+            || self.problems.next_deadline().is_some_and(|at| at <= now)
+        {
+            self.generation = generation;
             self.problems.log(now, &node.reporter.status(None));
         }
     }
@@ -54,7 +58,7 @@ impl Monitor for ProblemMonitor {
 
 /// Whether each problem was logged, by resource and id.
 #[derive(Debug, Default)]
-struct ProblemLog(BTreeMap<(Option<String>, Code), Settling<bool>>);
+struct ProblemLog(BTreeMap<(Option<String>, Code), Debounced<bool>>);
 
 impl ProblemLog {
     /// Logs each problem that has now lasted long enough, and the end of each that has been gone as long.
@@ -67,8 +71,8 @@ impl ProblemLog {
         }
         for (key, state) in &mut self.0 {
             let problems = present.get(key);
-            state.see(now, problems.is_some());
-            if state.tell(now, DEBOUNCE_TIME).is_none() {
+            state.observe(now, problems.is_some());
+            if state.take_due(now, DEBOUNCE_TIME).is_none() {
                 continue;
             }
             match problems {
@@ -76,11 +80,14 @@ impl ProblemLog {
                 None => log_end(key.0.as_deref(), key.1),
             }
         }
-        self.0.retain(|_, state| state.seen || state.told);
+        self.0.retain(|_, state| state.latest || state.reported);
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        self.0.values().filter_map(|it| it.due(DEBOUNCE_TIME)).min()
+        self.0
+            .values()
+            .filter_map(|state| state.due(DEBOUNCE_TIME))
+            .min()
     }
 }
 
@@ -90,14 +97,12 @@ fn log_problem(problem: &Problem) {
     let parts: Vec<_> = (parts.map(String::as_str))
         .chain(problem.next.iter().map(|step| &**step))
         .collect();
-    let mut text = parts.join("; ");
+    let text = parts.join("; ");
     // The log names the resource itself.
-    if let Some(rest) = resource
-        .as_ref()
-        .and_then(|it| text.strip_prefix(&format!("{it}: ")))
-    {
-        text = rest.to_owned();
-    }
+    let prefix = resource.as_ref().map(|name| format!("{name}: "));
+    let text = text
+        .strip_prefix(&prefix.unwrap_or_default())
+        .unwrap_or(&text);
     let message_id = message_ids::PROBLEM;
     match problem.id.is_warning() {
         true => tracing::warn!(message_id, resource, id, "[{id}] {text}"),
@@ -123,54 +128,53 @@ fn is_unexpected(problem: &Problem) -> bool {
 
 /// Chooses the problems that hooks are called for.
 #[derive(Debug, Default)]
-pub(crate) struct Problems {
+pub(crate) struct WorstProblems {
     /// By resource; `None`: about the node or the cluster.
-    reported: BTreeMap<Option<String>, Settling<Option<Code>>>,
+    worst: BTreeMap<Option<String>, Debounced<Option<Code>>>,
     /// When each of the node's problems appeared, by resource and id.
     appeared: BTreeMap<(Option<String>, Code), Instant>,
 }
 
-impl Problems {
+impl WorstProblems {
     /// Evaluates a new status. Returns what must be reported now: the resource, and the id of a problem that has
     /// lasted, or `None` if it is over.
-    pub(crate) fn look(
+    pub(crate) fn update(
         &mut self,
         now: Instant,
         status: &Status,
     ) -> Vec<(Option<String>, Option<Code>)> {
         let names = status.guest_names();
-        for (name, debounced) in &mut self.reported {
-            if name
-                .as_deref()
-                .is_some_and(|name| !names.contains_key(name))
+        for (name, debounced) in &mut self.worst {
+            if let Some(name) = name
+                && !names.contains_key(name.as_str())
             {
-                debounced.see(now, None);
+                debounced.observe(now, None);
             }
         }
         let mut worst = self.worst_node_problems(now, status);
         let problems = status.problems();
         let severity = |name: &Option<String>, id: Code| {
             let mut all = problems.iter();
-            all.find(|it| it.resource == *name && it.id == id)
-                .map(|it| it.severity)
+            all.find(|problem| problem.resource == *name && problem.id == id)
+                .map(|problem| problem.severity)
         };
         let of_resources = status
             .resources
             .iter()
-            .map(|it| (Some(it.name.clone()), it.problem));
+            .map(|resource| (Some(resource.name.clone()), resource.problem));
         for (name, own) in of_resources.chain([(None, None)]) {
             // On equal severity `max_by_key` takes the last candidate, which is the resource's own problem.
             let candidates = worst.remove(&name).into_iter().chain(own);
             let problem = candidates.max_by_key(|id| severity(&name, *id));
-            self.reported.entry(name).or_default().see(now, problem);
+            self.worst.entry(name).or_default().observe(now, problem);
         }
-        let due = self.reported.iter_mut().filter_map(|(name, debounced)| {
-            let problem = debounced.tell(now, DEBOUNCE_TIME)?;
+        let due = self.worst.iter_mut().filter_map(|(name, debounced)| {
+            let problem = debounced.take_due(now, DEBOUNCE_TIME)?;
             Some((name.clone(), problem))
         });
         let due = due.collect();
-        self.reported
-            .retain(|_, debounced| debounced.seen.is_some() || debounced.told.is_some());
+        self.worst
+            .retain(|_, debounced| debounced.latest.is_some() || debounced.reported.is_some());
         due
     }
 
@@ -186,12 +190,8 @@ impl Problems {
         let is_listed = |name: &String| names.contains_key(name.as_str());
         let mut ranked = Vec::new();
         // Causes come before their effects, and the last entry of a key wins.
-        for problem in status
-            .node_problems()
-            .into_iter()
-            .rev()
-            .filter(is_unexpected)
-        {
+        let problems = status.node_problems().into_iter();
+        for problem in problems.rev().filter(is_unexpected) {
             let key = (problem.resource.filter(is_listed), problem.id);
             let since = before.get(&key).copied().unwrap_or(now);
             self.appeared.insert(key.clone(), since);
@@ -205,42 +205,42 @@ impl Problems {
 
     /// When to look again although nothing changed.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.reported
+        self.worst
             .values()
-            .filter_map(|it| it.due(DEBOUNCE_TIME))
+            .filter_map(|state| state.due(DEBOUNCE_TIME))
             .min()
     }
 }
 
 /// A value that is reported once it has been stable for a while.
 #[derive(Debug, Default)]
-pub(crate) struct Settling<T> {
+pub(crate) struct Debounced<T> {
     /// The value that was last reported.
-    pub(crate) told: T,
+    pub(crate) reported: T,
     /// The newest observed value.
-    pub(crate) seen: T,
-    /// When `seen` last changed.
+    pub(crate) latest: T,
+    /// When `latest` last changed.
     since: Instant,
 }
 
-impl<T: Clone + PartialEq> Settling<T> {
+impl<T: Clone + PartialEq> Debounced<T> {
     /// Records the current value. A change restarts the waiting time.
-    pub(crate) fn see(&mut self, now: Instant, value: T) {
-        if self.seen != value {
-            self.seen = value;
+    pub(crate) fn observe(&mut self, now: Instant, value: T) {
+        if self.latest != value {
+            self.latest = value;
             self.since = now;
         }
     }
 
     /// When the value must be reported; `None` if it has been.
     pub(crate) fn due(&self, lasts: Duration) -> Option<Instant> {
-        (self.seen != self.told).then(|| self.since.plus(lasts))
+        (self.latest != self.reported).then(|| self.since.plus(lasts))
     }
 
     /// The value, if it must be reported now. It then counts as reported.
-    pub(crate) fn tell(&mut self, now: Instant, lasts: Duration) -> Option<T> {
+    pub(crate) fn take_due(&mut self, now: Instant, lasts: Duration) -> Option<T> {
         self.due(lasts).filter(|due| now >= *due)?;
-        self.told.clone_from(&self.seen);
-        Some(self.told.clone())
+        self.reported.clone_from(&self.latest);
+        Some(self.reported.clone())
     }
 }

@@ -20,6 +20,7 @@ use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::state::exits::UnexpectedExit;
 use crate::tasks::report::{is_scratch, without_scratch};
+use crate::tasks::store;
 use twinblk_host::config::Config;
 use twinblk_policy::notify::exits::ExitReport;
 use twinblk_policy::notify::findings;
@@ -71,7 +72,8 @@ impl NotifyMonitor {
     fn take_exits(&mut self, node: &Node) -> Vec<ExitReport> {
         let new: Vec<_> = node.daemon.read(|board| {
             let new = self.new_exits(board);
-            new.map(|(id, it, count)| (id, it.clone(), count)).collect()
+            new.map(|(id, exit, count)| (id, exit.clone(), count))
+                .collect()
         });
         let report = |(id, newest, count): (ResourceId, UnexpectedExit, u64)| {
             self.exit_numbers.insert(id, newest.number);
@@ -92,17 +94,11 @@ impl NotifyMonitor {
     /// The disks that have returned since the last pass.
     fn take_disks(&mut self, board: &BoardState) -> Vec<ExitReport> {
         let new = board.resources.iter().filter_map(|(id, known)| {
-            let last_count = self
-                .disk_returns
-                .insert(*id, known.returns.count())
-                .unwrap_or(0);
-            let newest = known
-                .returns
-                .newest
-                .as_deref()
-                .filter(|newest| newest.count > last_count)?;
-            Some(ExitReport {
-                count: newest.count - last_count,
+            let last_count = self.disk_returns.insert(*id, known.returns.count());
+            let newest = known.returns.newest.as_deref()?;
+            let count = newest.count.saturating_sub(last_count.unwrap_or(0));
+            (count > 0).then(|| ExitReport {
+                count,
                 ..newest.clone()
             })
         });
@@ -122,9 +118,7 @@ impl NotifyMonitor {
         let status = without_scratch(&node.daemon.board, status);
         failovers.retain(|resource| !is_scratch(&node.daemon.board, resource));
         exits.retain(|exit| !is_scratch(&node.daemon.board, &exit.resource));
-        let operations = node
-            .daemon
-            .read(|board| Arc::clone(&board.operations.records));
+        let operations = store::records(&node.daemon.board);
         let silent = self.notifier.silent_nodes();
         let mut findings = findings::of_host(node.daemon.node(), &silent, &status, &operations);
         // During a failure drill this host cuts itself off on purpose, so its findings count as transient and its exits
@@ -145,17 +139,13 @@ impl NotifyMonitor {
 
 /// How often this host has taken each resource over from a peer that did not hand it over.
 fn failover_counts(board: &BoardState) -> BTreeMap<ResourceId, u64> {
-    let counts = board.resources.iter().map(|(id, it)| {
-        let unplanned = ["silence", "fenced"]
+    let counts = board.resources.iter().map(|(id, known)| {
+        let unplanned = ["silence", "fenced"].map(|reason| known.tally.failovers.get(reason));
+        let buckets = unplanned
             .into_iter()
-            .filter_map(|reason| it.tally.failovers.get(reason));
-        (
-            *id,
-            unplanned
-                .flat_map(|it| it.buckets())
-                .map(|(_, count)| count)
-                .sum::<u64>(),
-        )
+            .flatten()
+            .flat_map(|times| times.buckets());
+        (*id, buckets.map(|(_, count)| count).sum::<u64>())
     });
     counts.filter(|(_, count)| *count > 0).collect()
 }

@@ -81,10 +81,11 @@ impl KnownDifferences {
     /// each of its verifies, and now and then, since a short one may have been missed.
     pub(super) fn should_ask_if_settled(
         &mut self,
-        (id, name): (ResourceId, &str),
+        name: &str,
         engine: &Snapshot,
         now: Instant,
     ) -> bool {
+        let id = ResourceId::of_name(name);
         let other_serves = engine.peer_role == Role::Primary;
         if !(self.known.get().contains_key(name) && other_serves) {
             self.ask_at.remove(&id);
@@ -108,10 +109,11 @@ impl KnownDifferences {
     /// node is Primary, unless more is known here.
     pub(super) fn should_ask_for_findings(
         &mut self,
-        (id, name): (ResourceId, &str),
+        name: &str,
         engine: &Snapshot,
         now: Instant,
     ) -> bool {
+        let id = ResourceId::of_name(name);
         let begins = |since| PrimaryPeriod {
             since,
             ask_at: Some(now),
@@ -156,32 +158,30 @@ impl KnownDifferences {
     }
 }
 
-/// The other node's newest verify of a resource, or what it remembers of an earlier one.
-fn last_of<'s>(status: &'s Status, name: &str) -> Option<&'s LastVerify> {
-    let resource = status.resources.iter().find(|it| it.name == name)?;
-    resource
-        .peers
-        .first()?
-        .volumes
-        .first()?
-        .last_verify
-        .as_ref()
+/// The newest verify of a resource that a node's `status` shows, possibly from before a restart of that node.
+pub(crate) fn last_verify_in<'s>(status: &'s Status, name: &str) -> Option<&'s LastVerify> {
+    let resource = status
+        .resources
+        .iter()
+        .find(|resource| resource.name == name)?;
+    let volume = resource.peers.first()?.volumes.first()?;
+    volume.last_verify.as_ref()
 }
 
 /// Differences that the other node found and nobody has repaired.
 pub(super) fn found_there(status: &Status, name: &str) -> Option<LastVerify> {
-    last_of(status, name)
-        .filter(|it| it.unrepaired_bytes() > 0)
+    last_verify_in(status, name)
+        .filter(|verify| verify.unrepaired_bytes() > 0)
         .cloned()
 }
 
 /// Whether the other node's newest verify found both copies equal, or made them so, not before `found`.
 pub(super) fn is_settled(status: &Status, name: &str, found: Option<&LastVerify>) -> bool {
-    last_of(status, name).is_some_and(|it| {
+    last_verify_in(status, name).is_some_and(|verify| {
         // Both dates have the same form, so their order is that of the text. They are whole seconds, and the repair of
         // a small volume may end within the second of the finding.
-        let is_later = found.is_none_or(|found| it.ended >= found.ended);
-        is_later && it.why.as_deref() == Some(VERIFY_DONE) && it.unrepaired_bytes() == 0
+        let is_later = found.is_none_or(|found| verify.ended >= found.ended);
+        is_later && verify.why.as_deref() == Some(VERIFY_DONE) && verify.unrepaired_bytes() == 0
     })
 }
 

@@ -1,7 +1,9 @@
-//! Chooses the next replicas to compare among those that were only said to be equal (`create-md --assume-clean`).
+//! Chooses the next resource to verify among those whose replicas were only declared equal (`create-md
+//! --assume-clean`).
 //!
-//! They are compared as soon as possible, one after the other, the most important first. A comparison that was
-//! interrupted is repeated, unless an operator stopped it. Pure, like [`super::verify_schedule`].
+//! A verify compares both replicas block by block. These first ones run as soon as possible, one at a time, the most
+//! important first. One that was interrupted is repeated, unless an operator stopped it. This file does no I/O: the
+//! resync monitor passes the facts in, and starts the verify.
 
 use core::time::Duration;
 
@@ -9,7 +11,7 @@ use replicator::types::{Instant, ResourceId};
 
 use super::verify_schedule::VerifyCandidate;
 
-/// A comparison begins only after this long without any: by then whatever the last one led to has begun.
+/// A verify begins only after this long without any. If the last one has caused a resync, that has begun by then.
 const QUIET_MIN: Duration = Duration::from_secs(3);
 
 /// Chooses the next comparison.
@@ -22,7 +24,7 @@ pub(super) struct FirstVerifies {
 impl FirstVerifies {
     /// The resource to compare now, if any.
     pub(super) fn next(&mut self, now: Instant, all: &[VerifyCandidate]) -> Option<ResourceId> {
-        if all.iter().any(|it| it.verifying) {
+        if all.iter().any(|one| one.verifying) {
             self.quiet_since = None;
             return None;
         }
@@ -30,9 +32,10 @@ impl FirstVerifies {
         if now < quiet_since.plus(QUIET_MIN) {
             return None;
         }
-        let owed =
-            |it: &&VerifyCandidate| it.assumed && it.serves && it.ready && it.compared.is_none();
-        let next = all.iter().filter(owed).min_by_key(|it| it.priority)?;
+        let owed = |one: &&VerifyCandidate| {
+            one.assumed && one.serves && one.ready && one.compared.is_none()
+        };
+        let next = all.iter().filter(owed).min_by_key(|one| one.priority)?;
         self.quiet_since = None;
         Some(next.id)
     }

@@ -1,22 +1,23 @@
 //! The background monitor that schedules resyncs and online verifies. Each pass has four parts:
-//! - `look_at_resyncs`: which resyncs into this node run, and which wait for their turn ([`Turns`]);
-//! - `look_at_findings`: the stored record of differences that verifies have found and nobody has repaired;
-//! - `look_at_rounds`: the first verify of replicas that were only declared equal, and the verifies of a configured
+//! - `schedule_resyncs`: which resyncs into this node run, and which wait for their turn ([`ResyncQueue`]);
+//! - `update_findings`: the stored record of differences that verifies have found and nobody has repaired;
+//! - `start_scheduled_verify`: the first verify of replicas that were only declared equal, and the verifies of a
+//!   configured
 //!   schedule ([`Rounds`]);
-//! - `look_at_routine`: the verifies every four weeks and after an unclean stop ([`Routine`]).
+//! - `start_routine_verify`: the verifies every four weeks and after an unclean stop ([`Routine`]).
 //!
 //! The types in brackets are pure, and decide. This file gives them facts from the board (the daemon's shared state,
 //! where `Snapshot` is a copy of a replication engine's status), and sends the resulting requests. If a pass hangs,
 //! nothing is lost: resyncs go on as they were last told to, those that wait for their turn still wait, and nothing is
 //! compared.
 
-mod differences;
+pub(super) mod differences;
 mod first_verify;
 mod queue;
 mod routine;
 mod verify_schedule;
 
-use std::cell::OnceCell;
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,8 +28,8 @@ use twinblk_api::{LastVerify, Reply, Status};
 
 use self::differences::{KnownDifferences, found_there, is_settled};
 use self::first_verify::FirstVerifies;
-use self::queue::{Resync, Turns};
-use self::routine::{Occasion, Pair, Records, Routine};
+use self::queue::{Resync, ResyncQueue};
+use self::routine::{Occasion, Records, ReplicaPair, Routine};
 use self::verify_schedule::{Rounds, VerifyCandidate};
 use super::scheduler::{Monitor, Node};
 use crate::commands::local::Local;
@@ -37,7 +38,8 @@ use crate::commands::resync::verify::{Compare, peer_may_know_differences, verify
 use crate::report::status::{Moment, last_verify};
 use crate::state::board::{Board, BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
-use crate::state::granted_timing::Answered;
+use crate::state::granted_timing::GrantedTiming;
+use crate::state::replicas::is_resyncing;
 use crate::state::replicas::{Copies, copies, is_finding_unrecorded, is_target, learnt_at};
 use crate::tasks::report::is_scratch;
 use twinblk_datapath::api::StampFile;
@@ -49,13 +51,13 @@ use twinblk_os::stored::Stored;
 const RECORDS_FILE: &str = "verifies";
 
 /// How often to check, if no resync begins or ends meanwhile.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Schedules resyncs and verifies, and tracks the differences that were found.
 pub(crate) struct ResyncMonitor {
     priorities: Arc<ResyncPriorities>,
     publisher: Publisher<subject::Differences>,
-    turns: Turns,
+    queue: ResyncQueue,
     rounds: Rounds,
     first_verifies: FirstVerifies,
     routine: Routine,
@@ -63,7 +65,7 @@ pub(crate) struct ResyncMonitor {
     found: KnownDifferences,
     /// The stored record of the longest timing profile under which this node may have granted a lease. It has nothing
     /// to do with resyncs, and is only updated by this monitor's passes.
-    answered: Answered,
+    granted_timing: GrantedTiming,
     begin: Instant,
     /// How many resyncs had this node for their target at the last pass.
     targets: usize,
@@ -84,11 +86,11 @@ impl ResyncMonitor {
             records: Stored::open(records.at(daemon.state_dir(), RECORDS_FILE), Records::new),
             priorities: Arc::clone(priorities),
             publisher,
-            turns: Turns::default(),
+            queue: ResyncQueue::default(),
             rounds: Rounds::default(),
             first_verifies: FirstVerifies::default(),
             found: KnownDifferences::open(daemon),
-            answered: Answered::open(daemon.state_dir(), daemon.config().quorum.timing),
+            granted_timing: GrantedTiming::open(daemon.state_dir(), daemon.config().quorum.timing),
             begin: clock::now(),
             targets: 0,
             unrecorded: 0,
@@ -98,7 +100,7 @@ impl ResyncMonitor {
 
 impl Monitor for ResyncMonitor {
     fn interval(&self) -> Duration {
-        LOOK_EVERY
+        CHECK_INTERVAL
     }
 
     fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
@@ -108,14 +110,14 @@ impl Monitor for ResyncMonitor {
     fn run(&mut self, node: &Node) {
         self.targets = node.daemon.read(targets);
         self.unrecorded = node.daemon.read(unrecorded);
-        self.answered.look(
+        self.granted_timing.update(
             node.daemon.read(has_other_timing),
             clock::now().since(self.begin),
         );
-        look_at_resyncs(node, &self.priorities, &mut self.turns);
-        look_at_findings(node, &self.publisher, &mut self.found);
-        look_at_rounds(node, &mut self.rounds, &mut self.first_verifies);
-        look_at_routine(node, &self.publisher, &mut self.routine, &self.records);
+        schedule_resyncs(node, &self.priorities, &mut self.queue);
+        update_findings(node, &self.publisher, &mut self.found);
+        start_scheduled_verify(node, &mut self.rounds, &mut self.first_verifies);
+        start_routine_verify(node, &self.publisher, &mut self.routine, &self.records);
     }
 }
 
@@ -132,20 +134,23 @@ pub(crate) fn recall(daemon: &Daemon, publisher: &Publisher<subject::Differences
 
 /// Whether the nodes run with different deadlines.
 fn has_other_timing(board: &BoardState) -> bool {
-    let voters = board.node.iter().flat_map(|node| &node.voters);
-    voters.into_iter().any(|voter| voter.other_timing)
+    let mut voters = board.node.iter().flat_map(|node| &node.voters);
+    voters.any(|voter| voter.other_timing)
 }
 
 /// How many resyncs have this node for their target.
 fn targets(board: &BoardState) -> usize {
-    let engines = board.resources.values().filter_map(|it| it.shard.as_ref());
-    engines.filter(|it| is_target(&it.engine)).count()
+    let engines = board
+        .resources
+        .values()
+        .filter_map(|known| known.shard.as_ref());
+    engines.filter(|shard| is_target(&shard.engine)).count()
 }
 
 /// How many resources have differences that a verify has found, and that are not stored yet.
 fn unrecorded(board: &BoardState) -> usize {
     let all = board.resources.values();
-    all.filter(|it| is_finding_unrecorded(it)).count()
+    all.filter(|known| is_finding_unrecorded(known)).count()
 }
 
 /// Whether an operator holds this resource's resyncs, on either node.
@@ -154,18 +159,21 @@ fn is_paused_by_operator(engine: &Snapshot) -> bool {
 }
 
 /// Lets at most `resync.parallel` resyncs into this node run, and tells each engine whether its resync has to wait.
-fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns) {
+fn schedule_resyncs(node: &Node, priorities: &ResyncPriorities, queue: &mut ResyncQueue) {
     let resources = node.daemon.resources().all();
     let engines: Vec<_> = node.daemon.read(|board| {
         let engine = |id| {
             let known = board.resources.get(&id)?;
             Some((known.shard.as_ref()?.engine.clone(), known.sync_first))
         };
-        resources.iter().map(|it| engine(it.id())).collect()
+        resources
+            .iter()
+            .map(|resource| engine(resource.id()))
+            .collect()
     });
     let each = || resources.iter().zip(&engines);
     let running = each().filter_map(|(resource, engine)| {
-        let (engine, first) = engine.as_ref().filter(|(it, _)| is_target(it))?;
+        let (engine, first) = engine.as_ref().filter(|(engine, _)| is_target(engine))?;
         Some(Resync {
             id: resource.id(),
             first: *first,
@@ -174,16 +182,16 @@ fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns
             // is taken.
             has_begun: engine.disk == DiskState::Inconsistent
                 || engine.replication == ReplicationState::WFBitMapT,
-            done: engine.resync.map_or(0, |it| it.done_blocks),
-            left: engine
-                .resync
-                .map_or(0, |it| it.total_blocks.saturating_sub(it.done_blocks)),
+            done: engine.resync.map_or(0, |resync| resync.done_blocks),
+            left: engine.resync.map_or(0, |resync| {
+                resync.total_blocks.saturating_sub(resync.done_blocks)
+            }),
             held: is_paused_by_operator(engine),
         })
     });
     let running: Vec<_> = running.collect();
     let parallel = usize::try_from(node.daemon.resync().parallel).unwrap_or(usize::MAX);
-    let waiting = turns.waiting(&running, parallel, clock::now());
+    let waiting = queue.waiting(&running, parallel, clock::now());
     let take_turns = resyncs_need_scheduling(&node.daemon);
     for (resource, engine) in each() {
         let Some((engine, first)) = engine else {
@@ -209,22 +217,17 @@ fn look_at_resyncs(node: &Node, priorities: &ResyncPriorities, turns: &mut Turns
 }
 
 /// Updates and stores the known differences of all resources.
-fn look_at_findings(
+fn update_findings(
     node: &Node,
     publisher: &Publisher<subject::Differences>,
     found: &mut KnownDifferences,
 ) {
     forget_removed(&node.daemon.board, found);
     // One question for all resources: a peer that does not answer holds this monitor up.
-    let peer_view = OnceCell::new();
-    let ask = || {
-        peer_view
-            .get_or_init(|| node.peers.view(None))
-            .status()
-            .ok()
-    };
+    let peer_view = LazyCell::new(|| node.peers.view(None));
+    let ask = || peer_view.status().ok();
     for resource in node.daemon.resources().all() {
-        look_at_finding(&node.daemon.board, publisher, &resource, found, ask);
+        update_finding(&node.daemon.board, publisher, &resource, found, ask);
     }
     found.save(&node.daemon);
 }
@@ -234,7 +237,7 @@ fn forget_removed(board: &Board, found: &mut KnownDifferences) {
     for name in found.names() {
         let is_over = board.read(|board| {
             let controller = board.controller_state(ResourceId::of_name(&name));
-            controller.is_some_and(|it| it.view.is_none())
+            controller.is_some_and(|state| state.view.is_none())
         });
         if is_over {
             found.note(&name, None);
@@ -243,7 +246,7 @@ fn forget_removed(board: &Board, found: &mut KnownDifferences) {
 }
 
 /// Updates what is known about differences of one resource. `ask` returns the peer's status, if it answers.
-fn look_at_finding<'s>(
+fn update_finding<'s>(
     board: &Board,
     publisher: &Publisher<subject::Differences>,
     resource: &ResourceConfig,
@@ -260,8 +263,8 @@ fn look_at_finding<'s>(
         return;
     };
     let now = clock::now();
-    if found.should_ask_if_settled((id, name), &engine, now)
-        && ask().is_some_and(|said| is_settled(said, name, found.of(name).as_ref()))
+    if found.should_ask_if_settled(name, &engine, now)
+        && ask().is_some_and(|status| is_settled(status, name, found.of(name).as_ref()))
     {
         found.note(name, None);
         publisher.publish(|step| {
@@ -270,11 +273,11 @@ fn look_at_finding<'s>(
         });
         return;
     }
-    if found.should_ask_for_findings((id, name), &engine, now)
-        && let Some(said) = ask()
+    if found.should_ask_for_findings(name, &engine, now)
+        && let Some(status) = ask()
     {
         found.note_peer_answered(id);
-        if let Some(there) = found_there(said, name) {
+        if let Some(there) = found_there(status, name) {
             found.note(name, Some(there));
             peer_found_at = Some(now);
             publisher.publish(|step| *step.peer_found_at(id) = peer_found_at);
@@ -292,7 +295,8 @@ fn look_at_finding<'s>(
             Copies::Differ => {
                 let last = newest_verify(&engine, now);
                 // The date of one and the same verify moves by a millisecond with each check.
-                let is_it = |it: &LastVerify| last.as_ref().is_some_and(|last| is_same(it, last));
+                let is_it =
+                    |found: &LastVerify| last.as_ref().is_some_and(|last| is_same(found, last));
                 if !found.of(name).as_ref().is_some_and(is_it) {
                     found.note(name, last);
                 }
@@ -305,16 +309,12 @@ fn look_at_finding<'s>(
 
 /// Starts at most one verify: the first one of replicas that were only declared equal, or else the next of the
 /// configured schedule.
-fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVerifies) {
-    let configured = node.daemon.resources().all();
-    let resources = Vec::from_iter(
-        configured
-            .iter()
-            .filter(|it| !is_scratch(&node.daemon.board, &it.name)),
-    );
+fn start_scheduled_verify(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVerifies) {
+    let mut resources = node.daemon.resources().all();
+    resources.retain(|resource| !is_scratch(&node.daemon.board, &resource.name));
     let all: Vec<_> = node.daemon.read(|board| {
         let looked = resources.iter().filter_map(|resource| {
-            let engine = &board.shard_state(resource.id())?.engine;
+            let engine = board.engine(resource.id())?;
             Some(VerifyCandidate {
                 id: resource.id(),
                 priority: resource.priority,
@@ -337,7 +337,7 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVe
     let Some(next) = first_verify.or_else(round) else {
         return;
     };
-    let Some(resource) = resources.iter().find(|it| it.id() == next) else {
+    let Some(resource) = resources.iter().find(|one| one.id() == next) else {
         return;
     };
     let why = match first_verify {
@@ -346,7 +346,7 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVe
     };
     // If the copies were only said to be equal, one difference casts doubt on the whole disk, and a repair of
     // that block would hide it.
-    let assumed = all.iter().any(|it| it.id == next && it.assumed);
+    let assumed = all.iter().any(|one| one.id == next && one.assumed);
     // Nor may a repair overwrite the copy that guests used when the other node found the difference.
     let repair = node.daemon.verify().repair_from_primary
         && !assumed
@@ -357,13 +357,8 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVe
         true => Compare::Repair(Some(node.daemon.name().to_owned())),
         false => Compare::Only,
     };
-    match verify(
-        Local::new(&node.daemon, resource),
-        &node.shards,
-        &node.peers,
-        work,
-        None,
-    ) {
+    let local = Local::new(&node.daemon, resource);
+    match verify(local, &node.shards, &node.peers, work, None) {
         Ok(Reply::Done { message, .. }) => tracing::info!("{why}: {message}"),
         Ok(_) => {}
         Err(report) => {
@@ -374,7 +369,7 @@ fn look_at_rounds(node: &Node, rounds: &mut Rounds, first_verifies: &mut FirstVe
 
 /// Merges the peer's records of past verifies into the stored ones, publishes them, and starts a routine verify if one
 /// is due.
-fn look_at_routine(
+fn start_routine_verify(
     node: &Node,
     publisher: &Publisher<subject::Differences>,
     routine: &mut Routine,
@@ -383,7 +378,7 @@ fn look_at_routine(
     let configured = node.daemon.resources().all();
     let all: Vec<_> = node.daemon.read(|board| {
         let pairs = configured.iter().filter_map(|resource| {
-            let engine = &board.shard_state(resource.id())?.engine;
+            let engine = board.engine(resource.id())?;
             Some(pair_of(&resource.name, engine))
         });
         pairs.collect()
@@ -400,7 +395,10 @@ fn look_at_routine(
     });
     routine.ask_peer(clocks.0, &all, || {
         let answer = node.peers.view(None);
-        let resources = answer.status().into_iter().flat_map(|said| &said.resources);
+        let resources = answer
+            .status()
+            .into_iter()
+            .flat_map(|status| &status.resources);
         for resource in resources {
             let volume = resource.peers.first().and_then(|peer| peer.volumes.first());
             let there = volume.and_then(|volume| volume.verification.as_ref());
@@ -418,10 +416,8 @@ fn look_at_routine(
     for pair in &all {
         let record = next.get(pair.name);
         let report = record.map(|record| record.report(pair, config.schedule, clocks.1));
-        publisher.set(
-            |step| step.verification(ResourceId::of_name(pair.name)),
-            report,
-        );
+        let id = ResourceId::of_name(pair.name);
+        publisher.set(|step| step.verification(id), report);
     }
     if node.daemon.read(|board| board.automation.frozen) {
         return;
@@ -446,22 +442,19 @@ fn look_at_routine(
     node.shards.admin(&resource, AdminRequest::Verify(order));
 }
 
-fn pair_of<'n>(name: &'n str, engine: &Snapshot) -> Pair<'n> {
+fn pair_of<'n>(name: &'n str, engine: &Snapshot) -> ReplicaPair<'n> {
     let ended_by = |wanted| {
         let (at, end) = engine.verify.as_ref()?.end?;
         (end == wanted).then_some(at)
     };
     let copied = engine.resync.filter(|resync| resync.full);
-    Pair {
+    ReplicaPair {
         name,
         serves: engine.role == Role::Primary,
         // Replicas that were only declared equal have their first verify from `FirstVerifies`.
         ready: is_ready(engine) && engine.equality != Equality::Assumed,
         verifying: is_verifying(engine),
-        resyncing: matches!(
-            engine.replication,
-            ReplicationState::SyncSource | ReplicationState::SyncTarget
-        ),
+        resyncing: is_resyncing(engine),
         verifies_begun: engine.verifies_begun,
         unclean_end: engine.unclean_end,
         completed: ended_by(VerifyEnd::Done).max(copied.and_then(|resync| resync.ended)),
@@ -481,19 +474,11 @@ fn newest_verify(engine: &Snapshot, now: Instant) -> Option<LastVerify> {
 
 /// Whether both results are from the same verify.
 fn is_same(one: &LastVerify, other: &LastVerify) -> bool {
-    (
-        one.differing_bytes,
-        one.unreadable_bytes,
-        one.repaired_bytes,
-        one.checked_bytes,
-        &one.ranges,
-    ) == (
-        other.differing_bytes,
-        other.unreadable_bytes,
-        other.repaired_bytes,
-        other.checked_bytes,
-        &other.ranges,
-    )
+    one.differing_bytes == other.differing_bytes
+        && one.unreadable_bytes == other.unreadable_bytes
+        && one.repaired_bytes == other.repaired_bytes
+        && one.checked_bytes == other.checked_bytes
+        && one.ranges == other.ranges
 }
 
 /// Whether a verify can begin: both replicas are up to date and connected, and no I/O is held.

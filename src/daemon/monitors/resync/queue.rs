@@ -42,13 +42,13 @@ impl Resync {
 
 /// Chooses which resyncs wait.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct ResyncQueue {
     /// Progress of each resync when it last moved or was allowed to go on, and when that was.
-    moved: BTreeMap<ResourceId, (u64, Instant)>,
+    progress: BTreeMap<ResourceId, (u64, Instant)>,
     waiting: Vec<ResourceId>,
 }
 
-impl Turns {
+impl ResyncQueue {
     /// The resyncs of `all` that must wait. The others are as many as may run at once, and any that are stuck.
     pub(super) fn waiting(
         &mut self,
@@ -56,24 +56,32 @@ impl Turns {
         parallel: usize,
         now: Instant,
     ) -> &[ResourceId] {
-        self.moved.retain(|id, _| all.iter().any(|it| it.id == *id));
+        self.progress
+            .retain(|id, _| all.iter().any(|resync| resync.id == *id));
         for one in all {
-            let (done, at) = self.moved.entry(one.id).or_insert((one.done, now));
+            let (done, at) = self.progress.entry(one.id).or_insert((one.done, now));
             // A resync that waits cannot make progress.
             if *done != one.done || self.waiting.contains(&one.id) {
                 (*done, *at) = (one.done, now);
             }
         }
-        let mut order: Vec<_> = all.iter().filter(|it| !it.held).collect();
-        order.sort_by_key(|it| (!it.first, it.priority, it.magnitude(), !it.has_begun));
-        let mut room = parallel;
+        let mut order: Vec<_> = all.iter().filter(|resync| !resync.held).collect();
+        order.sort_by_key(|resync| {
+            (
+                !resync.first,
+                resync.priority,
+                resync.magnitude(),
+                !resync.has_begun,
+            )
+        });
+        let mut free_slots = parallel;
         let mut waiting = Vec::new();
         for one in order {
-            let stuck = self.moved[&one.id].1.plus(STUCK_AFTER) <= now;
-            match room {
+            let stuck = self.progress[&one.id].1.plus(STUCK_AFTER) <= now;
+            match free_slots {
                 _ if stuck => {}
                 0 => waiting.push(one.id),
-                _ => room -= 1,
+                _ => free_slots -= 1,
             }
         }
         self.waiting = waiting;
@@ -107,28 +115,28 @@ mod tests {
 
     #[test]
     fn the_most_important_goes_first_and_the_others_follow() {
-        let mut turns = Turns::default();
+        let mut queue = ResyncQueue::default();
         let mut all = vec![resync(1, 10, 0), resync(2, 1, 0), resync(3, 10, 0)];
-        assert_eq!(ids(turns.waiting(&all, 1, at(0))), [1, 3]);
-        assert_eq!(ids(turns.waiting(&all, 2, at(0))), [3]);
+        assert_eq!(ids(queue.waiting(&all, 1, at(0))), [1, 3]);
+        assert_eq!(ids(queue.waiting(&all, 2, at(0))), [3]);
         all[2].first = true;
-        assert_eq!(ids(turns.waiting(&all, 1, at(0))), [2, 1]);
+        assert_eq!(ids(queue.waiting(&all, 1, at(0))), [2, 1]);
         all[2].first = false;
         all.remove(1);
-        assert_eq!(ids(turns.waiting(&all, 1, at(1))), [3]);
+        assert_eq!(ids(queue.waiting(&all, 1, at(1))), [3]);
         all[0].held = true;
-        assert_eq!(ids(turns.waiting(&all, 1, at(1))), [0_u64; 0]);
+        assert_eq!(ids(queue.waiting(&all, 1, at(1))), [0_u64; 0]);
     }
 
     /// Many resources connect one after the other, in any order. The first one has begun before the others are there.
     #[test]
     fn half_a_copy_is_finished_before_the_next_one_begins() {
-        let mut turns = Turns::default();
+        let mut queue = ResyncQueue::default();
         let mut all = vec![resync(1, 10, 0), resync(2, 10, 0), resync(3, 1, 0)];
         all[1].has_begun = true;
-        assert_eq!(ids(turns.waiting(&all[..2], 1, at(0))), [1]);
+        assert_eq!(ids(queue.waiting(&all[..2], 1, at(0))), [1]);
         assert_eq!(
-            ids(turns.waiting(&all, 1, at(0))),
+            ids(queue.waiting(&all, 1, at(0))),
             [2, 1],
             "priority counts"
         );
@@ -138,26 +146,26 @@ mod tests {
     /// minutes of writes, and must not be without a second copy for that day.
     #[test]
     fn a_short_one_does_not_wait_for_one_that_takes_a_day() {
-        let mut turns = Turns::default();
+        let mut queue = ResyncQueue::default();
         let mut all = vec![resync(1, 10, 0), resync(2, 10, 0), resync(3, 10, 0)];
         (all[0].has_begun, all[0].left) = (true, 1 << 31);
-        assert_eq!(ids(turns.waiting(&all, 1, at(0))), [3, 1]);
+        assert_eq!(ids(queue.waiting(&all, 1, at(0))), [3, 1]);
         all.drain(1..);
-        assert_eq!(ids(turns.waiting(&all, 1, at(1))), [0_u64; 0]);
+        assert_eq!(ids(queue.waiting(&all, 1, at(1))), [0_u64; 0]);
     }
 
     /// The source of one resync cannot read a block and asks again each second: the others must not wait for ever.
     #[test]
     fn nobody_waits_for_one_that_is_stuck() {
-        let mut turns = Turns::default();
+        let mut queue = ResyncQueue::default();
         let mut all = vec![resync(1, 1, 5), resync(2, 2, 0), resync(3, 3, 0)];
         for second in 0..30 {
-            assert_eq!(ids(turns.waiting(&all, 1, at(second))), [2, 3]);
+            assert_eq!(ids(queue.waiting(&all, 1, at(second))), [2, 3]);
         }
-        assert_eq!(ids(turns.waiting(&all, 1, at(30))), [3], "2 has its turn");
+        assert_eq!(ids(queue.waiting(&all, 1, at(30))), [3], "2 has its turn");
         all[0].done = 6;
         assert_eq!(
-            ids(turns.waiting(&all, 1, at(31))),
+            ids(queue.waiting(&all, 1, at(31))),
             [2, 3],
             "it moves again"
         );
@@ -165,15 +173,15 @@ mod tests {
 
     #[test]
     fn having_waited_is_not_being_stuck() {
-        let mut turns = Turns::default();
+        let mut queue = ResyncQueue::default();
         let mut all = vec![resync(1, 1, 0), resync(2, 2, 0)];
         for second in 0..100 {
             all[0].done = second;
-            assert_eq!(ids(turns.waiting(&all, 1, at(second))), [2]);
+            assert_eq!(ids(queue.waiting(&all, 1, at(second))), [2]);
         }
         all.remove(0);
         all.push(resync(3, 3, 0));
-        assert_eq!(ids(turns.waiting(&all, 1, at(100))), [3]);
-        assert_eq!(ids(turns.waiting(&all, 1, at(110))), [3]);
+        assert_eq!(ids(queue.waiting(&all, 1, at(100))), [3]);
+        assert_eq!(ids(queue.waiting(&all, 1, at(110))), [3]);
     }
 }

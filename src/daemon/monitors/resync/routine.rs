@@ -1,10 +1,12 @@
-//! Chooses the verifies that nobody has to ask for: every four weeks, and after a replica was not closed in order.
+//! Schedules the *routine* verifies, which run without a command: every four weeks, and after a replica was not closed
+//! in order. A verify compares both replicas block by block.
 //!
-//! Example: a disk's cache lies, and after a power cut one block is old again. No mark covers it, and without a verify
-//! nobody would know until a failover serves it.
+//! Example: a disk's cache ignores flushes, and after a power cut one block is old again. The resync bitmap does not
+//! list it, and without a verify nobody would know until a failover serves it.
 //!
 //! Each node keeps a [`Record`] of each resource, and merges the peer's into it: only the Primary can verify, but the
-//! Secondary may be the one that has lost power. Pure: the monitor in `mod.rs` collects the facts and gives the orders.
+//! Secondary may be the one that has lost power. This file does no I/O: the resync monitor passes the facts in, and
+//! starts the verify.
 
 #[cfg(test)]
 mod tests;
@@ -91,10 +93,11 @@ impl Record {
         }
     }
 
-    /// For `status`, and so for the peer. Replicas that cannot be compared now have a graver problem than being overdue.
+    /// For `status`, and so for the peer. Replicas that cannot be compared now have a graver problem than being
+    /// overdue.
     pub(super) fn report(
         &self,
-        pair: &Pair<'_>,
+        pair: &ReplicaPair<'_>,
         schedule: VerifySchedule,
         now: u64,
     ) -> Verification {
@@ -109,7 +112,7 @@ impl Record {
 
 /// The present state of a resource's replicas.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pair<'n> {
+pub(super) struct ReplicaPair<'n> {
     pub(super) name: &'n str,
     /// This node is its Primary.
     pub(super) serves: bool,
@@ -137,7 +140,7 @@ pub(super) enum Occasion {
 /// What the last pass has seen of a resource.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
-    /// [`Pair::serves`], [`Pair::ready`] and [`Pair::verifies_begun`].
+    /// [`ReplicaPair::serves`], [`ReplicaPair::ready`] and [`ReplicaPair::verifies_begun`].
     state: (bool, bool, u64),
     unclean_end: Option<UncleanEnd>,
     completed: Option<Instant>,
@@ -170,7 +173,7 @@ impl Routine {
         &mut self,
         records: &mut Records,
         (now, unix_seconds): (Instant, u64),
-        all: &[Pair<'_>],
+        all: &[ReplicaPair<'_>],
     ) {
         let names = BTreeSet::from_iter(all.iter().map(|pair| pair.name));
         self.seen.retain(|name, _| names.contains(name.as_str()));
@@ -219,7 +222,12 @@ impl Routine {
     }
 
     /// Asks for the peer's records if that is due. `ask` returns whether the peer has answered.
-    pub(super) fn ask_peer(&mut self, now: Instant, all: &[Pair<'_>], ask: impl FnOnce() -> bool) {
+    pub(super) fn ask_peer(
+        &mut self,
+        now: Instant,
+        all: &[ReplicaPair<'_>],
+        ask: impl FnOnce() -> bool,
+    ) {
         let is_connected = all.iter().any(|pair| pair.ready || pair.verifying);
         if is_connected && self.ask_at.is_some_and(|at| at <= now) {
             self.ask_at = Some(now.plus(if ask() { ASK_INTERVAL } else { QUIET_MIN }));
@@ -232,7 +240,7 @@ impl Routine {
         records: &Records,
         schedule: VerifySchedule,
         (now, unix_seconds): (Instant, u64),
-        all: &[Pair<'n>],
+        all: &[ReplicaPair<'n>],
     ) -> Option<(&'n str, Occasion)> {
         if schedule == VerifySchedule::Never || now < self.quiet_since?.plus(self.quiet_min) {
             return None;

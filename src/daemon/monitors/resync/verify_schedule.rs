@@ -32,13 +32,13 @@ pub(super) struct Rounds {
     /// When this node began it.
     began: Instant,
     /// Resources that are not compared yet, and how often their verify was begun.
-    left: BTreeMap<ResourceId, u32>,
+    tries: BTreeMap<ResourceId, u32>,
     /// In how many rounds in a row a resource has not had its turn.
     missed: BTreeMap<ResourceId, u32>,
     /// Resources that this node served at the last check.
     served: BTreeSet<ResourceId>,
     /// Resources that the peer has verified since the round began; `true` while that goes on.
-    there: BTreeMap<ResourceId, bool>,
+    verified_by_peer: BTreeMap<ResourceId, bool>,
     /// Since when nothing is compared, by this node or the peer.
     quiet_since: Option<Instant>,
 }
@@ -74,15 +74,15 @@ impl Rounds {
         {
             self.due = Some(due);
             self.began = now;
-            let untried = self.left.iter().filter(|(_, tries)| **tries == 0);
+            let untried = self.tries.iter().filter(|(_, tries)| **tries == 0);
             self.missed = untried.map(|(id, _)| (*id, self.missed(*id) + 1)).collect();
-            let served = all.iter().filter(|it| it.serves);
-            self.left = served.map(|it| (it.id, 0)).collect();
-            self.served = self.left.keys().copied().collect();
-            self.there.clear();
+            let served = all.iter().filter(|one| one.serves);
+            self.tries = served.map(|one| (one.id, 0)).collect();
+            self.served = self.tries.keys().copied().collect();
+            self.verified_by_peer.clear();
         }
         self.note_moved(all);
-        if all.iter().any(|it| it.verifying) {
+        if all.iter().any(|one| one.verifying) {
             self.quiet_since = None;
             return None;
         }
@@ -94,19 +94,19 @@ impl Rounds {
         let began = self.began;
         for one in all {
             if !one.serves || one.compared.is_some_and(|at| at >= began) {
-                self.left.remove(&one.id);
+                self.tries.remove(&one.id);
             }
         }
         let ready = all
             .iter()
-            .filter(|it| it.ready && self.left.contains_key(&it.id));
+            .filter(|one| one.ready && self.tries.contains_key(&one.id));
         let next = ready
-            .min_by_key(|it| (Reverse(self.missed(it.id)), it.priority))?
+            .min_by_key(|one| (Reverse(self.missed(one.id)), one.priority))?
             .id;
-        let tries = self.left.entry(next).or_default();
+        let tries = self.tries.entry(next).or_default();
         *tries += 1;
         if *tries >= TRIES_MAX {
-            self.left.remove(&next);
+            self.tries.remove(&next);
         }
         self.quiet_since = None;
         Some(next)
@@ -121,15 +121,17 @@ impl Rounds {
         for one in all {
             if !one.serves {
                 self.served.remove(&one.id);
-                match self.there.get_mut(&one.id) {
+                match self.verified_by_peer.get_mut(&one.id) {
                     // A verify also ends if its host dies, without being complete.
-                    Some(goes_on) if one.verifying || one.ready => *goes_on = one.verifying,
+                    Some(is_running) if one.verifying || one.ready => *is_running = one.verifying,
                     Some(_) => {}
-                    None if one.verifying => drop(self.there.insert(one.id, true)),
+                    None if one.verifying => drop(self.verified_by_peer.insert(one.id, true)),
                     None => {}
                 }
-            } else if self.served.insert(one.id) && self.there.get(&one.id) != Some(&false) {
-                self.left.entry(one.id).or_insert(0);
+            } else if self.served.insert(one.id)
+                && self.verified_by_peer.get(&one.id) != Some(&false)
+            {
+                self.tries.entry(one.id).or_insert(0);
             }
         }
     }

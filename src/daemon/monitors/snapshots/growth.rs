@@ -84,14 +84,10 @@ struct Watch {
 
 impl Monitor for SnapshotGrowth {
     fn interval(&self) -> Duration {
-        let mut watches = self.watches.values();
-        match (
-            watches.any(|watch| watch.pace.can_overflow()),
-            self.is_incomplete,
-        ) {
-            (true, _) => SAMPLE_INTERVAL,
-            (false, true) => IDLE_INTERVAL,
-            (false, false) => IDLE,
+        match self.watches.values().any(|watch| watch.pace.can_overflow()) {
+            true => SAMPLE_INTERVAL,
+            false if self.is_incomplete => IDLE_INTERVAL,
+            false => IDLE,
         }
     }
 
@@ -153,35 +149,20 @@ impl SnapshotGrowth {
         for resource in daemon.resources().all() {
             let recorded = Records::new(daemon, &resource.name).snapshots();
             self.is_incomplete |= recorded.is_err();
-            for info in recorded
-                .iter()
-                .flatten()
-                .filter(|info| info.state.is_usable())
-            {
-                for copy in info
-                    .volumes
-                    .iter()
-                    .filter(|copy| copy.kind == SnapshotKind::Thick)
-                {
-                    let id = Some(info.id.clone());
-                    add(
-                        copy.path.clone().into(),
-                        id,
-                        copy.disk.as_ref(),
-                        named::CHUNK_KIB,
-                    );
+            let snapshots = recorded.iter().flatten();
+            for info in snapshots.filter(|info| info.state.is_usable()) {
+                let copies = info.volumes.iter();
+                for copy in copies.filter(|copy| copy.kind == SnapshotKind::Thick) {
+                    let (path, id) = (copy.path.clone().into(), Some(info.id.clone()));
+                    add(path, id, copy.disk.as_ref(), named::CHUNK_KIB);
                 }
             }
             let has_resync = sources.resyncs.iter().any(|(id, _)| *id == resource.id());
             for volume in resource.volumes.iter().filter(|_| has_resync) {
                 let disk = &volume.replica(daemon.node()).disk;
                 if let Some(origin) = Volume::of(disk) {
-                    add(
-                        format!("/dev/{origin}{}", resync::SUFFIX).into(),
-                        None,
-                        disk,
-                        resync::CHUNK_KIB,
-                    );
+                    let path = format!("/dev/{origin}{}", resync::SUFFIX);
+                    add(path.into(), None, disk, resync::CHUNK_KIB);
                 }
             }
         }

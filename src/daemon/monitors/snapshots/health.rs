@@ -42,14 +42,14 @@ impl SnapshotHealth {
             all_due: Instant::ZERO,
         }
     }
+}
 
-    /// Whether an incomplete snapshot may still be being taken: it was begun recently, and since this daemon started.
-    fn may_be_in_progress(&self, node: &Node, info: &SnapshotInfo) -> bool {
-        let at = Duration::from_millis(info.unix_millis);
-        info.state == SnapshotState::Incomplete
-            && at.as_secs_f64() > node.daemon.started()
-            && at.saturating_add(CREATION_TIME_MAX) > Duration::from_millis(clock::unix_millis())
-    }
+/// Whether an incomplete snapshot may still be being taken: it was begun recently, and since this daemon started.
+fn may_be_in_progress(daemon: &Daemon, info: &SnapshotInfo) -> bool {
+    let at = Duration::from_millis(info.unix_millis);
+    info.state == SnapshotState::Incomplete
+        && at.as_secs_f64() > daemon.started()
+        && at.saturating_add(CREATION_TIME_MAX) > Duration::from_millis(clock::unix_millis())
 }
 
 impl Monitor for SnapshotHealth {
@@ -76,23 +76,19 @@ impl Monitor for SnapshotHealth {
             self.has_snapshots |= !recorded.as_ref().is_ok_and(Vec::is_empty);
             let changed = node
                 .daemon
-                .read(|it| Some(it.resources.get(&id)?.snapshots.changed));
+                .read(|board| Some(board.resources.get(&id)?.snapshots.changed));
             // Skip a resource whose records are unchanged, unless all are due. Also skip it while a snapshot is being
             // taken: LVM runs one command at a time, and a frozen guest may be waiting for it.
-            if !are_all_due && changed <= seen
-                || recorded
-                    .iter()
-                    .flatten()
-                    .any(|it| self.may_be_in_progress(node, it))
-            {
+            let is_in_progress = |info: &SnapshotInfo| may_be_in_progress(&node.daemon, info);
+            if !are_all_due && changed <= seen || recorded.iter().flatten().any(is_in_progress) {
                 continue;
             }
             // Without a timeout, so that processes do not pile up while LVM hangs.
             let found: Vec<_> = match inspect(&node.daemon, name, Duration::MAX) {
                 Ok(all) => {
-                    let old = all.iter().filter(|it| !self.may_be_in_progress(node, it));
+                    let old = all.iter().filter(|info| !is_in_progress(info));
                     let here = node.daemon.name();
-                    old.filter_map(|it| problem(here, name, it)).collect()
+                    old.filter_map(|info| problem(here, name, info)).collect()
                 }
                 Err(report) => {
                     let what =

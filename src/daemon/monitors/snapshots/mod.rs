@@ -35,10 +35,11 @@ use crate::state::snapshots::{Kept, KeptFile, Question, open_kept};
 use crate::tasks::worker;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::program::Running;
+use twinblk_host::snapshot::resync::Health;
 use twinblk_host::wait::{Deadline, Timeout};
 
 /// How often to check whether snapshots are still needed and usable.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a step on a snapshot has failed.
 #[derive(Debug, thiserror::Error)]
@@ -71,20 +72,20 @@ pub(crate) struct SnapshotMonitor {
 
 impl Monitor for SnapshotMonitor {
     fn interval(&self) -> Duration {
-        LOOK_EVERY
+        CHECK_INTERVAL
     }
 
     fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         board
             .resources
             .values()
-            .any(|it| it.snapshot_wanted.is_some())
+            .any(|known| known.snapshot_wanted.is_some())
     }
 
     fn run(&mut self, node: &Node) {
         match node.shards.engines.take_snapshot_question() {
-            Some((id, question)) => self.answer(node, id, question),
-            None => self.look(node),
+            Some((id, question)) => self.take_requested(node, id, question),
+            None => self.inspect_all(node),
         }
     }
 }
@@ -102,7 +103,7 @@ impl SnapshotMonitor {
     }
 
     /// Takes the requested snapshot, lets the resync begin whether or not that has worked, and records the result.
-    fn answer(&mut self, node: &Node, id: ResourceId, question: Question) {
+    fn take_requested(&mut self, node: &Node, id: ResourceId, question: Question) {
         let Some(resource) = node.daemon.resources().with_id(id) else {
             return;
         };
@@ -136,10 +137,10 @@ impl SnapshotMonitor {
         self.note(node, name, Some(kept));
     }
 
-    /// Whether the engine confirms that it wrote nothing between its question and the answer.
+    /// Whether the engine confirms that it wrote nothing between its request and `SnapshotDone`.
     fn is_accepted(&self, node: &Node, id: ResourceId, question: Question) -> bool {
         let accepted = node.daemon.wait(Timeout::Thread, |board| {
-            let engine = &board.shard_state(id)?.engine;
+            let engine = board.engine(id)?;
             (engine.snapshot_accepted == question.asked).then_some(())
         });
         accepted.is_some()
@@ -166,36 +167,28 @@ impl SnapshotMonitor {
     }
 
     /// Removes snapshots that are not needed any more, and notes those that are of no use.
-    fn look(&mut self, node: &Node) {
+    fn inspect_all(&mut self, node: &Node) {
         let all = self.file.get().clone();
         for (name, kept) in all {
             let Some(resource) = node.daemon.resources().named(&name) else {
                 continue;
             };
-            let id = resource.id();
-            let board = &node.daemon.board;
-            let view = board.read(|board| board.controller_state(id)?.view);
+            let view = node.daemon.read(|board| board.view(resource.id()));
             let is_over = view.is_some_and(|view| is_over(&view, &kept, node.daemon.node()));
             let step = step(is_over, &kept);
             match self.run_worker(node, &resource, step) {
-                Ok(answer) if is_over || answer == "gone" => {
+                Ok(health) if is_over || health == Some(Health::Missing) => {
                     tracing::info!(
                         resource = name,
                         "the snapshot from before its resync was removed"
                     );
                     self.note(node, &name, None);
                 }
-                Ok(answer) if answer == "overflowed" => {
+                Ok(Some(Health::Overflowed)) => {
                     let why = "the snapshot had no room for everything that was overwritten";
-                    tracing::warn!(
-                        resource = name,
-                        "this resync can no longer be undone: {why}"
-                    );
-                    let why = Some(why.to_owned());
-                    self.note(node, &name, Some(Kept { why, ..kept }));
+                    self.note_unusable(node, &name, kept, why);
                 }
-                // The snapshot's thin pool is nearly full.
-                Ok(answer) if answer == "crowded" => self.drop_for_full_pool(node, &resource, kept),
+                Ok(Some(Health::PoolFilling)) => self.drop_for_full_pool(node, &resource, kept),
                 Ok(_) => {}
                 // Logged once. A merge that LVM has put off to the next activation would overwrite a valid replica
                 // with old data.
@@ -217,7 +210,7 @@ impl SnapshotMonitor {
     /// and is kept.
     fn drop_for_full_pool(&mut self, node: &Node, resource: &ResourceConfig, kept: Kept) {
         let may_drop = node.daemon.read(|board| {
-            let engine = &board.shard_state(resource.id())?.engine;
+            let engine = board.engine(resource.id())?;
             Some(is_target(engine) || engine.role == Role::Primary)
         });
         if may_drop != Some(true) {
@@ -225,20 +218,18 @@ impl SnapshotMonitor {
         }
         let name = &resource.name;
         match self.run_worker(node, resource, Step::Drop) {
-            Ok(_) => {
-                let why = "its thin pool is nearly full";
-                tracing::warn!(
-                    resource = name,
-                    "this resync can no longer be undone: {why}"
-                );
-                let why = Some(why.to_owned());
-                self.note(node, name, Some(Kept { why, ..kept }));
-            }
+            Ok(_) => self.note_unusable(node, name, kept, "its thin pool is nearly full"),
             Err(why) => tracing::warn!(
                 resource = name,
                 "its thin pool is nearly full, but its snapshot was not removed: {why}"
             ),
         }
+    }
+
+    fn note_unusable(&mut self, node: &Node, resource: &str, kept: Kept, why: &str) {
+        tracing::warn!(resource, "this resync can no longer be undone: {why}");
+        let why = Some(why.to_owned());
+        self.note(node, resource, Some(Kept { why, ..kept }));
     }
 
     fn note(&mut self, node: &Node, name: &str, kept: Option<Kept>) {
@@ -260,13 +251,14 @@ impl SnapshotMonitor {
         });
     }
 
-    /// Runs this node's own `twinadm` for one step, and returns its answer within [`Timeout::Cluster`].
+    /// Runs this node's own `twinadm` for one step, within [`Timeout::Cluster`]. Returns the defect that it has found
+    /// in the snapshot, if any.
     fn run_worker(
         &mut self,
         node: &Node,
         resource: &ResourceConfig,
         step: Step,
-    ) -> Result<String, StepError> {
+    ) -> Result<Option<Health>, StepError> {
         // A shorter timeout than for other LVM commands: the resync waits meanwhile, and redundancy is not restored
         // until it ends.
         let end = Deadline::after(Timeout::Cluster);
@@ -282,7 +274,7 @@ impl SnapshotMonitor {
         }
         // The disks in force: the files may say something else by now.
         let volumes = resource.volumes.iter();
-        let disks = volumes.map(|it| &it.replica(node.daemon.node()).disk);
+        let disks = volumes.map(|volume| &volume.replica(node.daemon.node()).disk);
         let disks = disks.cloned().collect();
         let mut child = worker::start(&node.daemon, &Job::ResyncSnapshot { step, disks })?;
         if !child.ends_within(end.left()) {
@@ -290,7 +282,11 @@ impl SnapshotMonitor {
             return Err(StepError::TimedOut(Timeout::Cluster.get()));
         }
         match worker::answer_of(child)? {
-            Reply::Done { message, .. } => Ok(message),
+            Reply::Done { message, .. } => {
+                let mut defects =
+                    [Health::PoolFilling, Health::Overflowed, Health::Missing].into_iter();
+                Ok(defects.find(|health| health.word() == message))
+            }
             Reply::Error(report) => Err(StepError::Refused(report)),
             _ => Err(StepError::BadReply),
         }

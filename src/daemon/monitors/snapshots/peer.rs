@@ -51,16 +51,11 @@ impl Monitor for SnapshotPeer {
     }
 
     fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
-        let is_connected = |id| {
-            board
-                .shard_state(id)
-                .is_some_and(|it| it.engine.connection == ConnectionState::Connected)
+        let has_changed = |(id, was_connected): (&ResourceId, &bool)| {
+            let connection = board.engine(*id).map(|engine| engine.connection);
+            (connection == Some(ConnectionState::Connected)) != *was_connected
         };
-        self.seen != Some(board.snapshot_changes)
-            || self
-                .watched
-                .iter()
-                .any(|(id, was)| is_connected(*id) != *was)
+        self.seen != Some(board.snapshot_changes) || self.watched.iter().any(has_changed)
     }
 
     fn run(&mut self, node: &Node) {

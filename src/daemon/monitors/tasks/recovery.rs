@@ -84,7 +84,7 @@ impl Remedy {
         }
         let resource = record.resource.clone();
         let started = worker::start(daemon, &Job::Recover(Box::new(record)));
-        if let Err(error) = started.map(|it| it.finish(NO_TIMEOUT)) {
+        if let Err(error) = started.map(|worker| worker.finish(NO_TIMEOUT)) {
             tracing::error!(%error, resource, "twinadm cannot be run to finish an interrupted operation");
         }
     }
@@ -96,20 +96,14 @@ impl TaskRecovery {
         if awaits_goal(record) {
             let id = ResourceId::of_name(&record.resource);
             return node.daemon.read(|board| {
-                let view = board.shard_state(id).map(|shard| shard.engine.view);
-                let pid = board
-                    .known(id)
-                    .guest
-                    .shown
-                    .as_ref()
-                    .and_then(|shown| shown.pid);
                 // Only a half-done task raises a warning. For others, a new view or guest process does not restart the
                 // attempts.
-                let (view, pid) = if is_half_done(record) {
-                    (view, pid)
-                } else {
-                    (None, None)
-                };
+                let warns = is_half_done(record);
+                let view = board.engine(id).filter(|_| warns).map(|engine| engine.view);
+                let pid = board
+                    .guest(id)
+                    .filter(|_| warns)
+                    .and_then(|guest| guest.pid);
                 // Do not check while the guest is frozen, or paused for held I/O, since its QEMU would not answer.
                 halt_of(board, id)
                     .is_none()
@@ -117,7 +111,8 @@ impl TaskRecovery {
             });
         }
         let owes = |action| {
-            record.node == node.daemon.name() && record.undo.iter().any(|it| it.action == action)
+            record.node == node.daemon.name()
+                && record.undo.iter().any(|undo| undo.action == action)
         };
         if owes(UndoAction::Thaw) || owes(UndoAction::Resume) {
             return Some(Remedy::Undo);
@@ -126,11 +121,9 @@ impl TaskRecovery {
             return Some(Remedy::RecoverGuest);
         }
         // Volumes are recovered only for the task that holds the resource's lock, and only on the Primary.
-        incomplete_volumes_record(all, &record.resource).filter(|it| it.id == record.id)?;
+        incomplete_volumes_record(all, &record.resource).filter(|lock| lock.id == record.id)?;
         node.daemon.read(|board| {
-            let engine = &board
-                .shard_state(ResourceId::of_name(&record.resource))?
-                .engine;
+            let engine = board.engine(ResourceId::of_name(&record.resource))?;
             (engine.role == Role::Primary).then_some(Remedy::RecoverVolumes(engine.view))
         })
     }
@@ -156,13 +149,13 @@ impl Monitor for TaskRecovery {
         store::reap(&node.daemon);
         self.seen = Some(node.daemon.read(|board| board.operations.changes));
         let all = store::records(&node.daemon.board);
-        self.has_work = all.iter().any(|it| it.is_running() || it.needs_recovery());
+        self.has_work = all
+            .iter()
+            .any(|task| task.is_running() || task.needs_recovery());
         self.has_goals = all.iter().any(awaits_goal);
         let mut earlier = std::mem::take(&mut self.attempts);
-        for record in all
-            .iter()
-            .filter(|it| it.needs_recovery() || awaits_goal(it))
-        {
+        let is_unfinished = |record: &&TaskRecord| record.needs_recovery() || awaits_goal(record);
+        for record in all.iter().filter(is_unfinished) {
             let Some(remedy) = self.remedy(node, record, &all) else {
                 continue;
             };
@@ -190,7 +183,11 @@ impl Monitor for TaskRecovery {
 
 impl Attempts {
     fn is_due(&mut self, remedy: Remedy) -> bool {
-        if self.running.take_if(|it| it.is_finished()).is_some() {
+        if self
+            .running
+            .take_if(|thread| thread.is_finished())
+            .is_some()
+        {
             self.pause = remedy.pause_after(self.pause);
             self.retry_at = clock::now().plus(self.pause);
         }

@@ -1,7 +1,7 @@
 //! Decides when a running guest's disks get the reconnect delay that they lack ([`twinblk_host::qemu_disks::delay`]).
 //!
-//! `guest protect` does that before it switches a disk. This covers the rest: a guest that an earlier version protected,
-//! one that `guest migrate-in` has switched, and the new QEMU of such a guest after each live migration.
+//! `guest protect` does that before it switches a disk. This covers the rest: a guest that an earlier version
+//! protected, one that `guest migrate-in` has switched, and the new QEMU of such a guest after each live migration.
 //!
 //! QEMU's `reconnect-delay` makes an NBD disk hold its requests while the daemon restarts, instead of failing them. The
 //! guest risk monitor calls `extend` for each guest that lacks it. An attempt is made only while the resource is served
@@ -41,17 +41,16 @@ struct Failure {
 
 /// Whether QEMU would get a connection and its replies at once. Its main loop waits for both.
 fn is_ready(board: &BoardState, resource: ResourceId, pid: i32) -> bool {
-    let shard = board.shard_state(resource);
-    let guest = board.known(resource).guest.shown.as_ref();
+    let (engine, guest) = (board.engine(resource), board.guest(resource));
     may_reconnect(board, resource)
-        && shard.is_some_and(|shard| shard.engine.held.is_none())
+        && engine.is_some_and(|engine| engine.held.is_none())
         && guest.is_none_or(|guest| guest.phase() != GuestPhase::Migrating)
         && waiting_since(board, pid).is_none()
 }
 
 /// The managed guests whose disks could be changed now.
 fn ready_guests(board: &BoardState) -> impl Iterator<Item = (ResourceId, i32)> {
-    let pid_of = |id: ResourceId| board.known(id).guest.shown.as_ref()?.pid;
+    let pid_of = |id: ResourceId| board.guest(id)?.pid;
     let ids = board.resources.keys();
     let guests = ids.filter_map(move |id| Some((*id, pid_of(*id)?)));
     guests.filter(|(id, pid)| is_ready(board, *id, *pid))

@@ -19,7 +19,8 @@ const FILE: &str = "unmanaged-at-upgrade";
 pub(super) struct Exempt {
     /// For the id of each such resource, whether it has had a protected guest since.
     was_protected: Stored<Option<BTreeMap<u64, bool>>>,
-    /// Those of the last update. A resource whose file is unusable at the start was not removed.
+    /// The resources that were configured at the last update. Only these can count as removed: one that is missing
+    /// since the start may merely have an invalid file.
     configured: BTreeSet<ResourceId>,
 }
 

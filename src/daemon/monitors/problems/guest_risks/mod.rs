@@ -19,6 +19,7 @@ use twinblk_api::{Problem, Severity, TaskKind};
 
 use self::delays::Delays;
 use self::exempt::Exempt;
+use self::text::Access;
 use crate::monitors::scheduler::{Monitor, Node};
 use crate::state::board::{BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
@@ -56,13 +57,10 @@ struct Disks {
 
 /// The resources on which `guest protect` or `guest release` is running.
 fn switching(board: &BoardState) -> impl Iterator<Item = &String> {
-    let running = board
-        .operations
-        .records
-        .iter()
-        .filter(|task| task.is_running());
-    running
+    let tasks = board.operations.records.iter();
+    tasks
         .filter(|task| matches!(task.kind, TaskKind::Protect | TaskKind::Release))
+        .filter(|task| task.is_running())
         .map(|task| &task.resource)
 }
 
@@ -95,21 +93,23 @@ impl GuestRiskMonitor {
             .daemon
             .read(|board| Some(Arc::clone(&board.shard_state(resource.id())?.nbd_clients)))
             .unwrap_or_default();
-        known
-            .filter(|known| known.is_complete && Arc::ptr_eq(&known.clients, &clients))
-            .unwrap_or_else(|| {
-                let disks = guest.disks(&resource.name, used.volume_count);
-                let worst = disks.iter().copied().min().unwrap_or(OnDisconnect::Waits);
-                let is_known = worst != OnDisconnect::Unknown;
-                Disks {
-                    clients,
-                    worst,
-                    is_safe_after_restart: is_known
-                        && worst < OnDisconnect::Pauses
-                        && guest.is_safe_after_restart(&resource.name),
-                    is_complete: is_known && disks.len() >= used.volume_count,
-                }
-            })
+        if let Some(known) = known
+            && known.is_complete
+            && Arc::ptr_eq(&known.clients, &clients)
+        {
+            return known;
+        }
+        let disks = guest.disks(&resource.name, used.volume_count);
+        let worst = disks.iter().copied().min().unwrap_or(OnDisconnect::Waits);
+        let is_known = worst != OnDisconnect::Unknown;
+        Disks {
+            clients,
+            worst,
+            is_safe_after_restart: is_known
+                && worst < OnDisconnect::Pauses
+                && guest.is_safe_after_restart(&resource.name),
+            is_complete: is_known && disks.len() >= used.volume_count,
+        }
     }
 
     /// Whether the guest would not fail over although the operator seems to expect that.
@@ -157,17 +157,11 @@ impl GuestRiskMonitor {
                 continue;
             }
             if self.is_unprotected(node, &guest, resource) {
-                problems.push(self.downgrade_if_exempt(
-                    &guest,
-                    text::unprotected(host, &guest, &resource.name, false),
-                    resource,
-                ));
+                let problem = text::unprotected(host, &guest, &resource.name, Access::Socket);
+                problems.push(self.downgrade_if_exempt(&guest, problem, resource));
             }
             let is_forwarded = resource.forward
-                && node
-                    .daemon
-                    .board
-                    .engine(resource, |engine| engine.role == Role::Secondary);
+                && (daemon.board).engine(resource, |engine| engine.role == Role::Secondary);
             let disks = self.disks_of(node, &guest, &used, known.remove(&key));
             let is_fixable = guest.is_of_libvirt()
                 && !is_forwarded
@@ -178,29 +172,22 @@ impl GuestRiskMonitor {
             {
                 continue;
             }
-            problems.extend(
-                text::fragile(host, &guest, &resource.name, &disks, is_forwarded).map(|problem| {
-                    match guest.management {
-                        Management::Managed => problem,
-                        _ => self.downgrade_if_exempt(&guest, problem, resource),
-                    }
-                }),
-            );
+            let problem = text::fragile(host, &guest, &resource.name, &disks, is_forwarded);
+            problems.extend(problem.map(|problem| match guest.management {
+                Management::Managed => problem,
+                _ => self.downgrade_if_exempt(&guest, problem, resource),
+            }));
             self.disks.insert(key, disks);
         }
         for resource in daemon.resources().all() {
-            // Guests that use a mapped block device are not NBD clients themselves. The flag `true` below selects the
-            // wording for them.
+            // Guests that use a mapped block device are not NBD clients themselves.
             let guests = self
                 .on_devices(node, &resource)
                 .into_iter()
                 .filter_map(|pid| RunningGuest::of(pid, &resource, &libvirt));
             for guest in guests.filter(|guest| self.is_unprotected(node, guest, &resource)) {
-                problems.push(self.downgrade_if_exempt(
-                    &guest,
-                    text::unprotected(host, &guest, &resource.name, true),
-                    &resource,
-                ));
+                let problem = text::unprotected(host, &guest, &resource.name, Access::MappedDevice);
+                problems.push(self.downgrade_if_exempt(&guest, problem, &resource));
             }
         }
         problems

@@ -9,12 +9,20 @@ use super::Disks;
 use crate::workloads::hypervisor::running_guest::RunningGuest;
 use twinblk_policy::guests::risk::{Management, OnDisconnect};
 
-/// `is_mapped`: the guest uses the block device of a mapped volume.
+/// How a guest reaches its volume.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Socket,
+    /// Through a block device of the host, made by `twinadm map`.
+    MappedDevice,
+}
+
+/// The problem of a guest that would not fail over.
 pub(super) fn unprotected(
     host: &str,
     guest: &RunningGuest,
     resource: &str,
-    is_mapped: bool,
+    access: Access,
 ) -> Problem {
     let (name, typed) = (&guest.name, quoted(&guest.name));
     let why = match guest.management {
@@ -30,7 +38,7 @@ pub(super) fn unprotected(
         Management::Managed => "add an arbitrator on a third machine (/usr/share/doc/twinblk/security.md)".to_owned(),
         Management::OtherGuest => format!("move the disks of {name} to a resource of its own"),
         _ if !guest.is_of_libvirt() => "give the resource a guest table with `qemu` and `qmp` (/usr/share/doc/twinblk/guests.md)".to_owned(),
-        _ if is_mapped => format!(
+        _ if access == Access::MappedDevice => format!(
             "shut it down, unmap the volume, and give it the disk that `twinadm guest xml {resource}` prints; then on {host}: twinadm guest protect {typed}"
         ),
         Management::Unmanaged => format!("on {host}: twinadm guest protect {typed}"),
@@ -66,11 +74,8 @@ pub(super) fn fragile(
             let next = format!(
                 "check that libvirt answers on {host}, or shut the guest down and start it again"
             );
-            return Some(
-                problem(what)
-                    .why("the settings of its disks cannot be read")
-                    .steps([next]),
-            );
+            let why = "the settings of its disks cannot be read";
+            return Some(problem(what).why(why).steps([next]));
         }
         OnDisconnect::Fails => problem(format!(
             "{name} gets I/O errors if the daemon on {host} crashes"

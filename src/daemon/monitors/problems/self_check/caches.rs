@@ -1,5 +1,9 @@
-//! Reports the write caches below replicas and the voter store that no flush reaches. A cache can be turned on at any
-//! time, and nothing fails until the power does.
+//! Reports the disks below replicas and the voter store (the file with this node's quorum votes) whose volatile write
+//! cache is never flushed.
+//!
+//! Linux sends no flush to a device that it believes to have no cache. That belief is wrong if the cache was turned on
+//! later, if `queue/write_cache` was overridden in sysfs, or if a device-mapper device above the disk was set up while
+//! it had none. A `Layer` is such a device that drops flushes. Nothing fails until the power does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,15 +19,20 @@ use twinblk_host::disk_identity::sysfs;
 /// One problem for each disk with such a cache.
 pub(super) fn unflushed(daemon: &Daemon) -> Vec<Problem> {
     let mut open = daemon.read(|board| {
-        let shards = board.resources.values().filter_map(|it| it.shard.as_ref());
-        let devices = shards.filter_map(|it| it.devices.as_ref());
-        Vec::from_iter(devices.flat_map(|it| it.disks.iter().copied().chain([it.meta])))
+        let shards = board
+            .resources
+            .values()
+            .filter_map(|known| known.shard.as_ref());
+        let devices = shards.filter_map(|shard| shard.devices.as_ref());
+        Vec::from_iter(devices.flat_map(|open| open.disks.iter().copied().chain([open.meta])))
     });
-    open.extend(fs::metadata(daemon.state_dir()).map(|it| DiskNumber::of(&it)));
-    let devices = BTreeSet::from_iter(open.into_iter().map(|it| match it {
+    open.extend(fs::metadata(daemon.state_dir()).map(|dir| DiskNumber::of(&dir)));
+    let devices = BTreeSet::from_iter(open.into_iter().map(|disk| match disk {
         DiskNumber::File { device, .. } | DiskNumber::BlockDevice(device) => device,
     }));
-    let found = devices.iter().flat_map(|it| unflushed_below(&sysfs(*it)));
+    let found = devices
+        .iter()
+        .flat_map(|device| unflushed_below(&sysfs(*device)));
     problems(daemon.name(), found)
 }
 

@@ -1,5 +1,8 @@
-//! Remembers that a guest or a loop device had the backing disk of an attached replica open for writing. The replicas
-//! may differ long after it has gone, so the problem stays until a verify has compared them.
+//! Remembers that a guest or a loop device had the backing disk of an attached replica open for writing.
+//!
+//! Such *direct writes* bypass replication, so the replicas may differ long after the writer has gone. The time of the
+//! last sighting is therefore stored, and `status` shows a problem until a verify, which compares both replicas block
+//! by block, has been completed after that time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,6 +12,7 @@ use replicator::types::Instant;
 use serde::{Deserialize, Serialize};
 use twinblk_api::{Code, Problem, Status, VERIFY_DONE, rfc3339_seconds};
 
+use crate::monitors::resync::differences::last_verify_in;
 use crate::report::state_files::needs_verify;
 use crate::state::daemon::Daemon;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
@@ -56,7 +60,7 @@ impl DirectWrites {
         }
     }
 
-    /// Takes the result of an inspection.
+    /// Records which resource has a direct writer according to the newest storage inspection, if any.
     pub(super) fn note_open(&mut self, resource: Option<String>) {
         if let Some(name) = &resource {
             let seen = Sighting::Seen(rfc3339_seconds(clock::unix_millis()));
@@ -74,11 +78,9 @@ impl DirectWrites {
         self.ask_at = clock::now().plus(ASK_INTERVAL);
         let is_in_doubt = |name: &String, sighting: &mut Sighting| {
             let (Sighting::Seen(seen) | Sighting::Unknown { until: seen }) = sighting;
-            let resources = statuses.iter().flat_map(|status| &status.resources);
-            let peers = resources
-                .filter(|resource| resource.name == *name)
-                .flat_map(|resource| &resource.peers);
-            let mut verifies = peers.filter_map(|peer| peer.volumes.first()?.last_verify.as_ref());
+            let mut verifies = statuses
+                .iter()
+                .filter_map(|status| last_verify_in(status, name));
             // Both dates have the same form, so their order is that of the text.
             self.open.as_ref() == Some(name)
                 || !verifies.any(|verify| {

@@ -1,4 +1,8 @@
-//! Finds disks, metadata and sockets that are open, but no longer whole at their paths. Deleted files last only until they are closed.
+//! Finds disks, metadata and sockets that the daemon has open, but whose paths were deleted, replaced or truncated.
+//!
+//! The daemon goes on using a deleted file through its descriptor, so nothing fails until a restart or a detach closes
+//! it, and the data are gone. This check compares the device and inode behind each configured path with those that are
+//! open, and words a problem for `status`.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -24,10 +28,8 @@ pub(super) fn unlinked(daemon: &Daemon, files: Option<&Config>) -> Vec<Problem> 
             found.extend(missing_socket(daemon, &resource));
         }
         let Some(open) = shard.devices else { continue };
-        let (row, total) = (
-            resource.row(),
-            BlockCount(shard.engine.size_blocks.unwrap_or(0)),
-        );
+        let row = resource.row();
+        let total = BlockCount(shard.engine.size_blocks.unwrap_or(0));
         let lens = row
             .disk_places()
             .map(|place| row.size_of(place, total).bytes().0);
@@ -39,10 +41,11 @@ pub(super) fn unlinked(daemon: &Daemon, files: Option<&Config>) -> Vec<Problem> 
             paths.push((&meta, (open.meta, BITMAP_OFFSET.0)));
         }
         // A path that the files no longer name is not needed after a restart.
-        let next = files.and_then(|it| it.resource(&resource.name));
+        let next = files.and_then(|files| files.resource(&resource.name));
         let is_needed = |path: &Path| {
-            next.is_none_or(|it| {
-                disks_of(it, daemon).any(|it| it == path) || it.meta(daemon.node()).path == path
+            next.is_none_or(|next| {
+                disks_of(next, daemon).any(|disk| disk == path)
+                    || next.meta(daemon.node()).path == path
             })
         };
         for (path, (number, len_min)) in paths.into_iter().filter(|(path, _)| is_needed(path)) {
@@ -82,7 +85,7 @@ fn missing_socket(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem>
     let mut sockets = [socket]
         .into_iter()
         .chain(resource.vhost_socket(daemon.run_dir()));
-    let missing = sockets.find(|it| matches!(it.try_exists(), Ok(false)));
+    let missing = sockets.find(|path| matches!(path.try_exists(), Ok(false)));
     missing.map(|socket| {
         let what = format!("{name}: its socket {} was deleted", socket.display());
         Problem::new(Code::SocketMissing, what)
@@ -98,7 +101,7 @@ fn disks_of<'a>(
 ) -> impl Iterator<Item = &'a Path> + use<'a> {
     let here = daemon.node();
     let volumes = resource.volumes.iter();
-    volumes.map(move |it| it.replica(here).disk.as_path())
+    volumes.map(move |volume| volume.replica(here).disk.as_path())
 }
 
 fn problem(daemon: &Daemon, resource: &ResourceConfig, path: &Path, fate: &str) -> Problem {

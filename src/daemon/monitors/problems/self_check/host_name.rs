@@ -1,4 +1,7 @@
-//! Checks the host name, by which a daemon without `--node` finds its node in the configuration.
+//! Warns if the host was renamed, so that the daemon would not start again.
+//!
+//! A daemon without the flag `--node` finds its node in the configuration by the host's name. That name can change at
+//! once (`hostname`), or at the next boot: the *static* name is the one in `/etc/hostname`.
 
 use std::path::Path;
 
@@ -16,27 +19,26 @@ pub(super) struct HostName {
 }
 
 impl HostName {
-    /// `None` if the process was told its node. `is_service`: the host's systemd has started it.
+    /// `None` if the process has the flag `--node`. `is_service`: the host's systemd has started the process, so the
+    /// static name applies to it.
     pub(super) fn of_this_process(is_service: bool) -> Option<Self> {
-        let is_told =
-            std::env::args_os().any(|it| it.to_string_lossy().split('=').next() == Some("--node"));
+        let has_node_flag = std::env::args_os()
+            .any(|word| word.to_string_lossy().split('=').next() == Some("--node"));
         let ignored = static_name().filter(|_| !is_service);
-        (!is_told).then_some(Self { ignored })
+        (!has_node_flag).then_some(Self { ignored })
     }
 
     pub(super) fn problem(&self, node: &str, program: &str) -> Option<Problem> {
         let present = nix::unistd::gethostname().ok()?;
         let cause = if present == node {
             let next =
-                static_name().filter(|it| it != node && Some(it) != self.ignored.as_ref())?;
+                static_name().filter(|name| name != node && Some(name) != self.ignored.as_ref())?;
             format!("after a reboot: {STATIC_NAME_FILE} names its host {next}")
         } else {
             format!("again: its host is now called {}", present.display())
         };
-        let (what, word) = (
-            format!("the daemon of {node} would not start {cause}"),
-            quoted(node),
-        );
+        let what = format!("the daemon of {node} would not start {cause}");
+        let word = quoted(node);
         let problem =
             Problem::new(Code::RestartUnsafe, what).why("the host name must equal the node's name");
         Some(problem.steps([
@@ -52,6 +54,6 @@ fn static_name() -> Option<String> {
     let name = text
         .lines()
         .map(str::trim)
-        .find(|it| !it.is_empty() && !it.starts_with('#'))?;
+        .find(|line| !line.is_empty() && !line.starts_with('#'))?;
     (!name.contains('?')).then(|| name.trim_end_matches('.').to_owned())
 }

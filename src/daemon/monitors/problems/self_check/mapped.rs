@@ -11,6 +11,7 @@ use twinblk_api::{Code, Problem};
 use twinblk_host::disk_identity::sysfs;
 
 use crate::state::daemon::Daemon;
+use crate::state::entries;
 
 /// A resource with mapped volumes on this host.
 #[derive(Clone, PartialEq, Eq)]
@@ -46,19 +47,17 @@ impl Mapped {
         self.problems(node, &swaps, own_files, holds)
     }
 
-    /// Whether the block device with this directory in sysfs is one of the volumes, a partition of one, or stacked on one.
+    /// Whether the block device with this directory in sysfs is one of the volumes, a partition of one, or stacked on
+    /// one.
     fn is_beneath(&self, device: &Path) -> bool {
         let device = fs::canonicalize(device).unwrap_or_default();
         let mut names = self
             .devices
             .iter()
             .filter_map(|path| Path::new(path).file_name());
-        let mut lower = fs::read_dir(device.join("slaves"))
-            .into_iter()
-            .flatten()
-            .flatten();
+        let mut lower = entries(&device.join("slaves"));
         names.any(|name| device.iter().any(|part| part == name))
-            || lower.any(|entry| self.is_beneath(&entry.path()))
+            || lower.any(|lower| self.is_beneath(&lower))
     }
 
     fn problems(
@@ -70,44 +69,41 @@ impl Mapped {
     ) -> Vec<Problem> {
         let name = &self.resource;
         let problem = |what: String, why: &str, step: String| {
-            Problem::new(
-                Code::StorageUnsafe,
-                format!("{name} is mapped on {node}, and {what}"),
-            )
-            .about(name)
-            .why(why)
-            .steps([step])
+            let what = format!("{name} is mapped on {node}, and {what}");
+            let problem = Problem::new(Code::StorageUnsafe, what);
+            problem.about(name).why(why).steps([step])
         };
         let deadlock = "the daemon may wait for a request that only it can serve";
-        let swaps = swaps
-            .lines()
-            .skip(1)
-            .filter_map(|line| line.split_whitespace().next());
-        let swaps = swaps
-            .map(|path| path.replace("\\040", " "))
-            .filter(|path| holds(Path::new(path)));
-        let swaps = swaps.map(|path| {
-            problem(
-                format!("holds the swap area {path}"),
-                deadlock,
-                format!("on {node}: swapoff {}", quoted(&path)),
-            )
-        });
-        let files = own_files.iter().filter(|path| holds(path)).map(|path| {
-            problem(
-                format!("holds twinblk's own {}", path.display()),
+        let mut problems = Vec::new();
+        for line in swaps.lines().skip(1) {
+            let path = line
+                .split_whitespace()
+                .next()
+                .unwrap_or_default()
+                .replace("\\040", " ");
+            if holds(Path::new(&path)) {
+                let step = format!("on {node}: swapoff {}", quoted(&path));
+                problems.push(problem(
+                    format!("holds the swap area {path}"),
+                    deadlock,
+                    step,
+                ));
+            }
+        }
+        for path in own_files.iter().filter(|path| holds(path)) {
+            let what = format!("holds twinblk's own {}", path.display());
+            problems.push(problem(
+                what,
                 deadlock,
                 "move it to local storage".to_owned(),
-            )
-        });
-        let forwarding = self.blocks_failover.then(|| {
-            problem(
-                "has forward = true".to_owned(),
-                "if this host fails, the other one cannot map it",
-                format!("twinadm set {name}.forward false --restart"),
-            )
-        });
-        swaps.chain(files).chain(forwarding).collect()
+            ));
+        }
+        if self.blocks_failover {
+            let why = "if this host fails, the other one cannot map it";
+            let step = format!("twinadm set {name}.forward false --restart");
+            problems.push(problem("has forward = true".to_owned(), why, step));
+        }
+        problems
     }
 }
 

@@ -78,10 +78,10 @@ impl Monitor for SelfCheck {
             .daemon
             .read(|board| board.problems_of(Source::SelfCheck).to_vec());
         let mut found = self.check(node);
-        if found.iter().any(|it| !known.contains(it)) {
+        if found.iter().any(|problem| !known.contains(problem)) {
             sleep(RECHECK_DELAY);
             let again = self.check(node);
-            found.retain(|it| again.contains(it));
+            found.retain(|problem| again.contains(problem));
         }
         self.publisher.set(|step| step.self_check(), found);
         // Unsound replicas are those that something else writes to, or that a pending LVM merge will roll back.
@@ -95,7 +95,7 @@ impl Monitor for SelfCheck {
 fn forget_removed(daemon: &Daemon, quorum: &QuorumHandle) {
     for (id, _) in daemon.read(|board| board.without_file.clone()) {
         let has_ended = match quorum.ask(Question::Why(id)) {
-            Some(Answer::Why(why)) => why.is_none_or(|it| it.view.is_none()),
+            Some(Answer::Why(why)) => why.is_none_or(|why| why.view.is_none()),
             _ => false,
         };
         if has_ended || daemon.resources().with_id(id).is_some() {
@@ -107,11 +107,12 @@ fn forget_removed(daemon: &Daemon, quorum: &QuorumHandle) {
 impl SelfCheck {
     /// Runs all checks, and returns their problems. An arbitrator runs only those about the node itself.
     fn check(&mut self, node: &Node) -> Vec<Problem> {
-        let mut of_node = self.next_start.check(&node.daemon);
-        of_node.extend(caches::unflushed(&node.daemon));
-        of_node.extend(self.storage.check(&node.daemon, &mut self.direct_writes));
-        of_node.extend(lost_record_problems(&node.daemon));
-        if !node.daemon.node().is_data() {
+        let (daemon, here) = (&*node.daemon, node.daemon.name());
+        let mut of_node = self.next_start.check(daemon);
+        of_node.extend(caches::unflushed(daemon));
+        of_node.extend(self.storage.check(daemon, &mut self.direct_writes));
+        of_node.extend(lost_record_problems(daemon));
+        if !daemon.node().is_data() {
             return of_node;
         }
         // Direct writes are those that bypassed twinblk. Use the status of both nodes to find out whether their
@@ -120,32 +121,25 @@ impl SelfCheck {
             let of_peer = node.peers.view(None).status().ok().cloned();
             Vec::from_iter(of_peer.into_iter().chain([node.reporter.status(None)]))
         });
-        self.direct_writes.save(&node.daemon);
-        for resource in node.daemon.resources().all() {
-            of_node.extend(
-                self.direct_writes
-                    .problem(&resource.name, node.daemon.name()),
-            );
+        self.direct_writes.save(daemon);
+        for resource in daemon.resources().all() {
+            of_node.extend(self.direct_writes.problem(&resource.name, here));
         }
         let files = self.next_start.files();
-        let mut found = disks::unlinked(&node.daemon, files);
-        found.extend(former_paths::problems(&node.daemon));
+        let mut found = disks::unlinked(daemon, files);
+        found.extend(former_paths::problems(daemon));
         found.extend(of_node);
-        let harms = files
-            .into_iter()
-            .flat_map(|it| restart_harms(&node.daemon, it));
-        found.extend(harms.map(|harm| {
+        for harm in files.iter().flat_map(|files| restart_harms(daemon, files)) {
             let what = format!(
-                "a restart of {} would apply files that differ from what runs: {}",
-                node.daemon.name(),
+                "a restart of {here} would apply files that differ from what runs: {}",
                 harm.why
             );
-            Problem::new(Code::RestartUnsafe, what).steps([harm.next])
-        }));
-        found.extend(watchdog_problem(&node.daemon, &node.reporter));
-        found.extend(apply::send::problems(&node.daemon));
-        found.extend(fence_hook_problem(&node.daemon));
-        found.extend(backup::problems(&node.daemon));
+            found.push(Problem::new(Code::RestartUnsafe, what).steps([harm.next]));
+        }
+        found.extend(watchdog_problem(daemon, &node.reporter));
+        found.extend(apply::send::problems(daemon));
+        found.extend(fence_hook_problem(daemon));
+        found.extend(backup::problems(daemon));
         found
     }
 }
@@ -183,10 +177,8 @@ fn watchdog_problem(daemon: &Daemon, reporter: &Reporter) -> Option<Problem> {
         return None;
     }
     let (name, why) = (daemon.name(), reporter.watchdog()?.why?);
-    let problem = Problem::new(
-        Code::NoWatchdog,
-        format!("{name} cannot arm a watchdog: {why}"),
-    );
+    let what = format!("{name} cannot arm a watchdog: {why}");
+    let problem = Problem::new(Code::NoWatchdog, what);
     Some(match is_required {
         true => Problem {
             severity: Severity::Warning,

@@ -19,6 +19,7 @@ use super::host_name::HostName;
 use super::service::Service;
 use crate::preflight::rehearsal::{Setback, rehearse_restart};
 use crate::state::daemon::Daemon;
+use crate::state::entries;
 use twinblk_host::config::{self, Config, Diagnostic, Earlier, RefusedFile, Usable};
 use twinblk_host::identity::files::KEYS_DIR;
 use twinblk_host::voter_store::STORE_FILE;
@@ -73,7 +74,7 @@ impl NextStart {
     /// Returns the problems that the next start would have.
     pub(super) fn check(&mut self, daemon: &Daemon) -> Vec<Problem> {
         let (stamp, now) = (stamp(daemon), clock::now());
-        let is_fresh = |it: &Loaded| it.stamp == stamp && now < it.reload_at;
+        let is_fresh = |loaded: &Loaded| loaded.stamp == stamp && now < loaded.reload_at;
         let loaded = self.loaded.take().filter(is_fresh);
         let mut loaded = loaded.unwrap_or_else(|| load(daemon, stamp, now));
         let mut found = loaded.problems.clone();
@@ -82,11 +83,9 @@ impl NextStart {
             if setbacks.is_empty() && !needs_unheld_resources(daemon, files) {
                 loaded.rehearse_at = now.plus(REHEARSAL_INTERVAL);
             }
-            found.extend(
-                setbacks
-                    .into_iter()
-                    .map(|it| setback_problem(daemon.name(), it)),
-            );
+            for setback in setbacks {
+                found.push(setback_problem(daemon.name(), setback));
+            }
         }
         // An arbitrator may have hundreds of clusters, and little memory.
         if !daemon.node().is_data() && loaded.rehearse_at > now {
@@ -95,12 +94,14 @@ impl NextStart {
         self.loaded = Some(loaded);
         found.extend(self.store_problem(daemon));
         let (name, program) = (daemon.name(), daemon.program());
-        found.extend(self.service.as_ref().and_then(|it| it.problem(name)));
         found.extend(
-            self.host_name
+            self.service
                 .as_ref()
-                .and_then(|it| it.problem(name, program)),
+                .and_then(|service| service.problem(name)),
         );
+        if let Some(host_name) = &self.host_name {
+            found.extend(host_name.problem(name, program));
+        }
         found
     }
 
@@ -134,10 +135,8 @@ impl NextStart {
             format!("otherwise, while the other nodes run, on {name}: {renew}"),
             format!("then, {readmit}"),
         ]);
-        Some(
-            problem
-                .why("after a restart this node would have no vote, or vote by outdated records"),
-        )
+        let why = "after a restart this node would have no vote, or vote by outdated records";
+        Some(problem.why(why))
     }
 }
 
@@ -145,7 +144,7 @@ impl NextStart {
 /// take it at any time.
 fn needs_unheld_resources(daemon: &Daemon, files: &Config) -> bool {
     let (running, node) = (daemon.config(), daemon.node());
-    let addresses = |config: &Config| config.node(node).map(|it| it.written_addresses.clone());
+    let addresses = |config: &Config| config.node(node).map(|node| node.written_addresses.clone());
     addresses(running) != addresses(files)
         || running.metrics_of(node) != files.metrics_of(node)
         || running.nbd != files.nbd
@@ -163,7 +162,7 @@ fn setback_problem(node: &str, setback: Setback) -> Problem {
 }
 
 fn number_of(path: &Path) -> Option<DiskNumber> {
-    fs::metadata(path).ok().map(|it| DiskNumber::of(&it))
+    fs::metadata(path).ok().map(|file| DiskNumber::of(&file))
 }
 
 /// A hash of the path, inode, length and time of the last change of all files that a start reads.
@@ -173,12 +172,11 @@ fn stamp(daemon: &Daemon) -> u64 {
         daemon.state_dir().join(KEYS_DIR),
     ];
     let dirs = dirs.iter().chain(&daemon.config().nbd.tls_dir);
-    let entries = dirs.flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten());
-    let paths = entries.map(|it| it.path());
+    let paths = dirs.flat_map(|dir| entries(dir));
     let mut hasher = DefaultHasher::new();
     for path in paths.chain([daemon.config_dir().join("twinblk.toml")]) {
         let found = fs::metadata(&path).ok();
-        let stamp = found.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()));
+        let stamp = found.map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
         (path, stamp).hash(&mut hasher);
     }
     hasher.finish()
@@ -214,7 +212,7 @@ fn load(daemon: &Daemon, stamp: u64, now: Instant) -> Loaded {
 fn refused_file_problems(daemon: &Daemon, usable: Usable) -> (Option<Config>, Vec<Problem>) {
     let name = daemon.name();
     let reported = daemon.read(|board| board.unused_files.clone());
-    let is_new = |file: &&RefusedFile| reported.iter().all(|it| it.file != file.path);
+    let is_new = |file: &&RefusedFile| reported.iter().all(|other| other.file != file.path);
     let problems = usable.refused.iter().filter(is_new).map(|file| {
         let what = format!(
             "after a reboot {name} would refuse {}: {}",
@@ -242,9 +240,11 @@ fn check_step(node: &str) -> String {
 }
 
 fn config_error_problem(daemon: &Daemon, errors: &[Diagnostic]) -> Option<Problem> {
-    let error = errors.iter().find(|it| !it.id.is_warning())?;
+    let error = errors.iter().find(|error| !error.id.is_warning())?;
     let place = error.place.as_ref();
-    let place = place.map_or_else(String::new, |it| format!("{}:{}: ", it.path, it.line));
+    let place = place.map_or_else(String::new, |place| {
+        format!("{}:{}: ", place.path, place.line)
+    });
     let name = daemon.name();
     let what = format!(
         "the daemon of {name} would not start again: {place}{}",
@@ -257,11 +257,7 @@ fn config_error_problem(daemon: &Daemon, errors: &[Diagnostic]) -> Option<Proble
 fn renamed_node_problem(daemon: &Daemon, files: &Config) -> Option<Problem> {
     let (name, cluster) = (daemon.name(), &daemon.config().cluster);
     let is_data = daemon.node().is_data();
-    if files.cluster == *cluster
-        && files
-            .node_id(name)
-            .is_some_and(|it| it.is_data() == is_data)
-    {
+    if files.cluster == *cluster && files.node_id(name).map(|id| id.is_data()) == Some(is_data) {
         return None;
     }
     let role = if is_data { "data node" } else { "arbitrator" };

@@ -1,8 +1,13 @@
 //! Checks that systemd starts this daemon when the host boots.
+//!
+//! A daemon that was started by hand with `systemctl start` works until the first reboot. The check finds its own unit
+//! by its cgroup, and reads the unit directories instead of asking systemd: a unit is enabled if a `.wants` or
+//! `.requires` directory links to it, and masked if it is a link to `/dev/null`.
 
 use std::fs;
 use std::path::Path;
 
+use crate::state::entries;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
 
@@ -29,7 +34,7 @@ impl Service {
     fn of_cgroups(text: &str) -> Option<Self> {
         let mut units = text
             .lines()
-            .filter_map(|it| it.split_once(":/system.slice/"));
+            .filter_map(|line| line.split_once(":/system.slice/"));
         let is_ours = |unit: &str| unit.starts_with("twinblk") && unit.ends_with(".service");
         let (_, unit) = units.find(|(_, unit)| is_ours(unit) && !unit.contains('/'))?;
         Some(Self {
@@ -45,12 +50,11 @@ impl Service {
         let (unit, word) = (&self.unit, quoted(&self.unit));
         let dirs = UNIT_DIRS.map(|dir| root.join(dir));
         let is_masked =
-            fs::read_link(dirs[0].join(unit)).is_ok_and(|it| it == Path::new("/dev/null"));
-        let entries = dirs.iter().flat_map(fs::read_dir).flatten().flatten();
-        let is_enabled = entries.map(|it| it.path()).any(|dir| {
+            fs::read_link(dirs[0].join(unit)).is_ok_and(|link| link == Path::new("/dev/null"));
+        let is_enabled = dirs.iter().flat_map(|dir| entries(dir)).any(|dir| {
             let pulls_in = dir
                 .extension()
-                .is_some_and(|it| it == "wants" || it == "requires");
+                .is_some_and(|end| end == "wants" || end == "requires");
             pulls_in && dir.join(unit).symlink_metadata().is_ok()
         });
         let (state, unmask) = match (is_masked, is_enabled) {

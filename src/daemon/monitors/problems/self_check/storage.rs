@@ -74,11 +74,8 @@ impl StorageCheck {
         if !daemon.node().is_data() && !Path::new("/sys/module/zfs").exists() {
             return Vec::new();
         }
-        if let Some(Ok(findings)) = self
-            .running
-            .take_if(|thread| thread.is_finished())
-            .map(JoinHandle::join)
-        {
+        let finished = self.running.take_if(|thread| thread.is_finished());
+        if let Some(Ok(findings)) = finished.map(JoinHandle::join) {
             (self.found, self.unsound) = (findings.problems, findings.unsound);
             direct_writes.note_open(findings.written);
         }
@@ -108,11 +105,7 @@ impl Storage {
     fn in_use(daemon: &Daemon) -> Self {
         let mut disks = Vec::new();
         for resource in daemon.resources().all() {
-            if daemon.read(|board| {
-                board
-                    .shard_state(resource.id())
-                    .is_some_and(|shard| shard.devices.is_some())
-            }) {
+            if daemon.read(|board| board.known(resource.id()).is_attached()) {
                 let paths = resource
                     .volumes
                     .iter()
@@ -136,12 +129,8 @@ impl Storage {
         let mut found =
             Vec::from_iter(of_votes.map(|hazard| self.problem("all", &self.state_dir, hazard)));
         for (name, disk) in &self.disks {
-            let hazards = asks_lvm
-                .then(|| inspection.of_lvm(disk))
-                .into_iter()
-                .flatten()
-                .chain(inspection.of_zfs(disk));
-            for hazard in hazards {
+            let of_lvm = asks_lvm.then(|| inspection.of_lvm(disk));
+            for hazard in of_lvm.into_iter().flatten().chain(inspection.of_zfs(disk)) {
                 if matches!(hazard, Hazard::MergePostponed(_)) {
                     unsound.push(name.clone());
                 }
@@ -169,14 +158,9 @@ impl Storage {
     fn direct_writer(&self) -> Option<Problem> {
         let paths = Vec::from_iter(self.disks.iter().map(|(_, disk)| disk.clone()));
         let (path, writer) = (!paths.is_empty()).then(|| guest_or_loop(&paths))??;
-        let ((name, _), node) = (
-            self.disks.iter().find(|(_, disk)| *disk == path)?,
-            &self.node,
-        );
-        let what = format!(
-            "{name}: {writer} has {} open for writing on {node}",
-            path.display()
-        );
+        let (name, _) = self.disks.iter().find(|(_, disk)| *disk == path)?;
+        let (node, path) = (&self.node, path.display());
+        let what = format!("{name}: {writer} has {path} open for writing on {node}");
         Some(Problem::new(Code::StorageUnsafe, what)
             .about(name)
             .why("its writes are not replicated, so the replicas may differ although both are UpToDate")
@@ -184,13 +168,9 @@ impl Storage {
     }
 
     fn problem(&self, resource: &str, path: &Path, hazard: Hazard) -> Problem {
-        let node = &self.node;
-        let problem = |what: String| {
-            Problem::new(
-                Code::StorageUnsafe,
-                format!("{} on {node} {what}", path.display()),
-            )
-        };
+        let (node, path) = (&self.node, path.display());
+        let problem =
+            |what: String| Problem::new(Code::StorageUnsafe, format!("{path} on {node} {what}"));
         match hazard {
             Hazard::PoolNotZeroing(pool) => problem(format!("is in the thin pool {pool}, which does not zero new chunks"))
                 .why("guests can read other volumes' old data in place of zeroes")

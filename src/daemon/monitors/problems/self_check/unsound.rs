@@ -1,5 +1,8 @@
-//! Takes a Secondary's replica out of use when its data no longer follow the Primary's: a loop mount writes to it, or
-//! LVM will set it back at the next boot. It would otherwise stay `UpToDate`, and serve after a failover.
+//! Takes a Secondary's replica out of use when its data can change without twinblk's knowledge: a loop mount writes to
+//! its disk, or LVM will merge an older snapshot into it at the next boot.
+//!
+//! The replica would otherwise stay `UpToDate`, and serve wrong data after a failover. The self-check monitor finds
+//! such replicas, and calls [`take_out`].
 
 use replicator::engine::AdminRequest;
 use replicator::types::{DiskState, Role};
@@ -36,13 +39,6 @@ pub(super) fn take_out(node: &Node, name: &str) {
         daemon.name()
     );
     tracing::warn!("{name}: {text}");
-    note_history(
-        daemon,
-        &node.history,
-        resource.id(),
-        "order",
-        None,
-        None,
-        text,
-    );
+    let id = resource.id();
+    note_history(daemon, &node.history, id, "order", None, None, text);
 }

@@ -11,8 +11,8 @@ struct Host {
     seconds: u64,
 }
 
-fn served(name: &str) -> Pair<'_> {
-    Pair {
+fn served(name: &str) -> ReplicaPair<'_> {
+    ReplicaPair {
         name,
         serves: true,
         ready: true,
@@ -40,7 +40,7 @@ impl Host {
     }
 
     /// Runs a pass each minute until a verify begins, for `seconds` at most.
-    fn run<'n>(&mut self, all: &[Pair<'n>], seconds: u64) -> Option<(&'n str, Occasion)> {
+    fn run<'n>(&mut self, all: &[ReplicaPair<'n>], seconds: u64) -> Option<(&'n str, Occasion)> {
         (0..seconds / 60).find_map(|_| {
             self.seconds += 60;
             let clocks = (self.now(), UPGRADE + self.seconds);
@@ -49,7 +49,7 @@ impl Host {
         })
     }
 
-    fn report(&self, pair: &Pair<'_>) -> Verification {
+    fn report(&self, pair: &ReplicaPair<'_>) -> Verification {
         self.records[pair.name].report(pair, self.schedule, UPGRADE + self.seconds)
     }
 }
@@ -83,7 +83,7 @@ fn after_an_upgrade_verifies_are_spread_over_four_weeks_and_then_repeated() {
 fn the_unclean_boot_of_a_secondary_has_its_primary_verify_once() {
     let [mut primary, mut secondary] = [VerifySchedule::Auto; 2].map(Host::new);
     let mut here = served("web");
-    let there = Pair {
+    let there = ReplicaPair {
         serves: false,
         unclean_end: Some(UncleanEnd::Host),
         ..here
