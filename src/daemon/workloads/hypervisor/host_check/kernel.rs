@@ -13,6 +13,7 @@ use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::sysinfo::sysinfo;
 use twinblk_api::Processor;
 
+use crate::state::entries;
 use twinblk_host::mounts::{self, MountEntry};
 use twinblk_policy::guests::definition::needs::{Need, id_set};
 use twinblk_policy::readiness::guest::{Lack, Supply};
@@ -34,16 +35,13 @@ const BOOT_SETTINGS: [&str; 9] = [
 /// What this host has for `need`; `None` if the kernel knows nothing about that kind. `memory_limit_bytes` is the
 /// configured `guest-memory`.
 pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Supply> {
-    let present_if = |holds, lack| {
-        if holds {
-            Supply::Present
-        } else {
-            Supply::Lacking(lack)
-        }
+    let present_if = |holds, lack| match holds {
+        true => Supply::Present,
+        false => Supply::Lacking(lack),
     };
     Some(match need {
         Need::Memory { .. } => {
-            let installed = sysinfo().map_or(u64::MAX, |it| it.ram_total());
+            let installed = sysinfo().map_or(u64::MAX, |info| info.ram_total());
             Supply::Bytes {
                 available: installed.min(memory_limit_bytes.unwrap_or(u64::MAX)),
                 survives_boot: true,
@@ -70,8 +68,9 @@ pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Sup
             let has = |device: &Path, file, id| {
                 u32::from_str_radix(text(device.join(file)).trim(), 16) == Ok(id)
             };
-            let is_wanted =
-                |it: PathBuf| has(&it, "idVendor", *vendor) && has(&it, "idProduct", *product);
+            let is_wanted = |device: PathBuf| {
+                has(&device, "idVendor", *vendor) && has(&device, "idProduct", *product)
+            };
             present_if(
                 entries("/sys/bus/usb/devices".as_ref()).any(is_wanted),
                 Lack::Missing,
@@ -90,40 +89,32 @@ pub(super) fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-pub(super) fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|it| it.path())
-}
-
 fn has_hugetlbfs(mounts: &[MountEntry], page_bytes: Option<u64>) -> bool {
     // The kernel prints the size in this form, whichever the mount was given.
     let option = page_bytes.map(|bytes| match bytes >> 20 {
         0 => format!("pagesize={}K", bytes >> 10),
         mib => format!("pagesize={mib}M"),
     });
-    let fits = |mount: &MountEntry| option.iter().all(|it| mount.super_options.contains(it));
+    let fits = |mount: &MountEntry| {
+        option
+            .iter()
+            .all(|option| mount.super_options.contains(option))
+    };
     mounts
         .iter()
-        .any(|it| it.fs_type == "hugetlbfs" && fits(it))
+        .any(|mount| mount.fs_type == "hugetlbfs" && fits(mount))
 }
 
 /// The bytes available in huge pages of this size, on the NUMA `nodes` if given. They count as surviving a reboot if a
 /// file of [`BOOT_SETTINGS`] mentions huge pages.
 fn huge_pages(sysfs: &Path, page_bytes: Option<u64>, nodes: Option<&BTreeSet<u32>>) -> Supply {
     let default_kib = || {
-        text("/proc/meminfo")
-            .split_once("Hugepagesize:")?
-            .1
-            .split_whitespace()
-            .next()?
-            .parse()
-            .ok()
+        let meminfo = text("/proc/meminfo");
+        let (_, rest) = meminfo.split_once("Hugepagesize:")?;
+        rest.split_whitespace().next()?.parse().ok()
     };
     let kib: u64 = page_bytes
-        .map(|it| it / 1024)
+        .map(|bytes| bytes / 1024)
         .or_else(default_kib)
         .unwrap_or(0);
     let count_in = |place: &str, name: &str| {
@@ -143,13 +134,13 @@ fn huge_pages(sysfs: &Path, page_bytes: Option<u64>, nodes: Option<&BTreeSet<u32
     let pages = unreserved.min(on_nodes).saturating_add(on_demand);
     let reserves = |file: PathBuf| {
         file.is_file()
-            && text(file)
-                .lines()
-                .any(|it| it.contains("hugepages") && !it.trim_start().starts_with(['#', ';']))
+            && text(file).lines().any(|line| {
+                line.contains("hugepages") && !line.trim_start().starts_with(['#', ';'])
+            })
     };
     let mut files = BOOT_SETTINGS
         .iter()
-        .flat_map(|it| entries(it.as_ref()).chain([it.into()]));
+        .flat_map(|path| entries(path.as_ref()).chain([path.into()]));
     Supply::Bytes {
         available: pages.saturating_mul(kib * 1024),
         survives_boot: files.any(reserves),
@@ -164,26 +155,50 @@ fn link_supply(has_link: Option<bool>) -> Supply {
     }
 }
 
-/// Whether an interface has a link. A bridge's own carrier depends on the guests that run, so it counts as linked if
-/// one of its uplinks has a carrier, or if it has no uplink.
+/// Whether an interface has a link; `None` if that cannot be read.
 fn has_link(name: &str) -> Option<bool> {
     let all: Vec<_> = getifaddrs().ok()?.collect();
-    let flags = |name: &str| Some(all.iter().find(|it| it.interface_name == name)?.flags);
-    let (own, class) = (flags(name)?, Path::new("/sys/class/net"));
-    if !class.join(name).join("bridge").exists() {
-        // A tap has no carrier without its guest, and the port of an Open vSwitch may be down.
-        let is_virtual = fs::read_link(class.join(name).join("device")).is_err()
-            && text(class.join(name).join("iflink")) == text(class.join(name).join("ifindex"))
-            && !class.join(name).join("bonding").exists();
-        return Some(is_virtual || own.contains(InterfaceFlags::IFF_RUNNING));
+    let flags = |name: &str| Some(all.iter().find(|entry| entry.interface_name == name)?.flags);
+    has_link_in(Path::new("/sys/class/net"), name, flags)
+}
+
+/// Like [`has_link`], with the interfaces' directory in sysfs, and their flags. A bridge's own carrier depends on the
+/// guests that run, so it counts as linked if one of its uplinks has a carrier, or if it has no uplink.
+fn has_link_in(
+    class: &Path,
+    name: &str,
+    flags: impl Fn(&str) -> Option<InterfaceFlags>,
+) -> Option<bool> {
+    let has_carrier = |name: &str| Some(flags(name)?.contains(InterfaceFlags::IFF_RUNNING));
+    let dir = class.join(name);
+    if !dir.join("bridge").exists() {
+        if has_carrier(name)? {
+            return Some(true);
+        }
+        // A virtual interface needs no carrier: a tap has none without its guest, and the port of an Open vSwitch may
+        // be down.
+        let read = |file| fs::read_to_string(dir.join(file)).ok();
+        let has_parent = read("iflink")? != read("ifindex")?;
+        return Some(
+            !(has_parent || dir.join("device").is_symlink() || dir.join("bonding").exists()),
+        );
     }
-    let ports = entries(&class.join(name).join("brif"))
-        .filter_map(|it| Some(it.file_name()?.to_str()?.to_owned()));
-    let uplinks = ports.filter(|it| !class.join(it).join("tun_flags").exists());
-    let carriers: Vec<_> = uplinks
-        .filter_map(|it| Some(flags(&it)?.contains(InterfaceFlags::IFF_RUNNING)))
-        .collect();
-    Some(own.contains(InterfaceFlags::IFF_UP) && (carriers.is_empty() || carriers.contains(&true)))
+    let mut carriers = Vec::new();
+    for port in fs::read_dir(dir.join("brif")).ok()? {
+        let port = port.ok()?.file_name();
+        let is_tap = class.join(&port).join("tun_flags").exists();
+        // A port that has vanished since the listing, such as the tap of a guest that has ended, is no uplink.
+        if !is_tap && class.join(&port).exists() {
+            carriers.push(port.to_str().and_then(has_carrier));
+        }
+    }
+    if !flags(name)?.contains(InterfaceFlags::IFF_UP) {
+        Some(false)
+    } else if carriers.is_empty() || carriers.contains(&Some(true)) {
+        Some(true)
+    } else {
+        (!carriers.contains(&None)).then_some(false)
+    }
 }
 
 /// Reads the kernel's table, since a test by `bind` could take the port from a guest that starts.
@@ -258,6 +273,39 @@ mod tests {
         test_common::assert_unknown_never_permits(|[has_link]: [_; 1]| {
             link_supply(has_link) == Supply::Present
         });
+    }
+
+    #[test]
+    fn a_link_state_that_cannot_be_read_is_unknown() {
+        let class = test_common::TestDir::new("links");
+        let create = |path: &str| fs::create_dir_all(class.join(path)).unwrap();
+        let flags = |name: &str| match name {
+            "eth0" => Some(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING),
+            "unlisted" => None,
+            _ => Some(InterfaceFlags::IFF_UP),
+        };
+        let link = |name| has_link_in(&class, name, flags);
+        assert_eq!(link("eth1"), None, "sysfs does not have it");
+        create("eth1");
+        for (iflink, expected) in [("2", true), ("1", false)] {
+            fs::write(class.join("eth1/ifindex"), "2").unwrap();
+            fs::write(class.join("eth1/iflink"), iflink).unwrap();
+            assert_eq!(link("eth1"), Some(expected));
+        }
+
+        create("br0/bridge");
+        assert_eq!(link("br0"), None, "its ports cannot be listed");
+        create("br0/brif");
+        assert_eq!(link("br0"), Some(true), "it has no uplink");
+        for (port, expected) in [
+            ("eth1", Some(false)),
+            ("unlisted", None),
+            ("eth0", Some(true)),
+        ] {
+            create(port);
+            create(&format!("br0/brif/{port}"));
+            assert_eq!(link("br0"), expected, "{port}");
+        }
     }
 
     #[test]
