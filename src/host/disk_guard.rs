@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};
 
-use crate::disk_users::{machine_or_loop, release_advice};
+use crate::disk_users::{guest_or_loop_reader, release_advice};
 use crate::libvirt::defined::{definitions, used_among};
 use crate::libvirt::{Libvirt, LibvirtError, Xml};
 
@@ -54,7 +54,7 @@ pub fn users_of(libvirt: &Libvirt, disks: &[PathBuf]) -> Result<Vec<DiskUse>, Li
 
 /// A user of `disks` that the kernel knows of.
 pub fn opener_of(disks: &[PathBuf]) -> Option<DiskUse> {
-    let (disk, opener) = machine_or_loop(disks)?;
+    let (disk, opener) = guest_or_loop_reader(disks)?;
     let user = DiskUser::Opener(opener);
     Some(DiskUse { disk, user })
 }

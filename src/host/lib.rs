@@ -14,6 +14,7 @@
 //! | `disk_guard` | asks who uses a disk before it is deleted, overwritten or renamed |
 //! | `pools` | finds the pools below disks, and reads their free and promised space |
 //! | `mounts` | parses the mount table and `/etc/fstab` |
+//! | `procfs` | lists processes and their open files |
 //! | `files` | replaces a file atomically, and creates a directory durably |
 //! | `lock` | locks what other users can open, too |
 
@@ -43,6 +44,7 @@ pub mod mounts;
 pub mod output_file;
 pub mod overlay;
 pub mod pools;
+pub mod procfs;
 pub mod program;
 pub mod qemu_disks;
 pub mod rpc;

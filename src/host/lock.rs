@@ -9,7 +9,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -17,6 +17,7 @@ use nix::fcntl::{AtFlags, Flock, FlockArg, OFlag, openat};
 use nix::sys::stat::{Mode, fstatat};
 use nix::unistd::{UnlinkatFlags, geteuid, unlinkat};
 
+use crate::procfs;
 use crate::wait::Wait;
 
 /// Name of the guard of a directory, and suffix of that of a file.
@@ -183,31 +184,24 @@ fn try_lock(file: &File) -> io::Result<Option<Flock<File>>> {
     }
 }
 
-fn process_dir(pid: u32) -> PathBuf {
-    Path::new("/proc").join(pid.to_string())
-}
-
 /// A process of a `trusted` user that holds a lock on the file with this inode.
 fn find_holder(inode: u64, trusted: &[u32]) -> Option<u32> {
-    let processes = fs::read_dir("/proc").ok()?.flatten();
-    processes
-        .filter_map(|it| it.file_name().to_str()?.parse().ok())
+    procfs::pids()
+        .map(i32::cast_unsigned)
         .filter(|pid| real_uid(*pid).is_some_and(|uid| trusted.contains(&uid)))
         .find(|pid| holds(*pid, inode) && !is_setuid(*pid))
 }
 
 fn real_uid(pid: u32) -> Option<u32> {
-    // The name of a process need not be UTF-8.
-    let status = fs::read(process_dir(pid).join("status")).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let uids = status.lines().find_map(|it| it.strip_prefix("Uid:"))?;
+    let status = procfs::read(pid.cast_signed(), "status").ok()?;
+    let uids = procfs::field(&status, "Uid")?;
     uids.split_whitespace().next()?.parse().ok()
 }
 
 /// Whether the process runs a setuid program. Such a holder is not trusted: any user can pass a lock to `sudo`, which
 /// is root while it asks for a password.
 fn is_setuid(pid: u32) -> bool {
-    let program = fs::metadata(process_dir(pid).join("exe"));
+    let program = fs::metadata(procfs::path(pid.cast_signed(), "exe"));
     program.is_ok_and(|it| it.mode() & Mode::S_ISUID.bits() != 0)
 }
 
@@ -215,19 +209,13 @@ fn is_setuid(pid: u32) -> bool {
 /// took a lock, which has exited after a shell's `flock 9`. So that is only the fallback for a process whose files are
 /// hidden from this user.
 fn holds(pid: u32, inode: u64) -> bool {
-    let dir = process_dir(pid);
-    let files = match fs::read_dir(dir.join("fd")) {
-        Ok(files) => files.flatten(),
-        Err(_) => {
-            let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
-            return locks.lines().any(|it| locker(it, inode) == Some(pid));
-        }
+    let Ok(files) = procfs::open_files(pid.cast_signed()) else {
+        let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
+        return locks.lines().any(|line| locker(line, inode) == Some(pid));
     };
     // Skip descriptors without a path: reading the `fdinfo` of an io_uring or epoll takes kernel locks of its owner.
-    let mut named = files.filter(|it| fs::read_link(it.path()).is_ok_and(|it| it.is_absolute()));
-    named.any(|file| {
-        let info = fs::read_to_string(dir.join("fdinfo").join(file.file_name()));
-        let info = info.unwrap_or_default();
+    files.filter(|file| file.target.is_absolute()).any(|file| {
+        let info = file.info();
         let mut locks = info.lines().filter_map(|it| it.strip_prefix("lock:"));
         locks.any(|it| locker(it, inode).is_some())
     })

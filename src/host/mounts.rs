@@ -12,6 +12,8 @@ use std::{fs, io};
 
 use nix::sys::stat::makedev;
 
+use crate::procfs;
+
 /// The mounts that this process sees.
 pub const MOUNT_TABLE: &str = "/proc/self/mountinfo";
 
@@ -80,8 +82,7 @@ pub fn topmost_at<'a>(table: &'a [MountEntry], mount_point: &Path) -> Option<&'a
 pub fn holding(path: &Path) -> Option<MountEntry> {
     let opened = fs::File::open(path).ok()?;
     let fdinfo = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
-    let id = fdinfo.lines().find_map(|it| it.strip_prefix("mnt_id:"))?;
-    let id: u64 = id.trim().parse().ok()?;
+    let id: u64 = procfs::field(&fdinfo, "mnt_id")?.parse().ok()?;
     read().ok()?.into_iter().find(|mount| mount.id == id)
 }
 

@@ -1,5 +1,7 @@
-//! What another process does, as far as `/proc` shows it. Nothing here touches the files that the process has open, so
-//! it works while their server hangs.
+//! Tells from `/proc` whether another process makes progress or is dying, and which processes hold a lock.
+//!
+//! The daemon judges by this whether a task of `twinadm` has stalled, and whom to signal when it is cancelled. Nothing
+//! here accesses the files that the process has open, so it works while their server hangs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,7 +10,7 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 
-use super::process_stat::ProcessStat;
+use twinblk_host::procfs::{self, OpenFile, ProcessStat, field};
 
 /// The lines of `/proc/PID/status`, which describe the main thread.
 pub struct MainThread {
@@ -19,8 +21,7 @@ pub struct MainThread {
 impl MainThread {
     /// `None` if the process is gone or not visible.
     pub fn of(pid: i32) -> Option<Self> {
-        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
-        let status = String::from_utf8_lossy(&status).into_owned();
+        let status = procfs::read(pid, "status").ok()?;
         Some(Self { pid, status })
     }
 
@@ -55,7 +56,7 @@ impl MainThread {
     pub fn work_of_children(&self) -> BTreeMap<i32, u64> {
         let work = |pid: i32| {
             let stat = ProcessStat::of(pid).ok()?;
-            let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+            let io = procfs::read(pid, "io").unwrap_or_default();
             let bytes = number(&io, "rchar") + number(&io, "wchar");
             Some((pid, stat.user_ticks + stat.system_ticks + (bytes >> 18)))
         };
@@ -65,13 +66,8 @@ impl MainThread {
     }
 
     fn thread_file(&self, name: &str) -> String {
-        fs::read_to_string(format!("/proc/{0}/task/{0}/{name}", self.pid)).unwrap_or_default()
+        procfs::read(self.pid, &format!("task/{}/{name}", self.pid)).unwrap_or_default()
     }
-}
-
-fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let mut lines = text.lines();
-    lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
 }
 
 fn number(text: &str, name: &str) -> u64 {
@@ -86,17 +82,11 @@ pub fn lock_holders(path: &Path) -> Vec<i32> {
         return Vec::new();
     };
     let inode = format!(":{} ", file.ino());
-    let holds = |pid: &i32| {
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter();
-        descriptors.flatten().flatten().any(|descriptor| {
-            // Only the names are compared, since the process may see the directory under another path.
-            let target = fs::read_link(descriptor.path());
-            target.is_ok_and(|it| it.file_name() == path.file_name()) && {
-                let info = format!("/proc/{pid}/fdinfo/{}", descriptor.file_name().display());
-                let info = fs::read_to_string(info).unwrap_or_default();
-                field(&info, "lock").is_some_and(|it| it.contains("WRITE") && it.contains(&inode))
-            }
-        })
+    let is_exclusive = |lock: &str| lock.contains("WRITE") && lock.contains(&inode);
+    // Only the names are compared, since the process may see the directory under another path.
+    let is_locked = |open: OpenFile| {
+        open.target.file_name() == path.file_name()
+            && field(&open.info(), "lock").is_some_and(is_exclusive)
     };
     // A child of this process has all its descriptors until it executes its own program.
     let program = |pid: &str| fs::read_link(format!("/proc/{pid}/exe")).ok();
@@ -105,10 +95,9 @@ pub fn lock_holders(path: &Path) -> Vec<i32> {
         program(&pid.to_string()) == own_program
             && MainThread::of(pid).is_some_and(|thread| thread.is_child_of_this_process())
     };
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    all.filter_map(|it| it.file_name().to_str()?.parse().ok())
-        .filter(|pid: &i32| pid.cast_unsigned() != std::process::id() && !is_before_exec(*pid))
-        .filter(holds)
+    procfs::pids()
+        .filter(|pid| pid.cast_unsigned() != std::process::id() && !is_before_exec(*pid))
+        .filter(|pid| procfs::open_files(*pid).is_ok_and(|mut files| files.any(is_locked)))
         .collect()
 }
 

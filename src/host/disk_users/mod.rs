@@ -6,7 +6,7 @@ mod holders;
 mod lvm_filter;
 
 use std::ffi::OsString;
-use std::fs::{self, DirEntry, Metadata};
+use std::fs::{self, Metadata};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
@@ -15,26 +15,36 @@ use twinblk_api::text::quoted;
 pub use self::holders::{Holders, is_partition_of, may_be_scanned_by_lvm};
 pub use self::lvm_filter::lvm_filter_step;
 use crate::mounts::{self, MountEntry};
+use crate::procfs::{self, OpenFile};
 
 /// The bits of a descriptor's flags that are set if it can write.
 const WRITE_ACCESS_BITS: u32 = 0o3;
 
+/// Which opens of a disk count as a use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opens {
+    Any,
+    ForWriting,
+}
+
 /// A disk that another process or a loop device has open for writing, and its user. This process and `daemon` do not
 /// count.
 pub fn writer(disks: &[PathBuf], daemon: Option<i32>) -> Option<(PathBuf, String)> {
-    find_process(disks, daemon, true, |_| true).or_else(|| loop_device(disks, true))
+    find_process(disks, daemon, Opens::ForWriting, |_| true)
+        .or_else(|| loop_device(disks, Opens::ForWriting))
 }
 
 /// A disk that a virtual machine or a loop device has open for writing, and its user. Other processes do not count: an
 /// administrator who examines a disk is no reason to do without a replica. Through a loop device, this host mounts the
 /// filesystem in it.
 pub fn guest_or_loop(disks: &[PathBuf]) -> Option<(PathBuf, String)> {
-    find_process(disks, None, true, is_vm_process).or_else(|| loop_device(disks, true))
+    find_process(disks, None, Opens::ForWriting, is_vm_process)
+        .or_else(|| loop_device(disks, Opens::ForWriting))
 }
 
-/// Like [`guest_or_loop`], but a disk that is only read counts, too, as a backing file is.
-pub(crate) fn machine_or_loop(disks: &[PathBuf]) -> Option<(PathBuf, String)> {
-    find_process(disks, None, false, is_vm_process).or_else(|| loop_device(disks, false))
+/// Like [`guest_or_loop`], but also finds a user that only reads the disk, such as a guest whose backing file it is.
+pub(crate) fn guest_or_loop_reader(disks: &[PathBuf]) -> Option<(PathBuf, String)> {
+    find_process(disks, None, Opens::Any, is_vm_process).or_else(|| loop_device(disks, Opens::Any))
 }
 
 fn is_vm_process(process: &str) -> bool {
@@ -43,7 +53,7 @@ fn is_vm_process(process: &str) -> bool {
 
 /// A disk that another process has open in any way, and the process. This process and `daemon` do not count.
 pub fn reader(disks: &[PathBuf], daemon: Option<i32>) -> Option<(PathBuf, String)> {
-    find_process(disks, daemon, false, |_| true)
+    find_process(disks, daemon, Opens::Any, |_| true)
 }
 
 /// Whether `path` can only mean a device. /dev/shm holds files, like any tmpfs.
@@ -115,8 +125,8 @@ fn find_mount(table: &[MountEntry], device: u64) -> Option<String> {
 }
 
 /// One of the disks that backs a loop device, and that device. The kernel has the file open, so no process lists it.
-/// `writers_only` skips read-only devices.
-fn loop_device(disks: &[PathBuf], writers_only: bool) -> Option<(PathBuf, String)> {
+///
+fn loop_device(disks: &[PathBuf], opens: Opens) -> Option<(PathBuf, String)> {
     let wanted: Vec<_> = disks.iter().filter_map(Wanted::of).collect();
     let mut devices = fs::read_dir("/sys/block").ok()?.flatten();
     devices.find_map(|device| {
@@ -125,14 +135,14 @@ fn loop_device(disks: &[PathBuf], writers_only: bool) -> Option<(PathBuf, String
         let file = Path::new(file.trim_end());
         let found = wanted.iter().find(|it| it.is_at(file, file))?;
         let name = format!("/dev/{}", device.file_name().display());
-        (!writers_only || says("ro").trim() != "1").then(|| (found.path.to_owned(), name))
+        (opens == Opens::Any || says("ro").trim() != "1").then(|| (found.path.to_owned(), name))
     })
 }
 
 /// A disk that is searched for.
 struct Wanted<'a> {
     path: &'a Path,
-    identity: (bool, u64, u64),
+    identity: Identity,
     /// Name of the file itself, with links resolved.
     name: OsString,
 }
@@ -147,90 +157,82 @@ impl<'a> Wanted<'a> {
         })
     }
 
-    /// Whether an open file is this disk. `open`: its link in `/proc`.
-    fn is(&self, open: &Path) -> bool {
-        fs::read_link(open).is_ok_and(|name| self.is_at(open, &name))
-    }
-
     /// Whether `path` leads to this disk. It calls `stat` only if the file's `name` fits, since that call would hang
     /// for a file on a dead server, or on a volume that waits for this daemon.
     fn is_at(&self, path: &Path, name: &Path) -> bool {
-        let may_be = match self.identity.0 {
-            true => name.starts_with("/dev"),
-            false => name.file_name() == Some(&self.name),
+        let may_be = match self.identity {
+            Identity::BlockDevice(_) => name.starts_with("/dev"),
+            Identity::File { .. } => name.file_name() == Some(&self.name),
         };
         may_be && fs::metadata(path).is_ok_and(|it| identity(&it) == self.identity)
     }
 }
 
 /// Finds a process that has one of the disks open. Returns the disk, and the process as in `qemu-system-x86 (4711)`.
-/// `writers_only` skips read-only descriptors, and `matches_name` filters by process name.
+/// `matches_name` filters by process name.
 fn find_process(
     disks: &[PathBuf],
     daemon: Option<i32>,
-    writers_only: bool,
+    opens: Opens,
     matches_name: impl Fn(&str) -> bool,
 ) -> Option<(PathBuf, String)> {
     let wanted: Vec<_> = disks.iter().filter_map(Wanted::of).collect();
-    let own = std::process::id().to_string();
-    let daemon = daemon.map_or(String::new(), |pid| pid.to_string());
-    let processes = fs::read_dir("/proc").ok()?.flatten();
-    let mut others = processes.filter(|it| {
-        let name = it.file_name();
-        let is_process = name.as_encoded_bytes().iter().all(u8::is_ascii_digit);
-        is_process && *name != *own && *name != *daemon
-    });
-    others.find_map(|process| {
-        let name = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
+    let own = [Some(std::process::id().cast_signed()), daemon];
+    let mut others = procfs::pids().filter(|pid| !own.contains(&Some(*pid)));
+    others.find_map(|pid| {
+        let name = procfs::read(pid, "comm").unwrap_or_default();
         if !matches_name(&name) {
             return None;
         }
-        let files = fs::read_dir(process.path().join("fd"));
-        let disk = files.into_iter().flatten().flatten().find_map(|file| {
-            let found = wanted.iter().find(|it| it.is(&file.path()))?;
-            (!writers_only || can_write(&process, &file)).then_some(found.path)
+        let disk = procfs::open_files(pid).ok()?.find_map(|file| {
+            let found = wanted
+                .iter()
+                .find(|disk| disk.is_at(&file.link, &file.target))?;
+            (opens == Opens::Any || can_write(&file)).then_some(found.path)
         })?;
-        let user = format!("{} ({})", name.trim(), process.file_name().display());
-        let is_user = !has_only_inherited(&process, &name, [&own, &daemon]);
-        is_user.then(|| (disk.to_owned(), user))
+        let user = format!("{} ({pid})", name.trim());
+        (!has_only_inherited(pid, &name, own)).then(|| (disk.to_owned(), user))
     })
 }
 
-/// Whether `process` is a child of one of the `parents` that was between fork and exec when it had this `name`, or is
+/// Whether the process `pid` is a child of one of the `parents` that was between fork and exec when it had this `name`,
+/// or is
 /// gone. Such a child has its parent's descriptors, but never uses them. It keeps the name of the thread that has
 /// started it until exec has closed them, so `name` must be read before the descriptors.
-fn has_only_inherited(process: &DirEntry, name: &str, parents: [&str; 2]) -> bool {
-    let Ok(status) = fs::read(process.path().join("status")) else {
-        return !process.path().exists();
+fn has_only_inherited(pid: i32, name: &str, parents: [Option<i32>; 2]) -> bool {
+    let Ok(status) = procfs::read(pid, "status") else {
+        return !procfs::path(pid, "").exists();
     };
-    let status = String::from_utf8_lossy(&status);
-    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
-    let Some(parent) = parent.map(str::trim).filter(|pid| parents.contains(pid)) else {
+    let parent = procfs::field(&status, "PPid").and_then(|id| id.parse().ok());
+    let Some(parent) = parent.filter(|id| parents.contains(&Some(*id))) else {
         return false;
     };
-    let mut threads = fs::read_dir(format!("/proc/{parent}/task"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    threads
-        .any(|thread| fs::read_to_string(thread.path().join("comm")).is_ok_and(|own| own == name))
+    let mut threads = procfs::ids_in(&procfs::path(parent, "task"));
+    let name_of = |thread| procfs::read(parent, &format!("task/{thread}/comm"));
+    threads.any(|thread| name_of(thread).is_ok_and(|own| own == name))
 }
 
-/// Identifies a file or device under all of its names. The first value tells whether it is a block device. The others
-/// are its device number and 0, or else the file's filesystem and inode.
-fn identity(file: &Metadata) -> (bool, u64, u64) {
+/// Identifies a file or block device under all of its names.
+#[derive(PartialEq, Eq)]
+enum Identity {
+    BlockDevice(u64),
+    File { filesystem: u64, inode: u64 },
+}
+
+fn identity(file: &Metadata) -> Identity {
     match file.file_type().is_block_device() {
-        true => (true, file.rdev(), 0),
-        false => (false, file.dev(), file.ino()),
+        true => Identity::BlockDevice(file.rdev()),
+        false => Identity::File {
+            filesystem: file.dev(),
+            inode: file.ino(),
+        },
     }
 }
 
-/// Whether the descriptor `file` of `process` is open for writing, according to `/proc/PID/fdinfo`.
-fn can_write(process: &DirEntry, file: &DirEntry) -> bool {
-    let info = process.path().join("fdinfo").join(file.file_name());
-    let text = fs::read_to_string(info).unwrap_or_default();
-    let flags = text.lines().find_map(|line| line.strip_prefix("flags:"));
-    let flags = flags.and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok());
+/// Whether the descriptor is open for writing.
+fn can_write(file: &OpenFile) -> bool {
+    let info = file.info();
+    let flags = procfs::field(&info, "flags").and_then(|octal| u32::from_str_radix(octal, 8).ok());
     flags.is_some_and(|flags| flags & WRITE_ACCESS_BITS != 0)
 }
 

@@ -1,6 +1,7 @@
 //! Reads the definitions of a domain whose QEMU is halted from libvirt's files.
 //!
-//! From libvirt 11.0 on, `dumpxml` waits up to 30 s for the domain's job. A guest that is frozen, or paused for held I/O,
+//! From libvirt 11.0 on, `dumpxml` waits up to 30 s for the domain's job. A guest that is frozen, or paused for held
+//! I/O,
 //! may keep that for hours, and every command that looks at all domains would fail for it.
 //!
 //! *Halted* means that the QEMU process is stopped by a signal or a tracer (state `T` or `t` in `/proc`). The libvirt
@@ -10,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{Libvirt, LibvirtError, Result, SYSTEM_URI, Xml};
+use crate::procfs::ProcessStat;
 use twinblk_policy::guests::definition::{as_printed, uuid_of};
 
 /// The domains whose processes are stopped or traced. A libvirt on another host is never known to have one.
@@ -35,12 +37,11 @@ impl Halted {
         let files = fs::read_dir(root.join("run/libvirt/qemu")).into_iter();
         let domains = files.flatten().flatten().filter_map(|file| {
             let name = file.file_name().to_str()?.strip_suffix(".pid")?.to_owned();
-            let pid: u32 = fs::read_to_string(file.path()).ok()?.trim().parse().ok()?;
-            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-            stat.rsplit_once(") ")?.1.strip_prefix(['T', 't'])?;
+            let pid = fs::read_to_string(file.path()).ok()?.trim().parse().ok()?;
+            ProcessStat::of(pid).ok().filter(|stat| stat.is_stopped)?;
             let status = fs::read_to_string(file.path().with_extension("xml")).ok()?;
             Some(HaltedDomain {
-                live: as_printed(&status, false)?,
+                live: as_printed(&status, /* with_secrets */ false)?,
                 persistent: root.join(format!("etc/libvirt/qemu/{name}.xml")),
                 name,
             })
@@ -48,8 +49,8 @@ impl Halted {
         Self(domains.collect())
     }
 
-    /// Runs `ask`, and once more if it has timed out while another domain was halted: a pause takes the job some seconds
-    /// before that.
+    /// Runs `ask`, and repeats it if it has timed out and a further domain has been halted meanwhile. A pause takes the
+    /// domain's job some seconds before the process is stopped, so the first attempt could not know of it.
     pub(super) fn around<T>(libvirt: &Libvirt, ask: impl Fn(&Self) -> Result<T>) -> Result<T> {
         let before = Self::of(libvirt);
         let answer = ask(&before);
@@ -62,7 +63,7 @@ impl Halted {
         answer
     }
 
-    /// `domain` is a name or a UUID.
+    /// Whether the domain with this name or UUID is halted.
     pub(super) fn contains(&self, domain: &str) -> bool {
         self.find(domain).is_some()
     }

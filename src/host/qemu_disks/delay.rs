@@ -1,10 +1,12 @@
 //! Makes a disk of a running libvirt guest wait for its NBD server, however long that is away.
 //!
 //! A guest that was protected while it ran keeps its old error policy, which QEMU cannot change, and libvirt before 9.2
-//! gives it no reconnect delay. A crash of the daemon would fail its requests. But QEMU can put another NBD node beneath
+//! gives it no reconnect delay. A crash of the daemon would fail its requests. But QEMU can put another NBD node
+//! beneath
 //! the disk's format node while the guest writes. With a delay, that node repeats its requests on the next connection.
 //!
-//! libvirt addresses the old node by name, for example to unplug the disk. So the node is replaced twice, and the second
+//! libvirt addresses the old node by name, for example to unplug the disk. So the node is replaced twice, and the
+//! second
 //! replacement has the old name.
 //!
 //! Invariant: the disk has a working node after each step, and [`extend`] continues from any of them.
@@ -16,6 +18,7 @@ use serde_json::{Value, json};
 use thiserror::Error;
 
 use super::QemuMonitor;
+use crate::procfs::ProcessStat;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::definition::Connection;
 
@@ -39,7 +42,8 @@ pub enum DelayError {
     Marker(#[from] io::Error),
 }
 
-/// Gives `connection`, from the live definition of the guest with one of these `pids`, a delay without a practical limit.
+/// Gives `connection`, from the live definition of the guest with one of these `pids`, a delay without a practical
+/// limit.
 ///
 /// QEMU's main loop waits for a new connection and for the disk's requests in flight, so the volume must be served.
 pub fn extend(
@@ -152,10 +156,7 @@ fn marker_of(pid: i32, connection: &Connection) -> Option<String> {
 
 /// The id and the start time of a running process, since ids are reused.
 pub(super) fn process_key(pid: i32) -> Option<String> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // Field 22. The name, field 2 in parentheses, may contain anything.
-    let start = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
-    Some(format!("{pid}.{start}"))
+    Some(format!("{pid}.{}", ProcessStat::of(pid).ok()?.start))
 }
 
 /// Whether the process with this [`process_key`] still exists.
