@@ -4,18 +4,14 @@
 //! loads a table. So if a disk's cache is turned on below an active logical volume, the disk says "write back", the
 //! volume still says "write through", and a power cut loses writes that were acknowledged as durable.
 //!
-//! This file also has the sysfs helpers that other modules share: where a device is described (its *place*), which
-//! physical disks lie below it, and whether those rotate or are only memory.
+//! Mount options that drop flushes, and disks that are only memory, are recognised here, too. A device's *place* is its
+//! directory in sysfs.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use nix::sys::stat::{major, minor};
-
-/// Where the kernel describes devices.
-const SYS: &str = "/sys";
+use crate::sysfs::{DEPTH_MAX, attribute, entries, slaves, whole_device};
+pub use crate::sysfs::{disks_of, place_below, place_of};
 
 /// Mount options with which `fsync` does not flush the disk: those of ext4, btrfs and f2fs, and of overlays.
 const UNFLUSHED: [&str; 5] = [
@@ -25,9 +21,6 @@ const UNFLUSHED: [&str; 5] = [
     "volatile",
     "fsync=volatile",
 ];
-
-/// Limit of the recursion through stacked devices; more than any real setup has.
-pub(crate) const DEPTH_MAX: usize = 16;
 
 /// A disk with a write cache that flushes do not reach.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,12 +51,12 @@ pub fn unflushed_below(device: &Path) -> BTreeSet<UnflushedCache> {
 pub fn driver_has_cache(place: &Path) -> bool {
     let scsi = entries(&place.join("device/scsi_disk"));
     let mut places = scsi.iter().map(PathBuf::as_path).chain([place]);
-    let mode = places.find_map(|it| line_of(&it.join("cache_type")));
+    let mode = places.find_map(|it| attribute(it, "cache_type"));
     // NVMe has no `cache_type`, but its driver offers FUA exactly if the drive reports a volatile cache.
     let name = place.file_name().unwrap_or_default();
     let is_nvme = name.as_encoded_bytes().starts_with(b"nvme");
     mode.is_some_and(|it| it.starts_with("write back"))
-        || (is_nvme && line_of(&place.join("queue/fua")).as_deref() == Some("1"))
+        || (is_nvme && attribute(place, "queue/fua").as_deref() == Some("1"))
 }
 
 /// The mount option among `options` with which `fsync` does not flush the disk.
@@ -78,62 +71,20 @@ pub fn is_in_memory(filesystem: &str, disks: &[String]) -> bool {
     ["tmpfs", "ramfs"].contains(&filesystem) || disks.iter().any(is_ram)
 }
 
-/// Where the kernel describes the device with this number.
-pub fn place_of(device: u64) -> PathBuf {
-    let place = format!("dev/block/{}:{}", major(device), minor(device));
-    Path::new(SYS).join(place)
-}
-
-/// Where the kernel describes the device `path`, or that below the filesystem of a file.
-pub fn place_below(path: &Path) -> Option<PathBuf> {
-    let found = fs::metadata(path).ok()?;
-    Some(place_of(match found.file_type().is_block_device() {
-        true => found.rdev(),
-        false => found.dev(),
-    }))
-}
-
-/// The disks below a device, or below the filesystem of a file.
-pub fn disks_of(path: &Path) -> Vec<String> {
-    let mut disks = Vec::new();
-    if let Some(place) = place_below(path) {
-        push_disks(&place, &mut disks, 0);
-    }
-    disks
-}
-
-/// Adds the physical disks below `place`, through volumes, mirrors and partitions.
-pub(crate) fn push_disks(place: &Path, disks: &mut Vec<String>, depth: usize) {
-    let Some(place) = whole_device(place) else {
-        return;
-    };
-    let below = entries(&place.join("slaves"));
-    if below.is_empty() || depth == DEPTH_MAX {
-        disks.extend(
-            place
-                .file_name()
-                .map(|it| it.to_string_lossy().into_owned()),
-        );
-    }
-    for place in below.iter().filter(|_| depth < DEPTH_MAX) {
-        push_disks(place, disks, depth + 1);
-    }
-}
-
 /// Whether there are disks, and all have platters: then a sync cannot be faster than they turn.
 pub fn all_rotate(disks: &[String]) -> bool {
-    !disks.is_empty() && disks.iter().all(|it| rotates(Path::new(SYS), it))
+    !disks.is_empty() && disks.iter().all(|it| rotates(Path::new("/sys"), it))
 }
 
 /// Whether the disk has platters. Virtual disks are excluded, since they report `rotational` whatever is below them.
 fn rotates(sys: &Path, disk: &str) -> bool {
     let place = sys.join("block").join(disk);
-    let vendor = line_of(&place.join("device/vendor")).unwrap_or_default();
-    let model = line_of(&place.join("device/model")).unwrap_or_default();
+    let vendor = attribute(&place, "device/vendor").unwrap_or_default();
+    let model = attribute(&place, "device/model").unwrap_or_default();
     let name = format!("{vendor} {model}").to_lowercase();
     let virtual_vendors = ["qemu", "vbox", "vmware", "virtual", "google"];
     let is_real = disk.starts_with("sd") && !virtual_vendors.iter().any(|it| name.contains(it));
-    is_real && line_of(&place.join("queue/rotational")).as_deref() == Some("1")
+    is_real && attribute(&place, "queue/rotational").as_deref() == Some("1")
 }
 
 /// Walks from the device at `place` down to its physical disks, and adds each one whose cache gets no flushes to
@@ -149,12 +100,12 @@ fn collect_unflushed(
     };
     let name = place.file_name().unwrap_or_default();
     let name = name.to_string_lossy().into_owned();
-    let mode = line_of(&place.join("queue/write_cache"));
+    let mode = attribute(&place, "queue/write_cache");
     if mode.as_deref() == Some("write through") {
-        let mapped = line_of(&place.join("dm/name")).map(Layer::Mapped);
+        let mapped = attribute(&place, "dm/name").map(Layer::Mapped);
         dropped_by.insert(0, mapped.unwrap_or_else(|| Layer::Overridden(name.clone())));
     }
-    let below = entries(&place.join("slaves"));
+    let below = slaves(&place);
     for lower in below.iter().filter(|_| depth < DEPTH_MAX) {
         collect_unflushed(lower, dropped_by.clone(), depth + 1, found);
     }
@@ -167,28 +118,9 @@ fn collect_unflushed(
     }
 }
 
-/// The paths in a directory; empty if it cannot be read.
-pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
-    let all = fs::read_dir(directory).into_iter().flatten().flatten();
-    all.map(|it| it.path()).collect()
-}
-
-/// The directory in sysfs of the whole disk if `place` is a partition, or else of the device itself.
-pub(crate) fn whole_device(place: &Path) -> Option<PathBuf> {
-    let mut place = fs::canonicalize(place).ok()?;
-    if place.join("partition").exists() {
-        place.pop();
-    }
-    Some(place)
-}
-
-/// The value of a sysfs attribute.
-pub(crate) fn line_of(path: &Path) -> Option<String> {
-    Some(fs::read_to_string(path).ok()?.trim().to_owned())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::symlink;
 
     use test_common::TestDir;

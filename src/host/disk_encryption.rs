@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::major;
 
-use crate::disk_cache::{DEPTH_MAX, entries, line_of, place_of, whole_device};
 use crate::disk_users::is_device;
 use crate::files::nearest_existing;
 use crate::program::Program;
+use crate::sysfs::{DEPTH_MAX, attribute, entries, place_of, slaves, whole_device};
 use crate::wait::Timeout;
 use crate::{lvm, mounts};
 
@@ -64,7 +64,7 @@ fn of_path(path: &Path, depth: usize) -> Option<bool> {
 /// Whether every way down from the device that sysfs describes at `place` leads through dm-crypt.
 fn of_device(place: &Path, depth: usize) -> Option<bool> {
     let place = whole_device(place)?;
-    let uuid = line_of(&place.join("dm/uuid")).unwrap_or_default();
+    let uuid = attribute(&place, "dm/uuid").unwrap_or_default();
     let mut words = uuid.split('-');
     if words.next() == Some("CRYPT")
         && words
@@ -73,10 +73,10 @@ fn of_device(place: &Path, depth: usize) -> Option<bool> {
     {
         return Some(true);
     }
-    if let Some(file) = line_of(&place.join("loop/backing_file")) {
+    if let Some(file) = attribute(&place, "loop/backing_file") {
         return of_path(Path::new(&file), depth + 1);
     }
-    let below = entries(&place.join("slaves"));
+    let below = slaves(&place);
     if !below.is_empty() {
         return of_all(&below, depth + 1);
     }

@@ -16,8 +16,9 @@ use nix::sys::statfs::statfs;
 use replicator::types::DeviceIdentity;
 use twinblk_api::rfc3339_seconds;
 
-use crate::disk_cache::{entries, line_of, place_of};
 use crate::program::Program;
+pub use crate::sysfs::place_of as sysfs;
+use crate::sysfs::{attribute, block_device, slaves};
 
 /// `zfs` hangs while its pool is suspended, and an attach has ten seconds for all its disks.
 const ZFS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +30,7 @@ const COW_SUFFIX: &str = "-cow";
 /// Suffix of the device-mapper's UUID of the device that holds the data of a volume that has snapshots.
 const REAL_SUFFIX: &str = "-real";
 /// Lengths of the groups into which LVM's own tools divide a UUID by dashes.
-pub(crate) const LVM_GROUPS: [usize; 7] = [6, 4, 4, 4, 4, 4, 6];
+const LVM_GROUPS: [usize; 7] = [6, 4, 4, 4, 4, 4, 6];
 
 /// What the kernel and LVM say about the disks of a replica.
 #[derive(Clone, Debug, Default)]
@@ -49,9 +50,7 @@ pub fn of_all<'f, F: AsFd + 'f>(files: impl Iterator<Item = &'f F>) -> Identifie
     let mut found = Identified::default();
     for file in files {
         found.devices.push(of(file));
-        let device = fs::metadata(path_of(file)).ok();
-        let device = device.filter(|it| it.file_type().is_block_device());
-        found.reverting |= device.is_some_and(|it| is_merging(&sysfs(it.rdev())));
+        found.reverting |= block_device(&path_of(file)).is_some_and(|device| is_merging(&device));
     }
     found
 }
@@ -78,23 +77,18 @@ pub fn at(path: &Path) -> DeviceIdentity {
 /// A checksum of the place where the block device at `path` is plugged in; never 0. Unlike an identity it says nothing
 /// about the disk, but it stays when a boot exchanges the names of two disks.
 pub fn location(path: &Path) -> Option<u32> {
-    let found = fs::metadata(path).ok()?;
-    let device = found.file_type().is_block_device().then(|| found.rdev())?;
-    Some(crc32c::crc32c(hardware_path(&sysfs(device))?.as_bytes()).max(1))
+    Some(crc32c::crc32c(hardware_path(&block_device(path)?)?.as_bytes()).max(1))
 }
 
 /// The hardware path of a device, or of the first one beneath it. A virtual device has only its name.
 fn hardware_path(device: &Path) -> Option<String> {
     let device = fs::canonicalize(device).ok()?;
-    if let Ok(number) = fs::read_to_string(device.join("partition")) {
-        return Some(format!(
-            "{}/{}",
-            hardware_path(device.parent()?)?,
-            number.trim()
-        ));
+    if let Some(number) = attribute(&device, "partition") {
+        return Some(format!("{}/{number}", hardware_path(device.parent()?)?));
     }
-    if let Some(lower) = beneath(&device)
-        .filter_map(|lower| hardware_path(&lower))
+    if let Some(lower) = slaves(&device)
+        .iter()
+        .filter_map(|lower| hardware_path(lower))
         .min()
     {
         return Some(lower);
@@ -139,35 +133,27 @@ fn of_file(file: &Metadata) -> DeviceIdentity {
     DeviceIdentity::new("file", &format!("{} of {second}.{nanos:09}Z", file.ino()))
 }
 
-/// Directory of a block device in sysfs.
-pub fn sysfs(number: u64) -> PathBuf {
-    place_of(number)
-}
-
 /// Whether LVM is merging a snapshot into this volume or into one beneath it. Then the volume uses the store of that
 /// snapshot, which otherwise only the snapshot itself uses.
 fn is_merging(device: &Path) -> bool {
     let own_store = dm_uuid(device) + COW_SUFFIX;
-    beneath(device).any(|it| {
-        let uuid = dm_uuid(&it);
-        (uuid.ends_with(COW_SUFFIX) && uuid != own_store) || is_merging(&it)
+    slaves(device).iter().any(|lower| {
+        let uuid = dm_uuid(lower);
+        (uuid.ends_with(COW_SUFFIX) && uuid != own_store) || is_merging(lower)
     })
 }
 
 /// Whether this volume or one beneath it has a snapshot that LVM could merge into it. `device`: its directory in sysfs.
 pub fn has_snapshot(device: &Path) -> bool {
     let data = dm_uuid(device) + REAL_SUFFIX;
-    beneath(device).any(|it| dm_uuid(&it) == data || has_snapshot(&it))
+    slaves(device)
+        .iter()
+        .any(|lower| dm_uuid(lower) == data || has_snapshot(lower))
 }
 
 /// The UUID by which the device-mapper knows a device; empty if it does not.
 fn dm_uuid(device: &Path) -> String {
-    line_of(&device.join("dm/uuid")).unwrap_or_default()
-}
-
-/// The devices that a device uses.
-fn beneath(device: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    entries(&device.join("slaves")).into_iter()
+    attribute(device, "dm/uuid").unwrap_or_default()
 }
 
 /// Identifies the block device with this number, from sysfs and udev's database.
@@ -255,19 +241,23 @@ impl Facts<'_> {
     }
 }
 
+/// Splits one of LVM's UUIDs off the start of `text`, and writes it with dashes, as LVM's tools do.
+pub(crate) fn split_lvm_uuid(mut text: &str) -> Option<(String, &str)> {
+    let mut groups = Vec::new();
+    for len in LVM_GROUPS {
+        let (group, rest) = text.split_at_checked(len)?;
+        groups.push(group);
+        text = rest;
+    }
+    Some((groups.join("-"), text))
+}
+
 /// Identifies a device-mapper device by that part of its UUID that never changes.
 fn of_dm_uuid(uuid: &str) -> DeviceIdentity {
-    let own = uuid
-        .strip_prefix("LVM-")
-        .and_then(|it| it.get(LVM_UUID_LEN..));
-    if let Some(own) = own.filter(|own| own.len() >= LVM_UUID_LEN && own.is_ascii()) {
-        let (mut rest, mut groups) = (own, Vec::new());
-        for len in LVM_GROUPS {
-            let (group, behind) = rest.split_at(len);
-            groups.push(group);
-            rest = behind;
-        }
-        return DeviceIdentity::new("LV", &(groups.join("-") + rest));
+    if let Some(both) = uuid.strip_prefix("LVM-")
+        && let Some((own, layer)) = both.get(LVM_UUID_LEN..).and_then(split_lvm_uuid)
+    {
+        return DeviceIdentity::new("LV", &(own + layer));
     }
     // A multipath disk counts as a disk, since it may appear without multipath another time.
     if let Some(number) = uuid.strip_prefix("mpath-") {

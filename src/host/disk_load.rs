@@ -4,18 +4,19 @@
 //! which only the kernel's counters show. Only sysfs and the mount table are read, so a hung disk cannot block it. A
 //! *unit of work* is one request, or `UNIT_LEN` bytes transferred.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use replicator::types::disk_meter::UNIT_LEN;
 
-use crate::disk_cache::{entries, place_of, push_disks};
 use crate::mounts;
+use crate::sysfs::{entries, physical_disks, place_of};
 
 /// Filesystems that use no disk of this host, as far as its kernel knows.
 const DISKLESS: [&str; 6] = ["fuse", "nfs", "cifs", "ceph", "tmpfs", "ramfs"];
 
-/// The hardware below a file or device. Those with an equal one compete with each other.
+/// The hardware below a file or device. Volumes with an equal backing compete with each other for it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Backing {
     /// Physical disks, by the kernel's names.
@@ -27,7 +28,7 @@ pub enum Backing {
 }
 
 impl Backing {
-    /// Looks it up; `pvmove` may change the result.
+    /// The backing of the block device or filesystem with this device number. `pvmove` may change it.
     pub fn of(device: u64) -> Self {
         let all = || Self::Among(disks_below(entries(Path::new("/sys/block"))));
         let disks = disks_below([place_of(device)]);
@@ -63,7 +64,8 @@ impl Backing {
     }
 }
 
-/// Before Linux 6.2, the requests of a multipath `nvme0n1` are counted only for its paths, such as `nvme0c1n1`.
+/// The units of work of one disk. Before Linux 6.2, the requests of a multipath `nvme0n1` are counted only for its
+/// paths, such as `nvme0c1n1`.
 fn work_of(block: &Path, disk: &str) -> u64 {
     let counted =
         |place: &Path| work_in(&fs::read_to_string(place.join("stat")).unwrap_or_default());
@@ -86,13 +88,10 @@ fn work_of(block: &Path, disk: &str) -> u64 {
 }
 
 fn disks_below(places: impl IntoIterator<Item = PathBuf>) -> Vec<String> {
-    let mut disks = Vec::new();
-    for place in places {
-        push_disks(&place, &mut disks, 0);
-    }
-    disks.sort();
-    disks.dedup();
-    disks
+    let disks = places
+        .into_iter()
+        .flat_map(|place| physical_disks(&place, 0));
+    Vec::from_iter(BTreeSet::from_iter(disks))
 }
 
 /// Reads, writes and discards each have their requests, merges, sectors and time (`Documentation/block/stat.rst`).

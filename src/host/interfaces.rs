@@ -8,10 +8,8 @@ use nix::ifaddrs::getifaddrs;
 use serde_json::Value;
 
 use crate::program::Program;
+use crate::sysfs::{DEPTH_MAX, attribute};
 use crate::wait::Timeout;
-
-/// Deeper than anybody stacks network interfaces.
-const DEPTH_MAX: usize = 16;
 
 /// The name of the interface that has `address`, as it is in `/sys/class/net`.
 pub fn interface_with(address: IpAddr) -> Option<String> {
@@ -50,11 +48,7 @@ fn cards_below(place: &Path, depth: usize) -> Vec<PathBuf> {
 
 /// The negotiated speed of one of the [`cards`] in Mbit/s; `None` without a carrier, and for virtio.
 pub fn card_speed(card: &Path) -> Option<u32> {
-    fs::read_to_string(card.join("speed"))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
+    attribute(card, "speed")?.parse().ok()
 }
 
 /// The most that one connection can send through an interface: the speed of its fastest card, or a lower limit that was

@@ -15,6 +15,7 @@
 //! | `pools` | finds the pools below disks, and reads their free and promised space |
 //! | `mounts` | parses the mount table and `/etc/fstab` |
 //! | `procfs` | lists processes and their open files |
+//! | `sysfs` | walks from a block device down to its physical disks |
 //! | `files` | replaces a file atomically, and creates a directory durably |
 //! | `lock` | locks what other users can open, too |
 
@@ -50,6 +51,7 @@ pub mod qemu_disks;
 pub mod rpc;
 pub mod snapshot;
 pub mod storage_hazards;
+mod sysfs;
 pub mod system_error;
 pub mod voter_store;
 pub mod wait;

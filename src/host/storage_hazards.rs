@@ -7,10 +7,10 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::disk_cache::disks_of;
 use crate::lvm::Volume;
 use crate::lvm::report::Listing;
 use crate::program::{Output, Program, ProgramError};
+use crate::sysfs::disks_of;
 use crate::wait::Timeout;
 use crate::{disk_identity, disk_users, mounts};
 

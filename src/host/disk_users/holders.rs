@@ -5,12 +5,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::lvm_filter::lvm_filter_step;
-use crate::disk_cache::{line_of, place_of};
-use crate::disk_identity::LVM_GROUPS;
+use crate::disk_identity::split_lvm_uuid;
+use crate::sysfs::{attribute, block_device, entries};
 
 /// A volume group that is active on a disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,18 +32,17 @@ impl Holders {
     }
 
     fn below(dir: &Path) -> Self {
-        let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
-        let partitions = entries(dir).map(|it| it.path());
+        let partitions = entries(dir).into_iter();
         let partitions = partitions.filter(|it| it.join("partition").exists());
         let all = partitions.chain([dir.to_owned()]);
         let mut found = Self::default();
         for holder in all.flat_map(|it| entries(&it.join("holders"))) {
-            let Some(name) = line_of(&holder.path().join("dm/name")) else {
-                let name = holder.file_name();
+            let Some(name) = attribute(&holder, "dm/name") else {
+                let name = holder.file_name().unwrap_or_default();
                 found.devices.insert(format!("/dev/{}", name.display()));
                 continue;
             };
-            let uuid = line_of(&holder.path().join("dm/uuid")).unwrap_or_default();
+            let uuid = attribute(&holder, "dm/uuid").unwrap_or_default();
             found.groups.extend(Group::of(&name, &uuid));
             found.devices.insert(format!("/dev/mapper/{name}"));
         }
@@ -80,13 +78,7 @@ impl Group {
     /// The group of a device-mapper device, if that is a logical volume: its name is `VG-LV` with each hyphen of both
     /// doubled, and its UUID is `LVM-` with that of the group and that of the volume.
     fn of(dm_name: &str, dm_uuid: &str) -> Option<Self> {
-        let mut rest = dm_uuid.strip_prefix("LVM-")?;
-        let parts = LVM_GROUPS.iter().map(|len| {
-            let part;
-            (part, rest) = rest.split_at_checked(*len)?;
-            Some(part)
-        });
-        let uuid = parts.collect::<Option<Vec<_>>>()?.join("-");
+        let (uuid, _) = split_lvm_uuid(dm_uuid.strip_prefix("LVM-")?)?;
         let name = dm_name.replace("--", "/");
         let name = name.split('-').next()?.replace('/', "-");
         Some(Self { name, uuid })
@@ -95,8 +87,7 @@ impl Group {
 
 /// Whether `disk` is a block device that LVM may scan: by default it does not look into logical volumes.
 pub fn may_be_scanned_by_lvm(disk: &Path) -> bool {
-    let is_volume =
-        |dir: &Path| line_of(&dir.join("dm/uuid")).is_some_and(|it| it.starts_with("LVM-"));
+    let is_volume = |dir: &Path| attribute(dir, "dm/uuid").is_some_and(|it| it.starts_with("LVM-"));
     sysfs_dir(disk).is_some_and(|dir| !is_volume(&dir))
 }
 
@@ -108,9 +99,7 @@ pub fn is_partition_of(part: &Path, whole: &Path) -> bool {
 
 /// Where the kernel describes a block device.
 fn sysfs_dir(disk: &Path) -> Option<PathBuf> {
-    let found = fs::metadata(disk).ok();
-    let number = found.filter(|it| it.file_type().is_block_device())?.rdev();
-    fs::canonicalize(place_of(number)).ok()
+    fs::canonicalize(block_device(disk)?).ok()
 }
 
 #[cfg(test)]

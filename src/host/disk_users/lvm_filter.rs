@@ -1,4 +1,4 @@
-//! Words the filter that hides a replica's disk from the host's LVM.
+//! Composes the advice for a `global_filter` in `lvm.conf` that hides a replica's disk from the host's LVM.
 //!
 //! The kernel names disks in the order in which it finds them. A filter on `/dev/sdb` may therefore hide the host's own
 //! system disk at the next boot, so only names that stay with the disk are used.
@@ -43,6 +43,7 @@ fn lasting_name(dev: &Path, disk: &Path) -> Option<PathBuf> {
     }
     let device = fs::canonicalize(disk).ok()?;
     LASTING_NAMES.iter().find_map(|dir| {
+        // A link `lvm-pv-*` is named after what the guest has written on the disk.
         let links = fs::read_dir(dev.join(dir)).ok()?.flatten();
         links
             .filter(|link| !link.file_name().to_string_lossy().starts_with("lvm-pv-"))

@@ -1,4 +1,7 @@
 //! Reads the free and the promised space of volume groups and thin pools.
+//!
+//! A thin pool *promises* its volumes more space than they have allocated. The promised space is what they would still
+//! take from the pool if every block were overwritten.
 
 use std::path::Path;
 
@@ -7,7 +10,7 @@ use twinblk_api::{PoolKind, PoolStatus};
 use super::report::{Listing, Row, Usage, query};
 use super::thin::pool_volume;
 use super::{LvmError, Volume, run};
-use crate::disk_cache::{DEPTH_MAX, entries, line_of, place_below, whole_device};
+use crate::sysfs::{DEPTH_MAX, attribute, place_below, slaves, whole_device};
 use crate::wait::Timeout;
 
 /// LVM checks a pool in steps of so many percent. One that is further beyond its threshold is not being extended.
@@ -18,19 +21,17 @@ pub fn thin_pools_below(path: &Path) -> Vec<Volume> {
     let (mut pools, mut layer) = (Vec::new(), Vec::from_iter(place_below(path)));
     for _ in 0..DEPTH_MAX {
         pools.extend(layer.iter().filter_map(|place| {
-            let uuid = line_of(&place.join("dm/uuid")).filter(|uuid| uuid.ends_with("-tpool"))?;
-            pool_volume(&uuid, &line_of(&place.join("dm/name"))?)
+            let uuid = attribute(place, "dm/uuid").filter(|uuid| uuid.ends_with("-tpool"))?;
+            pool_volume(&uuid, &attribute(place, "dm/name")?)
         }));
         let devices = layer.iter().filter_map(|place| whole_device(place));
-        layer = devices
-            .flat_map(|place| entries(&place.join("slaves")))
-            .collect();
+        layer = devices.flat_map(|place| slaves(&place)).collect();
     }
     pools
 }
 
 /// A volume group. It promises nothing, since thick volumes have all their space.
-pub fn of_group(group: &str) -> PoolStatus {
+pub(crate) fn of_group(group: &str) -> PoolStatus {
     let row = query("vgs", "vg_size,vg_free", &["--", group])
         .and_then(|mut rows| rows.pop().ok_or(LvmError::BadReport { program: "vgs" }));
     match row {
@@ -57,6 +58,7 @@ pub fn of_thin_pool(pool: &Volume) -> PoolStatus {
     }
 }
 
+/// The status of `pool` according to `lvs`. `threshold` gives the usage at which LVM extends the pool.
 fn in_listing(
     listing: &Listing,
     pool: &Volume,

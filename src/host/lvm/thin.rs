@@ -13,8 +13,8 @@ use nix::sys::stat::{major, makedev, minor};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{LvmError, Volume, run, thin_dump, with_environment};
-use crate::disk_cache::place_of;
 use crate::program::{NO_TIMEOUT, Output, Program, ProgramError};
+use crate::sysfs::{attribute, place_of};
 use crate::wait::Timeout;
 
 /// A shell script that reserves the pool's metadata snapshot, runs a command, and releases the snapshot even if its
@@ -66,7 +66,8 @@ pub struct ThinVolume {
 }
 
 impl ThinPool {
-    /// Passes the mapped ranges among the first `len` bytes of volume `id` to `mapped`, in any order. After an error they
+    /// Passes the mapped ranges among the first `len` bytes of volume `id` to `mapped`, in any order. After an error
+    /// they
     /// are incomplete. `shell` starts `sh`.
     pub fn mappings(
         self,
@@ -115,8 +116,8 @@ impl ThinPool {
 
     /// The pool as LVM knows it.
     fn volume(self) -> Option<Volume> {
-        let read = |name| fs::read_to_string(place_of(self.device).join(name)).ok();
-        pool_volume(read("dm/uuid")?.trim(), read("dm/name")?.trim())
+        let read = |name| attribute(&place_of(self.device), name);
+        pool_volume(&read("dm/uuid")?, &read("dm/name")?)
     }
 }
 

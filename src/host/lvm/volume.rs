@@ -3,13 +3,12 @@
 //! Creation has two steps, so that an interrupted command can be repeated safely. A new volume carries an LVM tag until
 //! the caller *commits* it, and only a volume with that tag may be reused.
 
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::fmt;
 use std::path::Path;
-use std::{fmt, fs};
 
 use super::report::{Row, query};
 use super::{LvmError, PoolDefect, change};
-use crate::disk_cache::place_of;
+use crate::sysfs::{attribute, block_device};
 
 /// Tag of volumes that were created here and do not serve yet. Only these are reused after an interrupted command.
 const NEW_TAG: &str = "twinblk.new";
@@ -71,13 +70,9 @@ impl Volume {
 
     /// The active volume to which `path` leads under any name, such as one in /dev/disk/by-id.
     pub fn behind(path: &Path) -> Option<Self> {
-        let device = path
-            .metadata()
-            .ok()
-            .filter(|found| found.file_type().is_block_device())?;
-        let attribute = |name| fs::read_to_string(place_of(device.rdev()).join(name)).ok();
-        attribute("dm/uuid").filter(|uuid| uuid.starts_with("LVM-"))?;
-        Self::of(&Path::new("/dev/mapper").join(attribute("dm/name")?.trim_end()))
+        let device = block_device(path)?;
+        attribute(&device, "dm/uuid").filter(|uuid| uuid.starts_with("LVM-"))?;
+        Self::of(&Path::new("/dev/mapper").join(attribute(&device, "dm/name")?))
     }
 
     /// The volume in the same group whose name has this suffix.
