@@ -21,19 +21,13 @@ pub enum EditError {
     /// Another process does not release the lock.
     #[error("the files in {} cannot be edited", .directory.display())]
     Locked {
-        /// The configuration directory.
         directory: PathBuf,
         /// Its process id, if the kernel shows it.
         holder: Option<u32>,
     },
     /// The system refused.
     #[error("{} cannot be written", .path.display())]
-    Io {
-        /// The file or directory.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
 }
 
 impl From<EditError> for ErrorReport {

@@ -4,11 +4,12 @@
 //! that a right file can have, and nothing is parsed before that is checked. Text is accepted as editors save it: with
 //! a byte order mark, as UTF-16, or with Latin-1 characters.
 
-use std::fmt;
 use std::fs::{self, File, FileType};
 use std::io::{self, Read};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+
+use crate::config::size_text;
 
 /// A file that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -31,39 +32,28 @@ impl ReadError {
 }
 
 /// Why a file cannot be used. It displays as a clause about the file: "it is a directory".
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Cause {
     /// The system refused.
-    Io(io::Error),
-    /// It is no regular file.
+    #[error("{}", system_text(.0))]
+    Io(#[from] io::Error),
+    #[error("it is {}, not a file", kind_text(*.0))]
     NotAFile(FileType),
-    /// It is a FIFO that no process has opened for writing.
+    #[error("it is a FIFO that no process writes to")]
     NoWriter,
-    /// It is longer than any right file.
-    TooLarge {
-        /// The limit in bytes.
-        limit: u64,
-    },
+    /// It is longer than the caller's `limit`, in bytes.
+    #[error("it is too large: such a file has at most {}", size_text(*limit))]
+    TooLarge { limit: u64 },
     /// It contains NUL, or broken UTF-16.
+    #[error("it contains binary data, not text")]
     NotText,
 }
 
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => match error.kind() {
-                io::ErrorKind::NotFound => f.write_str("it does not exist"),
-                io::ErrorKind::PermissionDenied => f.write_str("permission denied"),
-                _ => error.fmt(f),
-            },
-            Self::NotAFile(kind) => write!(f, "it is {}, not a file", kind_text(*kind)),
-            Self::NoWriter => f.write_str("it is a FIFO that no process writes to"),
-            Self::TooLarge { limit } => {
-                let limit = crate::config::size_text(*limit);
-                write!(f, "it is too large: such a file has at most {limit}")
-            }
-            Self::NotText => f.write_str("it contains binary data, not text"),
-        }
+fn system_text(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => "it does not exist".to_owned(),
+        io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
+        _ => error.to_string(),
     }
 }
 
@@ -76,12 +66,6 @@ fn kind_text(kind: FileType) -> &'static str {
         "a socket"
     } else {
         "a device"
-    }
-}
-
-impl From<io::Error> for Cause {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
     }
 }
 

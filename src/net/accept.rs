@@ -1,4 +1,4 @@
-//! Limits on accepting connections.
+//! Limits how many connections a listener serves at a time, and how soon it accepts again after a failure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

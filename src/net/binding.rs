@@ -4,7 +4,7 @@
 //! address on it. The remaining node must start all the same, and use the link once it is up.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use nix::sys::socket::{
@@ -67,9 +67,7 @@ pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 
 /// A socket for [`listen_at`]. The machine need not have the address yet.
 pub fn unbound_tcp(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = unbound(address, SockType::Stream, How::Later)?;
-    setsockopt(&socket, sockopt::ReuseAddr, &true)?;
-    Ok(TcpListener::from(socket))
+    unbound(address, SockType::Stream, How::Later).map(TcpListener::from)
 }
 
 /// Makes `socket` listen at `address`, unless it listens already. It may be repeated after an error.
@@ -90,7 +88,6 @@ pub fn tcp(address: SocketAddr, how: How) -> io::Result<TcpListener> {
         return TcpListener::bind(address);
     }
     let socket = unbound(address, SockType::Stream, how)?;
-    setsockopt(&socket, sockopt::ReuseAddr, &true)?;
     bind_freely(&socket, address)?;
     listen(&socket, Backlog::MAXCONN)?;
     Ok(TcpListener::from(socket))
@@ -106,12 +103,26 @@ pub fn udp(address: SocketAddr, how: How) -> io::Result<UdpSocket> {
     Ok(UdpSocket::from(socket))
 }
 
-fn unbound(address: SocketAddr, kind: SockType, how: How) -> io::Result<OwnedFd> {
-    let family = match address {
+pub(super) fn family_of(address: SocketAddr) -> AddressFamily {
+    match address {
         SocketAddr::V4(_) => AddressFamily::Inet,
         SocketAddr::V6(_) => AddressFamily::Inet6,
-    };
-    let socket = socket(family, kind, SockFlag::SOCK_CLOEXEC, None)?;
+    }
+}
+
+/// Any address and port of the same family as `address`.
+pub(super) fn wildcard_for(address: SocketAddr) -> SocketAddr {
+    match address {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    }
+}
+
+fn unbound(address: SocketAddr, kind: SockType, how: How) -> io::Result<OwnedFd> {
+    let socket = socket(family_of(address), kind, SockFlag::SOCK_CLOEXEC, None)?;
+    if kind == SockType::Stream {
+        setsockopt(&socket, sockopt::ReuseAddr, &true)?;
+    }
     match how {
         How::BesideIpv4 => setsockopt(&socket, sockopt::Ipv6V6Only, &true)?,
         How::Here | How::Later => setsockopt(&socket, sockopt::IpFreebind, &true)?,

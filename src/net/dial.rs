@@ -5,18 +5,16 @@
 //! first preamble in clear text asks for the handshake, and the real one follows inside.
 
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, SockaddrStorage, bind, connect, getsockopt, setsockopt,
-    socket, sockopt,
+    SockFlag, SockType, SockaddrStorage, bind, connect, getsockopt, setsockopt, socket, sockopt,
 };
-use replicator::io::clock;
 use replicator::protocol::{
     PREAMBLE_LEN, PREAMBLE_REPLY_LEN, PreambleReply, PreambleStatus, Purpose, SecurePreamble,
     VersionRange,
@@ -24,10 +22,12 @@ use replicator::protocol::{
 use replicator::types::{Instant, NodeId};
 use rustls::Connection;
 
+use super::binding::{family_of, wildcard_for};
 use super::origin::PRIVILEGED_PORTS_END;
 use super::scopes;
 use super::security::Security;
 use super::wire::Wire;
+use twinblk_os::polling::timeout_until;
 
 /// Timeout for connecting to one address of the other node. Replication connections use the same.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -147,18 +147,10 @@ pub fn dial(
     privileged: bool,
     deadline: Instant,
 ) -> io::Result<TcpStream> {
-    let family = match to {
-        SocketAddr::V4(_) => AddressFamily::Inet,
-        SocketAddr::V6(_) => AddressFamily::Inet6,
-    };
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let stream = TcpStream::from(socket(family, SockType::Stream, flags, None)?);
-    let any = match to {
-        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-    };
+    let stream = TcpStream::from(socket(family_of(to), SockType::Stream, flags, None)?);
     // A link-local IPv6 address needs its interface's current index, which changes if the interface is recreated.
-    let mut from = from.map_or(SocketAddr::new(any, 0), scopes::current);
+    let mut from = from.map_or(wildcard_for(to), scopes::current);
     let to = scopes::current(to);
     if !(privileged && bind_privileged(&stream, from)?) {
         from.set_port(0);
@@ -168,9 +160,7 @@ pub fn dial(
         Ok(()) => {}
         Err(Errno::EINPROGRESS) => {
             let mut fds = [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)];
-            let left = deadline.since(clock::now());
-            let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-            if poll(&mut fds, left)? == 0 {
+            if poll(&mut fds, timeout_until(Some(deadline)))? == 0 {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             let error = getsockopt(&stream, sockopt::SocketError)?;

@@ -8,7 +8,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_ESTABLISHED};
@@ -151,16 +151,10 @@ fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
         let word = u32::from_str_radix(digits, 16).ok()?;
         Some(word.to_ne_bytes())
     };
-    let address = match address.len() {
-        8 => IpAddr::from(Ipv4Addr::from(word(0)?)),
-        32 => {
-            let mut octets = [0; 16];
-            for (index, part) in octets.as_chunks_mut::<4>().0.iter_mut().enumerate() {
-                *part = word(index)?;
-            }
-            IpAddr::from(Ipv6Addr::from(octets))
-        }
-        _ => return None,
+    let words: Option<Vec<_>> = (0..address.len().div_ceil(8)).map(word).collect();
+    let address = match *words?.as_flattened() {
+        [a, b, c, d] => IpAddr::from([a, b, c, d]),
+        ref octets => IpAddr::from(<[u8; 16]>::try_from(octets).ok()?),
     };
     Some((address.to_canonical(), port))
 }

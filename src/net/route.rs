@@ -10,12 +10,12 @@
 //! that replicates a resource; node A listens for it, and node B connects.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 
 use nix::sys::socket::{getsockopt, sockopt};
 use replicator::types::NodeId;
 
-use super::scopes;
+use super::{binding, scopes};
 
 /// What the kernel would use for a destination.
 #[derive(Clone, Copy, Debug)]
@@ -67,11 +67,7 @@ impl Route {
 
 /// A socket that sends to `destination` from a free port, and from the address that the kernel chooses.
 pub(super) fn connected(destination: SocketAddr) -> io::Result<UdpSocket> {
-    let any = match destination {
-        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-    };
-    let socket = UdpSocket::bind((any, 0))?;
+    let socket = UdpSocket::bind(binding::wildcard_for(destination))?;
     socket.connect(scopes::current(destination))?;
     Ok(socket)
 }

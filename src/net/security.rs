@@ -184,7 +184,7 @@ fn read(
         }
     }
     let tls = |keys: &NodeKeys, other: Option<&NodeKeys>| {
-        let nodes = [names[0].as_str(), names[1].as_str(), names[2].as_str()];
+        let nodes = names.each_ref().map(String::as_str);
         let other = other.map(|other| &other.authority);
         let made = PeerTls::trusting(keys, nodes, other);
         made.map(Arc::new)
@@ -220,13 +220,9 @@ fn refusal(cluster: &str, error: &KeysError) -> ErrorReport {
         KeysError::System { error: system, .. }
             if system.kind() == std::io::ErrorKind::PermissionDenied =>
         {
-            let what = "the keys cannot be read";
-            Code::Permission.error(what, error.to_string())
+            Code::Permission.error("the keys cannot be read", error.to_string())
         }
-        _ => {
-            let what = "the keys cannot be used";
-            Code::KeysUnusable.error(what, error.to_string())
-        }
+        _ => Code::KeysUnusable.error("the keys cannot be used", error.to_string()),
     }
 }
 

@@ -16,7 +16,7 @@ use rustls::Connection;
 use twinblk_api::Reply;
 
 use super::request::ClientStream;
-use twinblk_host::identity::stream::SecureStream;
+use twinblk_host::identity::stream::{SecureStream, read_exact_within};
 
 /// Longest first line of an answer that is read: an error with its next steps.
 const FIRST_ANSWER_LEN_MAX: usize = 16 * 1024;
@@ -53,21 +53,7 @@ impl Wire {
 
     /// Fills `bytes`, or fails at `deadline`, even if a byte arrives now and then.
     pub fn read_until(&mut self, bytes: &mut [u8], deadline: Instant) -> io::Result<()> {
-        let mut filled = 0;
-        while filled < bytes.len() {
-            let left = deadline.since(clock::now());
-            if left.is_zero() {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            self.socket().set_read_timeout(Some(left))?;
-            match self.read(&mut bytes[filled..]) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(count) => filled += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        read_exact_within(self, Self::socket, bytes, || deadline.since(clock::now()))
     }
 
     /// Reads the first line of another node's answer. Reads single bytes, so as not to take any that follow the line.

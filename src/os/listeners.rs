@@ -79,6 +79,20 @@ pub(crate) enum ListenAddress {
     Tcp(SocketAddr),
 }
 
+impl ListenAddress {
+    fn path(&self) -> Option<&Path> {
+        match self {
+            Self::Unix(path) => Some(path),
+            Self::Tcp(_) => None,
+        }
+    }
+
+    /// Whether this is the Unix socket at `wanted`, whose directory may be spelled differently.
+    fn is_at(&self, wanted: &Path) -> bool {
+        self.path().is_some_and(|bound| is_same(bound, wanted))
+    }
+}
+
 impl std::fmt::Display for ListenAddress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -110,13 +124,8 @@ impl InheritedSockets {
     /// Takes the descriptors that the environment names, and closes those that are not listening sockets.
     pub fn take() -> Self {
         let mut sockets = Self::default();
-        let own = std::env::var(VARIABLE).unwrap_or_default();
-        let variable = |name| std::env::var(name).unwrap_or_default();
-        let (pid, count, names) = (
-            variable(MANAGER_PID),
-            variable(MANAGER_COUNT),
-            variable(MANAGER_NAMES),
-        );
+        let [own, pid, count, names] = [VARIABLE, MANAGER_PID, MANAGER_COUNT, MANAGER_NAMES]
+            .map(|name| std::env::var(name).unwrap_or_default());
         let me = std::process::id();
         let managers = parse_managers(&pid, &count, &names, me);
         sockets.kept_by_manager = managers
@@ -193,33 +202,20 @@ impl InheritedSockets {
 
     /// Takes the Unix sockets in `directory` that we did not create, with their paths.
     pub fn take_given(&mut self, directory: &Path) -> Vec<(PathBuf, Inherited)> {
-        let is_there = |address: &ListenAddress| match address {
-            ListenAddress::Unix(path) => path
-                .file_name()
-                .is_some_and(|name| is_same(path, &directory.join(name))),
-            ListenAddress::Tcp(_) => false,
+        let is_there = |address: &ListenAddress| {
+            let name = address.path().and_then(Path::file_name);
+            name.is_some_and(|name| address.is_at(&directory.join(name)))
         };
-        let (given, others) = std::mem::take(&mut self.sockets)
-            .into_iter()
-            .partition::<BTreeMap<_, _>, _>(|(address, it)| !it.own && is_there(address));
-        self.sockets = others;
-        given
-            .into_iter()
-            .filter_map(|(address, it)| match address {
-                ListenAddress::Unix(path) => Some((path, it)),
-                ListenAddress::Tcp(_) => None,
-            })
+        self.sockets
+            .extract_if(.., |address, socket| !socket.own && is_there(address))
+            .filter_map(|(address, socket)| Some((address.path()?.to_owned(), socket)))
             .collect()
     }
 
     /// The socket that listens at `path`. It stays in the list.
     pub fn at_path(&self, path: &Path) -> Option<&Inherited> {
-        let mut all = self.sockets.iter();
-        let found = all.find(|(address, _)| match address {
-            ListenAddress::Unix(bound) => is_same(bound, path),
-            ListenAddress::Tcp(_) => false,
-        });
-        found.map(|(_, inherited)| inherited)
+        let found = self.sockets.iter().find(|(address, _)| address.is_at(path));
+        found.map(|(_, socket)| socket)
     }
 
     /// Takes the socket that listens at `path`, if `wanted` accepts it.
@@ -228,12 +224,10 @@ impl InheritedSockets {
         path: &Path,
         wanted: impl Fn(&Inherited) -> bool,
     ) -> Option<Inherited> {
-        let found = self.sockets.iter().find(|(address, it)| match address {
-            ListenAddress::Unix(bound) => is_same(bound, path) && wanted(it),
-            ListenAddress::Tcp(_) => false,
-        });
-        let address = found?.0.clone();
-        self.sockets.remove(&address)
+        let mut found = self
+            .sockets
+            .extract_if(.., |address, socket| address.is_at(path) && wanted(socket));
+        found.next().map(|(_, socket)| socket)
     }
 
     /// Takes the socket that listens at `address`.
@@ -281,7 +275,7 @@ fn leads_to(path: &Path, listener: &OwnedFd) -> bool {
     connected.is_ok() && matches!(poll(&mut fds, PollTimeout::ZERO), Ok(1))
 }
 
-/// Whether both paths are the same or lead to the same file.
+/// Whether both paths have the same file name in the same directory.
 fn is_same(bound: &Path, wanted: &Path) -> bool {
     let directory = |path: &Path| path.parent().and_then(|it| it.canonicalize().ok());
     bound == wanted

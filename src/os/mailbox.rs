@@ -1,4 +1,6 @@
-//! A bounded queue between threads whose reader waits in poll(2), never on a lock held for long.
+//! A bounded queue between threads, with an eventfd that becomes readable when an item arrives.
+//!
+//! The reader can therefore wait for items and for its sockets in one poll(2). A writer never waits for room.
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd};

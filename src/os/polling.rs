@@ -15,7 +15,6 @@ pub fn timeout_until(deadline: Option<Instant>) -> PollTimeout {
     deadline.map_or(PollTimeout::NONE, |deadline| {
         // Rounded up: waking a little early would only spin.
         let millis = deadline.since(clock::now()).as_nanos().div_ceil(1_000_000);
-        let millis = i32::try_from(millis).unwrap_or(i32::MAX);
         PollTimeout::try_from(millis).unwrap_or(PollTimeout::MAX)
     })
 }

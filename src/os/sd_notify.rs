@@ -3,10 +3,9 @@
 
 use std::ffi::OsStr;
 use std::io::{self, IoSlice};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::linux::net::SocketAddrExt;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 
 use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
 
@@ -30,16 +29,7 @@ pub fn tell_manager(state: &str) -> io::Result<()> {
 /// # Errors
 /// When the socket is not there or does not take it.
 pub fn notify(socket: &OsStr, state: &str) -> io::Result<()> {
-    send(&UnixDatagram::unbound()?, socket, state)
-}
-
-fn send(from: &UnixDatagram, socket: &OsStr, state: &str) -> io::Result<()> {
-    let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(socket)?,
-    };
-    from.send_to_addr(state.as_bytes(), &address)?;
-    Ok(())
+    send(socket, state, &[], MsgFlags::empty())
 }
 
 /// Gives the service manager a descriptor to keep under `name` (`FDSTORE=1`). The service gets it back at its next
@@ -48,18 +38,10 @@ fn send(from: &UnixDatagram, socket: &OsStr, state: &str) -> io::Result<()> {
 /// # Errors
 /// When the socket is not there or does not take it at once.
 pub fn keep(socket: &OsStr, name: &str, fd: BorrowedFd<'_>) -> io::Result<()> {
-    let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => UnixAddr::new_abstract(name)?,
-        None => UnixAddr::new(socket)?,
-    };
     let state = format!("FDSTORE=1\nFDNAME={name}");
-    let text = [IoSlice::new(state.as_bytes())];
     let fds = [fd.as_raw_fd()];
     let control = [ControlMessage::ScmRights(&fds)];
-    let from = UnixDatagram::unbound()?;
-    let (flags, raw) = (MsgFlags::MSG_DONTWAIT, from.as_fd().as_raw_fd());
-    sendmsg(raw, &text, &control, flags, Some(&address))?;
-    Ok(())
+    send(socket, &state, &control, MsgFlags::MSG_DONTWAIT)
 }
 
 /// Tells the service manager that it need not keep `name` any more. Never waits: if the manager keeps it anyway,
@@ -68,13 +50,31 @@ pub fn keep(socket: &OsStr, name: &str, fd: BorrowedFd<'_>) -> io::Result<()> {
 /// # Errors
 /// As [`keep`].
 pub fn forget(socket: &OsStr, name: &str) -> io::Result<()> {
+    let state = format!("FDSTOREREMOVE=1\nFDNAME={name}");
+    send(socket, &state, &[], MsgFlags::MSG_DONTWAIT)
+}
+
+fn send(
+    socket: &OsStr,
+    state: &str,
+    control: &[ControlMessage<'_>],
+    flags: MsgFlags,
+) -> io::Result<()> {
+    let address = match socket.as_bytes().strip_prefix(b"@") {
+        Some(name) => UnixAddr::new_abstract(name)?,
+        None => UnixAddr::new(socket)?,
+    };
     let from = UnixDatagram::unbound()?;
-    from.set_nonblocking(true)?;
-    send(&from, socket, &format!("FDSTOREREMOVE=1\nFDNAME={name}"))
+    let text = [IoSlice::new(state.as_bytes())];
+    sendmsg(from.as_raw_fd(), &text, control, flags, Some(&address))?;
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::SocketAddr;
+
     use super::*;
 
     #[test]

@@ -47,7 +47,7 @@ impl<T: Clone + Default + PartialEq> Stored<T> {
         self.is_unsaved.load(Ordering::Relaxed)
     }
 
-    /// Changes the value, and writes it unless the file has it. Returns the result of `change`.
+    /// Changes the value, and writes the file unless that already holds the result. Returns the result of `change`.
     ///
     /// # Errors
     /// If the value is not durable. The change has then taken effect only under [`OnFull::Retry`].

@@ -11,7 +11,7 @@ use replicator::types::NodeId;
 use super::keys::Config;
 
 /// Longest name of an interface: `IFNAMSIZ` without the NUL.
-const INTERFACE_LEN_MAX: usize = 15;
+pub(super) const INTERFACE_LEN_MAX: usize = 15;
 
 /// An address of a node as the files have it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -242,14 +242,8 @@ pub fn toml_text(value: &Value) -> String {
         Value::Number(number) => number.to_string(),
         Value::Truth(truth) => truth.to_string(),
         Value::List(items) => {
-            format!(
-                "[{}]",
-                items
-                    .iter()
-                    .map(|item| quoted(item))
-                    .collect::<Vec<_>>()
-                    .join(", ")
-            )
+            let items = items.iter().map(|item| quoted(item));
+            format!("[{}]", Vec::from_iter(items).join(", "))
         }
         Value::PerNode(each) => {
             let each = each

@@ -1,4 +1,8 @@
-//! Reads configuration files. No other module of the configuration touches a file.
+//! Reads the configuration from a directory: `twinblk.toml`, and the files of `resources.d`.
+//!
+//! [`load`] is strict, and fails for a mistake in any file. [`load_usable`] leaves out the resource files that are
+//! wrong, so that one mistake does not stop the other resources. No other module of the configuration touches these
+//! files.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -72,20 +76,13 @@ impl FurtherCluster {
 /// # Errors
 /// Every mistake of every file, warnings among them.
 pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> {
-    let mut paths = vec![(FileKind::Cluster, directory.join("twinblk.toml"))];
-    let mut ignored = Vec::new();
-    if scope == Scope::All {
-        let listing = Listing::of(directory)?;
-        ignored.extend(listing.ignored.iter().map(|path| ignored_warning(path)));
-        paths.extend(
-            listing
-                .files
-                .into_iter()
-                .map(|it| (FileKind::Resources, it)),
-        );
-    }
+    let listing = match scope {
+        Scope::All => Listing::of(directory)?,
+        Scope::Cluster => Listing::default(),
+    };
+    let ignored = Vec::from_iter(listing.ignored.iter().map(|path| ignored_warning(path)));
     let is_unknown = |it: &Diagnostic| it.id == Code::UnknownGuest;
-    match load_files(&paths) {
+    match load_files(&directory.join("twinblk.toml"), &listing.files) {
         // Only if all files were read can no other one define the guest.
         Ok(Checked { mut warnings, .. })
             if scope == Scope::All && warnings.iter().any(is_unknown) =>
@@ -105,7 +102,7 @@ pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> 
 
 /// Like [`load_usable`] for an arbitrator, which has only `twinblk.toml`.
 pub fn load_cluster(directory: &Path) -> Result<Usable, Vec<Diagnostic>> {
-    let files = read_all(&[(FileKind::Cluster, directory.join("twinblk.toml"))])?;
+    let files = read_all(&directory.join("twinblk.toml"), &[])?;
     Ok(Usable {
         checked: super::parse(&files)?,
         files,
@@ -164,11 +161,7 @@ pub fn load_file(file: &Path) -> Result<Checked, Vec<Diagnostic>> {
     let above = directory.parent().map(|above| above.join("twinblk.toml"));
     match above.filter(|above| directory.ends_with("resources.d") && above.is_file()) {
         Some(cluster) => {
-            let files = [
-                (FileKind::Cluster, cluster),
-                (FileKind::Resources, file.to_path_buf()),
-            ];
-            let mut checked = load_files(&files)?;
+            let mut checked = load_files(&cluster, &[file.to_owned()])?;
             if !is_resource_file(file) {
                 checked
                     .warnings
@@ -176,7 +169,7 @@ pub fn load_file(file: &Path) -> Result<Checked, Vec<Diagnostic>> {
             }
             Ok(checked)
         }
-        None => load_files(&[(FileKind::Cluster, file.to_path_buf())]),
+        None => load_files(file, &[]),
     }
 }
 
@@ -185,21 +178,23 @@ pub fn load_file(file: &Path) -> Result<Checked, Vec<Diagnostic>> {
 /// # Errors
 /// One for each file that cannot be read.
 pub fn read_sources(directory: &Path) -> Result<Vec<SourceFile>, Vec<Diagnostic>> {
-    let mut paths = vec![(FileKind::Cluster, directory.join("twinblk.toml"))];
-    let files = Listing::of(directory)?.files.into_iter();
-    paths.extend(files.map(|path| (FileKind::Resources, path)));
-    read_all(&paths)
+    let listing = Listing::of(directory)?;
+    read_all(&directory.join("twinblk.toml"), &listing.files)
 }
 
-fn load_files(paths: &[(FileKind, PathBuf)]) -> Result<Checked, Vec<Diagnostic>> {
-    parse(&read_all(paths)?)
+fn load_files(cluster: &Path, resources: &[PathBuf]) -> Result<Checked, Vec<Diagnostic>> {
+    parse(&read_all(cluster, resources)?)
 }
 
-fn read_all(paths: &[(FileKind, PathBuf)]) -> Result<Vec<SourceFile>, Vec<Diagnostic>> {
+/// Reads the cluster's file, then those of resources.
+fn read_all(cluster: &Path, resources: &[PathBuf]) -> Result<Vec<SourceFile>, Vec<Diagnostic>> {
     let mut files = Vec::new();
     let mut unreadable = Vec::new();
-    for (kind, path) in paths {
-        match read_source(*kind, path) {
+    let resources = resources
+        .iter()
+        .map(|path| (FileKind::Resources, path.as_path()));
+    for (kind, path) in [(FileKind::Cluster, cluster)].into_iter().chain(resources) {
+        match read_source(kind, path) {
             Ok(file) => files.push(file),
             Err(diagnostic) => unreadable.push(*diagnostic),
         }

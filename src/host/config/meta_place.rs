@@ -1,4 +1,7 @@
-//! Where the metadata of a replica are.
+//! Locates the metadata area of a replica, which holds its superblock, activity log and bitmap.
+//!
+//! *External* metadata have a file or device of their own. *Internal* metadata share the disk of volume 0, and begin
+//! where that volume's `size` ends.
 
 use core::fmt;
 use std::path::{Path, PathBuf};
@@ -34,7 +37,8 @@ impl MetaPlace {
         self.origin.0 > 0
     }
 
-    /// How much of `disk` is not metadata, at most.
+    /// How many bytes at the start of `disk` can hold volume data: those before the metadata, or all if these are
+    /// elsewhere.
     pub fn before(&self, disk: &Path) -> ByteLen {
         match self.is_internal() && self.path == disk {
             true => ByteLen(self.origin.0),

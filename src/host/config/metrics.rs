@@ -1,4 +1,7 @@
-//! Rules of `[metrics]`: one address for all nodes, or one for each.
+//! Checks `[metrics] listen`, the address of the Prometheus page: one for all nodes, or one for each.
+//!
+//! This is part of the second pass over the configuration. A `Located` value carries its position in the file, and
+//! `Findings` collects the errors.
 
 use replicator::types::NodeId;
 use twinblk_api::Code;
@@ -15,7 +18,7 @@ use super::types::{MetricsConfig, NodeConfig};
 /// Where the metrics page listens when nothing is written.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:9943";
 
-/// Notes the addresses of single nodes in `nodes`, and returns what holds for the others.
+/// Stores in `nodes` the address of each node that `listen` names, and returns the setting for the other nodes.
 pub(super) fn resolve(
     listen: Option<Located<PerNode<'_>>>,
     nodes: &mut [NodeConfig],
@@ -46,6 +49,7 @@ pub(super) fn resolve(
     }
 }
 
+/// Parses one address. The empty string switches the page off.
 fn read(text: &Located<&str>, nodes: &[NodeConfig], found: &mut Findings) -> MetricsConfig {
     let (listen, span) = (text.value.parse().ok(), text.span);
     match listen {

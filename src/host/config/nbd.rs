@@ -24,15 +24,10 @@ pub(super) const NEEDS_NO_SCOPE: &str =
 
 /// The directory of the certificates if `tls-dir` is not written; `None`: clear text, for loopback addresses.
 pub(super) fn tls_dir_default(listen: &[Option<SocketAddr>; 2]) -> Option<PathBuf> {
-    let only_loopback = loopback(listen) == Some(true);
+    let addresses = || listen.iter().flatten();
+    let only_loopback =
+        addresses().count() > 0 && addresses().all(|address| address.ip().is_loopback());
     (!only_loopback).then(|| PathBuf::from(TLS_DIR_DEFAULT))
-}
-
-/// Whether all addresses are loopback addresses; `None` if there is no address.
-fn loopback(listen: &[Option<SocketAddr>; 2]) -> Option<bool> {
-    let mut addresses = listen.iter().flatten().peekable();
-    addresses.peek()?;
-    Some(addresses.all(|address| address.ip().is_loopback()))
 }
 
 /// Checks the `[nbd]` table as it was read (`draft`), and builds its configuration. Errors are added to `found`.
@@ -194,7 +189,8 @@ impl NbdConfig {
 /// The file beside a resource's NBD `socket` by which `guest protect` announces that the process `pid` is about to copy
 /// a thin disk. Zeroes then become holes on the connections that it opens.
 ///
-/// libvirt opens the destination of a copy with the settings of its source, which are fixed while the guest runs. Without
+/// libvirt opens the destination of a copy with the settings of its source, which are fixed while the guest runs.
+/// Without
 /// `discard` and `detect_zeroes` among them, QEMU would allocate the whole volume.
 pub fn sparse_marker(socket: &str, pid: i32) -> String {
     format!("{socket}.sparse-{pid}")

@@ -8,21 +8,19 @@ use std::path::{Component, Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use twinblk_api::Code;
 
+use super::address::INTERFACE_LEN_MAX;
 use super::diagnostic::Findings;
 use super::keys::{GuestConfig, ResourceConfig, floating_address, mount, service};
 use super::reader::{Section, bad_value, shown};
 use super::source::Located;
 use super::types::NodeConfig;
 
-/// `IFNAMSIZ` without the final NUL.
-const INTERFACE_LEN_MAX: usize = 15;
-
 /// What runs on the host that serves the resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ServiceConfig(pub(super) ServiceDefinition);
 
-/// The content of a [`ServiceConfig`], which is opaque to outside programs. Each list is in the order of the start.
+/// The content of a [`ServiceConfig`]. Each list is in the order of the start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceDefinition {
     /// Its filesystems.

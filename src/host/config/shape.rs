@@ -135,22 +135,17 @@ fn refuse_cluster_keys(mut root: Section<'_>, found: &mut Findings) {
 fn read_cluster<'a>(root: &mut Section<'a>, draft: &mut Draft<'a>, found: &mut Findings) {
     read_version(root, found);
     root.require("cluster", "a table: [cluster] with name = \"lab\"", found);
-    let cluster = root
-        .section("cluster", found)
-        .and_then(|section| read_cluster_table(section, found));
+    let cluster = read_cluster_table(root, found);
     for (name, section) in root.named_sections("node", &["address"], found) {
         draft.nodes.push(read_node(name, section, found));
     }
     let quorum;
     (quorum, draft.pinged) = read_table(root, "quorum", found, read_quorum);
-    (draft.net, draft.protocol_span, draft.tls_span) =
-        read_table(root, "net", found, |section, found| {
-            (
-                NetConfig::read(section, found),
-                section.value_span("protocol"),
-                section.value_span("tls"),
-            )
-        });
+    draft.net = read_table(root, "net", found, |section, found| {
+        draft.protocol_span = section.value_span("protocol");
+        draft.tls_span = section.value_span("tls");
+        NetConfig::read(section, found)
+    });
     let resync = read_table(root, "resync", found, ResyncConfig::read);
     let verify = read_table(root, "verify", found, VerifyConfig::read);
     draft.nbd = read_table(root, "nbd", found, read_nbd);
@@ -186,7 +181,8 @@ fn read_table<'a, T>(
 }
 
 /// Reads `[cluster]`.
-fn read_cluster_table(mut section: Section<'_>, found: &mut Findings) -> Option<Config> {
+fn read_cluster_table(root: &mut Section<'_>, found: &mut Findings) -> Option<Config> {
+    let mut section = root.section("cluster", found)?;
     let name = keys::cluster::NAME.located(&mut section, found);
     if let Some(name) = &name {
         check_name(found, "cluster", &name.value, name.span);
@@ -267,27 +263,21 @@ fn read_quorum(
     let pinged = read_pinged(section, found);
     let mut quorum = QuorumConfig::read(section, found);
     quorum.ping = pinged.iter().map(|address| address.value).collect();
-    if let Some(span) = section.value_span("watchdog") {
-        let watchdog = Located {
-            value: quorum.watchdog,
-            span,
-        };
+    if let Some(span) = section.value_span("watchdog")
+        && quorum.timing == TimingProfile::Fast
+    {
         found.given(&["watchdog"], |found| {
-            check_watchdog(&watchdog, quorum.timing, found)
+            check_watchdog(quorum.watchdog, span, found)
         });
     }
     (quorum, pinged)
 }
 
-/// Checks that `timing` leaves time for a watchdog. It counts whole seconds and must reset the host before its guests
-/// are started elsewhere, so the lease and the time that guests have after it must last longer
-/// (`src/policy/guests/watchdog.rs`).
-fn check_watchdog(watchdog: &Located<WatchdogMode>, timing: TimingProfile, found: &mut Findings) {
-    if timing != TimingProfile::Fast {
-        return;
-    }
+/// Reports a watchdog under `timing = "fast"`. A watchdog counts whole seconds, and must reset the host before its
+/// guests are started elsewhere (`src/policy/guests/watchdog.rs`).
+fn check_watchdog(watchdog: WatchdogMode, span: Span, found: &mut Findings) {
     let message = "no watchdog can reset a host within the 0.6 s that timing = \"fast\" allows";
-    let (id, label) = match watchdog.value {
+    let (id, label) = match watchdog {
         WatchdogMode::Off => return,
         WatchdogMode::Auto => (
             Code::NoWatchdog,
@@ -298,7 +288,7 @@ fn check_watchdog(watchdog: &Located<WatchdogMode>, timing: TimingProfile, found
             "write timing = \"default\", or \"off\" here",
         ),
     };
-    found.at(id, watchdog.span, message, label);
+    found.at(id, span, message, label);
 }
 
 /// Most addresses of `ping`: each is a packet a second.

@@ -1,4 +1,7 @@
-//! Files and places in them.
+//! Configuration files as text, and positions in them.
+//!
+//! The parser records the position of each value as a `Span` of bytes. A diagnostic turns that into a [`SourceSpan`]
+//! with line and column, so that it can quote the line and put a caret under the mistake.
 
 use std::ops::Range;
 
@@ -70,12 +73,12 @@ impl SourceSpan {
     /// wrong span cannot panic.
     pub fn of(file: &SourceFile, start: usize, end: usize) -> Self {
         let text = file.text.as_str();
-        let start = floor_char_boundary(text, start);
+        let start = text.floor_char_boundary(start);
         let line_start = text[..start].rfind('\n').map_or(0, |newline| newline + 1);
         let line_end = text[start..]
             .find('\n')
             .map_or(text.len(), |length| start + length);
-        let end = floor_char_boundary(text, end.clamp(start, line_end));
+        let end = text.floor_char_boundary(end.clamp(start, line_end));
         Self {
             path: file.path.clone(),
             line: text[..line_start].matches('\n').count() + 1,
@@ -105,14 +108,6 @@ impl SourceSpan {
             marked: self.marked.min(chars_max - (start - cut)).max(1),
         }
     }
-}
-
-fn floor_char_boundary(text: &str, index: usize) -> usize {
-    let mut index = index.min(text.len());
-    while !text.is_char_boundary(index) {
-        index -= 1;
-    }
-    index
 }
 
 #[cfg(test)]

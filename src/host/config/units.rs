@@ -6,15 +6,17 @@ use std::time::Duration;
 use super::quantity::parse_duration;
 use super::types::DemoteStep;
 
+/// Units in ascending order, each with its bytes.
 const SIZES: [(&str, u64); 6] = [
+    ("B", 1),
     ("KiB", 1 << 10),
     ("MiB", 1 << 20),
     ("GiB", 1 << 30),
     ("TiB", 1 << 40),
     ("PiB", 1 << 50),
-    ("B", 1),
 ];
 
+/// Units in ascending order, each with its nanoseconds.
 const TIMES: [(&str, u64); 6] = [
     ("us", 1_000),
     ("ms", 1_000_000),
@@ -30,27 +32,20 @@ pub const NAME_LEN_MAX: usize = 64;
 
 /// A size as short as it can be written exactly: `40GiB`.
 pub fn size_text(bytes: u64) -> String {
-    let fits = |(_, factor): &&(&str, u64)| bytes.is_multiple_of(*factor) && bytes >= *factor;
-    let (unit, factor) = SIZES
-        .iter()
-        .filter(fits)
-        .max_by_key(|(_, factor)| *factor)
-        .unwrap_or(&("B", 1));
-    format!("{}{unit}", bytes / factor)
+    in_largest_unit(bytes.into(), &SIZES)
 }
 
 /// A duration as short as it can be written exactly: `6s`.
 pub fn duration_text(duration: Duration) -> String {
-    let nanos = duration.as_nanos();
-    let fits = |(_, factor): &&(&str, u64)| {
-        nanos.is_multiple_of(u128::from(*factor)) && nanos >= u128::from(*factor)
-    };
-    let (unit, factor) = TIMES
-        .iter()
-        .filter(fits)
-        .max_by_key(|(_, factor)| *factor)
-        .unwrap_or(&("us", 1_000));
-    format!("{}{unit}", nanos / u128::from(*factor))
+    in_largest_unit(duration.as_nanos(), &TIMES)
+}
+
+/// `amount` in the largest of `units` that divides it, or else in the smallest.
+fn in_largest_unit(amount: u128, units: &[(&str, u64)]) -> String {
+    let divides =
+        |(_, factor): &&(&str, u64)| amount > 0 && amount.is_multiple_of((*factor).into());
+    let (unit, factor) = units.iter().rfind(divides).unwrap_or(&units[0]);
+    format!("{}{unit}", amount / u128::from(*factor))
 }
 
 /// Why `name` cannot name a cluster, node or resource; `None` if it can.

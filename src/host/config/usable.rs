@@ -184,7 +184,7 @@ pub(super) fn select(
     })
 }
 
-/// The file with the lower rank wins a conflict: unchanged before changed before new, and `web.toml` before
+/// The sort key of a file. The lower one wins a conflict: unchanged before changed before new, and `web.toml` before
 /// `web-copy.toml` if both define `web`.
 fn rank(file: &SourceFile, earlier: Earlier<'_>) -> (bool, bool, bool) {
     let earlier = earlier.of(&file.path);

@@ -1,4 +1,7 @@
-//! Where the vhost-user sockets of a resource are.
+//! Names the vhost-user sockets of a resource, through which QEMU can use a volume without NBD.
+//!
+//! Each volume has its own: `vhost/RESOURCE.sock` in the run directory for the first one, and `vhost/RESOURCE.N.sock`
+//! for a further volume N.
 
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};

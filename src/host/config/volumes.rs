@@ -105,12 +105,10 @@ fn read(
         found.at(Code::NoEffectHere, span, message, label);
     }
     let disk = disk?;
-    let meta = match meta {
-        // `meta` is written but invalid, which is already reported.
-        Some(None) => return None,
-        Some(meta) => meta,
-        None => None,
-    };
+    // `meta` is written but invalid, which is already reported.
+    if matches!(meta, Some(None)) {
+        return None;
+    }
     for node in [NodeId::A, NodeId::B] {
         let what = match is_first {
             true => format!("disk of {resource}"),
@@ -125,7 +123,7 @@ fn read(
         disk_timeout: draft.disk_timeout,
         options: draft.options,
         disk,
-        meta,
+        meta: meta.flatten(),
     })
 }
 

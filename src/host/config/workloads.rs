@@ -95,19 +95,17 @@ impl<'a> Workloads<'a> {
         (known.map(|it| it.priority).fold(0, u32::max), earlier.len())
     }
 
-    /// A workload whose `prefer` contradicts that of `name`: it prefers the same host although `sides` (from
-    /// [`Self::sides`]) puts it on the other one, or the reverse.
-    fn conflicting_preference(
-        &self,
-        name: &str,
-        sides: &BTreeMap<&'a str, bool>,
-    ) -> Option<&'a str> {
-        let own = self.0.get(name)?.prefer?;
-        let clashes = |(other, side): &(&&str, &bool)| {
-            let prefer = self.0.get(**other).and_then(|it| it.prefer);
-            prefer.is_some_and(|it| (it != own) != **side)
-        };
-        sides.iter().find(clashes).map(|(other, _)| *other)
+    /// Two workloads whose `prefer` contradicts `sides` (from [`Self::sides`]): they prefer the same host although they
+    /// are on different sides, or the reverse.
+    fn conflicting_preferences(&self, sides: &BTreeMap<&'a str, bool>) -> Option<[&'a str; 2]> {
+        // Each preference implies which side belongs on node A, and all must agree on that.
+        let mut implied = sides.iter().filter_map(|(name, side)| {
+            let prefer = self.0.get(name)?.prefer?;
+            Some((*name, (prefer == NodeId::A) == *side))
+        });
+        let (first, side_of_a) = implied.next()?;
+        let (other, _) = implied.find(|(_, side)| *side != side_of_a)?;
+        Some([first, other])
     }
 }
 
@@ -144,25 +142,14 @@ pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings)
         let reason = match all.sides(name) {
             _ if guest.apart_from.is_empty() => continue,
             None => "two hosts are not enough".to_owned(),
-            Some(sides) => match sides.keys().find_map(|it| {
-                Some((
-                    it,
-                    all.conflicting_preference(it, &sides_relative_to(&sides, it))?,
-                ))
-            }) {
-                Some((one, other)) => format!("it contradicts `prefer` of {one} and {other}"),
+            Some(sides) => match all.conflicting_preferences(&sides) {
+                Some([one, other]) => format!("it contradicts `prefer` of {one} and {other}"),
                 None => continue,
             },
         };
         let message = format!("`apart-from` of {name} cannot hold: {reason}");
         found.at(Code::BadValue, *span, message, "remove one of these rules");
     }
-}
-
-/// The same two-colouring, flipped if necessary so that `name` is on the `false` side.
-fn sides_relative_to<'a>(sides: &BTreeMap<&'a str, bool>, name: &str) -> BTreeMap<&'a str, bool> {
-    let own = sides.get(name) == Some(&true);
-    sides.iter().map(|(it, side)| (*it, *side != own)).collect()
 }
 
 #[cfg(test)]

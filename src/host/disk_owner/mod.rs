@@ -13,8 +13,6 @@
 mod content;
 mod neighbours;
 
-use core::fmt;
-
 pub use content::{Content, content_of, is_blank, is_still_zero, sample_checksum};
 pub use neighbours::{
     Neighbour, neighbours, owner_among, replica_ids_in, superblock_copies, superblock_in,
@@ -33,14 +31,17 @@ pub struct Facts {
     pub content: Content,
 }
 
-/// An owner that certainly needs the disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An owner that certainly needs the disk. Its text says why the disk is not overwritten.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Owner {
     /// A process writes to it now.
+    #[error("{0} has it open for writing")]
     Writer(String),
     /// A resource of this node.
+    #[error("it is the disk of {0}, according to the metadata of {0}")]
     Resource(String),
     /// A guest of this host, which may be off.
+    #[error("the guest {0} is defined with it")]
     Guest(String),
 }
 
@@ -68,20 +69,6 @@ impl Facts {
             (None, Content::Known(what)) => Ownership::MaybeNeeded(what),
             (None, Content::Unknown) => Ownership::LeftOvers,
             (None, Content::Nothing) => Ownership::Free,
-        }
-    }
-}
-
-/// Says why the disk is not overwritten, as the end of a sentence about it.
-impl fmt::Display for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Writer(writer) => write!(f, "{writer} has it open for writing"),
-            Self::Resource(name) => write!(
-                f,
-                "it is the disk of {name}, according to the metadata of {name}"
-            ),
-            Self::Guest(name) => write!(f, "the guest {name} is defined with it"),
         }
     }
 }

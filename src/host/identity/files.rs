@@ -86,20 +86,10 @@ pub enum KeysError {
     Exist(PathBuf),
     /// A file cannot be read or written.
     #[error("{}: {error}", path.display())]
-    System {
-        /// Path of the file.
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
+    System { path: PathBuf, error: io::Error },
     /// A file is not what it should be.
     #[error("{}: {why}", path.display())]
-    Damaged {
-        /// Path of the file.
-        path: PathBuf,
-        /// What is wrong.
-        why: String,
-    },
+    Damaged { path: PathBuf, why: String },
 }
 
 fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> KeysError {
@@ -153,14 +143,16 @@ impl NodeKeys {
 
     fn open_in(dir: &Path) -> Result<Self, KeysError> {
         let path = dir.join(CLUSTER);
-        let text = String::from_utf8(read(&path)?).map_err(|_| damaged(&path, "it is not text"))?;
-        let (cluster_id, secret, node, cluster) = parse_cluster(&text)
-            .ok_or_else(|| damaged(&path, "it does not hold keys of a cluster"))?;
+        let text = read_text(&path)?;
+        let malformed = || damaged(&path, "it does not hold keys of a cluster");
+        let [FORMAT, id, secret, node, cluster] = Vec::from_iter(text.lines())[..] else {
+            return Err(malformed());
+        };
         Ok(Self {
-            cluster,
-            cluster_id,
-            node,
-            secret,
+            cluster: cluster.to_owned(),
+            cluster_id: u128::from_str_radix(id, 16).map_err(|_| malformed())?,
+            node: node.to_owned(),
+            secret: hex::FromHex::from_hex(secret).map_err(|_| malformed())?,
             authority: CertificateDer::from(read(&dir.join(AUTHORITY))?),
             certificate: CertificateDer::from(read(&dir.join(CERTIFICATE))?),
             key: read(&dir.join(KEY))?,
@@ -226,7 +218,7 @@ impl NodeKeys {
         let made = DirBuilder::new().mode(0o700).create(&new);
         made.map_err(io_error_at(&new))?;
         let made = open_dir(&new)?;
-        let owner = owner_of(state_dir)?;
+        let owner = fs::metadata(state_dir).map_err(io_error_at(state_dir))?;
         let cluster = format!(
             "{FORMAT}\n{:032x}\n{}\n{}\n{}\n",
             self.cluster_id,
@@ -251,9 +243,9 @@ impl NodeKeys {
             files.push((REPLACED, replaced.as_bytes()));
         }
         for (name, bytes) in files {
-            write_file(&made, &new, name, bytes, owner)?;
+            write_file(&made, &new, name, bytes, &owner)?;
         }
-        give_to_owner(&made, owner).map_err(io_error_at(&new))?;
+        give_to_owner(&made, &owner).map_err(io_error_at(&new))?;
         made.sync_all().map_err(io_error_at(&new))?;
         if name == KEYS_NEXT && exists(&dir)? {
             fs::rename(&dir, state_dir.join(KEYS_DISCARDED)).map_err(io_error_at(&dir))?;
@@ -316,7 +308,7 @@ pub fn was_replaced(state_dir: &Path, authority: &[u8; 32]) -> Result<bool, Keys
 fn read_replaced(state_dir: &Path) -> Result<String, KeysError> {
     let path = state_dir.join(KEYS_DIR).join(REPLACED);
     match exists(&path)? {
-        true => String::from_utf8(read(&path)?).map_err(|_| damaged(&path, "it is not text")),
+        true => read_text(&path),
         false => Ok(String::new()),
     }
 }
@@ -337,10 +329,10 @@ pub(super) fn newest_dir(state_dir: &Path) -> PathBuf {
     }
 }
 
-/// Tells sets of keys apart: which one is in use, and which one comes next.
+/// Identifies the keys in a state directory without reading them, so that a rotation is noticed.
 ///
-/// By the inodes and times of the private keys, which stay the same when a directory is renamed. Its inode alone would
-/// not do: the next directory often gets the number of one that was deleted.
+/// Each tuple is the inode of the private key and its modification time (seconds, nanoseconds), which stay the same
+/// when the directory is renamed. The inode alone would not do: a new file often gets the number of a deleted one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeysStamp {
     /// The keys in use.
@@ -480,9 +472,8 @@ pub(super) fn replace_file(path: &Path, name: &str, bytes: &[u8]) -> Result<(), 
         Ok(()) | Err(nix::errno::Errno::ENOENT) => {}
         Err(errno) => return Err(io_error_at(&path.join(&new))(errno.into())),
     }
-    let metadata = dir.metadata().map_err(io_error_at(path))?;
-    let owner = (metadata.uid(), metadata.gid());
-    write_file(&dir, path, &new, bytes, owner)?;
+    let owner = dir.metadata().map_err(io_error_at(path))?;
+    write_file(&dir, path, &new, bytes, &owner)?;
     let renamed = renameat(&dir, new.as_str(), &dir, name);
     renamed.map_err(|errno| io_error_at(&path.join(name))(errno.into()))?;
     dir.sync_all().map_err(io_error_at(path))
@@ -507,6 +498,10 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, KeysError> {
     Ok(bytes)
 }
 
+fn read_text(path: &Path) -> Result<String, KeysError> {
+    String::from_utf8(read(path)?).map_err(|_| damaged(path, "it is not text"))
+}
+
 pub(super) fn exists(path: &Path) -> Result<bool, KeysError> {
     path.try_exists().map_err(io_error_at(path))
 }
@@ -520,14 +515,14 @@ fn open_dir(path: &Path) -> Result<File, KeysError> {
     opened.map_err(io_error_at(path))
 }
 
-/// Creates the file `name` in `dir`, whose path is `path`, and gives it to `owner`. That is done by its descriptor,
-/// so that nothing else is given away if the name leads elsewhere by then.
+/// Creates the file `name` in `dir`, whose path is `path`, with the user and group of `owner`. Those are set through
+/// its descriptor, so that nothing else is given away if the name leads elsewhere by then.
 fn write_file(
     dir: &File,
     path: &Path,
     name: &str,
     bytes: &[u8],
-    owner: (u32, u32),
+    owner: &fs::Metadata,
 ) -> Result<(), KeysError> {
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
     let made = openat(dir, name, flags, Mode::from_bits_truncate(0o600));
@@ -541,16 +536,11 @@ fn write_file(
 }
 
 /// Gives a file that root has created to the owner of the state directory, so that the daemon can read it.
-fn give_to_owner(made: &File, (user, group): (u32, u32)) -> io::Result<()> {
+fn give_to_owner(made: &File, owner: &fs::Metadata) -> io::Result<()> {
     match nix::unistd::Uid::effective().is_root() {
-        true => fchown(made, Some(user), Some(group)),
+        true => fchown(made, Some(owner.uid()), Some(owner.gid())),
         false => Ok(()),
     }
-}
-
-fn owner_of(state_dir: &Path) -> Result<(u32, u32), KeysError> {
-    let metadata = fs::metadata(state_dir).map_err(io_error_at(state_dir))?;
-    Ok((metadata.uid(), metadata.gid()))
 }
 
 /// Makes durable which keys a state directory has.
@@ -560,18 +550,4 @@ fn owner_of(state_dir: &Path) -> Result<(u32, u32), KeysError> {
 pub fn sync_dir(dir: &Path) -> Result<(), KeysError> {
     let synced = File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(io_error_at(dir))
-}
-
-fn parse_cluster(text: &str) -> Option<(u128, [u8; SECRET_LEN], String, String)> {
-    let lines: Vec<_> = text.lines().collect();
-    let [FORMAT, id, secret, node, cluster] = lines[..] else {
-        return None;
-    };
-    let id = u128::from_str_radix(id, 16).ok()?;
-    Some((
-        id,
-        hex::FromHex::from_hex(secret).ok()?,
-        node.to_owned(),
-        cluster.to_owned(),
-    ))
 }

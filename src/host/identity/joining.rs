@@ -84,14 +84,10 @@ fn time_left() -> impl Fn() -> Duration {
 /// # Errors
 /// If the node could not join. The token may be used up then.
 pub fn join(token: &Token, joiner: Joiner<'_>) -> Result<NodeKeys, JoinError> {
-    let socket = connect(&token.addresses)?;
     let key = NodeKey::new()?;
     let lost = |error: io::Error| JoinError::Lost(error.to_string());
     let cluster = ResourceId::of_name(joiner.cluster).0;
-    send_preamble(&socket, cluster, [joiner.id, joiner.issuer])?;
-    let connection = Connection::Client(join_client(token)?);
-    let mut stream = SecureStream::new(connection, socket, time_left())
-        .map_err(|error| JoinError::Untrusted(error.to_string()))?;
+    let mut stream = call_issuer(token, cluster, [joiner.id, joiner.issuer])?;
     let request = JoinRequest {
         token: token.id,
         secret: token.secret,
@@ -115,12 +111,8 @@ pub fn fetch_configuration(token: &Token, node: &str) -> Result<String, JoinErro
     if node.len() > NAME_LEN_MAX {
         return Err(JoinRefusal::Node.into());
     }
-    let socket = connect(&token.addresses)?;
     // Without a configuration, neither the cluster nor the node ids are known, so these are placeholders.
-    send_preamble(&socket, ANY_CLUSTER, [NodeId::B, NodeId::A])?;
-    let connection = Connection::Client(join_client(token)?);
-    let mut stream = SecureStream::new(connection, socket, time_left())
-        .map_err(|error| JoinError::Untrusted(error.to_string()))?;
+    let mut stream = call_issuer(token, ANY_CLUSTER, [NodeId::B, NodeId::A])?;
     let request = JoinRequest {
         token: token.id,
         secret: token.secret,
@@ -176,6 +168,15 @@ fn verified_keys(
         certificate,
         key: key.private().to_vec(),
     })
+}
+
+/// Connects to the issuer, and makes the TLS handshake. `nodes`: the ids of this node and of the issuer.
+fn call_issuer(token: &Token, cluster: u64, nodes: [NodeId; 2]) -> Result<SecureStream, JoinError> {
+    let socket = connect(&token.addresses)?;
+    send_preamble(&socket, cluster, nodes)?;
+    let connection = Connection::Client(join_client(token)?);
+    SecureStream::new(connection, socket, time_left())
+        .map_err(|error| JoinError::Untrusted(error.to_string()))
 }
 
 /// Connects to the first of `addresses` that answers.

@@ -54,20 +54,20 @@ pub struct Admission {
     pub authority: Vec<u8>,
 }
 
-/// Why a node may not join.
+/// Why a node may not join. The number is the byte on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum JoinRefusal {
     /// The token is unknown, used or expired, or the secret is wrong. The answer must not say which.
     #[error("the token is unknown, was already used, or has expired")]
-    Token,
+    Token = 2,
     /// The token is for another node, or no node of that name can join.
     #[error(
         "the token is for another node, or the issuer's configuration has no node of that name"
     )]
-    Node,
+    Node = 3,
     /// The issuer could not record that the token is used, or could not issue the certificate.
     #[error("the issuer cannot write to its state directory")]
-    Failed,
+    Failed = 4,
 }
 
 /// The issuer's answer.
@@ -112,8 +112,7 @@ impl JoinRequest {
         let token = u64::from_le_bytes(fields.array()?);
         let secret = fields.array()?;
         let public_key = fields.array()?;
-        let [len] = fields.array()?;
-        let node = fields.name(usize::from(len))?;
+        let node = fields.name()?;
         fields.end()?;
         Some(Self {
             token,
@@ -131,7 +130,7 @@ impl JoinRequest {
 pub fn encode_answer(answer: &JoinAnswer) -> Vec<u8> {
     let admission = match answer {
         Ok(admission) => admission,
-        Err(refusal) => return vec![refusal_code(*refusal)],
+        Err(refusal) => return vec![*refusal as u8],
     };
     let mut bytes = vec![ADMITTED];
     bytes.extend_from_slice(&admission.secret);
@@ -151,11 +150,11 @@ pub fn parse_answer(bytes: &[u8]) -> Option<JoinAnswer> {
     let [kind] = fields.array()?;
     if kind != ADMITTED {
         fields.end()?;
-        return refusal_from_code(kind).map(Err);
+        let mut known = [JoinRefusal::Token, JoinRefusal::Node, JoinRefusal::Failed].into_iter();
+        return known.find(|refusal| *refusal as u8 == kind).map(Err);
     }
     let secret = fields.array()?;
-    let [len] = fields.array()?;
-    let cluster = fields.name(usize::from(len))?;
+    let cluster = fields.name()?;
     let mut certificate = || {
         let len = u16::from_le_bytes(fields.array()?);
         fields.take(usize::from(len)).map(<[u8]>::to_vec)
@@ -173,26 +172,9 @@ pub fn parse_answer(bytes: &[u8]) -> Option<JoinAnswer> {
 /// First byte of a successful answer. A refusal is a single byte with another value.
 const ADMITTED: u8 = 1;
 
-fn refusal_code(refusal: JoinRefusal) -> u8 {
-    match refusal {
-        JoinRefusal::Token => 2,
-        JoinRefusal::Node => 3,
-        JoinRefusal::Failed => 4,
-    }
-}
-
-fn refusal_from_code(number: u8) -> Option<JoinRefusal> {
-    Some(match number {
-        2 => JoinRefusal::Token,
-        3 => JoinRefusal::Node,
-        4 => JoinRefusal::Failed,
-        _ => return None,
-    })
-}
-
 /// Appends a name, preceded by its length in one byte.
-fn put_name(bytes: &mut Vec<u8>, name: &str) {
-    assert!(name.len() <= NAME_LEN_MAX, "makers keep to the bound");
+pub(super) fn put_name(bytes: &mut Vec<u8>, name: &str) {
+    assert!(name.len() <= NAME_LEN_MAX, "callers check the length");
     bytes.push(u8::try_from(name.len()).expect("the bound fits a byte"));
     bytes.extend_from_slice(name.as_bytes());
 }
@@ -217,8 +199,9 @@ impl<'a> Fields<'a> {
         Some(*head)
     }
 
-    /// Text of this length, not empty.
-    pub(super) fn name(&mut self, len: usize) -> Option<String> {
+    /// A name as [`put_name`] writes it, which must not be empty.
+    pub(super) fn name(&mut self) -> Option<String> {
+        let [len] = self.array()?.map(usize::from);
         if len == 0 || len > NAME_LEN_MAX {
             return None;
         }

@@ -1,4 +1,7 @@
-//! TLS over a blocking socket, for short conversations.
+//! TLS over a blocking socket, for short conversations between nodes, such as a relayed command or a join.
+//!
+//! The handshake and each message have a deadline as a whole, so that a peer that sends slowly cannot hold a thread for
+//! ever.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -86,40 +89,14 @@ impl SecureStream {
     /// If the connection fails or the message is longer than [`MESSAGE_LEN_MAX`].
     pub fn read_message(&mut self, mut left: impl FnMut() -> Duration) -> io::Result<Vec<u8>> {
         let mut len = [0; 2];
-        self.read_whole(&mut len, &mut left)?;
+        read_exact_within(self, Self::socket, &mut len, &mut left)?;
         let len = usize::from(u16::from_le_bytes(len));
         if len > MESSAGE_LEN_MAX {
             return Err(io::Error::other("a message longer than any"));
         }
         let mut bytes = vec![0; len];
-        self.read_whole(&mut bytes, &mut left)?;
+        read_exact_within(self, Self::socket, &mut bytes, &mut left)?;
         Ok(bytes)
-    }
-
-    /// Fills `bytes` within the time that `left` returns. A sender that sends a byte now and then gets no more time.
-    ///
-    /// # Errors
-    /// If the connection fails or the time is over.
-    pub(crate) fn read_whole(
-        &mut self,
-        bytes: &mut [u8],
-        mut left: impl FnMut() -> Duration,
-    ) -> io::Result<()> {
-        let mut filled = 0;
-        while filled < bytes.len() {
-            let left = left();
-            if left.is_zero() {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            self.socket.set_read_timeout(Some(left))?;
-            match self.read(&mut bytes[filled..]) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(count) => filled += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
 
     /// Writes all pending TLS records to the socket.
@@ -144,6 +121,33 @@ impl SecureStream {
         }
         Ok(count == 0)
     }
+}
+
+/// Fills `bytes` from `stream`, which reads from `socket`, within the time that `left` returns. A sender that sends a
+/// byte now and then gets no more time.
+///
+/// # Errors
+/// If the connection fails or the time is over.
+pub fn read_exact_within<S: Read>(
+    stream: &mut S,
+    socket: fn(&S) -> &TcpStream,
+    mut bytes: &mut [u8],
+    mut left: impl FnMut() -> Duration,
+) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let left = left();
+        if left.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        socket(stream).set_read_timeout(Some(left))?;
+        match stream.read(bytes) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(count) => bytes = &mut bytes[count..],
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// A read is `Interrupted` if it has received something of which nothing can be read yet. A caller with a deadline

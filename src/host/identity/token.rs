@@ -15,7 +15,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use thiserror::Error;
 
-use super::message::Fields;
+use super::message::{Fields, put_name};
 
 const PREFIX: &str = "tbj1.";
 
@@ -77,15 +77,13 @@ impl Token {
     /// # Panics
     /// If the name or the number of addresses exceeds its limit, which the caller has to check.
     pub fn encode(&self) -> String {
-        assert!(self.issuer.len() <= NAME_LEN_MAX && self.addresses.len() <= ADDRESSES_MAX);
-        let count = |len: usize| u8::try_from(len).expect("both bounds fit a byte");
+        assert!(self.addresses.len() <= ADDRESSES_MAX);
         let mut bytes = self.cluster.to_le_bytes().to_vec();
         bytes.extend_from_slice(&self.id.to_le_bytes());
         bytes.extend_from_slice(&self.secret);
         bytes.extend_from_slice(&self.authority);
-        bytes.push(count(self.issuer.len()));
-        bytes.extend_from_slice(self.issuer.as_bytes());
-        bytes.push(count(self.addresses.len()));
+        put_name(&mut bytes, &self.issuer);
+        bytes.push(u8::try_from(self.addresses.len()).expect("the bound fits a byte"));
         for address in &self.addresses {
             match address.ip() {
                 IpAddr::V4(ip) => {
@@ -130,8 +128,7 @@ fn parse_content(bytes: &[u8]) -> Option<Token> {
     let id = u64::from_le_bytes(fields.array()?);
     let secret = fields.array()?;
     let authority = fields.array()?;
-    let [len] = fields.array()?;
-    let issuer = fields.name(usize::from(len))?;
+    let issuer = fields.name()?;
     let [count] = fields.array()?;
     if usize::from(count) > ADDRESSES_MAX {
         return None;

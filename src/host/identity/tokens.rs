@@ -1,6 +1,6 @@
 //! The tokens that an issuer has made and that are not used yet: a file beside its keys, one line each.
 //!
-//! `ID HASH EXPIRES WRONG NODE`: the id and the SHA-256 of the secret in hexadecimal, seconds since 1970, how often
+//! `ID HASH EXPIRES FAILED NODE`: the id and the SHA-256 of the secret in hexadecimal, seconds since 1970, how often
 //! it was tried with a wrong secret, and which node may use it. The secret itself is only in the token.
 //!
 //! Invariant: a token is removed from the disk, durably, before a certificate is issued for it.

@@ -84,10 +84,12 @@ impl Domain {
         Ok(())
     }
 
-    /// Has QEMU take over the disks of a guest that has arrived by live migration, and leaves it paused. Only for the node
+    /// Has QEMU take over the disks of a guest that has arrived by live migration, and leaves it paused. Only for the
+    /// node
     /// that serves them.
     ///
-    /// QEMU leaves them inactive until the guest is resumed. Meanwhile it aborts if a disk is resized, and before 10.0 also
+    /// QEMU leaves them inactive until the guest is resumed. Meanwhile it aborts if a disk is resized, and before 10.0
+    /// also
     /// if the guest is migrated again, as by the failback after a drain.
     pub fn activate_disks(&self) -> Result<()> {
         let Err(error) = self.monitor("blockdev-set-active", &json!({ "active": true })) else {
@@ -129,7 +131,8 @@ impl Domain {
         Ok(field(&reply, "cur=").zip(field(&reply, "end=")))
     }
 
-    /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to no
+    /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to
+    /// no
     /// new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
     /// paused if the command `before_resume` fails.
     ///
@@ -238,10 +241,8 @@ fn sync_definitions() {
 
 /// Whether QEMU may not have activated the disks yet. A resumed guest has done so, and one that has ended needs none.
 fn may_have_inactive_disks(condition: Condition) -> bool {
-    !matches!(
-        condition,
-        Condition::Running | Condition::ShuttingDown | Condition::Exiting | Condition::Off
-    )
+    use Condition::{Exiting, Off, Running, ShuttingDown};
+    !matches!(condition, Running | ShuttingDown | Exiting | Off)
 }
 
 #[cfg(test)]

@@ -132,7 +132,8 @@ impl Domain {
 
     /// One of its definitions.
     pub fn xml(&self, which: Xml) -> Result<String> {
-        // `dumpxml` can block while the QEMU process is stopped by a signal. `Halted` then answers from libvirt's files.
+        // `dumpxml` can block while the QEMU process is stopped by a signal. `Halted` then answers from libvirt's
+        // files.
         super::Halted::around(&self.libvirt, |halted| {
             let known = halted.reply_to(&self.words(which.verb(), &[]));
             known.map_or_else(|| self.query(which.verb(), &[]), Ok)
@@ -261,9 +262,9 @@ impl Domain {
 
     /// Like [`Self::undefine`] for a throwaway guest: its snapshots are forgotten, and the caller owns its NVRAM file.
     pub fn undefine_scratch(&self) -> Result<()> {
-        let verb =
-            "undefine --keep-nvram --managed-save --snapshots-metadata --checkpoints-metadata";
-        self.change(verb, &[], Timeout::Change)
+        self.delete(
+            /* keeps_nvram */ true, /* has_persistent_tpm */ false,
+        )
     }
 
     /// The arguments of `virsh` for running `verb` on this domain.

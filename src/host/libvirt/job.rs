@@ -1,4 +1,8 @@
-//! The long job of a domain, of which it has one at a time: a live migration, or a pull-mode backup.
+//! Starts, watches and aborts a libvirt domain's *job*: a live migration or a pull-mode backup. A domain has at most
+//! one at a time.
+//!
+//! In a pull-mode backup, QEMU exports a point-in-time view of the guest's disks on an NBD socket, which the backup
+//! reads.
 
 use std::fs::File;
 use std::path::Path;
@@ -70,7 +74,8 @@ impl Domain {
     }
 
     /// Begins a live migration, after which the guest is paused. `target` is the URI of the other libvirt, and the
-    /// administrator's options. QEMU slows a guest down that changes its memory faster than the link takes it, and gives
+    /// administrator's options. QEMU slows a guest down that changes its memory faster than the link takes it, and
+    /// gives
     /// up if the guest stops for a disk error.
     pub fn begin_migration(&self, target: &[String], launcher: Launcher) -> Result<Pending> {
         let mut words = vec!["--live", "--suspend", "--auto-converge", "--abort-on-error"];
@@ -116,7 +121,8 @@ impl Domain {
         Program::from(self.libvirt.command(launcher, &[verb])).args(words)
     }
 
-    /// Begins the backup that this file describes. This goes on if the program is killed, and keeps `lock` open meanwhile.
+    /// Begins the backup that this file describes. This goes on if the program is killed, and keeps `lock` open
+    /// meanwhile.
     pub fn begin_backup(&self, xml: &Path, lock: Option<File>) -> Result<()> {
         let words = ["backup-begin", "--domain", self.name(), "--backupxml"];
         let program = (self.libvirt.program(&words).arg(xml))

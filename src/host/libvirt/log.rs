@@ -22,7 +22,7 @@ impl Domain {
     }
 }
 
-/// libvirt translates none of these words.
+/// Parses the reason in the last line `shutting down` after the last start. libvirt translates none of these words.
 fn end_in(log: &str) -> Option<Ended> {
     let last_run = log.rsplit(": starting up libvirt version").next()?;
     let (_, rest) = last_run.rsplit_once(": shutting down, reason=")?;

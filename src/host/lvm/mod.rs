@@ -47,8 +47,9 @@ pub fn is_filtered(device: &Path) -> bool {
     rows.is_err_and(|error| HIDDEN.iter().any(|it| error.mentions(it)))
 }
 
-/// Whether LVM may activate any volume group at boot, whichever lasting names its filter rejects.
+/// Whether LVM may activate a volume group at boot although its filter rejects the disk by a name in `/dev/disk`.
 pub fn ignores_filter_at_boot() -> bool {
+    // `lvm config` fails for a key that is not set.
     let ask = |words: &[&str]| run("lvm", words, Duration::from_secs(10));
     ask(&["version"]).is_ok_and(|it| filters_by_kernel_name(&it))
         && ask(&["config", "activation/auto_activation_volume_list"]).is_err()
@@ -77,6 +78,7 @@ pub fn check_room(group: &str, sizes: &[u64]) -> Result<(), LvmError> {
     })
 }
 
+/// Runs a command that changes something. It has no timeout, since it must not be killed.
 fn change(program: &'static str, arguments: &[&str]) -> Result<(), LvmError> {
     run(program, arguments, NO_TIMEOUT).map(drop)
 }

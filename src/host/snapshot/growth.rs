@@ -24,7 +24,7 @@ const POOL_FILLING_PERCENT: u8 = 70;
 /// Bytes with which the kernel records one saved chunk.
 const EXCEPTION_LEN: u64 = 16;
 
-/// Extends a snapshot if it is short of space, and returns the room that it has then.
+/// Extends a thick snapshot if it is short of space, and returns the room that it has then.
 pub fn grow(request: &GrowthRequest) -> SnapshotRoom {
     let Some(snapshot) = Volume::of(&request.path) else {
         return SnapshotRoom::Unlimited;

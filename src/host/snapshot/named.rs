@@ -66,7 +66,7 @@ pub fn execute(mut request: StorageOrder) -> Result<Vec<SnapshotInfo>, SnapshotE
     Ok(request.snapshots)
 }
 
-/// Lists each volume group once.
+/// Caches the output of `lvs` for each volume group.
 #[derive(Default)]
 struct Groups(BTreeMap<String, Listing>);
 

@@ -1,4 +1,4 @@
-//! Snapshots of image files on XFS and Btrfs.
+//! Snapshots of image files on XFS and Btrfs, as *reflinks*: clones that share their blocks with the original.
 //!
 //! A clone takes time for each extent, and blocks all I/O to its source meanwhile: for a fragmented file, longer than
 //! `disk-timeout`. So the file is first staged piece by piece. XFS then skips the extents that are shared already.

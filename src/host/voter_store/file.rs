@@ -41,18 +41,10 @@ pub const STORE_FILE: &str = "voter-store";
 pub enum OpenStoreError {
     /// Another daemon holds it.
     #[error("{dir} is in use by another daemon: each node needs a state directory of its own")]
-    Locked {
-        /// The state directory.
-        dir: PathBuf,
-    },
+    Locked { dir: PathBuf },
     /// A system call failed.
     #[error("{path}: {error}")]
-    System {
-        /// The file or directory.
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
+    System { path: PathBuf, error: io::Error },
     /// It was made by another node or for another cluster.
     #[error(
         "{dir} belongs to node {found_node} of cluster {found_cluster}, not to {node} of {cluster}"
@@ -71,25 +63,14 @@ pub enum OpenStoreError {
     },
     /// It is another file than at the last start, so it may lack later votes.
     #[error("{path} is a copy, and one from a backup has forgotten this node's later votes")]
-    Copied {
-        /// The file.
-        path: PathBuf,
-    },
+    Copied { path: PathBuf },
     /// It holds something that only a newer program knows.
     #[error("{path} was written by a newer twinblk")]
-    Newer {
-        /// The file.
-        path: PathBuf,
-    },
+    Newer { path: PathBuf },
     /// Something in it cannot be read. It is never taken as blank: a voter that forgot what it
     /// promised must not vote.
     #[error("{path} is damaged: {what}")]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What cannot be read.
-        what: String,
-    },
+    Damaged { path: PathBuf, what: String },
 }
 
 fn system_error(path: &Path) -> impl FnOnce(io::Error) -> OpenStoreError + use<> {
@@ -263,12 +244,12 @@ impl<F: StoreFile> Entries<F> {
     pub(super) fn load(file: F) -> Result<Self, Unreadable> {
         let damaged = Unreadable::Damaged;
         let bytes = read_all(&file).map_err(|error| damaged(error.to_string()))?;
+        // An entry beyond the end of the file is empty.
         let entry_bytes = |entry: u32| {
-            let start = usize::try_from(entry)
-                .unwrap_or(usize::MAX)
-                .saturating_mul(ENTRY_LEN);
-            let start = start.min(bytes.len());
-            &bytes[start..(start + ENTRY_LEN).min(bytes.len())]
+            bytes
+                .chunks(ENTRY_LEN)
+                .nth(entry as usize)
+                .unwrap_or_default()
         };
         let node_entry = layout::decode(0, entry_bytes(0))
             .map_err(|_| damaged("the node's own record has no readable copy".to_owned()))?
@@ -435,7 +416,9 @@ impl<F: StoreFile> Entries<F> {
         self.file.sync()
     }
 
-    fn record_incarnation(&mut self) -> io::Result<()> {
+    /// Makes durable what was read, and records a new incarnation of this node's process. Before that nothing else
+    /// may be written or answered.
+    pub(super) fn begin_incarnation(&mut self) -> io::Result<()> {
         let incarnation = self.node.incarnation.checked_add(1);
         let incarnation =
             incarnation.ok_or_else(|| io::Error::other("the incarnation counter is exhausted"))?;
@@ -443,13 +426,7 @@ impl<F: StoreFile> Entries<F> {
         self.write_node(NodeRecord {
             incarnation,
             ..self.node.clone()
-        })
-    }
-
-    /// Makes durable what was read, and records a new incarnation of this node's process. Before that nothing else
-    /// may be written or answered.
-    pub(super) fn begin_incarnation(&mut self) -> io::Result<()> {
-        self.record_incarnation()?;
+        })?;
         self.trust = Trust::Durable;
         Ok(())
     }
@@ -644,28 +621,20 @@ fn load_own(
 ) -> Result<Entries<File>, OpenStoreError> {
     let path = dir.join(STORE_FILE);
     let entries = Entries::load(file).map_err(|error| error.at(&path))?;
-    check_identity(entries.node(), dir, identity)?;
+    let node = entries.node();
+    if node.cluster != identity.cluster || node.node != identity.node {
+        return Err(OpenStoreError::Foreign {
+            dir: dir.to_owned(),
+            node: identity.node.clone(),
+            cluster: identity.cluster.clone(),
+            found_node: node.node.clone(),
+            found_cluster: node.cluster.clone(),
+        });
+    }
     match origin::is_copy(dir, &entries.file, entries.node.voter) {
         true => Err(OpenStoreError::Copied { path }),
         false => Ok(entries),
     }
-}
-
-fn check_identity(
-    node: &NodeRecord,
-    dir: &Path,
-    identity: &StoreIdentity,
-) -> Result<(), OpenStoreError> {
-    if node.cluster == identity.cluster && node.node == identity.node {
-        return Ok(());
-    }
-    Err(OpenStoreError::Foreign {
-        dir: dir.to_owned(),
-        node: identity.node.clone(),
-        cluster: identity.cluster.clone(),
-        found_node: node.node.clone(),
-        found_cluster: node.cluster.clone(),
-    })
 }
 
 fn lock_dir(dir: &Path) -> Result<Flock<File>, OpenStoreError> {

@@ -95,10 +95,8 @@ enum Sector<'a> {
 pub(super) fn decode(entry: u32, bytes: &[u8]) -> Result<Option<Generation>, EntryDamaged> {
     let mut newest: Option<(u64, &[u8])> = None;
     let mut damaged_copies = 0;
-    for nr in 0..ENTRY_SECTORS {
-        let start = (nr * SECTOR_LEN).min(bytes.len());
-        let end = (start + SECTOR_LEN).min(bytes.len());
-        match decode_sector(entry, nr, &bytes[start..end]) {
+    for (nr, sector) in bytes.chunks(SECTOR_LEN).take(ENTRY_SECTORS).enumerate() {
+        match decode_sector(entry, nr, sector) {
             Sector::Blank => {}
             Sector::Damaged => damaged_copies += 1,
             Sector::Valid { sequence, payload } => {

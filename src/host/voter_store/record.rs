@@ -62,10 +62,7 @@ impl NodeRecord {
 
 /// Appends the length and the text. One of more than 255 bytes, which no valid name is, would be cut at a character.
 fn put_text(out: &mut Vec<u8>, text: &str) {
-    let mut len = text.len().min(u8::MAX.into());
-    while !text.is_char_boundary(len) {
-        len -= 1;
-    }
+    let len = text.floor_char_boundary(u8::MAX.into());
     out.put_u8(u8::try_from(len).unwrap_or(u8::MAX));
     out.extend_from_slice(&text.as_bytes()[..len]);
 }

@@ -46,29 +46,14 @@ const FILE_LEN_MAX: u64 = 4 << 20;
 pub enum CertificateError {
     /// A file cannot be read.
     #[error("{}: {error}", path.display())]
-    Unreadable {
-        /// Path of the file.
-        path: PathBuf,
-        /// The system's error.
-        error: io::Error,
-    },
+    Unreadable { path: PathBuf, error: io::Error },
     /// A file is not what its name says.
     #[error("{}: {why}", path.display())]
-    Malformed {
-        /// Path of the file.
-        path: PathBuf,
-        /// What is wrong.
-        why: String,
-    },
-    /// Each file can be read, but together they cannot be used: the key belongs to another certificate, an algorithm
-    /// is not supported, or the server's certificate is from another authority or has expired.
+    Malformed { path: PathBuf, why: String },
+    /// Each file can be read, but together they cannot be used: the key belongs to another certificate, an algorithm is
+    /// not supported, or the server's certificate is from another authority or has expired.
     #[error("{}: {why}", dir.display())]
-    Unusable {
-        /// The directory.
-        dir: PathBuf,
-        /// What is wrong.
-        why: String,
-    },
+    Unusable { dir: PathBuf, why: String },
 }
 
 /// The set in force, and the directory that it is reloaded from.
@@ -316,7 +301,7 @@ fn check(
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let found = items(path)?;
     if found.is_empty() {
-        return Err(malformed(path, "there is no certificate in it".to_owned()));
+        return Err(malformed(path, "there is no certificate in it"));
     }
     Ok(found)
 }
@@ -332,10 +317,7 @@ fn revocations(
         }
         Ok(found) if found.is_empty() => {
             // An empty list would revoke nothing, which is surely not what was meant.
-            Err(malformed(
-                path,
-                "there is no revocation list in it".to_owned(),
-            ))
+            Err(malformed(path, "there is no revocation list in it"))
         }
         result => result,
     }
@@ -346,7 +328,7 @@ fn server_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
         Ok(key) => Ok(key),
         Err(pem::Error::NoItemsFound) => {
             let why = "there is no private key in it (one without a password is needed)";
-            Err(malformed(path, why.to_owned()))
+            Err(malformed(path, why))
         }
         Err(error) => Err(malformed(path, error.to_string())),
     }
@@ -379,14 +361,14 @@ fn contents(path: &Path) -> Result<Vec<u8>, CertificateError> {
         }
         Err(Cause::NotText) => {
             let why = "it is not PEM text; a DER file is converted by openssl with -inform DER";
-            Err(malformed(path, why.to_owned()))
+            Err(malformed(path, why))
         }
         Err(cause) => Err(malformed(path, cause.to_string())),
     }
 }
 
-fn malformed(path: &Path, why: String) -> CertificateError {
-    let path = path.to_owned();
+fn malformed(path: &Path, why: impl Into<String>) -> CertificateError {
+    let (path, why) = (path.to_owned(), why.into());
     CertificateError::Malformed { path, why }
 }
 

@@ -48,8 +48,7 @@ pub fn subject_of(certificate: &CertificateDer<'_>) -> Option<CertificateSubject
 }
 
 /// `names`: what is inside the `Name` (RFC 5280 §4.1.2.4), sets of one attribute each.
-fn parse(names: &[u8]) -> Option<CertificateSubject> {
-    let mut names = names;
+fn parse(mut names: &[u8]) -> Option<CertificateSubject> {
     let mut attributes = Vec::new();
     while !names.is_empty() {
         let mut set = element(&mut names, SET)?;
@@ -79,27 +78,16 @@ fn string<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
 /// The contents of the element at the front, which must have this tag and the shortest form of its
 /// length.
 fn element<'a>(input: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
-    let (head, rest) = input.split_first_chunk::<2>()?;
-    let (len, rest) = match head[1] {
-        short @ 0..=0x7f => (usize::from(short), rest),
-        0x81 => {
-            let (len, rest) = rest.split_first()?;
-            (usize::from(*len), rest)
-        }
-        0x82 => {
-            let (len, rest) = rest.split_first_chunk::<2>()?;
-            (usize::from(u16::from_be_bytes(*len)), rest)
-        }
+    let (len, shortest, rest) = match **input {
+        [found, ..] if found != tag => return None,
+        [_, len @ 0..=0x7f, ref rest @ ..] => (u16::from(len), 0, rest),
+        [_, 0x81, len, ref rest @ ..] => (u16::from(len), 0x80, rest),
+        [_, 0x82, high, low, ref rest @ ..] => (u16::from_be_bytes([high, low]), 0x100, rest),
         _ => return None,
     };
-    let shortest = match head[1] {
-        0x81 => 0x80,
-        0x82 => 0x100,
-        _ => 0,
-    };
-    let (contents, rest) = rest.split_at_checked(len)?;
+    let (contents, rest) = rest.split_at_checked(len.into())?;
     *input = rest;
-    (head[0] == tag && len >= shortest).then_some(contents)
+    (len >= shortest).then_some(contents)
 }
 
 #[cfg(test)]

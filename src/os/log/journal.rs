@@ -124,9 +124,7 @@ fn variable(field: &str) -> String {
 
 /// Appends `NAME=value`, or the length and the value after the name if the value has several lines.
 fn put(record: &mut Vec<u8>, name: &str, value: &str) {
-    let whole = |end: &usize| value.is_char_boundary(*end);
-    let end = (0..=VALUE_LEN_MAX.min(value.len())).rev().find(whole);
-    let value = &value.as_bytes()[..end.unwrap_or_default()];
+    let value = &value.as_bytes()[..value.floor_char_boundary(VALUE_LEN_MAX)];
     record.extend_from_slice(name.as_bytes());
     if value.contains(&b'\n') {
         record.push(b'\n');

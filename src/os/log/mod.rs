@@ -18,7 +18,6 @@ use std::sync::{Arc, OnceLock};
 use nix::poll::{PollFd, PollFlags};
 use tracing::Level;
 use tracing_subscriber::filter::ParseError;
-use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, reload};
@@ -74,14 +73,10 @@ struct Line {
     record: Vec<u8>,
 }
 
-/// Puts a line into the queue.
-#[derive(Debug)]
-struct LineWriter(LogQueue);
-
-impl Write for LineWriter {
+impl Write for LogQueue {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // The subscriber hands over each event in one piece.
-        self.0.push(Line {
+        // The subscriber writes each event in one piece.
+        self.push(Line {
             text: bytes.to_vec(),
             record: Vec::new(),
         });
@@ -90,14 +85,6 @@ impl Write for LineWriter {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-impl<'a> MakeWriter<'a> for LogQueue {
-    type Writer = LineWriter;
-
-    fn make_writer(&'a self) -> LineWriter {
-        LineWriter(self.clone())
     }
 }
 
@@ -112,14 +99,9 @@ pub enum StartError {
     StartedBefore(#[from] tracing_subscriber::util::TryInitError),
 }
 
-/// The filter for a `[log] level`.
-fn filter(level: &str) -> Result<EnvFilter, ParseError> {
-    EnvFilter::try_new(level)
-}
-
 /// Checks that a log level can be parsed.
 pub fn check(level: &str) -> Result<(), StartError> {
-    filter(level)?;
+    EnvFilter::try_new(level)?;
     Ok(())
 }
 
@@ -134,7 +116,7 @@ pub fn level_override() -> Option<String> {
 pub fn set_level(level: &str) {
     if level_override().is_some() {
         tracing::warn!("$TWINBLK_LOG overrides the new [log] level");
-    } else if (FILTER.get().zip(filter(level).ok()))
+    } else if (FILTER.get().zip(EnvFilter::try_new(level).ok()))
         .is_none_or(|(handle, new)| handle.reload(new).is_err())
     {
         tracing::warn!("the log level cannot be changed to {level}");
@@ -154,7 +136,7 @@ pub fn start(program: &'static str, level: &str, target: LogTarget) -> Result<Lo
         LogTarget::Journald => true,
         LogTarget::Stderr => false,
     };
-    let (filter, handle) = reload::Layer::new(filter(level)?);
+    let (filter, handle) = reload::Layer::new(EnvFilter::try_new(level)?);
     let lines = Mailbox::new(LINES_MAX)?;
     let queue = LogQueue {
         lines: Arc::new(lines),
@@ -176,7 +158,7 @@ pub fn start(program: &'static str, level: &str, target: LogTarget) -> Result<Lo
         let lines = tracing_subscriber::fmt::layer()
             .with_ansi(false)
             .fmt_fields(event::Sentences)
-            .with_writer(queue);
+            .with_writer(move || queue.clone());
         filtered.with(lines).try_init()
     }?;
     FILTER.get_or_init(|| handle);

@@ -77,7 +77,12 @@ pub fn take(volumes: &[Volume], copied: u64) -> Result<(), SnapshotError> {
     remove_all(volumes)?;
     let taken = volumes.iter().try_for_each(|volume| {
         let space = space_for(volume, &Origin::read(volume)?, copied)?;
-        Ok(volume.snapshot(&volume.with_suffix(SUFFIX).name, TAG, space, false)?)
+        Ok(volume.snapshot(
+            &volume.with_suffix(SUFFIX).name,
+            TAG,
+            space,
+            /* is_read_only */ false,
+        )?)
     });
     // The first error is reported. The next call removes what is left.
     taken.inspect_err(|_| drop(remove_all(volumes)))
@@ -123,7 +128,7 @@ fn space_for(volume: &Volume, state: &Origin, copied: u64) -> Result<SnapshotSpa
 }
 
 /// Whether a thin pool has room for what a resync overwrites and guests write, with a tenth left for its other
-/// volumes. Pure.
+/// volumes.
 fn fits_in(pool: Pool, copied: u64) -> bool {
     let wanted = copied.saturating_add(copied / 10);
     !pool.is_full && wanted.saturating_add(pool.size / 10) <= pool.free
@@ -131,10 +136,10 @@ fn fits_in(pool: Pool, copied: u64) -> bool {
 
 /// Size of a snapshot: four times what will be copied, since that may be scattered, and a tenth of the volume for
 /// what guests write meanwhile; but no more than the whole volume, or than the group has. `None` if the group does
-/// not even have room for what is copied. Pure.
+/// not even have room for what is copied.
 fn room_for(size: u64, copied: u64, free: u64, extent: u64) -> Option<u64> {
     let extent = extent.max(1);
-    // LVM's own records of where each piece is take less than a 64th.
+    // The snapshot's exception table takes less than a 64th.
     let with_overhead = |bytes: u64| {
         let bytes = bytes.saturating_add(bytes / 64).saturating_add(extent);
         bytes.div_ceil(extent).saturating_mul(extent)
