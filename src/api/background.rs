@@ -1,5 +1,7 @@
-//! Commands of `twinadm` that a daemon runs for a client, which may leave, or be on another node
-//! (docs/operations.md#background-tasks).
+//! Requests and results of *background tasks*: commands of `twinadm` that a daemon runs for a client, which may
+//! disconnect, or be on another node (docs/operations.md#background-tasks).
+//!
+//! An *operation* is the record that both hosts keep of any long command.
 
 use serde::{Deserialize, Serialize};
 

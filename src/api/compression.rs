@@ -1,4 +1,6 @@
-//! What `status` says about compression: a resync that crawls although `[net] compression` is on should show why.
+//! The status of compression on the replication link: whether a node compresses, why not, and how much it has saved.
+//!
+//! This explains a resync that is slow although `[net] compression` is on.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

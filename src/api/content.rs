@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use replicator::types::View;
 
-/// What [`Command::Content`](super::Command::Content) asks of a node. `snapshot: None` means its replica.
+/// What [`Verb::Content`](super::Verb::Content) asks of a node. `snapshot: None` means its replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ContentQuery {

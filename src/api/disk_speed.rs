@@ -1,4 +1,6 @@
-//! What `status` says about the speed of disks. The peer compares its own with these figures.
+//! The speed of a node's disks in `status`. The peer compares its own disks with these figures, to tell a slow one.
+//!
+//! A *probe* is a test read by the daemon. The *service time* does not depend on the queue depth, unlike the latency.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

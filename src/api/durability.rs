@@ -1,4 +1,8 @@
-//! What `status` says about FUA: commits that became slower after `lvconvert` should show why.
+//! The status of how a node makes a write durable on each disk: by the flag FUA (force unit access), or by a write and
+//! a flush of the whole cache, which is slower.
+//!
+//! FUA is used only if every layer below the disk is known to honour it, so this explains commits that became slower
+//! after `lvconvert`, for example.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

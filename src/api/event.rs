@@ -163,24 +163,20 @@ impl ObjectKey {
 }
 
 fn objects(status: &Status) -> Objects {
-    let mut objects = Objects::new();
-    for resource in status.resources.iter().filter(|resource| resource.up) {
-        objects_of_resource(status, resource, &mut objects);
-    }
-    objects
+    let up = status.resources.iter().filter(|resource| resource.up);
+    up.flat_map(|resource| objects_of_resource(status, resource))
+        .collect()
 }
 
-fn objects_of_resource(status: &Status, resource: &ResourceStatus, objects: &mut Objects) {
+fn objects_of_resource(status: &Status, resource: &ResourceStatus) -> Objects {
     let key = |kind, peer: &str, volume| ObjectKey {
         resource: resource.name.clone(),
         kind,
         peer: peer.to_owned(),
         volume,
     };
-    objects.insert(
-        key(ObjectKind::Resource, "", 0),
-        resource_object(&status.node, resource),
-    );
+    let own = resource_object(&status.node, resource);
+    let mut objects = Objects::from([(key(ObjectKind::Resource, "", 0), own)]);
     if let Some(guest) = &resource.guest {
         // Only the guest's host knows its state, which the other one has from that host's report.
         let mut workloads = status.workloads.iter();
@@ -190,25 +186,20 @@ fn objects_of_resource(status: &Status, resource: &ResourceStatus, objects: &mut
         let state = reported.map_or(&guest.state, |workload| &workload.state);
         objects.insert(key(ObjectKind::Guest, "", 0), guest_object(guest, state));
     }
+    let has_quorum = resource.suspended.as_deref() != Some("quorum");
     for volume in &resource.volumes {
-        objects.insert(
-            key(ObjectKind::Device, "", volume.volume),
-            device_object(volume, resource.suspended.as_deref() != Some("quorum")),
-        );
+        let device = key(ObjectKind::Device, "", volume.volume);
+        objects.insert(device, device_object(volume, has_quorum));
     }
     for peer in &resource.peers {
-        objects.insert(
-            key(ObjectKind::Connection, &peer.node, 0),
-            connection_object(peer),
-        );
+        let connection = key(ObjectKind::Connection, &peer.node, 0);
+        objects.insert(connection, connection_object(peer));
         for volume in &peer.volumes {
-            let object = peer_device_object(volume);
-            objects.insert(
-                key(ObjectKind::PeerDevice, &peer.node, volume.volume),
-                object,
-            );
+            let device = key(ObjectKind::PeerDevice, &peer.node, volume.volume);
+            objects.insert(device, peer_device_object(volume));
         }
     }
+    objects
 }
 
 fn resource_object(node: &str, resource: &ResourceStatus) -> Object {
@@ -300,7 +291,7 @@ fn yes_no(yes: bool) -> String {
 
 /// How good a Primary this node would be: 10000 for up-to-date data, 100 for each connected peer,
 /// 1 for being the preferred node; 0 without up-to-date data. Consumers compare, never interpret.
-fn promotion_score(node: &str, resource: &ResourceStatus) -> u32 {
+fn promotion_score(node: &str, resource: &ResourceStatus) -> usize {
     let up_to_date = !resource.volumes.is_empty()
         && resource
             .volumes
@@ -309,13 +300,9 @@ fn promotion_score(node: &str, resource: &ResourceStatus) -> u32 {
     if !up_to_date {
         return 0;
     }
-    let connected = resource
-        .peers
-        .iter()
-        .filter(|peer| peer.connection == ConnectionState::Connected)
-        .fold(0_u32, |sum, _| sum.saturating_add(100));
-    let preferred = u32::from(resource.prefer.as_deref() == Some(node));
-    connected.saturating_add(10_000 + preferred)
+    let is_connected = |peer: &&PeerStatus| peer.connection == ConnectionState::Connected;
+    let connected = resource.peers.iter().filter(is_connected).count();
+    10_000 + 100 * connected + usize::from(resource.prefer.as_deref() == Some(node))
 }
 
 #[cfg(test)]

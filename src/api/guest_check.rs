@@ -1,4 +1,5 @@
-//! What `guest protect` and the daemons tell each other about a guest that is not managed yet.
+//! The messages by which `twinadm guest protect`, which moves a libvirt guest onto replicated volumes, asks the other
+//! host whether it could take that guest.
 
 use serde::{Deserialize, Serialize};
 

@@ -30,7 +30,7 @@ pub enum GuestStateStep {
         target: String,
         file: String,
     },
-    /// To the Primary, from its peer or its own host; answered by [`Response::GuestState`](super::Reply::GuestState).
+    /// To the Primary, from its peer or its own host; answered by [`Reply::GuestState`](super::Reply::GuestState).
     Fetch { domain: String },
     /// To a node that is not Primary: keep a copy of the state, and undefine the domain.
     Forget { domain: String },
@@ -159,7 +159,7 @@ impl StateLayout {
     }
 }
 
-/// What [`Command::GuestPart`](super::Command::GuestPart) asks for. A [`PartReport`](super::PartReport) answers each.
+/// What [`Verb::GuestPart`](super::Verb::GuestPart) asks for. A [`PartReport`](super::PartReport) answers each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GuestPart {
@@ -169,7 +169,7 @@ pub enum GuestPart {
     Delete { domain: String, dry_run: bool },
 }
 
-/// What [`Command::GuestGeneration`](super::Command::GuestGeneration) asks for.
+/// What [`Verb::GuestGeneration`](super::Verb::GuestGeneration) asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GenerationStep {

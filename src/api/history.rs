@@ -1,4 +1,7 @@
-//! The answer to `history`: the schema `twinblk.history/1`.
+//! The answer to `twinadm history`, in the schema `twinblk.history/1`: a node's log of the decisions about a resource,
+//! such as takeovers, refusals and operators' commands.
+//!
+//! A *view* is the numbered record of which node is Primary and which replicas are in sync.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +29,8 @@ pub struct HistoryEntry {
     /// Milliseconds since 1970-01-01 UTC, on the clock of the node that noted it.
     pub unix_millis: u64,
     /// `view`, `primary`, `secondary`, `takeover`, `refused`, `lease`, `order`, `failback`,
-    /// `hook`, `store`, `alarm`, `disk`, `exit` (a guest or service has ended) or `kill` (twinblk has ended it by force).
+    /// `hook`, `store`, `alarm`, `disk`, `exit` (a guest or service has ended) or `kill` (twinblk has ended it by
+    /// force).
     pub kind: String,
     /// The view that it is about, if any.
     pub view: Option<u64>,

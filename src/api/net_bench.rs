@@ -1,4 +1,5 @@
-//! The result of `bench net`.
+//! The result of `twinadm bench net`, which measures latency and throughput of the TCP connection between two nodes.
+//! Together they bound how fast writes can be replicated.
 
 use serde::{Deserialize, Serialize};
 

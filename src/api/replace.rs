@@ -28,7 +28,7 @@ pub enum ReplaceStep {
         /// Candidates for new disks and metadata.
         paths: Vec<PathBuf>,
     },
-    /// Answered by [`Response::Part`](super::Reply::Part).
+    /// Answered by [`Reply::Part`](super::Reply::Part).
     Replica(ReplicaOrder),
 }
 

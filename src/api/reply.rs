@@ -242,8 +242,7 @@ pub struct RoomReport {
     pub meta_bytes: u64,
     /// Length that the metadata area needs for the requested size, if one was given.
     pub meta_needed_bytes: Option<u64>,
-    /// A number that is equal on nodes whose configured volumes start at the same places; 0: the daemon is too old
-    /// to report it.
+    /// A number that is equal on nodes whose configured volumes start at the same places.
     #[serde(default)]
     pub volumes: u32,
     /// The disks of volumes that wait to join, if they are not empty.
@@ -285,7 +284,7 @@ pub struct NewDisk {
     pub likeness: Option<u32>,
     /// Whether it still has only zeroes, if its metadata say that it had.
     pub still_zeroes: Option<bool>,
-    /// Bytes of it that the volume has; 0: the daemon is too old to report it.
+    /// Bytes of it that the volume has; 0: unknown.
     #[serde(default)]
     pub volume_bytes: u64,
 }

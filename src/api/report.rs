@@ -1,4 +1,5 @@
-//! The report of a refused or failed order: what, why, and what to do next.
+//! The report of a refused or failed command: what was not done, why, and what to do next. Its [`Code`], an entry of
+//! the error catalogue, supplies the exit code and the general next steps.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,7 @@
-//! The line that a client sends to a daemon.
+//! The line of JSON that a client sends to a daemon: a [`Verb`], the node that it is for, and its timeouts. Some
+//! argument types of verbs are here, too.
+//!
+//! A *drill* is a failover test that cuts a node off from the others for a while. *Beacons* are the nodes' heartbeats.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 

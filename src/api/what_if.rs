@@ -1,4 +1,5 @@
-//! The answer to `what-if`: the schema `twinblk.what-if/1`.
+//! The answer to `twinadm what-if`, in the schema `twinblk.what-if/1`: for each resource, whether it would still be
+//! served if a given node died now, and by which node.
 
 use serde::{Deserialize, Serialize};
 

@@ -13,7 +13,6 @@ use crate::{Code, GuestObstacle, NodeStatus, Problem, ResourceStatus, Status};
 /// What has failed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
-#[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Cause {
     /// This node does not answer.
     SilentNode { node: String },

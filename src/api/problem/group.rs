@@ -22,8 +22,8 @@ pub type GuestNames<'a> = BTreeMap<&'a str, Option<&'a str>>;
 /// One problem for each cause, in the order of their first mention, each with its `resources`.
 pub fn by_cause(mut problems: Vec<Problem>, guests: &GuestNames<'_>) -> Vec<Problem> {
     // A node may repeat the problem of another one, under another id.
-    let mut told = BTreeSet::new();
-    problems.retain(|problem| told.insert((problem.resource.clone(), problem.what.clone())));
+    let mut seen = BTreeSet::new();
+    problems.retain(|problem| seen.insert((problem.resource.clone(), problem.what.clone())));
     let cause_of = |problem: &Problem| {
         let cause = problem
             .cause
@@ -100,7 +100,8 @@ fn shared(
     .filter(|_| names[0] != names[1])
 }
 
-/// The problem that stands for `members`. The one that is nearest to the cause lends its words: one about the node
+/// The problem that stands for `members`. It has the text of the member that is nearest to the cause: one about the
+/// node
 /// rather than a resource, and one of the host that has the fault rather than of its peer.
 fn joined(members: &[Problem], guests: &GuestNames<'_>) -> Problem {
     let distance = |member: &&Problem| {

@@ -44,7 +44,7 @@ impl Status {
     pub fn problems(&self) -> Vec<Problem> {
         let gravest = |resource| {
             let sent = sent_problem(resource)?;
-            // A daemon of another version may have other rules, and its word counts.
+            // A daemon of another version may have other rules. The problem that it has sent then counts.
             let derived = self.problems_of(resource).find(|derived| *derived == sent);
             Some(derived.unwrap_or_else(|| sent.with_places(&self.node, &self.cluster.other_nodes)))
         };
@@ -131,7 +131,8 @@ impl Status {
             .fold(Severity::Note, Ord::max)
     }
 
-    /// Whether `cluster stop` is in effect. Its note is then the only problem, since hosts and links are expected to go.
+    /// Whether `cluster stop` is in effect. Its note is then the only problem, since hosts and links are expected to
+    /// go.
     pub fn is_cluster_stopped(&self) -> bool {
         self.cluster.reports(Code::ClusterStopped)
     }

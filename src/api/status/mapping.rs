@@ -1,4 +1,4 @@
-//! A volume as a block device of the host.
+//! The status of a *mapped* volume: one that its host uses itself, as a block device `/dev/nbdN` (`twinadm map`).
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -48,21 +48,12 @@ pub(crate) fn verify_line(verify: &VerifyStatus) -> String {
 
 /// Percentage with one decimal; never `100.0` before the end.
 fn percent(ratio: f64) -> String {
-    let percent = if ratio < 1.0 {
-        (ratio * 100.0).min(99.9)
-    } else {
-        100.0
-    };
-    format!("{percent:.1}")
+    let limit = if ratio < 1.0 { 99.9 } else { 100.0 };
+    format!("{:.1}", (ratio * 100.0).min(limit))
 }
 
 fn bar(ratio: f64) -> String {
-    #[allow(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        clippy::cast_precision_loss,
-        reason = "0 to BAR_LEN"
-    )]
+    #[allow(clippy::cast_possible_truncation, reason = "0 to BAR_LEN")]
     let full = ((ratio * BAR_LEN as f64) as usize).min(BAR_LEN);
     let head = usize::from(full < BAR_LEN);
     format!(

@@ -4,8 +4,10 @@ const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 
 /// A size with its unit: `40.0 GiB`, `212 MiB`, `512 B`.
 pub fn size(bytes: u64) -> String {
-    let (number, unit) = scaled(bytes, unit_of(bytes));
-    format!("{number} {unit}")
+    let unit = unit_of(bytes);
+    let number = in_unit(bytes, unit);
+    let decimals = usize::from(unit > 0 && number < 99.95);
+    format!("{number:.decimals$} {}", UNITS[unit])
 }
 
 /// Like [`size`], but as one word: `40.0GiB`.
@@ -35,18 +37,9 @@ pub fn duration(seconds: u64) -> String {
     }
 }
 
-fn scaled(bytes: u64, unit: usize) -> (String, &'static str) {
-    let number = in_unit(bytes, unit);
-    let decimals = usize::from(unit > 0 && number < 99.95);
-    (format!("{number:.decimals$}"), UNITS[unit])
-}
-
 /// Index of the largest unit of which there is at least one.
 fn unit_of(bytes: u64) -> usize {
-    (1..UNITS.len())
-        .rev()
-        .find(|unit| bytes >> (10 * unit) > 0)
-        .unwrap_or(0)
+    bytes.max(1).ilog(1024) as usize
 }
 
 fn in_unit(bytes: u64, unit: usize) -> f64 {

@@ -5,6 +5,7 @@ use crate::{
     Problem, ResourceStatus, Status,
 };
 use replicator::types::{ConnectionState, DiskState, GuestPhase, ReplicationState, Role};
+use std::time::Duration;
 
 use super::action::action_lines;
 use super::resync::{resync_line, verify_line};
@@ -85,7 +86,7 @@ pub fn resource_line(resource: &ResourceStatus) -> String {
     let mut words = vec![local_state_words(resource, Detail::default())];
     // One that is down knows nothing of its peers.
     for peer in resource.peers.iter().filter(|_| resource.up) {
-        words.push(format!("| {}", peer_words(peer, false)));
+        words.push(format!("| {}", peer_words(peer, /* with_counters */ false)));
     }
     words.join(" ")
 }
@@ -116,30 +117,26 @@ fn header(status: &Status, causes: &[Problem]) -> String {
     let resources = resources.map_or(shown.to_string(), |all| all.to_string());
     words.push(format!("resources:{resources}"));
     words.push(problems_word(status, causes));
-    if status.cluster.watchdog.as_ref().is_some_and(|it| it.armed) {
-        words.push("watchdog:armed".to_owned());
-    }
-    if status.cluster.standby {
-        words.push("standby:yes".to_owned());
-    }
-    if status.is_cluster_stopped() {
-        words.push("CLUSTER:stopped".to_owned());
-    } else if status.cluster.maintenance {
-        words.push("MAINTENANCE:on".to_owned());
-    }
-    if status.cluster.frozen {
-        words.push("AUTOMATION:frozen".to_owned());
-    }
-    if status.cluster.cut_off {
-        words.push("DRILL:cut-off".to_owned());
-    }
-    if status.cluster.insecure {
-        words.push("INSECURE:clear-text".to_owned());
-    }
-    if status.cluster.tls.as_deref() == Some("control-only") {
-        words.push("tls:control-only(data-in-clear-text)".to_owned());
-    }
+    let (cluster, is_stopped) = (&status.cluster, status.is_cluster_stopped());
+    let is_armed = (cluster.watchdog.as_ref()).is_some_and(|watchdog| watchdog.armed);
+    let is_data_clear = cluster.tls.as_deref() == Some("control-only");
+    words.extend(flags_set([
+        ("watchdog:armed", is_armed),
+        ("standby:yes", cluster.standby),
+        ("CLUSTER:stopped", is_stopped),
+        ("MAINTENANCE:on", cluster.maintenance && !is_stopped),
+        ("AUTOMATION:frozen", cluster.frozen),
+        ("DRILL:cut-off", cluster.cut_off),
+        ("INSECURE:clear-text", cluster.insecure),
+        ("tls:control-only(data-in-clear-text)", is_data_clear),
+    ]));
     words.join("  ")
+}
+
+/// The words of those flags that are set.
+fn flags_set<const N: usize>(flags: [(&'static str, bool); N]) -> impl Iterator<Item = String> {
+    let set = flags.into_iter().filter(|(_, is_set)| *is_set);
+    set.map(|(word, _)| word.to_owned())
 }
 
 fn has_all_resources(status: &Status) -> bool {
@@ -230,22 +227,16 @@ fn local_state_words(resource: &ResourceStatus, detail: Detail) -> String {
             _ => format!("suspended:{reason}"),
         });
     }
-    let flags = [
+    words.extend(flags_set([
         ("held:yes", resource.held),
         ("pause-sync:yes", resource.sync_paused),
         ("lossy:yes", resource.lossy),
         ("flush-sync:no", !resource.flush_sync),
-    ];
-    words.extend(
-        flags
-            .iter()
-            .filter(|(_, on)| *on)
-            .map(|(word, _)| (*word).to_owned()),
-    );
+    ]));
     if let Some(prefer) = &resource.prefer {
         words.push(format!("prefer:{prefer}"));
     }
-    // The snapshot from before a resync shows its time only if it is usable, which `why` would deny.
+    // The snapshot from before a resync shows its time only if it is usable. `why` is set if it is not.
     if let Some(kept) = &resource.resync_snapshot {
         let taken = kept.taken.as_deref().filter(|_| kept.why.is_none());
         words.push(format!("resync-snapshot:{}", taken.unwrap_or("none")));
@@ -337,13 +328,12 @@ fn push_exports(resource: &ResourceStatus, lines: &mut Vec<String>) {
 }
 
 fn push_peer(peer: &PeerStatus, lines: &mut Vec<String>) {
-    // `true`, here and below: the full status includes the counters that change all the time.
-    lines.push(format!("  {}", peer_words(peer, true)));
+    lines.push(format!("  {}", peer_words(peer, /* with_counters */ true)));
     let several = peer.volumes.len() > 1;
     for volume in &peer.volumes {
         if several && peer.connection == ConnectionState::Connected {
             let mut words = vec![format!("volume:{}", volume.volume)];
-            push_peer_volume(volume, true, &mut words);
+            push_peer_volume(volume, /* with_counters */ true, &mut words);
             lines.push(format!("    {}", words.join(" ")));
         }
         if let Some(resync) = &volume.resync {
@@ -364,12 +354,7 @@ fn peer_words(peer: &PeerStatus, with_counters: bool) -> String {
     } else {
         words.push(format!("connection:{}", peer.connection));
         if let Some(seconds) = peer.last_seen_seconds.filter(|_| with_counters) {
-            #[allow(
-                clippy::cast_possible_truncation,
-                clippy::cast_sign_loss,
-                reason = "`as` saturates"
-            )]
-            let seconds = seconds as u64;
+            let seconds = Duration::try_from_secs_f64(seconds).map_or(0, |time| time.as_secs());
             words.push(format!("last-seen:{}", duration(seconds)));
         }
     }

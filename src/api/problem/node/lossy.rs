@@ -7,26 +7,28 @@
 use crate::problem::advice::advice;
 use crate::text::brief_list;
 use crate::{Code, Problem, ResourceStatus};
+use std::collections::BTreeMap;
 
 /// Most names of resources in one command.
 const NAMES_MAX: usize = 5;
 
 pub(crate) fn of(resources: &[ResourceStatus]) -> Vec<Problem> {
-    let lossy = resources.iter().filter(|it| it.up && it.lossy && !it.held);
-    let lossy: Vec<_> = lossy
-        .filter_map(|it| Some((it.view_primary.as_deref()?, it.name.as_str())))
-        .collect();
-    let mut primaries: Vec<_> = lossy.iter().map(|(primary, _)| *primary).collect();
-    primaries.sort_unstable();
-    primaries.dedup();
-    let explain = |primary: &str| {
-        let served = lossy.iter().filter(|(node, _)| *node == primary);
-        let names: Vec<_> = served.map(|(_, name)| *name).collect();
-        let list = brief_list(&names);
-        let mut selector = names.join(" ");
-        if names.len() > NAMES_MAX {
-            selector = "all".to_owned();
+    let mut by_primary = BTreeMap::<&str, Vec<&str>>::new();
+    for resource in resources {
+        if resource.up
+            && resource.lossy
+            && !resource.held
+            && let Some(primary) = &resource.view_primary
+        {
+            by_primary.entry(primary).or_default().push(&resource.name);
         }
+    }
+    let explain = |(primary, names): (&str, Vec<&str>)| {
+        let list = brief_list(&names);
+        let selector = match names.len() > NAMES_MAX {
+            true => "all".to_owned(),
+            false => names.join(" "),
+        };
         let what = format!(
             "lossy:yes: the last writes to {list} before {primary} began to serve may have been lost"
         );
@@ -45,5 +47,5 @@ pub(crate) fn of(resources: &[ResourceStatus]) -> Vec<Problem> {
                  running): " ["twinadm primary {selector} --accept-loss"]
             )])
     };
-    primaries.into_iter().map(explain).collect()
+    by_primary.into_iter().map(explain).collect()
 }
