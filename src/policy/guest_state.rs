@@ -34,10 +34,9 @@ pub struct Parts {
 impl Parts {
     /// One of the two files.
     pub fn file_mut(&mut self, part: StatePart) -> &mut Option<String> {
-        if part == StatePart::Tpm {
-            &mut self.tpm
-        } else {
-            &mut self.nvram
+        match part {
+            StatePart::Nvram => &mut self.nvram,
+            StatePart::Tpm => &mut self.tpm,
         }
     }
 

@@ -35,12 +35,10 @@ pub struct Unit {
 impl Unit {
     /// The content of one file.
     pub fn file(&self, part: StatePart) -> Option<&[u8]> {
-        if part == StatePart::Tpm {
-            &self.tpm
-        } else {
-            &self.nvram
+        match part {
+            StatePart::Nvram => self.nvram.as_deref(),
+            StatePart::Tpm => self.tpm.as_deref(),
         }
-        .as_deref()
     }
 
     /// Like [`Self::file`], but `None` if the file is shorter than its header states.

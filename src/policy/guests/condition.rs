@@ -243,7 +243,7 @@ impl Action {
 }
 
 /// What the hypervisor reports about a domain. It is more precise than [`DomainState`], which has one value for paused,
-/// suspended and crashed, and cannot change because released versions depend on it.
+/// suspended and crashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DomainStatus {
     /// The guest's condition, as far as the hypervisor knows it.
@@ -256,23 +256,21 @@ pub struct DomainStatus {
     pub was_saved: bool,
 }
 
+/// The coarse state of a guest that is suspended or has crashed.
+const HALTED: DomainState = DomainState::Paused(PauseReason::Other);
+
 impl DomainStatus {
     /// A guest that has suspended itself to RAM.
-    pub const SUSPENDED: Self = Self::halted(Condition::Suspended);
+    pub const SUSPENDED: Self = Self::new(Condition::Suspended, HALTED);
     /// A crashed guest whose memory is preserved.
-    pub const CRASHED: Self = Self::halted(Condition::Crashed);
+    pub const CRASHED: Self = Self::new(Condition::Crashed, HALTED);
     /// A guest that has powered off, and whose process is being ended.
-    pub const EXITING: Self = Self {
-        condition: Condition::Exiting,
-        state: DomainState::ShuttingDown,
-        was_reset: false,
-        was_saved: false,
-    };
+    pub const EXITING: Self = Self::new(Condition::Exiting, DomainState::ShuttingDown);
 
-    const fn halted(condition: Condition) -> Self {
+    const fn new(condition: Condition, state: DomainState) -> Self {
         Self {
             condition,
-            state: DomainState::Paused(PauseReason::Other),
+            state,
             was_reset: false,
             was_saved: false,
         }
@@ -337,12 +335,7 @@ impl From<DomainState> for DomainStatus {
             DomainState::ShuttingDown => Condition::ShuttingDown,
             DomainState::Off(_) => Condition::Off,
         };
-        Self {
-            condition,
-            state,
-            was_reset: false,
-            was_saved: false,
-        }
+        Self::new(condition, state)
     }
 }
 

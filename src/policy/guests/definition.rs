@@ -47,7 +47,7 @@ pub use self::snapshot::omitted_volumes;
 pub use self::state_files::{StateFiles, UnsupportedState, nvram_template, state_files, with_name};
 pub use self::stored::as_printed;
 pub use self::xml::{LEN_MAX, XmlError, escaped};
-use self::xml::{Tree, child, is, read, target_of};
+use self::xml::{Tree, child, is, node_at, read, target_of, text_at, value_in};
 use super::facts::Fault;
 
 /// The `type` of a disk that is served over vhost-user.
@@ -93,12 +93,7 @@ pub enum Source {
     /// A device or a file.
     Path(String),
     /// A volume in one of libvirt's storage pools.
-    Volume {
-        /// Name of the pool.
-        pool: String,
-        /// Name of the volume.
-        volume: String,
-    },
+    Volume { pool: String, volume: String },
     /// An NBD export, or a volume behind a vhost-user socket by the name of its export.
     Export {
         /// Its name; empty for the server's default.
@@ -109,6 +104,16 @@ pub enum Source {
 }
 
 impl Source {
+    /// The source of a disk, of an image in its backing chain, or of its mirror.
+    fn within(image: Node<'_, '_>) -> Option<Self> {
+        Self::of(child(image, "source")?)
+    }
+
+    /// Whether it is an export behind a Unix socket, as twinblk's volumes are.
+    fn is_local_export(&self) -> bool {
+        matches!(self, Self::Export { socket, .. } if socket.is_some())
+    }
+
     /// Reads a `<source>` element. `None` for an empty drive, and for protocols other than NBD and twinblk's
     /// vhost-user.
     fn of(source: Node<'_, '_>) -> Option<Self> {
@@ -123,7 +128,7 @@ impl Source {
             let socket = value("path");
             return Some(Self::Export { name, socket });
         }
-        let socket = child(source, "host").and_then(|host| host.attribute("socket"));
+        let socket = value_in(source, "host", "socket");
         (source.attribute("protocol") == Some("nbd")).then(|| Self::Export {
             name: value("name").unwrap_or_default(),
             socket: socket.map(str::to_owned),
@@ -177,19 +182,13 @@ pub fn disk_of(domain: &str, target: &str) -> Option<Disk> {
     let describe = |tree: &Tree<'_>| {
         let disk = tree.disk(target)?;
         let layer = |image, holder| Layer {
-            source: child(image, "source").and_then(Source::of),
-            format: (child(image, holder).and_then(|node| node.attribute("type")))
-                .unwrap_or("raw")
-                .to_owned(),
+            source: Source::within(image),
+            format: value_in(image, holder, "type").unwrap_or("raw").to_owned(),
         };
         let below = |image: &_| child(*image, "backingStore").filter(|store| store.has_children());
         let chain = core::iter::successors(below(&disk), below);
-        let in_source = |name: &str| {
-            child(disk, "source")
-                .and_then(|source| child(source, name))
-                .is_some()
-        };
-        let policy = |name| Some(child(disk, "driver")?.attribute(name)?.to_owned());
+        let in_source = |name: &str| node_at(disk, &["source", name]).is_some();
+        let policy = |name| value_in(disk, "driver", name).map(str::to_owned);
         Some(Disk {
             top: layer(disk, "driver"),
             beneath: chain.map(|image| layer(image, "format")).collect(),
@@ -207,8 +206,7 @@ pub fn disk_of(domain: &str, target: &str) -> Option<Disk> {
 
 /// Whether the disk with that target is on the virtio bus. Its name decides only if the definition names no bus.
 pub fn is_virtio(domain: &str, target: &str) -> bool {
-    let named =
-        |tree: &Tree<'_>| Some(child(tree.disk(target)?, "target")?.attribute("bus")? == "virtio");
+    let named = |tree: &Tree<'_>| Some(value_in(tree.disk(target)?, "target", "bus")? == "virtio");
     read(domain, named)
         .ok()
         .flatten()
@@ -256,22 +254,16 @@ pub fn sources(domain: &str) -> Result<Vec<Source>, XmlError> {
 
 /// The directory that holds the volumes of a libvirt storage pool, from the pool's XML.
 pub fn pool_path(pool: &str) -> Option<String> {
-    let path = |tree: &Tree<'_>| {
-        let target = child(child(tree.top, "pool")?, "target")?;
-        child(target, "path")?.text().map(str::to_owned)
-    };
-    read(pool, path).ok()?
+    read(pool, |tree| text_at(tree.top, &["pool", "target", "path"])).ok()?
 }
 
 /// The label with which libvirt confines QEMU under the security module `model`, by the output of `virsh capabilities`.
 /// `None` if it does not use that module; empty if the module has no common label.
 pub fn security_label(capabilities: &str, model: &str) -> Option<String> {
     let label = |tree: &Tree<'_>| {
-        let text = |module, name| child(module, name).and_then(|node| node.text());
-        let module = tree
-            .elements("secmodel")
-            .find(|module| text(*module, "model") == Some(model))?;
-        Some(text(module, "baselabel").unwrap_or_default().to_owned())
+        let is_wanted = |module: &_| text_at(*module, &["model"]).as_deref() == Some(model);
+        let module = tree.elements("secmodel").find(is_wanted)?;
+        Some(text_at(module, &["baselabel"]).unwrap_or_default())
     };
     read(capabilities, label).ok()?
 }
@@ -332,7 +324,7 @@ pub fn disks_needed(domain: &str) -> Vec<(String, String)> {
 pub fn shares_memory(domain: &str) -> bool {
     let shares = |tree: &Tree<'_>| {
         let backing = tree.elements("memoryBacking").next()?;
-        let value = |element, name| child(backing, element)?.attribute(name);
+        let value = |element, name| value_in(backing, element, name);
         let is_in_memory =
             value("source", "type") == Some("memfd") || child(backing, "hugepages").is_some();
         let cells_share = tree
@@ -362,9 +354,11 @@ pub struct Build {
 /// Reads [`Build`] from a definition as libvirt prints it, with memory in KiB.
 pub fn virtual_hardware_of(domain: &str) -> Build {
     let build = |tree: &Tree<'_>| {
-        let number = |name| -> Option<u64> {
-            let element = child(child(tree.top, "domain")?, name)?;
-            element.text()?.trim().parse().ok()
+        let number = |name| {
+            text_at(tree.top, &["domain", name])?
+                .trim()
+                .parse::<u64>()
+                .ok()
         };
         let cards = tree
             .elements("mac")
@@ -380,11 +374,8 @@ pub fn virtual_hardware_of(domain: &str) -> Build {
 
 /// Whether libvirt leaves a guest with this definition as it is after a panic.
 pub fn preserves_crash(domain: &str) -> bool {
-    let action = |tree: &Tree<'_>| {
-        let element = child(child(tree.top, "domain")?, "on_crash")?;
-        Some(element.text()?.trim() == "preserve")
-    };
-    matches!(read(domain, action), Ok(Some(true)))
+    let action = read(domain, |tree| text_at(tree.top, &["domain", "on_crash"]));
+    matches!(action, Ok(Some(action)) if action.trim() == "preserve")
 }
 
 /// Checks that a guest with this definition writes to the resource whose NBD socket is `socket`.

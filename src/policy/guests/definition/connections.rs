@@ -11,7 +11,7 @@ use roxmltree::Node;
 use super::cache::CacheMode;
 use super::edit::{edited, set_attribute};
 use super::socket::SocketKind;
-use super::xml::{Tree, child, is, read, target_of};
+use super::xml::{Tree, child, is, read, target_of, text_at, value_in};
 use super::{Source, XmlError, disk_of, export_at, shares_memory};
 
 /// The connection of one image to an NBD export, or to a vhost-user socket of twinblk.
@@ -118,8 +118,8 @@ fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {
     let Source::Export { name, socket } = Source::of(source)? else {
         return None;
     };
-    let reconnect = |name| child(source, "reconnect")?.attribute(name);
-    let policy = |name| child(disk, "driver")?.attribute(name);
+    let reconnect = |name| value_in(source, "reconnect", name);
+    let policy = |name| value_in(disk, "driver", name);
     let writes = policy("error_policy");
     let kind = match source.has_attribute("path") {
         true => ConnectionKind::VhostUser {
@@ -164,8 +164,8 @@ pub fn with_pending_stop(live: &str, next: impl FnOnce() -> Option<String>) -> O
 /// The UUID in a definition, or in the status file that libvirt wraps around it.
 pub fn uuid_of(domain: &str) -> Option<String> {
     let find = |tree: &Tree<'_>| {
-        let uuid = tree.elements("domain").find_map(|node| child(node, "uuid"));
-        uuid?.text().map(str::to_owned)
+        tree.elements("domain")
+            .find_map(|node| text_at(node, &["uuid"]))
     };
     read(domain, find).ok()?
 }

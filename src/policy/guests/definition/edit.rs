@@ -68,11 +68,7 @@ pub fn with_volume_path(domain: &str, target: &str, path: &str, is_device: bool)
     edited(domain, |tree| {
         let disk = tree.disk(target)?;
         let source = child(disk, "source")?;
-        let old = ["pool", "volume", "mode"].map(|name| source.attribute_node(name));
-        let old = old.into_iter().flatten();
-        let mut edits: Vec<_> = old
-            .map(|attribute| (tree.locate(attribute.range()), String::new()))
-            .collect();
+        let mut edits = attribute_removals(tree, source, &["pool", "volume", "mode"]);
         edits.push(set_attribute(tree, disk, "type", kind));
         edits.push(set_attribute(tree, source, attribute, path));
         Some(edits)
@@ -112,11 +108,10 @@ pub fn allows_snapshots(domain: &str, target: &str) -> bool {
 pub fn with_snapshots(domain: &str, target: &str, are_allowed: bool) -> Option<String> {
     edited(domain, |tree| {
         let disk = tree.disk(target)?;
-        let ban = disk
-            .attribute_node("snapshot")
-            .filter(|snapshot| snapshot.value() == "no");
+        let is_banned = disk.attribute("snapshot") == Some("no");
         Some(match are_allowed {
-            true => Vec::from_iter(ban.map(|ban| (tree.locate(ban.range()), String::new()))),
+            true if is_banned => attribute_removals(tree, disk, &["snapshot"]),
+            true => Vec::new(),
             false => vec![set_attribute(tree, disk, "snapshot", "no")],
         })
     })
@@ -195,10 +190,7 @@ fn backing_edits<'a>(tree: &Tree<'a>, disk: Node<'a, 'a>, backing: &Backing) -> 
         None => edits.push(inserted(&backing.driver)),
     }
     if let Some(driver) = child(disk, "driver").filter(|_| backing.kind == VHOST_USER) {
-        let refused = BLOCK_LAYER_ATTRIBUTES
-            .iter()
-            .filter_map(|name| driver.attribute_node(*name));
-        edits.extend(refused.map(|attribute| (tree.locate(attribute.range()), String::new())));
+        edits.extend(attribute_removals(tree, driver, &BLOCK_LAYER_ATTRIBUTES));
     }
     edits.push(match child(disk, "source") {
         Some(source) => (tree.locate(source.range()), backing.source.clone()),
@@ -231,8 +223,7 @@ fn driver_edits<'a>(tree: &Tree<'a>, driver: Node<'a, 'a>, wanted: &str) -> Opti
             .is_some_and(|format| format != "qcow2")
         {
             edits.extend(child(driver, "metadata_cache").map(|cache| removal(tree, cache)));
-            let unref = driver.attribute_node("discard_no_unref");
-            edits.extend(unref.map(|unref| (tree.locate(unref.range()), String::new())));
+            edits.extend(attribute_removals(tree, driver, &["discard_no_unref"]));
         }
         Some(edits)
     };
@@ -256,6 +247,18 @@ pub(super) fn set_attribute(
         .next_back()
         .map_or(after_name, |last| last.range().end);
     (tree.locate(end..end), format!(" {attribute}"))
+}
+
+/// Removes those of the attributes `names` that `element` has.
+pub(super) fn attribute_removals(
+    tree: &Tree<'_>,
+    element: Node<'_, '_>,
+    names: &[&str],
+) -> Vec<Edit> {
+    let present = names
+        .iter()
+        .filter_map(|name| element.attribute_node(*name));
+    Vec::from_iter(present.map(|attribute| (tree.locate(attribute.range()), String::new())))
 }
 
 /// Removes an element with its indentation.

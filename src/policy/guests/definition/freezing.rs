@@ -22,24 +22,15 @@ fn obstacle_of<'a>(device: Node<'a, 'a>) -> Option<FreezeObstacle> {
     device
         .parent()
         .filter(|parent| parent.has_tag_name("devices"))?;
-    match (
-        device.tag_name().name(),
-        device.attribute("type").unwrap_or_default(),
-    ) {
+    let kind = device.attribute("type").unwrap_or_default();
+    match (device.tag_name().name(), kind) {
         (name @ "hostdev", kind)
         | (name @ "interface", kind @ ("hostdev" | "vdpa" | "vhostuser")) => {
             Some(Device(format!("<{name} type='{kind}'>")))
         }
         ("lease", _) => Some(SharedStorage("<lease>".to_owned())),
         ("disk", kind) if child(device, "readonly").is_none() => {
-            let source = child(device, "source").and_then(Source::of);
-            let is_volume = matches!(
-                source,
-                Some(Source::Export {
-                    socket: Some(_),
-                    ..
-                })
-            );
+            let is_volume = Source::within(device).is_some_and(|source| source.is_local_export());
             let is_shared = matches!(kind, "network" | "vhostuser")
                 || child(device, "shareable").is_some()
                 || device.attribute("device") == Some("lun");

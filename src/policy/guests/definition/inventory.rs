@@ -8,7 +8,7 @@
 use super::needs::{Need, Platform};
 use roxmltree::Node;
 
-use super::xml::{Tree, XmlError, child, is, read, target_of};
+use super::xml::{Tree, XmlError, child, is, node_at, read, target_of, text_at};
 use super::{Source, VHOST_USER, virtual_hardware_of};
 
 /// The disks, host requirements and host-bound devices of a guest.
@@ -173,8 +173,6 @@ impl Inventory {
     fn add_disk(&mut self, disk: Node<'_, '_>) {
         let has = |name| child(disk, name).is_some();
         let target = target_of(disk).unwrap_or_default().to_owned();
-        let element = child(disk, "source");
-        let source = element.and_then(Source::of);
         let device = disk.attribute("device").unwrap_or("disk");
         if device == "lun" {
             return self.add_hardware("disk", device);
@@ -194,25 +192,17 @@ impl Inventory {
         let is_direct = value_at(disk, &["source"], "mode").as_deref() == Some("direct");
         self.disks.push(WritableDisk {
             target,
-            source: source.filter(|_| !is_direct),
+            source: Source::within(disk).filter(|_| !is_direct),
             is_pool_volume: disk.attribute("type") == Some("volume"),
             is_encrypted: disk.descendants().any(|node| is(node, "encryption")),
             is_vhost_user: disk.attribute("type") == Some(VHOST_USER),
             has_error_policy: value_at(disk, &["driver"], "error_policy").is_some(),
             mirror: child(disk, "mirror").map(|mirror| Mirror {
-                destination: child(mirror, "source").and_then(Source::of),
+                destination: Source::within(mirror),
                 is_ready: mirror.attribute("ready") == Some("yes"),
             }),
         });
     }
-}
-
-fn node_at<'a>(node: Node<'a, 'a>, path: &[&str]) -> Option<Node<'a, 'a>> {
-    path.iter().try_fold(node, |node, name| child(node, name))
-}
-
-fn text_at(node: Node<'_, '_>, path: &[&str]) -> Option<String> {
-    Some(node_at(node, path)?.text()?.to_owned())
 }
 
 fn value_at(node: Node<'_, '_>, path: &[&str], attribute: &str) -> Option<String> {

@@ -12,7 +12,7 @@
 use roxmltree::Node;
 
 use super::Source;
-use super::xml::{XmlError, child, escaped, is, read, target_of};
+use super::xml::{XmlError, child, escaped, is, read, target_of, value_in};
 
 /// Children of `<domain>` that describe the virtual machine alone.
 const MACHINE: &str = "memory currentMemory maxMemory vcpu vcpus iothreads iothreadids features cpu clock pm \
@@ -234,7 +234,7 @@ impl Builder<'_> {
                 attributes(node, "")
             )
         };
-        let type_of = |name| child(node, name).and_then(|child| child.attribute("type"));
+        let type_of = |name| value_in(node, name, "type");
         Some(match (name, node.attribute("type")) {
             ("disk", _) => return self.disk(node).or_else(|| self.omit(node)),
             ("interface", _) => return self.interface(node),
@@ -276,9 +276,7 @@ impl Builder<'_> {
         self.result
             .disks
             .push((target_of(disk)?.to_owned(), volume));
-        let format = child(disk, "driver")
-            .and_then(|driver| driver.attribute("type"))
-            .unwrap_or("raw");
+        let format = value_in(disk, "driver", "type").unwrap_or("raw");
         let encryption = children(disk, "encryption") + &children(source, "encryption");
         self.result.has_encoded_disk |= format != "raw" || !encryption.is_empty();
         // libvirt reads the backing file of an overlay from its header, which stays right after a block pull.
@@ -296,7 +294,7 @@ impl Builder<'_> {
     }
 
     fn interface(&mut self, node: Node<'_, '_>) -> Option<String> {
-        let network = child(node, "source").and_then(|source| source.attribute("network"));
+        let network = value_in(node, "source", "network");
         self.result
             .original_networks
             .extend(network.map(str::to_owned));

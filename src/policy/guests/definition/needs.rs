@@ -42,12 +42,7 @@ const LIBVIRT_DIRECTORIES: [&str; 4] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
     /// No other domain on the host has the guest's name or UUID, and the guest does not already run there.
-    Identity {
-        /// The domain's name.
-        name: String,
-        /// The domain's UUID.
-        uuid: String,
-    },
+    Identity { name: String, uuid: String },
     /// An emulator that supports this machine type.
     Machine(Platform),
     /// UEFI firmware for this platform.
@@ -104,12 +99,7 @@ pub enum Need {
     /// A libvirt storage pool, by name.
     Pool(String),
     /// A volume in a libvirt storage pool.
-    PoolVolume {
-        /// The pool's name.
-        pool: String,
-        /// The volume's name.
-        volume: String,
-    },
+    PoolVolume { pool: String, volume: String },
     /// A secret of libvirt, by UUID or usage.
     Secret(String),
     /// A file that is only read, so that a copy serves as well. A qcow2 image needs its backing file, too.
@@ -125,13 +115,8 @@ pub enum Need {
     Path(String),
     /// An installed helper program, by name.
     Program(&'static str),
-    /// A USB device that is passed through.
-    Usb {
-        /// The USB vendor id.
-        vendor: u32,
-        /// The USB product id.
-        product: u32,
-    },
+    /// A USB device that is passed through, by its ids.
+    Usb { vendor: u32, product: u32 },
 }
 
 impl Need {
@@ -217,15 +202,13 @@ pub struct Footprint {
 impl Footprint {
     /// Reads a definition as libvirt prints it.
     pub fn of(domain: &str) -> Result<Self, XmlError> {
-        let Inventory {
-            uuid, requirements, ..
-        } = Inventory::of(domain)?;
+        let inventory = Inventory::of(domain)?;
         let mut footprint = Self {
-            uuid,
+            needs: inventory.requirements,
+            uuid: inventory.uuid,
             vhost: VhostUse::of(domain),
             ..Self::default()
         };
-        footprint.needs = requirements;
         let kvm = footprint.needs.iter().find_map(|need| match need {
             Need::Machine(it) if it.virt_type.as_deref() == Some("kvm") => Some(it.clone()),
             _ => None,
@@ -403,7 +386,7 @@ impl Footprint {
             return true;
         }
         let mut chain = core::iter::successors(Some(disk), |image| child(*image, "backingStore"));
-        let export = chain.find_map(|image| match Source::of(child(image, "source")?)? {
+        let export = chain.find_map(|image| match Source::within(image)? {
             // A resource's socket has its name, and the first volume as its default export.
             Source::Export { name, socket } if name.is_empty() => Some(
                 socket?

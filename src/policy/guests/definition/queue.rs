@@ -60,7 +60,8 @@ pub enum QueueObstacle {
 }
 
 impl Device {
-    /// The attribute of its `<driver>` that has the length, with QEMU's default; and the one that a short queue sets, too.
+    /// The attribute of its `<driver>` that has the length, with QEMU's default; and the one that a short queue sets,
+    /// too.
     fn settings(self) -> [(&'static str, &'static str); 2] {
         match self {
             Self::Virtio => [("queue_size", "256"), ("queues", "1")],
@@ -131,7 +132,8 @@ fn system_id<'a>(tree: &Tree<'a>) -> Option<&'a str> {
         .filter(|id| !id.contains("unknown"))
 }
 
-/// The queue that `target` gets on `link`, unless it has a [`queue_obstacle`]; without a link, the shortest that is safe.
+/// The queue that `target` gets on `link`, unless it has a [`queue_obstacle`]; without a link, the shortest that is
+/// safe.
 /// `None` if its bus has no such setting.
 ///
 /// A guest whose operating system is unknown may be OpenBSD, unless one of its disks has [`Queue::SHORTEST`] already. A
@@ -175,7 +177,7 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
         // A SCSI controller's limits apply to all of its devices. Find those that are not replicated, and would be
         // slowed down for nothing.
         let disks = tree.elements("disk").filter(|disk| {
-            let source = child(*disk, "source").and_then(Source::of);
+            let source = Source::within(*disk);
             value_in(*disk, "target", "bus") == Some("scsi")
                 && disk.attribute("device") != Some("cdrom")
                 && !matches!(source, Some(Source::Export { .. }))
@@ -186,7 +188,9 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
         let is_shared = others.any(|other| controller_of(tree, other) == Some(element));
         match device {
             _ if is_not_linux => Some(QueueObstacle::Driver),
-            _ if socket_for(socket_of(element), true).is_none() => Some(QueueObstacle::SocketPath),
+            _ if socket_for(socket_of(element), /* is_short */ true).is_none() => {
+                Some(QueueObstacle::SocketPath)
+            }
             // Linux refuses segments that are smaller than its pages.
             Device::VhostUser => (!system("arch")?.contains("86")).then_some(QueueObstacle::Driver),
             Device::Virtio => is_old(system("machine")?).then_some(QueueObstacle::OldMachine),
@@ -235,13 +239,11 @@ pub fn with_queue(domain: &str, target: &str, queue: Queue) -> Option<String> {
         let socket = match socket_of(element) {
             "" => None,
             old => {
-                let path = socket_for(old, queue.is_shortened())?;
-                Some(set_attribute(
-                    tree,
+                let (source, path) = (
                     child(element, "source")?,
-                    "path",
-                    &path,
-                ))
+                    socket_for(old, queue.is_shortened())?,
+                );
+                Some(set_attribute(tree, source, "path", &path))
             }
         };
         Some([length, other, socket].into_iter().flatten().collect())

@@ -4,20 +4,14 @@
 //! snapshot-create-as --memspec` succeeds, but saves only the guest's memory, which does not match the disks later.
 
 use super::Source;
-use super::xml::{Tree, child, read};
+use super::xml::{Tree, read};
 
 /// The targets of the volumes that the guest had, and that the snapshot lacks.
 pub fn omitted_volumes(snapshot: &str) -> Vec<String> {
     let omitted = |tree: &Tree<'_>| {
         let is_volume = |target: &&str| {
-            let source = tree.disk(target).and_then(|disk| child(disk, "source"));
-            matches!(
-                source.and_then(Source::of),
-                Some(Source::Export {
-                    socket: Some(_),
-                    ..
-                })
-            )
+            let source = tree.disk(target).and_then(Source::within);
+            source.is_some_and(|source| source.is_local_export())
         };
         let skipped = tree
             .elements("disk")

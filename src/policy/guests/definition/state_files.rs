@@ -9,7 +9,7 @@ use roxmltree::Node;
 use thiserror::Error;
 
 use super::edit::edited;
-use super::xml::{Tree, XmlError, child, escaped, read};
+use super::xml::{Tree, XmlError, child, escaped, node_at, read, value_in};
 
 /// libvirt's directory of UEFI variables.
 const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram/";
@@ -102,11 +102,9 @@ pub fn state_files(domain: &str) -> Result<StateFiles, UnsupportedState> {
 /// The definition as it is after `virsh domrename`; `None` if it has no name.
 pub fn with_name(domain: &str, name: &str) -> Option<String> {
     edited(domain, |tree| {
-        let old = child(child(tree.top, "domain")?, "name")?;
-        Some(vec![(
-            tree.locate(old.range()),
-            format!("<name>{}</name>", escaped(name)),
-        )])
+        let old = node_at(tree.top, &["domain", "name"])?;
+        let new = format!("<name>{}</name>", escaped(name));
+        Some(vec![(tree.locate(old.range()), new)])
     })
 }
 
@@ -114,7 +112,7 @@ pub fn with_name(domain: &str, name: &str) -> Option<String> {
 pub fn nvram_template(domain: &str) -> Option<String> {
     let template = |tree: &Tree<'_>| {
         let os = child(child(tree.top, "domain")?, "os")?;
-        match child(os, "nvram").and_then(|nvram| nvram.attribute("template")) {
+        match value_in(os, "nvram", "template") {
             Some(path) => Some(path.to_owned()),
             // Distributions name the two halves of a firmware alike.
             None => {
@@ -133,7 +131,7 @@ fn nvram_of(os: Node<'_, '_>, name: &str) -> Result<Option<String>, UnsupportedS
         return check_overwritable(written.unwrap_or_else(|| format!("{VARSTORE_DIR}{name}.json")))
             .map(Some);
     }
-    let loader = |key| child(os, "loader").and_then(|loader| loader.attribute(key));
+    let loader = |key| value_in(os, "loader", key);
     let nvram = child(os, "nvram");
     let is_uefi = os.attribute("firmware") == Some("efi") || loader("type") == Some("pflash");
     if nvram.is_none() && (!is_uefi || loader("stateless") == Some("yes")) {

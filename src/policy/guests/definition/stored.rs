@@ -5,7 +5,7 @@
 //! element in another. Both contain parts that libvirt does not print: its private data and, unless they are requested,
 //! passwords and cookies.
 
-use super::edit::{edited, removal};
+use super::edit::{attribute_removals, edited, removal};
 use super::xml::{child, is, read};
 
 /// `file` is a persistent definition, or the status of a running domain. `None` if it is neither.
@@ -22,8 +22,9 @@ pub fn as_printed(file: &str, with_secrets: bool) -> Option<String> {
                 continue;
             }
             edits.extend(is_private(element).then(|| removal(tree, element)));
-            let password = element.attribute_node("passwd").filter(|_| !with_secrets);
-            edits.extend(password.map(|it| (tree.locate(it.range()), String::new())));
+            if !with_secrets {
+                edits.extend(attribute_removals(tree, element, &["passwd"]));
+            }
         }
         Some(edits)
     });

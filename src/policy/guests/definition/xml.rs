@@ -90,9 +90,19 @@ pub(super) fn value_in<'a>(node: Node<'a, 'a>, element: &str, attribute: &str) -
     child(node, element)?.attribute(attribute)
 }
 
+/// The descendant of `node` at `path`, which names one child for each level.
+pub(super) fn node_at<'a>(node: Node<'a, 'a>, path: &[&str]) -> Option<Node<'a, 'a>> {
+    path.iter().try_fold(node, |node, name| child(node, name))
+}
+
+/// The text of the element that [`node_at`] finds.
+pub(super) fn text_at(node: Node<'_, '_>, path: &[&str]) -> Option<String> {
+    Some(node_at(node, path)?.text()?.to_owned())
+}
+
 /// The disk's name in the guest.
 pub(super) fn target_of<'a>(disk: Node<'a, 'a>) -> Option<&'a str> {
-    child(disk, "target")?.attribute("dev")
+    value_in(disk, "target", "dev")
 }
 
 /// Parses `text`, and returns what `reader` makes of it.

@@ -61,7 +61,7 @@ pub(super) fn add(footprint: &mut Footprint, commandline: Node<'_, '_>) {
             {
                 footprint.store(StoreKind::Device, pair[0], &path);
             } else if is_drive || INPUTS.contains(&option) {
-                footprint.need(is_file.then(|| Need::input(&path, false)));
+                footprint.need(is_file.then(|| Need::input(&path, /* is_qcow2 */ false)));
             } else if option != "append" {
                 footprint.need(Need::output(&path));
             }

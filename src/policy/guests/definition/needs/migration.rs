@@ -5,7 +5,7 @@
 
 use roxmltree::Node;
 
-use super::super::xml::{Tree, XmlError, child, is, read, target_of};
+use super::super::xml::{Tree, XmlError, child, is, read, target_of, text_at};
 use super::value_in;
 
 /// Image formats that QEMU cannot hand to another process.
@@ -157,9 +157,12 @@ fn doubt(element: Node<'_, '_>) -> Option<&'static str> {
 /// What `virsh capabilities` says about a host: its UUID, and its security drivers.
 pub fn host_identity(capabilities: &str) -> (String, Vec<String>) {
     let identity = read(capabilities, |tree| {
-        let text = |node, name| Some(child(node, name)?.text()?.to_owned());
-        let uuid = tree.elements("host").find_map(|host| text(host, "uuid"));
-        let models = tree.elements("secmodel").filter_map(|it| text(it, "model"));
+        let uuid = tree
+            .elements("host")
+            .find_map(|host| text_at(host, &["uuid"]));
+        let models = tree
+            .elements("secmodel")
+            .filter_map(|module| text_at(module, &["model"]));
         (uuid.unwrap_or_default(), models.collect())
     });
     identity.unwrap_or_default()
