@@ -124,7 +124,7 @@ impl BackupPlan {
 
     /// The arguments of `twinadm` that make such a backup now.
     pub fn words(&self) -> Vec<String> {
-        let count = |it: Option<NonZeroUsize>| it.map(|it| it.to_string());
+        let count = |limit: Option<NonZeroUsize>| limit.map(|number| number.to_string());
         let options = [
             ("--to", Some(self.to.display().to_string())),
             ("--keep", count(self.keep_last)),
@@ -135,15 +135,17 @@ impl BackupPlan {
             ("--time-zone", self.time_zone.clone()),
             (
                 "--max-rate",
-                self.bytes_per_second_max.map(|it| format!("{it}B/s")),
+                self.bytes_per_second_max.map(|rate| format!("{rate}B/s")),
             ),
             (
                 "--snapshot-size",
-                self.snapshot_bytes.map(|it| format!("{it}B")),
+                self.snapshot_bytes.map(|bytes| format!("{bytes}B")),
             ),
             (
                 "--scratch-dir",
-                self.scratch_dir.as_ref().map(|it| it.display().to_string()),
+                self.scratch_dir
+                    .as_ref()
+                    .map(|path| path.display().to_string()),
             ),
         ];
         let mut words = vec!["backup".to_owned(), self.resource.clone()];

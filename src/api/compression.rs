@@ -32,8 +32,9 @@ impl CompressionStatus {
 
     /// One line about all these resources; `None` if compression is off.
     pub fn summary(all: &[Self]) -> Option<String> {
-        let has = |state| all.iter().any(|it| it.state == state);
-        let state = if all.iter().all(|it| it.state == CompressionState::Off) {
+        let has = |state| all.iter().any(|status| status.state == state);
+        let is_off = |status: &Self| status.state == CompressionState::Off;
+        let state = if all.iter().all(is_off) {
             return None;
         } else if has(CompressionState::OldPeer) {
             "not used, since the peer runs a version before 0.4.0"
@@ -45,7 +46,7 @@ impl CompressionStatus {
             "not used, since the peer is not connected"
         };
         let mut saved = Savings::default();
-        all.iter().for_each(|it| saved += it.saved);
+        all.iter().for_each(|status| saved += status.saved);
         let (input, output) = (size(saved.input_bytes), size(saved.output_bytes));
         Some(match saved.input_bytes {
             0 => format!("compression: {state}; this node has compressed nothing yet\n"),

@@ -16,8 +16,8 @@ pub const SNAPSHOT_NAME_LEN_MAX: usize = 48;
 /// Whether `name` can be part of the names of files and logical volumes. LVM reserves several words with `_`.
 pub fn is_snapshot_name(name: &str) -> bool {
     name.len() <= SNAPSHOT_NAME_LEN_MAX
-        && name.starts_with(|it: char| it.is_ascii_alphanumeric())
-        && (name.bytes()).all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it))
+        && name.starts_with(|letter: char| letter.is_ascii_alphanumeric())
+        && (name.bytes()).all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
 }
 
 /// The id of a resource's `number`th snapshot. The number is embedded in the id, because older versions pass an id on
@@ -30,7 +30,7 @@ pub fn snapshot_id(number: u32, random: u128) -> String {
 /// is 0: a clock may have been wrong.
 pub fn snapshot_order(info: &SnapshotInfo) -> (u32, u64) {
     let digits = info.id.get(..8).filter(|_| info.id.len() == 8 + 32);
-    let number = digits.and_then(|it| u32::from_str_radix(it, 16).ok());
+    let number = digits.and_then(|hex| u32::from_str_radix(hex, 16).ok());
     (number.unwrap_or(0), info.unix_millis)
 }
 

@@ -122,7 +122,7 @@ impl Status {
             let workload = self
                 .workloads
                 .iter()
-                .find(|it| it.resource == resource.name);
+                .find(|guest| guest.resource == resource.name);
             if let (Some(guest), Some(workload)) = (&mut resource.guest, workload) {
                 guest.state.clone_from(&workload.state);
                 if workload.stopped && (guest.is_unknown() || guest.phase() == GuestPhase::Off) {
@@ -830,10 +830,10 @@ impl PeerStatus {
 impl ResourceStatus {
     /// The first volume that is in the configuration, and waits for `volume add`.
     pub fn waiting_volume(&self) -> Option<u16> {
-        let find = |disk| self.volumes.iter().find(|it| it.disk == Some(disk));
+        let find = |disk| self.volumes.iter().find(|volume| volume.disk == Some(disk));
         // The volumes of a replica attach together, so one that is Attaching beside an UpToDate one has not been added.
         let waiting = find(DiskState::UpToDate).and(find(DiskState::Attaching));
-        waiting.map(|it| it.volume)
+        waiting.map(|volume| volume.volume)
     }
 
     /// Disk state of volume `volume`; `None` unless up.

@@ -402,7 +402,7 @@ impl TaskRecord {
     /// The command that resumes it, for a shell.
     pub fn command_line(&self) -> String {
         let words = self.command.iter();
-        words.fold("twinadm".to_owned(), |line, it| line + " " + &quoted(it))
+        words.fold("twinadm".into(), |line, word| line + " " + &quoted(word))
     }
 
     /// Whether it is about `resource`. An empty name means all resources.

@@ -10,7 +10,7 @@ static WITH_COMMIT: OnceLock<String> = OnceLock::new();
 
 /// Records the commit that the program was built from. To be called first in `main`.
 pub fn set_commit(commit: Option<&str>) {
-    if let Some(commit) = commit.filter(|it| !it.is_empty()) {
+    if let Some(commit) = commit.filter(|hash| !hash.is_empty()) {
         WITH_COMMIT.get_or_init(|| format!("{RELEASE}+{commit}"));
     }
 }

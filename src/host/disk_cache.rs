@@ -51,18 +51,18 @@ pub fn unflushed_below(device: &Path) -> BTreeSet<UnflushedCache> {
 pub fn driver_has_cache(place: &Path) -> bool {
     let scsi = entries(&place.join("device/scsi_disk"));
     let mut places = scsi.iter().map(PathBuf::as_path).chain([place]);
-    let mode = places.find_map(|it| attribute(it, "cache_type"));
+    let mode = places.find_map(|place| attribute(place, "cache_type"));
     // NVMe has no `cache_type`, but its driver offers FUA exactly if the drive reports a volatile cache.
     let name = place.file_name().unwrap_or_default();
     let is_nvme = name.as_encoded_bytes().starts_with(b"nvme");
-    mode.is_some_and(|it| it.starts_with("write back"))
+    mode.is_some_and(|mode| mode.starts_with("write back"))
         || (is_nvme && attribute(place, "queue/fua").as_deref() == Some("1"))
 }
 
 /// The mount option among `options` with which `fsync` does not flush the disk.
 pub fn option_without_flushes(options: &[String]) -> Option<&str> {
     let mut options = options.iter().map(String::as_str);
-    options.find(|it| UNFLUSHED.contains(it))
+    options.find(|option| UNFLUSHED.contains(option))
 }
 
 /// Whether a filesystem of this type on these disks loses its data at a reboot.
@@ -73,7 +73,7 @@ pub fn is_in_memory(filesystem: &str, disks: &[String]) -> bool {
 
 /// Whether there are disks, and all have platters: then a sync cannot be faster than they turn.
 pub fn all_rotate(disks: &[String]) -> bool {
-    !disks.is_empty() && disks.iter().all(|it| rotates(Path::new("/sys"), it))
+    !disks.is_empty() && disks.iter().all(|disk| rotates(Path::new("/sys"), disk))
 }
 
 /// Whether the disk has platters. Virtual disks are excluded, since they report `rotational` whatever is below them.
@@ -83,7 +83,8 @@ fn rotates(sys: &Path, disk: &str) -> bool {
     let model = attribute(&place, "device/model").unwrap_or_default();
     let name = format!("{vendor} {model}").to_lowercase();
     let virtual_vendors = ["qemu", "vbox", "vmware", "virtual", "google"];
-    let is_real = disk.starts_with("sd") && !virtual_vendors.iter().any(|it| name.contains(it));
+    let is_real =
+        disk.starts_with("sd") && !virtual_vendors.iter().any(|vendor| name.contains(vendor));
     is_real && attribute(&place, "queue/rotational").as_deref() == Some("1")
 }
 

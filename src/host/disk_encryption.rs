@@ -69,7 +69,7 @@ fn of_device(place: &Path, depth: usize) -> Option<bool> {
     if words.next() == Some("CRYPT")
         && words
             .next()
-            .is_some_and(|it| !UNENCRYPTED_KINDS.contains(&it))
+            .is_some_and(|kind| !UNENCRYPTED_KINDS.contains(&kind))
     {
         return Some(true);
     }
@@ -95,7 +95,7 @@ fn of_all(devices: &[PathBuf], depth: usize) -> Option<bool> {
     if devices.is_empty() || depth > DEPTH_MAX {
         return None;
     }
-    let all = Vec::from_iter(devices.iter().map(|it| of_device(it, depth)));
+    let all = Vec::from_iter(devices.iter().map(|device| of_device(device, depth)));
     match all.contains(&Some(false)) {
         true => Some(false),
         false => (!all.contains(&None)).then_some(true),
@@ -144,9 +144,9 @@ fn dataset_of_volume(name: &Path) -> Option<String> {
 fn btrfs_devices(sys: &Path, member: &Path) -> Vec<PathBuf> {
     let is_member = |device: &PathBuf| device.file_name() == member.file_name();
     let filesystems = entries(&sys.join("fs/btrfs")).into_iter();
-    let mut devices = filesystems.map(|it| entries(&it.join("devices")));
+    let mut devices = filesystems.map(|dir| entries(&dir.join("devices")));
     devices
-        .find(|it| it.iter().any(is_member))
+        .find(|members| members.iter().any(is_member))
         .unwrap_or_default()
 }
 

@@ -117,7 +117,7 @@ fn has_stable_inodes(path: &Path) -> bool {
     // statfs(2): overlayfs, FAT, exFAT, CIFS, SMB2.
     const UNSTABLE_FILESYSTEMS: [i64; 5] =
         [0x794c_7630, 0x4d44, 0x2011_bab0, 0xff53_4d42, 0xfe53_4d42];
-    statfs(path).is_ok_and(|it| !UNSTABLE_FILESYSTEMS.contains(&it.filesystem_type().0))
+    statfs(path).is_ok_and(|stat| !UNSTABLE_FILESYSTEMS.contains(&stat.filesystem_type().0))
 }
 
 /// Identifies a file by its inode number and creation time. The identity is unknown without a creation time.
@@ -199,7 +199,7 @@ impl Facts<'_> {
     /// Takes the first kind of identifier that applies: device-mapper UUID, partition UUID, ZFS GUID, MD UUID, WWID,
     /// serial number. An empty value makes the identity unknown.
     fn identity(&self) -> DeviceIdentity {
-        let has = |name: &str| (self.attribute)(name).filter(|it| !it.trim().is_empty());
+        let has = |name: &str| (self.attribute)(name).filter(|value| !value.trim().is_empty());
         if let Some(uuid) = (self.attribute)("dm/uuid") {
             return of_dm_uuid(uuid.trim());
         }

@@ -69,7 +69,9 @@ impl Backing {
 fn work_of(block: &Path, disk: &str) -> u64 {
     let counted =
         |place: &Path| work_in(&fs::read_to_string(place.join("stat")).unwrap_or_default());
-    let numbers = disk.strip_prefix("nvme").and_then(|it| it.split_once('n'));
+    let numbers = disk
+        .strip_prefix("nvme")
+        .and_then(|rest| rest.split_once('n'));
     match (counted(&block.join(disk)), numbers) {
         (0, Some((subsystem, namespace))) => {
             let (begin, end) = (format!("nvme{subsystem}c"), format!("n{namespace}"));
@@ -80,7 +82,7 @@ fn work_of(block: &Path, disk: &str) -> u64 {
             entries(block)
                 .iter()
                 .filter(is_path)
-                .map(|it| counted(it))
+                .map(|path| counted(path))
                 .sum()
         }
         (work, _) => work,

@@ -155,7 +155,7 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 }
 
 fn parent(path: &Path) -> Option<&Path> {
-    path.parent().filter(|it| !it.as_os_str().is_empty())
+    path.parent().filter(|dir| !dir.as_os_str().is_empty())
 }
 
 /// Durably creates a directory and the missing ones above it, each with `mode` less the umask.
@@ -163,7 +163,7 @@ pub fn create_dir_all(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
-    if let Some(above) = parent(path).filter(|it| !it.exists()) {
+    if let Some(above) = parent(path).filter(|above| !above.exists()) {
         create_dir_all(above, mode)?;
     }
     // `recursive` accepts a directory that another process has just created.
@@ -173,11 +173,11 @@ pub fn create_dir_all(path: &Path, mode: u32) -> io::Result<()> {
 
 /// Like [`create_dir_all`], but whatever the umask is: for directories that QEMU's user has to enter.
 pub fn create_shared_dir_all(path: &Path, mode: u32) -> io::Result<()> {
-    let is_missing = |it: &&Path| !it.as_os_str().is_empty() && !it.exists();
+    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
     create_dir_all(path, mode)?;
-    missing.into_iter().try_for_each(|it| {
-        let directory = File::open(it)?;
+    missing.into_iter().try_for_each(|created| {
+        let directory = File::open(created)?;
         directory.set_permissions(fs::Permissions::from_mode(mode))?;
         directory.sync_all()
     })
@@ -215,7 +215,7 @@ pub fn check_not_wider(file: &File, mode: u32) -> io::Result<()> {
 pub fn nearest_existing(path: &Path) -> &Path {
     let mut paths = path.ancestors();
     paths
-        .find(|it| it.symlink_metadata().is_ok())
+        .find(|path| path.symlink_metadata().is_ok())
         .unwrap_or(path)
 }
 
@@ -229,8 +229,8 @@ pub fn free_bytes(directory: &Path) -> io::Result<u64> {
 
 /// Whether no file in `directory` can have `len` bytes, however sparse it is.
 pub fn is_too_large(directory: &Path, len: u64) -> bool {
-    let tried = unnamed(directory).and_then(|it| it.set_len(len));
-    tried.is_err_and(|it| it.kind() == io::ErrorKind::FileTooLarge)
+    let tried = unnamed(directory).and_then(|file| file.set_len(len));
+    tried.is_err_and(|error| error.kind() == io::ErrorKind::FileTooLarge)
 }
 
 /// Probes whether the filesystem of `directory` makes reflinks.

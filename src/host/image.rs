@@ -71,7 +71,7 @@ impl RawImage {
         self.file
             .metadata()
             .ok()
-            .filter(|it| it.len() >= self.size)?;
+            .filter(|file| file.len() >= self.size)?;
         let mut next = 0;
         Some(coalesce(std::iter::from_fn(|| {
             let extent = next_extent(&self.file, next).unwrap_or(Some(next..self.size))?;
@@ -84,7 +84,7 @@ impl RawImage {
 
 /// Length of the chunk at `offset` of a volume of `size` bytes.
 pub fn chunk_len(offset: u64, size: u64) -> usize {
-    usize::try_from(size.saturating_sub(offset)).map_or(CHUNK_LEN, |it| it.min(CHUNK_LEN))
+    usize::try_from(size.saturating_sub(offset)).map_or(CHUNK_LEN, |left| left.min(CHUNK_LEN))
 }
 
 /// The digest by which hosts compare a chunk.

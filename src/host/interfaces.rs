@@ -16,11 +16,11 @@ pub fn interface_with(address: IpAddr) -> Option<String> {
     let found = getifaddrs().ok()?.find(|interface| {
         let own = interface.address.as_ref();
         let four = own
-            .and_then(|it| it.as_sockaddr_in())
-            .map(|it| IpAddr::V4(it.ip()));
+            .and_then(|own| own.as_sockaddr_in())
+            .map(|socket| IpAddr::V4(socket.ip()));
         let six = own
-            .and_then(|it| it.as_sockaddr_in6())
-            .map(|it| IpAddr::V6(it.ip()));
+            .and_then(|own| own.as_sockaddr_in6())
+            .map(|socket| IpAddr::V6(socket.ip()));
         four.or(six) == Some(address)
     });
     // The label of an alias, such as `eth0:1`, names no interface.

@@ -20,7 +20,7 @@ use crate::wait::Timeout;
 pub fn living_node(config: &Config, node: NodeId) -> Option<NodeId> {
     let mut config = config.clone();
     config.resolve_interfaces(node, |name| if_nametoindex(name).ok());
-    let addresses = |id| config.node(id).into_iter().flat_map(|it| &it.addresses);
+    let addresses = |id| config.node(id).into_iter().flat_map(|node| &node.addresses);
     addresses(node).find(|address| {
         let mut any_port = **address;
         any_port.set_port(0);
@@ -35,7 +35,8 @@ pub fn living_node(config: &Config, node: NodeId) -> Option<NodeId> {
             to: *other,
             purpose: Purpose::Call,
         };
-        addresses(*other).any(|it| answer(it, &preamble) == Some(PreambleStatus::Accepted))
+        addresses(*other)
+            .any(|address| answer(address, &preamble) == Some(PreambleStatus::Accepted))
     })
 }
 

@@ -134,7 +134,7 @@ impl Guard {
             // The lock counts only if the name still leads to this file. Its last holder may have removed it since it
             // was opened; then try again.
             let named = fstatat(directory, name, AtFlags::AT_SYMLINK_NOFOLLOW);
-            if named.map(|it| it.st_ino) == Ok(file.metadata()?.ino()) {
+            if named.map(|stat| stat.st_ino) == Ok(file.metadata()?.ino()) {
                 return Ok(Some(Self {
                     directory: directory.try_clone()?,
                     name: name.to_owned(),
@@ -202,7 +202,7 @@ fn real_uid(pid: u32) -> Option<u32> {
 /// is root while it asks for a password.
 fn is_setuid(pid: u32) -> bool {
     let program = fs::metadata(procfs::path(pid.cast_signed(), "exe"));
-    program.is_ok_and(|it| it.mode() & Mode::S_ISUID.bits() != 0)
+    program.is_ok_and(|file| file.mode() & Mode::S_ISUID.bits() != 0)
 }
 
 /// Whether process `pid` holds a lock on `inode`, judged by its open files. `/proc/locks` names only the process that
@@ -216,8 +216,8 @@ fn holds(pid: u32, inode: u64) -> bool {
     // Skip descriptors without a path: reading the `fdinfo` of an io_uring or epoll takes kernel locks of its owner.
     files.filter(|file| file.target.is_absolute()).any(|file| {
         let info = file.info();
-        let mut locks = info.lines().filter_map(|it| it.strip_prefix("lock:"));
-        locks.any(|it| locker(it, inode).is_some())
+        let mut locks = info.lines().filter_map(|line| line.strip_prefix("lock:"));
+        locks.any(|line| locker(line, inode).is_some())
     })
 }
 

@@ -34,8 +34,8 @@ pub fn replace_text(path: &Path, text: &str) -> io::Result<()> {
     name.push(format!(".{}.new", std::process::id()));
     let fresh = path.with_file_name(name);
     fs::remove_file(&fresh).ok();
-    replace_with(&path, &fresh, Durability::Durable, |it| {
-        write_like(it, text, old)
+    replace_with(&path, &fresh, Durability::Durable, |file| {
+        write_like(file, text, old)
     })
     .map(drop)
 }

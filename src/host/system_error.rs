@@ -89,7 +89,7 @@ pub fn attribute(mut report: ErrorReport) -> ErrorReport {
         }
         // Steps for this particular case stay: they may say how to resume.
         report = report.next(step);
-        report.next.retain(|it| it != step);
+        report.next.retain(|other| other != step);
         report.next.insert(0, step.to_owned());
     } else if report.next == Code::DirectoryUnusable.next()
         && let Some(step) = NOT_PERMISSIONS.into_iter().find(is_named).and_then(remedy)
@@ -109,7 +109,7 @@ fn quotes(report: &ErrorReport, errno: Errno) -> bool {
 /// The remedy, if `error` is a limit that says nothing about the file or device in use.
 pub(crate) fn limit_remedy(error: &io::Error) -> Option<&'static str> {
     let errno = error.raw_os_error().map(Errno::from_raw);
-    errno.filter(|it| LIMITS.contains(it)).and_then(remedy)
+    remedy(errno.filter(|errno| LIMITS.contains(errno))?)
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ struct Span {
 
 impl Span {
     fn times(&self) -> [Instant; 2] {
-        [&self.from, &self.until].map(|it| Instant(it.load(Ordering::Acquire)))
+        [&self.from, &self.until].map(|time| Instant(time.load(Ordering::Acquire)))
     }
 
     fn end(&self) -> Instant {

@@ -112,8 +112,8 @@ fn look_up_owner(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
     let socket = Socket::new(NETLINK_SOCK_DIAG).ok()?;
     match netlink::call(&socket, SockDiagMessage::InetRequest(request), 0).ok()?? {
         // The kernel ignores `states` here, and may answer with a listener.
-        SockDiagMessage::InetResponse(it) if it.header.state == TCP_ESTABLISHED => {
-            Some(it.header.uid)
+        SockDiagMessage::InetResponse(found) if found.header.state == TCP_ESTABLISHED => {
+            Some(found.header.uid)
         }
         _ => None,
     }

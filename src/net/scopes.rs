@@ -35,10 +35,10 @@ struct Interface {
 /// The scope of the addresses on this interface, which need not exist yet.
 pub fn scope_of(name: &str) -> u32 {
     let mut all = INTERFACES.lock();
-    if let Some(known) = all.iter().find(|it| it.name == name) {
+    if let Some(known) = all.iter().find(|known| known.name == name) {
         return known.scope;
     }
-    let unused = all.iter().map(|it| it.scope + 1);
+    let unused = all.iter().map(|known| known.scope + 1);
     let scope = if_nametoindex(name).unwrap_or_else(|_| unused.fold(FIRST_MISSING, u32::max));
     all.push(Interface {
         name: name.to_owned(),
@@ -51,12 +51,12 @@ pub fn scope_of(name: &str) -> u32 {
 
 /// A configured address as the kernel knows it now.
 pub fn current(address: SocketAddr) -> SocketAddr {
-    translate(address, |it| (it.scope, it.index))
+    translate(address, |known| (known.scope, known.index))
 }
 
 /// The inverse of [`current`].
 pub(super) fn configured(address: SocketAddr) -> SocketAddr {
-    translate(address, |it| (it.index, it.scope))
+    translate(address, |known| (known.index, known.scope))
 }
 
 fn translate(mut address: SocketAddr, pair: fn(&Interface) -> (u32, u32)) -> SocketAddr {
@@ -93,7 +93,9 @@ fn attach(socket: &impl AsFd, index: u32) -> io::Result<()> {
 pub fn keep_attached(socket: &impl AsFd, address: SocketAddr) -> io::Result<()> {
     let mut all = INTERFACES.lock();
     if let SocketAddr::V6(scoped) = address
-        && let Some(interface) = all.iter_mut().find(|it| it.scope == scoped.scope_id())
+        && let Some(interface) = all
+            .iter_mut()
+            .find(|known| known.scope == scoped.scope_id())
     {
         interface.sockets.push(socket.as_fd().try_clone_to_owned()?);
     }
@@ -107,7 +109,8 @@ pub(super) fn follow() {
     }
     let table = fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
     for interface in INTERFACES.lock().iter_mut() {
-        let Some(index) = index_in(&table, &interface.name).filter(|it| *it != interface.index)
+        let Some(index) =
+            index_in(&table, &interface.name).filter(|index| *index != interface.index)
         else {
             continue;
         };

@@ -318,8 +318,9 @@ impl Mismatch {
         node: NodeId,
     ) -> Option<(Header, Self)> {
         let header_for_this_node = |bytes: &[u8]| {
-            let of_cluster =
-                |it: &Header| it.cluster == cluster && it.to == node && it.from != node;
+            let of_cluster = |header: &Header| {
+                header.cluster == cluster && header.to == node && header.from != node
+            };
             Header::decode(bytes).ok().filter(of_cluster)
         };
         let opened = match keys {

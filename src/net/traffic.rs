@@ -46,7 +46,7 @@ impl Traffic {
         let (span, bytes) = (now.since(self.at), bytes_in(table));
         let is_low = |(name, new): (&String, &u64)| {
             let count = self.bytes.get(name).and_then(|old| new.checked_sub(*old));
-            count.is_some_and(|it| u128::from(it) * 1000 < QUIET_BYTES_MAX * span.as_millis())
+            count.is_some_and(|bytes| u128::from(bytes) * 1000 < QUIET_BYTES_MAX * span.as_millis())
         };
         let mut links = bytes.iter().filter(|(name, _)| *name != "lo");
         self.is_quiet = span <= SPAN_MAX && !bytes.is_empty() && links.all(is_low);

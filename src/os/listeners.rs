@@ -157,7 +157,7 @@ impl InheritedSockets {
         let (own, leads_here) = match &address {
             ListenAddress::Unix(path) => {
                 let own = is_own_unix(name);
-                let same_file = !own || own_name(path).is_ok_and(|it| it == name);
+                let same_file = !own || own_name(path).is_ok_and(|own| own == name);
                 (own, same_file && leads_to(path, &fd))
             }
             ListenAddress::Tcp(_) => (name == OWN_TCP, true),
@@ -185,7 +185,7 @@ impl InheritedSockets {
     /// the previous run would block its own successor.
     pub fn close_tcp_sockets_except(&mut self, wanted: Option<SocketAddr>) {
         let manager = std::env::var_os(sd_notify::VARIABLE);
-        self.sockets.retain(|address, it| {
+        self.sockets.retain(|address, socket| {
             let ListenAddress::Tcp(bound) = address else {
                 return true;
             };
@@ -193,7 +193,7 @@ impl InheritedSockets {
                 return true;
             }
             tracing::info!(address = %bound, "a socket that is no longer needed is closed");
-            if let Some(manager) = manager.as_ref().filter(|_| it.own) {
+            if let Some(manager) = manager.as_ref().filter(|_| socket.own) {
                 sd_notify::forget(manager, OWN_TCP).ok();
             }
             false
@@ -277,10 +277,10 @@ fn leads_to(path: &Path, listener: &OwnedFd) -> bool {
 
 /// Whether both paths have the same file name in the same directory.
 fn is_same(bound: &Path, wanted: &Path) -> bool {
-    let directory = |path: &Path| path.parent().and_then(|it| it.canonicalize().ok());
+    let directory = |path: &Path| path.parent().and_then(|dir| dir.canonicalize().ok());
     bound == wanted
         || bound.file_name() == wanted.file_name()
-            && directory(bound).is_some_and(|it| Some(it) == directory(wanted))
+            && directory(bound).is_some_and(|dir| Some(dir) == directory(wanted))
 }
 
 fn address_of(fd: &OwnedFd) -> Option<ListenAddress> {
@@ -293,11 +293,11 @@ fn address_of(fd: &OwnedFd) -> Option<ListenAddress> {
     let address: SockaddrStorage = getsockname(raw).ok()?;
     let v4 = address
         .as_sockaddr_in()
-        .map(|it| SocketAddr::V4((*it).into()));
+        .map(|v4| SocketAddr::V4((*v4).into()));
     let v6 = || {
         address
             .as_sockaddr_in6()
-            .map(|it| SocketAddr::V6((*it).into()))
+            .map(|v6| SocketAddr::V6((*v6).into()))
     };
     v4.or_else(v6).map(ListenAddress::Tcp)
 }

@@ -49,14 +49,16 @@ pub fn all(run_dir: &Path) -> Vec<Device> {
 /// The live device of a volume.
 pub fn find(run_dir: &Path, resource: &str, volume: VolumeId) -> Option<Device> {
     let mut devices = all(run_dir).into_iter();
-    devices.find(|it| it.is_of(resource, volume) && it.is_live())
+    devices.find(|device| device.is_of(resource, volume) && device.is_live())
 }
 
 /// Makes all I/O on the devices of a volume fail for good, even if they are mounted. Needs no daemon, but blocks while
 /// a hung daemon leaves the device's socket full.
 pub fn abort(run_dir: &Path, resource: &str, volume: VolumeId) -> io::Result<()> {
     let devices = all(run_dir);
-    let mut own = devices.iter().filter(|it| it.is_of(resource, volume));
+    let mut own = devices
+        .iter()
+        .filter(|device| device.is_of(resource, volume));
     own.try_for_each(Device::abort)
 }
 
@@ -66,7 +68,7 @@ pub fn remove_dangling_link(resource: &str, volume: VolumeId) {
     let target = fs::read_link(&path).unwrap_or_default();
     let name = target.file_name().unwrap_or_default();
     let backend = fs::read_to_string(Path::new(SYS_BLOCK).join(name).join("backend"));
-    if !backend.is_ok_and(|it| it.starts_with(&format!("twinblk {resource}/{} ", volume.0))) {
+    if !backend.is_ok_and(|text| text.starts_with(&format!("twinblk {resource}/{} ", volume.0))) {
         remove_link(&path);
     }
 }
@@ -74,7 +76,7 @@ pub fn remove_dangling_link(resource: &str, volume: VolumeId) {
 fn remove_link(path: &Path) {
     // udev removes the same links, and the directory may have others.
     fs::remove_file(path).ok();
-    path.parent().and_then(|it| fs::remove_dir(it).ok());
+    path.parent().and_then(|dir| fs::remove_dir(dir).ok());
 }
 
 /// The directory of a resource's markers. It also tells the devices of several daemons on one machine apart.
@@ -110,7 +112,9 @@ impl Device {
         let marker = dir.join(format!("{:032x}", clock::random_id()?));
         let backend = format!("twinblk {resource}/{} {}", volume.0, marker.display());
         driver.connect(&backend, socket, transmission_flags, reconnect_timeout)?;
-        let device = all(run_dir).into_iter().find(|it| it.backend == backend);
+        let device = all(run_dir)
+            .into_iter()
+            .find(|device| device.backend == backend);
         let device = device.ok_or(io::ErrorKind::Unsupported)?;
         fs::create_dir_all(dir)?;
         fs::write(&device.marker, "")?;
@@ -124,7 +128,7 @@ impl Device {
         let (name, marker) = backend.strip_prefix("twinblk ")?.split_once(' ')?;
         let (resource, volume) = name.split_once('/')?;
         let marker =
-            Some(Path::new(marker)).filter(|it| it.starts_with(markers(run_dir, resource)))?;
+            Some(Path::new(marker)).filter(|path| path.starts_with(markers(run_dir, resource)))?;
         Some(Self {
             resource: resource.to_owned(),
             volume: VolumeId(volume.parse().ok()?),
@@ -144,7 +148,8 @@ impl Device {
 
     /// Whether the kernel still has this device. Once it is gone, its number may belong to another program's device.
     pub fn exists(&self) -> bool {
-        fs::read_to_string(self.attribute("backend")).is_ok_and(|it| it.trim_end() == self.backend)
+        fs::read_to_string(self.attribute("backend"))
+            .is_ok_and(|text| text.trim_end() == self.backend)
     }
 
     /// `/dev/nbdN`.
@@ -157,8 +162,8 @@ impl Device {
         let entries = fs::read_dir(self.attribute("")).into_iter().flatten();
         let partitions = entries
             .flatten()
-            .filter(|it| it.path().join("partition").exists())
-            .map(|it| Path::new("/dev").join(it.file_name()));
+            .filter(|entry| entry.path().join("partition").exists())
+            .map(|entry| Path::new("/dev").join(entry.file_name()));
         [self.node()].into_iter().chain(partitions).collect()
     }
 
@@ -195,7 +200,7 @@ impl Device {
             _ => {}
         }
         let path = stable_path(&self.resource, self.volume);
-        if fs::canonicalize(&path).is_ok_and(|it| it == self.node()) {
+        if fs::canonicalize(&path).is_ok_and(|target| target == self.node()) {
             remove_link(&path);
         }
         Driver::open()?.disconnect(self.index)?;

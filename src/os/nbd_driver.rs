@@ -54,8 +54,8 @@ impl Driver {
             nlas: vec![GenlCtrlAttrs::FamilyName(Message::family_name().to_owned())],
         });
         let answer = netlink::call(&socket, question, 0)?;
-        let mut attributes = answer.into_iter().flat_map(|it| it.payload.nlas);
-        let family = attributes.find_map(|it| match it {
+        let mut attributes = answer.into_iter().flat_map(|message| message.payload.nlas);
+        let family = attributes.find_map(|attribute| match attribute {
             GenlCtrlAttrs::FamilyId(id) => Some(id),
             _ => None,
         });

@@ -37,18 +37,19 @@ impl MainThread {
     /// Whether the process is killed or exits. It may stay in the kernel for any time, but runs no more of its program.
     pub fn is_dying(&self) -> bool {
         let has_kill = |name| {
-            let pending = field(&self.status, name).and_then(|it| u64::from_str_radix(it, 16).ok());
-            pending.is_some_and(|it| it & (1 << (Signal::SIGKILL as u32 - 1)) != 0)
+            let pending =
+                field(&self.status, name).and_then(|hex| u64::from_str_radix(hex, 16).ok());
+            pending.is_some_and(|mask| mask & (1 << (Signal::SIGKILL as u32 - 1)) != 0)
         };
         has_kill("SigPnd")
             || has_kill("ShdPnd")
-            || ProcessStat::of(self.pid).is_ok_and(|it| it.is_ending)
+            || ProcessStat::of(self.pid).is_ok_and(|stat| stat.is_ending)
     }
 
     /// How often it has slept, plus the clock ticks in which it has computed.
     pub fn activity(&self) -> u64 {
         let stat = self.thread_file("stat");
-        let ticks = ProcessStat::parse(&stat).map_or(0, |it| it.user_ticks + it.system_ticks);
+        let ticks = ProcessStat::parse(&stat).map_or(0, |stat| stat.user_ticks + stat.system_ticks);
         number(&self.status, "voluntary_ctxt_switches") + ticks
     }
 
@@ -61,7 +62,9 @@ impl MainThread {
             Some((pid, stat.user_ticks + stat.system_ticks + (bytes >> 18)))
         };
         let children = self.thread_file("children");
-        let children = children.split_whitespace().filter_map(|it| it.parse().ok());
+        let children = children
+            .split_whitespace()
+            .filter_map(|pid| pid.parse().ok());
         children.filter_map(work).collect()
     }
 
@@ -72,7 +75,7 @@ impl MainThread {
 
 fn number(text: &str, name: &str) -> u64 {
     field(text, name)
-        .and_then(|it| it.parse().ok())
+        .and_then(|value| value.parse().ok())
         .unwrap_or(0)
 }
 

@@ -23,7 +23,7 @@ pub fn load_in_background() {
 /// Reads the program into the page cache: while [`load`] waits for a disk, no other thread can map memory.
 fn cache() -> io::Result<()> {
     // What is mapped comes first in the file. Information for debuggers follows, and is much longer.
-    let len = mapped()?.iter().map(|it| it.end - it.start).sum();
+    let len = mapped()?.iter().map(|range| range.end - range.start).sum();
     io::copy(
         &mut File::open("/proc/self/exe")?.take(len),
         &mut io::sink(),

@@ -29,8 +29,9 @@ pub fn share(path: &Path) -> std::io::Result<()> {
 /// Gives a socket to the group that may use the NBD socket `model`, which need not exist.
 pub fn share_like(path: &Path, model: &Path) -> std::io::Result<()> {
     let directory = model.parent().map(fs::metadata).transpose()?;
-    let chosen = directory.filter(|it| it.mode() & SET_GROUP_ID != 0);
-    give(path, chosen.map(|it| it.gid()).or_else(|| local(&OF_QEMU)))
+    let chosen = directory.filter(|dir| dir.mode() & SET_GROUP_ID != 0);
+    let group = chosen.map(|dir| dir.gid());
+    give(path, group.or_else(|| local(&OF_QEMU)))
 }
 
 /// Gives a socket to the group of the NBD socket `model`, but only if that group can reach and open the model.

@@ -28,8 +28,8 @@ pub fn find(number: u64, len: u64) -> Result<Holes, HolesError> {
         chunk_len: volume.chunk_len,
     };
     let mut holes = Holes::all(len);
-    pool.mappings(subprocess::command("sh"), volume.id, len, |it| {
-        holes.fill(&it)
+    pool.mappings(subprocess::command("sh"), volume.id, len, |range| {
+        holes.fill(&range)
     })?;
     Ok(holes)
 }

@@ -21,11 +21,12 @@ pub struct Backlog {
 /// Whether the resync of any awaited resource may end within `time`, at the combined rate of all resyncs. `true` if a
 /// resource is awaited and no rate is known yet.
 pub fn may_end_within(backlogs: &[Backlog], time: Duration) -> bool {
-    let moving = || backlogs.iter().filter(|it| it.blocks_per_second > 0);
-    let rate: u64 = moving().map(|it| it.blocks_per_second).sum();
+    let is_moving = |backlog: &&Backlog| backlog.blocks_per_second > 0;
+    let moving = || backlogs.iter().filter(is_moving);
+    let rate: u64 = moving().map(|backlog| backlog.blocks_per_second).sum();
     // A resync that waits gets its turn when the first of the others has ended.
-    let until_turn = moving().map(|it| it.blocks).min().unwrap_or(0);
-    let mut awaited = backlogs.iter().filter(|it| it.is_awaited);
+    let until_turn = moving().map(|backlog| backlog.blocks).min().unwrap_or(0);
+    let mut awaited = backlogs.iter().filter(|backlog| backlog.is_awaited);
     awaited.any(|backlog| {
         let blocks = match backlog.blocks_per_second {
             0 => backlog.blocks.saturating_add(until_turn),

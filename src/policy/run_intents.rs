@@ -54,7 +54,7 @@ impl RunIntents {
 
     /// Whether an operator has stopped the workload of this resource.
     pub fn stays_off(&self, resource: &str) -> bool {
-        self.current.get(resource).is_some_and(|it| it.stopped)
+        self.current.get(resource).is_some_and(|own| own.stopped)
     }
 
     /// Whether the workload stays off because it was shut down without a command.
@@ -66,8 +66,7 @@ impl RunIntents {
     /// Records that the workload was shut down without a command.
     pub fn set_switched_off(&mut self, resource: &str, unix_millis: u64) {
         let intent = self.current.entry(resource.to_owned()).or_default();
-        // `true`: the new intent is a stop.
-        *intent = intent.next(true, unix_millis);
+        *intent = intent.next(/* stopped */ true, unix_millis);
         intent.is_switched_off = true;
     }
 
@@ -121,7 +120,8 @@ impl RunIntents {
         let unknown = self.current.keys().filter(|name| self.is_unknown(name));
         report.unknown_intents = unknown.cloned().collect();
         report.unsaved_intents.clone_from(&self.current);
-        (report.unsaved_intents).retain(|resource, it| self.stored.get(resource) != Some(it));
+        (report.unsaved_intents)
+            .retain(|resource, intent| self.stored.get(resource) != Some(intent));
     }
 
     /// What the peer's report says about the current intent for `resource`.
@@ -148,7 +148,7 @@ impl RunIntents {
         offered.get(resource) == self.current.get(resource)
             && !self.is_unknown(resource)
             && self.receipt(resource, theirs) == Receipt::Missing
-            && followed.is_some_and(|it| it.stopped) != self.stays_off(resource)
+            && followed.is_some_and(|intent| intent.stopped) != self.stays_off(resource)
     }
 }
 

@@ -7,7 +7,7 @@ use super::escape::{is_hidden, printable};
 /// `word` as one argument of a POSIX shell: unchanged if no character of it is special there, otherwise in single
 /// quotes. A control character is written as in `$'\n'`, so that the command can be shown and pasted.
 pub fn quoted(word: &str) -> Cow<'_, str> {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "_-./:@%+=,".contains(it);
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-./:@%+=,".contains(letter);
     // zsh expands a leading `=` to the path of a command.
     match !word.is_empty() && !word.starts_with('=') && word.chars().all(is_plain) {
         true => Cow::Borrowed(word),

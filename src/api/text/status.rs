@@ -160,7 +160,10 @@ fn push_resource(
     lines: &mut Vec<String>,
 ) {
     lines.push(local_state_words(resource, detail));
-    let mapped = resource.volumes.iter().filter_map(|it| it.mapped.as_ref());
+    let mapped = resource
+        .volumes
+        .iter()
+        .filter_map(|volume| volume.mapped.as_ref());
     lines.extend(mapped.map(mapped_line));
     if resource.up {
         push_volumes(resource, lines);
@@ -242,7 +245,10 @@ fn local_state_words(resource: &ResourceStatus, detail: Detail) -> String {
         words.push(format!("resync-snapshot:{}", taken.unwrap_or("none")));
     }
     // Show the failback state only if this node serves the resource away from its preferred node.
-    let placement = resource.placement.as_ref().map(|it| it.word.as_str());
+    let placement = resource
+        .placement
+        .as_ref()
+        .map(|placed| placed.word.as_str());
     if let Some(word) = placement.filter(|word| !["home", "not-here", "none"].contains(word)) {
         words.push(format!("failback:{word}"));
     }

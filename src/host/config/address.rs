@@ -27,13 +27,13 @@ impl NodeAddress {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let named = text.split_once('%').and_then(|(ip, rest)| {
             let (name, port) = rest.split_once(']')?;
-            let is_number = name.bytes().all(|it| it.is_ascii_digit());
+            let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
             (!is_number).then(|| (format!("{ip}]{port}"), name))
         });
         let interface = named.as_ref().map(|(_, name)| (*name).to_owned());
         let Ok(socket) = named
             .as_ref()
-            .map_or(text, |(it, _)| it)
+            .map_or(text, |(plain, _)| plain)
             .parse::<SocketAddr>()
         else {
             return Err(match text.contains('%') {
@@ -76,12 +76,12 @@ impl fmt::Display for NodeAddress {
 }
 
 fn is_link_local(address: SocketAddr) -> bool {
-    matches!(address, SocketAddr::V6(it) if it.ip().is_unicast_link_local())
+    matches!(address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local())
 }
 
 /// Whether it is link-local and has no interface, so that nothing can listen on it.
 pub(super) fn lacks_scope(address: SocketAddr) -> bool {
-    is_link_local(address) && matches!(address, SocketAddr::V6(it) if it.scope_id() == 0)
+    is_link_local(address) && matches!(address, SocketAddr::V6(v6) if v6.scope_id() == 0)
 }
 
 /// The interface among `own` that reaches `theirs[nth]`, an interface of another node. If both nodes list equally many,
@@ -105,10 +105,12 @@ impl Config {
         index_of: impl Fn(&str) -> Option<u32>,
     ) -> Vec<NodeAddress> {
         fn interfaces(addresses: &[NodeAddress]) -> Vec<&str> {
-            let named = addresses.iter().filter_map(|it| it.interface.as_deref());
+            let named = addresses
+                .iter()
+                .filter_map(|address| address.interface.as_deref());
             named.collect()
         }
-        let own = self.node(host).map(|it| it.written_addresses.clone());
+        let own = self.node(host).map(|node| node.written_addresses.clone());
         let own = own.unwrap_or_default();
         let mut missing = Vec::new();
         for (id, node) in NodeId::ALL.into_iter().zip(&mut self.nodes) {

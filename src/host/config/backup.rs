@@ -20,8 +20,8 @@ use super::types::Rate;
 
 pub(super) fn parse_path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
-    let is_plain =
-        !text.contains(char::is_control) && path.components().all(|it| it != Component::ParentDir);
+    let is_plain = !text.contains(char::is_control)
+        && path.components().all(|part| part != Component::ParentDir);
     match path.is_absolute() && is_plain && text.len() <= 1024 {
         true => Ok(path),
         false => Err("write an absolute path without `..`, such as \"/mnt/backup\"".to_owned()),

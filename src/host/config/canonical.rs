@@ -136,7 +136,7 @@ impl Config {
     /// The value of `[metrics] listen`: one address for each node that has its own, else the common one.
     pub(super) fn metrics_listen_value(&self) -> Value {
         let each = self.nodes.iter().filter_map(|node| {
-            let address = node.metrics?.listen.map(|it| it.to_string());
+            let address = node.metrics?.listen.map(|socket| socket.to_string());
             Some((node.name.clone(), address.unwrap_or_default()))
         });
         let each: Vec<_> = each.collect();

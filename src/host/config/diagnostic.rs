@@ -166,7 +166,7 @@ impl Findings {
     pub(super) fn note_misspelt(&mut self, key: &str, table: Span) {
         if !self.is_full(table.file) {
             self.invalid
-                .extend([None, Some(table)].map(|it| (key.to_owned(), it)));
+                .extend([None, Some(table)].map(|table| (key.to_owned(), table)));
         }
     }
 
@@ -217,7 +217,7 @@ impl Findings {
         let is_warning = diagnostic.id.is_warning();
         let count = self
             .counts
-            .entry((span.map(|it| it.file), is_warning))
+            .entry((span.map(|span| span.file), is_warning))
             .or_default();
         *count += 1;
         if *count > limit(is_warning) {
@@ -250,9 +250,10 @@ impl Findings {
 
     /// All findings by file and place, those without a place last, so that the same input gives the same list.
     pub(super) fn into_diagnostics(mut self, files: &[SourceFile]) -> Vec<Diagnostic> {
-        let is_consequence =
-            |it: &LocatedMessage| it.premises.iter().any(|key| self.invalid.contains(key));
-        self.found.retain(|it| !is_consequence(it));
+        let is_invalid = |key: &_| self.invalid.contains(key);
+        // Drop the messages that only follow from a key that was already reported as invalid.
+        self.found
+            .retain(|message| !message.premises.iter().any(is_invalid));
         self.found
             .sort_by_key(|finding| (finding.span.is_none(), finding.span, finding.diagnostic.id));
         let mut diagnostics: Vec<Diagnostic> = Vec::new();
@@ -263,7 +264,7 @@ impl Findings {
             ..
         } in self.found
         {
-            if let Some((span, file)) = span.and_then(|it| Some((it, files.get(it.file)?))) {
+            if let Some((span, file)) = span.and_then(|span| Some((span, files.get(span.file)?))) {
                 // A place holds a copy of its line, so a huge line gets one error and one warning.
                 let kind = (span.file, diagnostic.id.is_warning());
                 let is_on = |(of, end): &(_, usize)| *of == kind && span.start <= *end;
@@ -272,7 +273,7 @@ impl Findings {
                 }
                 let place = SourceSpan::of(file, span.start, span.end);
                 if place.text.len() > super::RECOVERED_LEN_MAX {
-                    let rest = file.text.get(span.start..).and_then(|it| it.find('\n'));
+                    let rest = file.text.get(span.start..).and_then(|rest| rest.find('\n'));
                     long_lines.push((kind, rest.map_or(usize::MAX, |len| span.start + len)));
                 }
                 diagnostic.place = Some(place);
@@ -281,9 +282,12 @@ impl Findings {
         }
         // The last diagnostic shown for each file says how many more were left out.
         for ((file, is_warning), count) in self.counts {
-            let path = file.and_then(|it| files.get(it)).map(|it| &it.path);
-            let is_like = |it: &&mut Diagnostic| {
-                it.id.is_warning() == is_warning && it.place.as_ref().map(|it| &it.path) == path
+            let path = file
+                .and_then(|index| files.get(index))
+                .map(|file| &file.path);
+            let is_like = |other: &&mut Diagnostic| {
+                other.id.is_warning() == is_warning
+                    && other.place.as_ref().map(|place| &place.path) == path
             };
             let more = count.saturating_sub(limit(is_warning));
             if more > 0

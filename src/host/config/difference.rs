@@ -50,15 +50,15 @@ impl Config {
         let mut found: Vec<_> = new
             .resources
             .iter()
-            .filter(|it| self.resource(&it.name).is_none())
-            .map(|it| Difference::Added(it.name.clone()))
+            .filter(|added| self.resource(&added.name).is_none())
+            .map(|added| Difference::Added(added.name.clone()))
             .collect();
         let gone = self.resources.iter();
-        let gone = gone.filter(|it| new.resource(&it.name).is_none());
-        found.extend(gone.map(|it| Difference::Removed(it.name.clone())));
+        let gone = gone.filter(|old| new.resource(&old.name).is_none());
+        found.extend(gone.map(|old| Difference::Removed(old.name.clone())));
         let in_both = |name: &str| self.resource(name).is_some() && new.resource(name).is_some();
         let keys = changed_keys(&self.tables(), &new.tables()).into_iter();
-        found.extend(keys.filter(|it| it.resource().is_none_or(in_both)));
+        found.extend(keys.filter(|key| key.resource().is_none_or(in_both)));
         found
     }
 }
@@ -145,8 +145,11 @@ impl ResourceConfig {
         };
         let id = growing(self).filter(|id| growing(new) == Some(*id) && self.layout == new.layout);
         // Take that volume's new size if the layout is unchanged, unless internal metadata lie behind it.
-        if let Some(own) = mixed.volumes.iter_mut().find(|it| Some(it.id) == id)
-            && let Some(known) = new.volumes.iter().find(|it| it.id == own.id)
+        if let Some(own) = mixed
+            .volumes
+            .iter_mut()
+            .find(|volume| Some(volume.id) == id)
+            && let Some(known) = new.volumes.iter().find(|volume| volume.id == own.id)
             && !(self.has_internal_meta() && own.id.0 == 0)
         {
             own.size = known.size;
@@ -232,7 +235,7 @@ impl ResourceConfig {
     pub fn is_live(&self, key: &str) -> bool {
         let own = key
             .strip_prefix(&self.name)
-            .and_then(|it| it.strip_prefix('.'));
+            .and_then(|rest| rest.strip_prefix('.'));
         let is_live = |own: &str| match own.split_once('.') {
             Some((table, name)) => keys::is_live(&format!("resource.{table}"), name),
             None => keys::is_live("resource", own),

@@ -92,7 +92,7 @@ pub(super) fn parse_clock(text: &str) -> Result<u16, String> {
     let hint = || format!("write hours and minutes such as \"02:00\", not \"{text}\"");
     let (hours, minutes) = text.trim().split_once(':').ok_or_else(hint)?;
     let number = |part: &str, digits: core::ops::RangeInclusive<usize>| {
-        let plain = digits.contains(&part.len()) && part.bytes().all(|it| it.is_ascii_digit());
+        let plain = digits.contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
         part.parse::<u16>().ok().filter(|_| plain)
     };
     let hours = number(hours, 1..=2).ok_or_else(hint)?;
@@ -137,10 +137,10 @@ pub(super) fn days_text(days: u8) -> String {
     let mut items = Vec::new();
     let mut day = 0_usize;
     while day < 7 {
-        let run = (day..7).take_while(|it| days >> it & 1 == 1).count();
+        let run = (day..7).take_while(|day| days >> day & 1 == 1).count();
         match run {
             0 => {}
-            1 | 2 => items.extend(DAYS[day..day + run].iter().map(|it| (*it).to_owned())),
+            1 | 2 => items.extend(DAYS[day..day + run].iter().map(|name| (*name).to_owned())),
             _ => items.push(format!("{}..{}", DAYS[day], DAYS[day + run - 1])),
         }
         day += run.max(1);

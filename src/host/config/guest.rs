@@ -68,7 +68,7 @@ impl MigrationConfig {
 
 /// The address that `{address}` stands for. A link-local one is useless without its interface, so it comes last.
 pub fn migration_address(addresses: &[std::net::SocketAddr]) -> IpAddr {
-    let is_link_local = |it: &IpAddr| matches!(it, IpAddr::V6(it) if it.is_unicast_link_local());
+    let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     let addresses = addresses.iter().map(std::net::SocketAddr::ip);
     let first = addresses.min_by_key(is_link_local);
     first.expect("a node has an address")
@@ -158,7 +158,8 @@ fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<Mig
     }
     // A `--migrateuri tcp://…` would bypass the tunnel. Files written by version 0.2.0 may contain one.
     let is_clear_text = |options: &[String]| {
-        options.iter().any(|it| it.contains("tcp://")) && !options.iter().any(|it| it == "--tls")
+        options.iter().any(|word| word.contains("tcp://"))
+            && !options.iter().any(|word| word == "--tls")
     };
     if let Some(at) = section.key_span("migrate-options")
         && to.as_deref() == Some(MigrationConfig::PEER)
@@ -193,9 +194,9 @@ pub(super) fn parse_target(text: &str) -> Result<String, String> {
 pub(super) fn parse_options(text: &str) -> Result<Vec<String>, String> {
     check_placeholders(text)?;
     let words = text.split_whitespace();
-    for option in words.clone().filter(|it| it.starts_with("--")) {
+    for option in words.clone().filter(|word| word.starts_with("--")) {
         let name = option.split('=').next().unwrap_or(option);
-        if let Some((_, harm)) = HARMFUL_OPTIONS.iter().find(|(it, _)| name.contains(it)) {
+        if let Some((_, harm)) = HARMFUL_OPTIONS.iter().find(|(part, _)| name.contains(part)) {
             return Err(format!("remove {}: it would {harm}", shown(name)));
         }
     }

@@ -20,12 +20,12 @@ use super::units::size_text;
 
 /// The value of `layout` for this row.
 pub fn layout_text(row: &VolumeRow) -> String {
-    let words = row.segments().map(|it| {
-        let sign = if it.is_tombstone { "-" } else { "" };
+    let words = row.segments().map(|segment| {
+        let sign = if segment.is_tombstone { "-" } else { "" };
         format!(
             "{sign}{}@{}",
-            it.volume.0,
-            size_text(BlockCount(it.start.0).bytes().0)
+            segment.volume.0,
+            size_text(BlockCount(segment.start.0).bytes().0)
         )
     });
     words.collect::<Vec<_>>().join(" ")
@@ -38,7 +38,7 @@ pub(super) fn parse_layout(text: &str) -> Result<VolumeRow, String> {
         let number = volume.strip_prefix('-');
         let start = parse_size(start)
             .ok()
-            .filter(|it| it.is_multiple_of(BLOCK_LEN))?;
+            .filter(|bytes| bytes.is_multiple_of(BLOCK_LEN))?;
         Some(Segment {
             volume: VolumeId(number.unwrap_or(volume).parse().ok()?),
             start: BlockIndex(start / BLOCK_LEN),
@@ -67,7 +67,7 @@ pub(super) fn row_of(
     volumes: &[VolumeConfig],
 ) -> Result<VolumeRow, LayoutMismatch> {
     let size_of = |id: VolumeId| {
-        let volume = volumes.iter().find(|it| it.id == id)?;
+        let volume = volumes.iter().find(|volume| volume.id == id)?;
         Some(
             volume
                 .size
@@ -89,8 +89,8 @@ pub(super) fn row_of(
     }
     for volume in volumes
         .iter()
-        .map(|it| it.id)
-        .filter(|it| layout.place(*it).is_none())
+        .map(|volume| volume.id)
+        .filter(|id| layout.place(*id).is_none())
     {
         // A new segment starts where the present last volume ends, by its configured size.
         let before = row
@@ -143,7 +143,7 @@ pub(super) fn check(
 /// fits depends on the view.
 pub fn with_layout_of(current: &ResourceConfig, new: &ResourceConfig) -> Option<ResourceConfig> {
     let is_same = |old: &VolumeConfig| {
-        let known = new.volumes.iter().find(|it| it.id == old.id);
+        let known = new.volumes.iter().find(|volume| volume.id == old.id);
         // Internal metadata are found by the size of volume 0.
         let is_fixed = old.id.0 == 0 && current.has_internal_meta();
         known.is_none_or(|known| {

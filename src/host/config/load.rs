@@ -81,13 +81,13 @@ pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> 
         Scope::Cluster => Listing::default(),
     };
     let ignored = Vec::from_iter(listing.ignored.iter().map(|path| ignored_warning(path)));
-    let is_unknown = |it: &Diagnostic| it.id == Code::UnknownGuest;
+    let is_unknown = |found: &Diagnostic| found.id == Code::UnknownGuest;
     match load_files(&directory.join("twinblk.toml"), &listing.files) {
         // Only if all files were read can no other one define the guest.
         Ok(Checked { mut warnings, .. })
             if scope == Scope::All && warnings.iter().any(is_unknown) =>
         {
-            for unknown in warnings.iter_mut().filter(|it| is_unknown(it)) {
+            for unknown in warnings.iter_mut().filter(|warning| is_unknown(warning)) {
                 unknown.id = Code::BadValue;
             }
             Err([warnings, ignored].concat())
@@ -126,7 +126,7 @@ pub fn load_usable(directory: &Path, earlier: Earlier<'_>) -> Result<Usable, Vec
     let cluster = cluster.map_err(|error| vec![*error])?;
     let Listing { mut files, ignored } = Listing::of(directory)?;
     // Oldest first: if nothing else decides a conflict between two files, the one changed last is refused.
-    files.sort_by_cached_key(|path| fs::metadata(path).and_then(|it| it.modified()).ok());
+    files.sort_by_cached_key(|path| fs::metadata(path).and_then(|file| file.modified()).ok());
     let (mut readable, mut unreadable) = (Vec::new(), Vec::new());
     for path in files {
         match read_source(FileKind::Resources, &path) {
@@ -219,7 +219,7 @@ impl Listing {
         let directory = config_dir.join("resources.d");
         let listed = fs::read_dir(&directory).and_then(|entries| {
             entries
-                .map(|it| Ok(it?.path()))
+                .map(|entry| Ok(entry?.path()))
                 .collect::<io::Result<Vec<_>>>()
         });
         let mut paths = match listed {

@@ -12,7 +12,8 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// A hint for the user.
 pub fn parse_log_level(text: &str) -> Result<String, String> {
     let (mut for_all, mut of_targets) = (None, String::new());
-    for part in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+    let parts = text.split(',').map(str::trim);
+    for part in parts.filter(|part| !part.is_empty()) {
         let Some((target, word)) = part.split_once('=') else {
             if for_all.replace(level(part)?).is_some() {
                 return Err(

@@ -82,8 +82,8 @@ impl ResourceConfig {
 
     /// Whether the metadata of either node are internal. Then the `size` of volume 0 says where they are.
     pub fn has_internal_meta(&self) -> bool {
-        let mut replicas = self.volumes.iter().take(1).flat_map(|it| &it.replicas);
-        replicas.any(|it| it.meta.is_none())
+        let first = self.volumes.first();
+        first.is_some_and(|volume| volume.replicas.iter().any(|replica| replica.meta.is_none()))
     }
 }
 

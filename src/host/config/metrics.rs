@@ -24,7 +24,7 @@ pub(super) fn resolve(
     nodes: &mut [NodeConfig],
     found: &mut Findings,
 ) -> MetricsConfig {
-    let each = match listen.map(|it| it.value) {
+    let each = match listen.map(|listen| listen.value) {
         None => Vec::new(),
         Some(PerNode::Same(text)) => return read(&text, nodes, found),
         Some(PerNode::Each(each)) => each,
@@ -72,7 +72,7 @@ fn read(text: &Located<&str>, nodes: &[NodeConfig], found: &mut Findings) -> Met
 impl Config {
     /// Where `node` serves its metrics.
     pub fn metrics_of(&self, node: NodeId) -> MetricsConfig {
-        let own = self.node(node).and_then(|it| it.metrics);
+        let own = self.node(node).and_then(|node| node.metrics);
         own.unwrap_or(self.metrics)
     }
 }

@@ -46,14 +46,16 @@ pub(super) fn resolve(
         }
     }
     warn_of_shared_address(&listen, nodes, found);
-    let by_node = listen.each_ref().map(|it| it.as_ref().map(|at| at.value));
+    let by_node = listen
+        .each_ref()
+        .map(|address| address.as_ref().map(|at| at.value));
     let tls_dir = match draft.tls_dir {
         None => tls_dir_default(&by_node),
         Some(text) if text.value.is_empty() => {
             refuse_clear_text(&listen, text.span, found);
             None
         }
-        Some(text) => path(&text, "tls-dir", found).map(|it| it.value),
+        Some(text) => path(&text, "tls-dir", found).map(|dir| dir.value),
     };
     NbdConfig {
         max_connections: draft.max_connections,
@@ -130,8 +132,8 @@ pub(super) fn refuse_cluster_address(
     found: &mut Findings,
 ) {
     let wanted = address.value;
-    let is_taken_by = |it: &SocketAddr| {
-        it.port() == wanted.port() && (it.ip() == wanted.ip() || wanted.ip().is_unspecified())
+    let is_taken_by = |other: &SocketAddr| {
+        other.port() == wanted.port() && (other.ip() == wanted.ip() || wanted.ip().is_unspecified())
     };
     let of_node = |node: &&NodeConfig| node.addresses.iter().any(is_taken_by);
     if let Some(node) = nodes.iter().find(of_node) {
@@ -160,7 +162,7 @@ fn warn_of_shared_address(
         format!("`listen` is {address} for both nodes, but only one of them can have that address");
     let each = nodes.iter().take(2);
     let each: Vec<_> = each
-        .map(|it| format!("{} = \"IP:PORT\"", key_text(&it.name)))
+        .map(|node| format!("{} = \"IP:PORT\"", key_text(&node.name)))
         .collect();
     let label = format!("write {{ {} }}", each.join(", "));
     found.at(Code::ListenShared, second.span, message, label);
@@ -170,8 +172,8 @@ fn warn_of_shared_address(
 fn refuse_clear_text(listen: &[Option<Located<SocketAddr>>; 2], span: Span, found: &mut Findings) {
     let non_loopback = listen.iter().flatten();
     let non_loopback = non_loopback
-        .map(|it| it.value)
-        .find(|it| !it.ip().is_loopback());
+        .map(|address| address.value)
+        .find(|address| !address.ip().is_loopback());
     if let Some(address) = non_loopback {
         let message = format!("`tls-dir` is empty, and {address} is not a loopback address");
         let label = "write the directory of the certificates: NBD between machines needs TLS";

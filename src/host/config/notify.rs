@@ -20,10 +20,10 @@ const DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Accepts nothing that sendmail could take for an option, a file, a program or another header.
 pub(super) fn parse_address(text: &str) -> Result<String, String> {
     let is_word = |part: &str| {
-        part.starts_with(|it: char| it.is_ascii_alphanumeric() || it == '_')
+        part.starts_with(|letter: char| letter.is_ascii_alphanumeric() || letter == '_')
             && part
                 .bytes()
-                .all(|it| it.is_ascii_alphanumeric() || b"._-+='".contains(&it))
+                .all(|byte| byte.is_ascii_alphanumeric() || b"._-+='".contains(&byte))
     };
     match text.len() <= ADDRESS_LEN_MAX && text.splitn(2, '@').all(is_word) {
         true => Ok(text.to_owned()),
@@ -40,7 +40,7 @@ pub(super) fn parse_webhook(text: &str) -> Result<String, String> {
 
 pub(super) fn parse_delay(text: &str) -> Result<Duration, String> {
     Some(parse_duration(text)?)
-        .filter(|it| (DELAY_MIN..=DELAY_MAX).contains(it))
+        .filter(|delay| (DELAY_MIN..=DELAY_MAX).contains(delay))
         .ok_or_else(|| "write a time from \"1s\" to \"1h\"".to_owned())
 }
 

@@ -66,7 +66,7 @@ impl Number {
             _ if may_be_thousands && !(number.contains('.') && number.contains(',')) => 0,
             _ => return None,
         };
-        let digits = Some(groups.concat()).filter(|it| it.len() <= DIGITS_MAX)?;
+        let digits = Some(groups.concat()).filter(|digits| digits.len() <= DIGITS_MAX)?;
         let number = Self {
             digits: digits.parse().ok()?,
             scale: 10_u128.pow(u32::try_from(decimals).ok()?),
@@ -221,7 +221,9 @@ pub fn parse_rate(text: &str) -> Result<Rate, String> {
     let hint = || "write \"auto\", \"unlimited\" or a rate such as \"250MiB/s\"".to_owned();
     let (number, unit) = Number::split(text).ok_or_else(hint)?;
     let per_second = ["/s", "/S", "/sec", "/second", "ps"];
-    let per_second = per_second.iter().find_map(|it| unit.strip_suffix(it));
+    let per_second = per_second
+        .iter()
+        .find_map(|suffix| unit.strip_suffix(suffix));
     let (power, is_binary, rest) = split_prefix(per_second.unwrap_or(unit).trim_end());
     let base: u64 = if is_binary || rest.is_empty() {
         1024

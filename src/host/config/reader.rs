@@ -272,7 +272,8 @@ impl<'a> Section<'a> {
     ) -> Option<Located<T>> {
         let value = self.value(key)?;
         let span = self.span_of(value);
-        let text = match value.get_ref().as_integer().filter(|it| it.radix() == 10) {
+        let integer = value.get_ref().as_integer();
+        let text = match integer.filter(|number| number.radix() == 10) {
             Some(number) => Located {
                 value: number.as_str(),
                 span,
@@ -446,7 +447,7 @@ fn join_dotted_name<'a>(
     value: &'a Spanned<DeValue<'a>>,
     inner: &[&str],
 ) -> Vec<(String, &'a Spanned<DeValue<'a>>)> {
-    let Some(table) = value.get_ref().as_table().filter(|it| !it.is_empty()) else {
+    let Some(table) = value.get_ref().as_table().filter(|table| !table.is_empty()) else {
         return vec![(name.to_owned(), value)];
     };
     let is_part = |(key, next): (&Spanned<DeString<'_>>, &Spanned<DeValue<'_>>)| {

@@ -55,7 +55,7 @@ pub(super) fn check(draft: Draft<'_>, found: &mut Findings) -> Option<Config> {
     found.given(&["domain"], |found| {
         super::workloads::check(&resources, found)
     });
-    let mut resources: Vec<_> = resources.into_iter().map(|it| it.value).collect();
+    let mut resources = Vec::from_iter(resources.into_iter().map(|resource| resource.value));
     resources.sort_by(|a, b| a.name.cmp(&b.name));
     devices.check(&nodes, found);
     let nbd = nbd::resolve(draft.nbd, &nodes, found);
@@ -77,7 +77,7 @@ fn check_pinged(pinged: &[Located<IpAddr>], nodes: &[NodeConfig], found: &mut Fi
     for pinged in pinged {
         let owns = |node: &&NodeConfig| {
             let mut own = node.addresses.iter();
-            node.role == NodeRole::Data && own.any(|it| it.ip() == pinged.value)
+            node.role == NodeRole::Data && own.any(|address| address.ip() == pinged.value)
         };
         if let Some(node) = nodes.iter().find(owns) {
             let message = format!("{} is an address of `{}`", pinged.value, node.name);
@@ -99,7 +99,7 @@ fn check_nodes(mut drafts: Vec<DraftNode>, found: &mut Findings) -> Option<Vec<N
         role: draft.role,
         libvirt: draft.libvirt,
         guest_memory_bytes: draft.guest_memory_bytes,
-        addresses: draft.addresses.iter().map(|it| it.value.socket).collect(),
+        addresses: Vec::from_iter(draft.addresses.iter().map(|address| address.value.socket)),
         metrics: None,
         written_addresses: draft
             .addresses
@@ -342,7 +342,7 @@ fn resolve(
         protocol: draft.protocol.map(|word| word.value),
         ahead: draft.ahead.terms,
         backup: draft.backup.map(|table| table.value),
-        layout: draft.layout.map(|it| it.value),
+        layout: draft.layout.map(|layout| layout.value),
         volumes: volumes?,
         ..draft.config
     })

@@ -141,7 +141,9 @@ pub fn next_due(schedule: Schedule, unix_seconds: u64) -> Option<u64> {
 pub fn shortest_interval(schedule: Schedule) -> Duration {
     let tomorrow = schedule.times().map(|time| time + DAY_SECONDS);
     let following = schedule.times().chain(tomorrow).skip(1);
-    let intervals = following.zip(schedule.times()).map(|(next, it)| next - it);
+    let intervals = following
+        .zip(schedule.times())
+        .map(|(next, time)| next - time);
     Duration::from_secs(intervals.min().unwrap_or(DAY_SECONDS).unsigned_abs())
 }
 
@@ -206,7 +208,7 @@ fn parse_times(text: &str) -> Result<Minutes, String> {
         let minute = u8::try_from(minute).map_err(|_| hint())?;
         for item in hours.split(',') {
             for hour in parse_hours(item).ok_or_else(hint)? {
-                if minutes[hour].replace(minute).is_some_and(|it| it != minute) {
+                if *minutes[hour].get_or_insert(minute) != minute {
                     return Err(too_often());
                 }
             }
@@ -218,11 +220,13 @@ fn parse_times(text: &str) -> Result<Minutes, String> {
 /// Parses `03`, `08..18` or `*`, each with an optional step: `00/6` is every sixth hour from midnight on.
 fn parse_hours(text: &str) -> Option<impl Iterator<Item = usize>> {
     let number = |text: &str| {
-        let is_plain = text.len() <= 2 && text.bytes().all(|it| it.is_ascii_digit());
-        text.parse::<usize>().ok().filter(|it| is_plain && *it < 24)
+        let is_plain = text.len() <= 2 && text.bytes().all(|byte| byte.is_ascii_digit());
+        text.parse::<usize>()
+            .ok()
+            .filter(|hour| is_plain && *hour < 24)
     };
     let (range, step) = match text.split_once('/') {
-        Some((range, step)) => (range, Some(number(step).filter(|it| *it > 0)?)),
+        Some((range, step)) => (range, Some(number(step).filter(|step| *step > 0)?)),
         None => (text, None),
     };
     let (first, last) = match range.split_once("..") {
@@ -240,7 +244,7 @@ fn days_of_month(date: &str) -> Option<u32> {
     if list == "*" {
         return Some(ALL_DAYS);
     }
-    let day = |text: &str| text.parse::<u32>().ok().filter(|it| (1..=31).contains(it));
+    let day = |text: &str| text.parse().ok().filter(|day| (1..=31_u32).contains(day));
     let mut days = 0;
     for item in list.split(',') {
         let (first, last) = item.split_once("..").unwrap_or((item, item));

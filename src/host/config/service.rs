@@ -74,9 +74,9 @@ pub(super) fn read_service(
     found: &mut Findings,
 ) -> GuestConfig {
     let mounts = section.repeated_sections("mount", found).into_iter();
-    let mounts = mounts.filter_map(|it| read_mount(it, found)).collect();
+    let mounts = Vec::from_iter(mounts.filter_map(|table| read_mount(table, found)));
     let addresses = section.repeated_sections("address", found).into_iter();
-    let addresses = addresses.filter_map(|it| read_address(it, found)).collect();
+    let addresses = Vec::from_iter(addresses.filter_map(|table| read_address(table, found)));
     let units = service::UNITS.items(&mut section, found);
     for unit in &units {
         if let Err(hint) = check_unit(unit.value) {
@@ -95,7 +95,7 @@ pub(super) fn read_service(
         service: Some(ServiceConfig(ServiceDefinition {
             mounts,
             addresses,
-            units: units.iter().map(|it| it.value.to_owned()).collect(),
+            units: units.iter().map(|unit| unit.value.to_owned()).collect(),
         })),
         on_demote,
         after,
@@ -134,8 +134,8 @@ fn read_address(mut section: Section<'_>, found: &mut Findings) -> Option<Addres
 
 /// Whether `text` is letters, digits and `others`, and cannot be taken for an option.
 fn is_word(text: &str, others: &str) -> bool {
-    let is_allowed = |it: char| it.is_ascii_alphanumeric() || others.contains(it);
-    text.starts_with(|it: char| it.is_ascii_alphanumeric()) && text.chars().all(is_allowed)
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || others.contains(letter);
+    text.starts_with(|first: char| first.is_ascii_alphanumeric()) && text.chars().all(is_allowed)
 }
 
 /// Refuses targets, sockets, timers and the like: stopping one leaves what it has started running.
@@ -149,7 +149,7 @@ fn check_unit(name: &str) -> Result<(), &'static str> {
 
 pub(super) fn parse_mount_point(text: &str) -> Result<PathBuf, String> {
     let path = Path::new(text);
-    let is_plain = path.components().all(|it| it != Component::ParentDir);
+    let is_plain = path.components().all(|part| part != Component::ParentDir);
     let is_printable = !text.contains(char::is_control);
     match path.is_absolute() && path.parent().is_some() && is_plain && is_printable {
         true => Ok(path.components().collect()),
@@ -167,7 +167,7 @@ pub(super) fn parse_fs_type(text: &str) -> Result<String, String> {
 pub(super) fn parse_mount_options(text: &str) -> Result<String, String> {
     // With these, mount(8) reports success although the volume is not what is mounted there.
     let harmful = ["bind", "rbind", "move", "remount", "loop", "nofail"];
-    if let Some(option) = text.split(',').find(|it| harmful.contains(it)) {
+    if let Some(option) = text.split(',').find(|option| harmful.contains(option)) {
         return Err(format!("remove `{option}`: it does not mount a volume"));
     }
     match text.is_empty() || text.starts_with('-') || text.contains(char::is_control) {
@@ -204,12 +204,12 @@ pub(super) fn parse_interface(text: &str) -> Result<String, String> {
 
 /// Parses a MAC address. Multicast addresses (lowest bit of the first byte) and all zeroes are refused.
 pub(super) fn parse_mac(text: &str) -> Result<Mac, String> {
-    let byte = |it: &str| {
-        let is_hex = it.len() == 2 && is_word(it, "");
-        u8::from_str_radix(it, 16).ok().filter(|_| is_hex)
+    let byte = |digits: &str| {
+        let is_hex = digits.len() == 2 && is_word(digits, "");
+        u8::from_str_radix(digits, 16).ok().filter(|_| is_hex)
     };
     let bytes: Option<Vec<u8>> = text.split(':').map(byte).collect();
-    match bytes.and_then(|it| <[u8; 6]>::try_from(it).ok()) {
+    match bytes.and_then(|bytes| <[u8; 6]>::try_from(bytes).ok()) {
         Some(bytes) if bytes[0] & 1 == 0 && bytes != [0; 6] => Ok(Mac(bytes)),
         _ => Err("write a unicast address such as \"02:00:00:00:01:50\"".to_owned()),
     }
@@ -228,11 +228,11 @@ pub(super) fn check(
         let ips = node
             .addresses
             .iter()
-            .map(|it| format!("address {}", it.ip()));
-        owners.extend(ips.map(|it| (it, format!("node {}", node.name))));
+            .map(|address| format!("address {}", address.ip()));
+        owners.extend(ips.map(|item| (item, format!("node {}", node.name))));
     }
-    let pinged = pinged.iter().map(|it| format!("address {}", it.value));
-    owners.extend(pinged.map(|it| (it, "`ping`".to_owned())));
+    let pinged = pinged.iter().map(|ip| format!("address {}", ip.value));
+    owners.extend(pinged.map(|item| (item, "`ping`".to_owned())));
     for Located { value, span } in resources {
         let Some(service) = service_of(value) else {
             continue;
@@ -248,8 +248,8 @@ pub(super) fn check(
                 refuse(what, "name it only once");
             }
         }
-        for volume in service.mounts.iter().map(|it| it.volume) {
-            if !value.volumes.iter().any(|it| it.id.0 == volume) {
+        for volume in service.mounts.iter().map(|mount| mount.volume) {
+            if !value.volumes.iter().any(|known| known.id.0 == volume) {
                 let what = format!("there is no volume {volume} to mount");
                 refuse(what, "write the `id` of a volume");
             }
@@ -279,8 +279,8 @@ impl ServiceDefinition {
 
     /// The units, mount points, volumes and addresses that no other service may use, each as messages name it.
     fn exclusive_items(&self, resource: &str) -> Vec<String> {
-        let mut exclusive_items: Vec<_> =
-            self.units.iter().map(|it| format!("unit {it}")).collect();
+        let mut exclusive_items =
+            Vec::from_iter(self.units.iter().map(|unit| format!("unit {unit}")));
         for mount in &self.mounts {
             exclusive_items.push(format!("mount point {}", mount.path.display()));
             exclusive_items.push(format!("volume {resource}/{}", mount.volume));
@@ -288,7 +288,8 @@ impl ServiceDefinition {
         for (nr, address) in self.addresses.iter().enumerate() {
             exclusive_items.push(format!("address {}", address.ip));
             // Several addresses on one interface may share a macvlan device, so its MAC address is listed once.
-            let shares = |it: &Address| it.mac == address.mac && it.interface == address.interface;
+            let shares =
+                |other: &Address| other.mac == address.mac && other.interface == address.interface;
             let mac = address
                 .mac
                 .filter(|_| !self.addresses[..nr].iter().any(shares));

@@ -306,7 +306,7 @@ fn read_pinged(section: &mut Section<'_>, found: &mut Findings) -> Vec<Located<I
             Ok(address) if is_link_local_or_mapped(address) => {
                 "write an address that means the same on both nodes"
             }
-            Ok(address) if pinged.iter().any(|it| it.value == address) => "it is named twice",
+            Ok(address) if pinged.iter().any(|known| known.value == address) => "it is named twice",
             Ok(_) if pinged.len() >= PINGED_MAX => "at most 16 addresses are allowed",
             Ok(value) => {
                 let span = text.span;
@@ -495,12 +495,12 @@ fn read_meta_options(section: &mut Section<'_>, found: &mut Findings) -> MetaOpt
     let slots = keys::volume::AL_EXTENTS.located(section, found);
     if let Some(few) = slots
         .as_ref()
-        .filter(|it| (1..u32::from(SLOTS_MIN)).contains(&it.value))
+        .filter(|slots| (1..u32::from(SLOTS_MIN)).contains(&slots.value))
     {
         let hint = format!("write at least {SLOTS_MIN}, or 0 for no activity log");
         bad_value(found, "al-extents", &few.value.to_string(), few.span, hint);
     }
-    if let Some(none) = slots.as_ref().filter(|it| it.value == 0) {
+    if let Some(none) = slots.as_ref().filter(|slots| slots.value == 0) {
         let message = "no activity log: after each crash of a host the whole resource is compared";
         let label = "until that has ended there is only one good copy";
         found.at(Code::NoActivityLog, none.span, message, label);

@@ -314,11 +314,11 @@ impl Config {
     pub fn resource(&self, name: &str) -> Option<&ResourceConfig> {
         match self
             .resources
-            .binary_search_by(|it| it.name.as_str().cmp(name))
+            .binary_search_by(|resource| resource.name.as_str().cmp(name))
         {
             Ok(at) => self.resources.get(at),
             // The resources are sorted when loaded, but a caller may have reordered them since.
-            Err(_) => self.resources.iter().find(|it| it.name == name),
+            Err(_) => self.resources.iter().find(|resource| resource.name == name),
         }
     }
 
@@ -368,7 +368,7 @@ impl ResourceConfig {
     /// may be configured but not added yet.
     pub fn replica_ids(&self) -> Vec<ResourceId> {
         let row = self.row();
-        row.beginnings().map(|it| it.identity(self.id())).collect()
+        Vec::from_iter(row.beginnings().map(|row| row.identity(self.id())))
     }
 }
 

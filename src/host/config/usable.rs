@@ -43,7 +43,9 @@ pub struct RefusedFile {
 impl RefusedFile {
     /// The id of its first error.
     pub fn id(&self) -> Code {
-        self.errors.first().map_or(Code::ConfigSyntax, |it| it.id)
+        self.errors
+            .first()
+            .map_or(Code::ConfigSyntax, |error| error.id)
     }
 
     /// Its first error in one line, without the file's own path.
@@ -55,7 +57,7 @@ impl RefusedFile {
             true => String::new(),
             false => format!(" ({})", first.label),
         };
-        match first.place.as_ref().filter(|it| it.path == self.path) {
+        match first.place.as_ref().filter(|place| place.path == self.path) {
             Some(place) => format!("line {}: {}{label}", place.line, first.message),
             None => format!("{}{label}", first.message.replace(&self.path, "it")),
         }
@@ -85,7 +87,7 @@ impl Earlier<'_> {
     fn of(&self, path: &str) -> Option<&SourceFile> {
         let name = Path::new(path).file_name();
         let mut files = self.files.iter();
-        files.find(|it| Path::new(&it.path).file_name() == name)
+        files.find(|file| Path::new(&file.path).file_name() == name)
     }
 }
 
@@ -98,19 +100,22 @@ struct Refusals<'a> {
 impl Refusals<'_> {
     /// Refuses a file. Returns the earlier text that is to be tried in its place.
     fn refuse(&mut self, path: &str, text: &str, found: Vec<Diagnostic>) -> Option<SourceFile> {
-        if let Some(known) = self.refused.iter_mut().find(|it| it.path == path) {
+        if let Some(known) = self.refused.iter_mut().find(|file| file.path == path) {
             // A second refusal of this path is about its earlier text, so nothing replaces the file.
             known.is_replaced = false;
             return None;
         }
         let earlier = self.earlier.of(path);
-        let texts = earlier.map(|it| it.text.as_str()).into_iter().chain([text]);
+        let texts = earlier
+            .map(|file| file.text.as_str())
+            .into_iter()
+            .chain([text]);
         let mut resources: Vec<_> = texts.flat_map(names_in).chain(stem(path)).collect();
         resources.dedup();
         let replacement = earlier.filter(|_| self.earlier.are_running);
         self.refused.push(RefusedFile {
             path: path.to_owned(),
-            errors: found.into_iter().filter(|it| !it.id.is_warning()).collect(),
+            errors: Vec::from_iter(found.into_iter().filter(|error| !error.id.is_warning())),
             resources: resources.into_iter().map(str::to_owned).collect(),
             is_replaced: replacement.is_some(),
         });
@@ -165,14 +170,15 @@ pub(super) fn select(
             Err(found) => found,
         };
         let is_in = |error: &Diagnostic, file: &SourceFile| {
-            !error.id.is_warning() && error.place.as_ref().is_some_and(|it| it.path == file.path)
+            let place = error.place.as_ref();
+            !error.id.is_warning() && place.is_some_and(|place| place.path == file.path)
         };
-        let is_blamed = |at: &usize| found.iter().any(|it| is_in(it, &files[*at]));
+        let is_blamed = |at: &usize| found.iter().any(|error| is_in(error, &files[*at]));
         let Some(at) = (1..files.len()).find(is_blamed) else {
             return Err(found);
         };
         let loser = files.remove(at);
-        let errors = found.into_iter().filter(|it| is_in(it, &loser)).collect();
+        let errors = Vec::from_iter(found.into_iter().filter(|error| is_in(error, &loser)));
         untried.extend(refusals.refuse(&loser.path, &loser.text, errors));
     };
     refusals.refused.sort_by(|a, b| a.path.cmp(&b.path));
@@ -188,7 +194,7 @@ pub(super) fn select(
 /// `web-copy.toml` if both define `web`.
 fn rank(file: &SourceFile, earlier: Earlier<'_>) -> (bool, bool, bool) {
     let earlier = earlier.of(&file.path);
-    let is_unchanged = earlier.is_some_and(|it| it.text == file.text);
+    let is_unchanged = earlier.is_some_and(|old| old.text == file.text);
     let is_named = names_in(&file.text).any(|name| Some(name) == stem(&file.path));
     (!is_unchanged, earlier.is_none(), !is_named)
 }

@@ -46,7 +46,7 @@ pub fn vhost_socket_of(first: &Path, row: &VolumeRow, volume: VolumeId) -> PathB
 
 /// Splits a name that ends like that of a further volume's socket. No resource with `vhost-user` has such a name.
 pub(super) fn split_number(name: &str) -> Option<(&str, &str)> {
-    let is_number = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     name.rsplit_once('.').filter(|(_, end)| is_number(end))
 }
 

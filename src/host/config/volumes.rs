@@ -62,7 +62,7 @@ pub(super) fn resolve(
             devices.note(node, format!("meta of {resource}"), &meta[node.index()]);
         }
     }
-    if let Some(internal) = meta.iter().find(|it| is_internal(it)) {
+    if let Some(internal) = meta.iter().find(|path| is_internal(path)) {
         check_internal(resource, &volumes[0], snapshot, internal.span, found);
     }
     let meta = meta.map(|path| (!is_internal(&path)).then_some(path.value));

@@ -47,10 +47,10 @@ impl<'a> Workloads<'a> {
 
     /// The workloads that must not share a host with `name`. The rule is symmetric: either of the two may state it.
     pub fn partners(&self, name: &str) -> Vec<&'a str> {
-        let own = self.0.get(name).map_or(&[][..], |it| it.apart_from);
-        let names = |list: &[String], name: &str| list.iter().any(|it| it == name);
+        let own = self.0.get(name).map_or(&[][..], |own| own.apart_from);
+        let names = |list: &[String], name: &str| list.iter().any(|listed| listed == name);
         let all = self.0.iter();
-        all.filter(|(other, it)| names(own, other) || names(it.apart_from, name))
+        all.filter(|(other, rules)| names(own, other) || names(rules.apart_from, name))
             .map(|(other, _)| *other)
             .collect()
     }
@@ -75,7 +75,7 @@ impl<'a> Workloads<'a> {
     pub fn predecessors(&self, name: &'a str) -> Vec<&'a str> {
         let (mut found, mut seen, mut to_visit) = (Vec::new(), BTreeSet::new(), vec![name]);
         while let Some(one) = to_visit.pop() {
-            for other in self.0.get(one).map_or(&[][..], |it| it.after) {
+            for other in self.0.get(one).map_or(&[][..], |rules| rules.after) {
                 if seen.insert(other) {
                     found.push(other.as_str());
                     to_visit.push(other);
@@ -91,8 +91,9 @@ impl<'a> Workloads<'a> {
         let known = earlier
             .iter()
             .chain([&name])
-            .filter_map(|it| self.0.get(it));
-        (known.map(|it| it.priority).fold(0, u32::max), earlier.len())
+            .filter_map(|name| self.0.get(name));
+        let priority = known.map(|rules| rules.priority).fold(0, u32::max);
+        (priority, earlier.len())
     }
 
     /// Two workloads whose `prefer` contradicts `sides` (from [`Self::sides`]): they prefer the same host although they
@@ -111,14 +112,17 @@ impl<'a> Workloads<'a> {
 
 /// Reports unknown names, cycles in `after`, and `apart-from` rules that cannot be satisfied.
 pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings) {
-    let all = Workloads::of(resources.iter().map(|it| &it.value));
+    let all = Workloads::of(resources.iter().map(|resource| &resource.value));
     for Located { value, span } in resources {
         let Some(guest) = &value.guest else {
             continue;
         };
         let name = guest.domain.as_str();
         for (key, others) in [("after", &guest.after), ("apart-from", &guest.apart_from)] {
-            for other in others.iter().filter(|it| !all.0.contains_key(it.as_str())) {
+            for other in others
+                .iter()
+                .filter(|other| !all.0.contains_key(other.as_str()))
+            {
                 // This is a warning, which only a strict load of all files turns into an error. Otherwise one broken
                 // file would also disable the resources that refer to its guest.
                 let message = format!("`{key}` of {name}: no guest is named {}", shown(other));

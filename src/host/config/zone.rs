@@ -41,7 +41,7 @@ impl ZoneRules for NamedZone {
 
     fn unix_seconds(&self, local_seconds: i64) -> i64 {
         Timestamp::from_second(local_seconds)
-            .and_then(|it| self.rules().to_timestamp(Offset::UTC.to_datetime(it)))
+            .and_then(|local| self.rules().to_timestamp(Offset::UTC.to_datetime(local)))
             .map_or(local_seconds, Timestamp::as_second)
     }
 }
@@ -56,7 +56,7 @@ pub fn parse_zone(text: &str) -> Result<Zone, String> {
     let (name, built_in) = name.zip(built_in.as_ref()).ok_or_else(|| unknown(text))?;
     let rules = jiff::tz::db().get(name).unwrap_or(built_in.clone());
     let mut named = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(known) = named.iter().copied().find(|it| it.name == name) {
+    if let Some(known) = named.iter().copied().find(|zone| zone.name == name) {
         *known.rules.write().unwrap_or_else(PoisonError::into_inner) = rules;
         return Ok(Zone::new(known));
     }
@@ -70,14 +70,14 @@ pub fn parse_zone(text: &str) -> Result<Zone, String> {
 
 fn unknown(text: &str) -> String {
     let database = TimeZoneDatabase::bundled();
-    let names = Vec::from_iter(database.available().map(|it| it.to_string()));
+    let names = Vec::from_iter(database.available().map(|name| name.to_string()));
     let is_its_city = |name: &&String| {
         name.rsplit_once('/')
             .is_some_and(|(_, city)| city.eq_ignore_ascii_case(text))
     };
     let close = names.iter().find(is_its_city).map(String::as_str);
     // Abbreviations resemble each other, but mean other parts of the world.
-    let places = (names.iter().map(String::as_str)).filter(|it| it.contains('/'));
+    let places = (names.iter().map(String::as_str)).filter(|name| name.contains('/'));
     match close.or_else(|| did_you_mean(text, places)) {
         Some(close) => format!("{text:?} is no time zone; did you mean \"{close}\"?"),
         None => format!(

@@ -184,7 +184,7 @@ pub fn is_still_zero(disk: &Path, end: ByteLen) -> Option<bool> {
 
 /// The format whose signature is in `begin`, the first bytes of a disk.
 fn known_format(begin: &[u8]) -> Option<&'static str> {
-    let has = |at: usize, mark: &[u8]| begin.get(at..).is_some_and(|it| it.starts_with(mark));
+    let has = |at: usize, mark: &[u8]| begin.get(at..).is_some_and(|rest| rest.starts_with(mark));
     let known = SIGNATURES.iter().find(|(at, mark, _)| has(*at, mark));
     let known = known.map(|(.., what)| *what);
     known.or_else(|| {

@@ -36,13 +36,13 @@ pub fn neighbours<'c>(
     node: NodeId,
     own: &str,
 ) -> Vec<Neighbour> {
-    let others = resources.into_iter().filter(|it| it.name != own);
-    let neighbour = |it: &ResourceConfig| {
-        let replicas = it.volumes.iter().map(|volume| volume.replica(node));
+    let others = resources.into_iter().filter(|other| other.name != own);
+    let neighbour = |other: &ResourceConfig| {
+        let replicas = other.volumes.iter().map(|volume| volume.replica(node));
         Neighbour {
-            name: it.name.clone(),
-            meta: it.meta(node),
-            disks: replicas.map(|it| it.disk.clone()).collect(),
+            name: other.name.clone(),
+            meta: other.meta(node),
+            disks: replicas.map(|replica| replica.disk.clone()).collect(),
         }
     };
     others.map(neighbour).collect()
@@ -59,15 +59,15 @@ pub fn owner_among<'n>(
     }
     // Some cheap disks all have the same serial number. If a neighbour's own disk is in its place, this one is not
     // the neighbour's, too.
-    let in_place = |it: &Neighbour| {
-        let mut disks = it.disks.iter();
+    let in_place = |other: &Neighbour| {
+        let mut disks = other.disks.iter();
         disks.any(|disk| disk_identity::at(disk) == *device && !is_same(disk, path))
     };
-    let mut owners = neighbours.iter().filter(|it| {
-        let superblock = superblock_in(&it.meta);
-        superblock.is_some_and(|own| holds(&own, it.disks.len(), device)) && !in_place(it)
+    let mut owners = neighbours.iter().filter(|other| {
+        let superblock = superblock_in(&other.meta);
+        superblock.is_some_and(|own| holds(&own, other.disks.len(), device)) && !in_place(other)
     });
-    owners.next().map(|it| it.name.as_str())
+    owners.next().map(|owner| owner.name.as_str())
 }
 
 /// Whether metadata, whose resource is configured with so many `disks`, know `device` and have not released it. A volume
@@ -75,21 +75,21 @@ pub fn owner_among<'n>(
 fn holds(superblock: &Superblock, disks: usize, device: &DeviceIdentity) -> bool {
     let is_released = |place: usize| {
         superblock.row.as_ref().is_some_and(|row| {
-            let staying = (0..row.count()).filter(|it| row.tombstone(*it).is_none());
+            let staying = (0..row.count()).filter(|place| row.tombstone(*place).is_none());
             row.tombstone(place).is_some() && disks <= staying.count()
         })
     };
     let mut known = superblock.devices.iter().enumerate();
-    known.any(|(place, it)| it == device && !is_released(place))
+    known.any(|(place, stored)| stored == device && !is_released(place))
 }
 
 /// All ids by which the replica whose metadata are in `meta` may know `resource`: those of the configured volumes,
 /// and the one in the metadata if these also name volumes that never joined and are not configured any more.
 pub fn replica_ids_in(resource: &ResourceConfig, meta: &MetaPlace) -> Vec<ResourceId> {
     let superblock = superblock_in(meta);
-    let longer = superblock.filter(|it| is_longer(it, resource.id(), &resource.row()));
+    let longer = superblock.filter(|stored| is_longer(stored, resource.id(), &resource.row()));
     let mut ids = resource.replica_ids();
-    ids.extend(longer.map(|it| it.resource));
+    ids.extend(longer.map(|stored| stored.resource));
     ids
 }
 

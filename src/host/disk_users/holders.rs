@@ -33,10 +33,10 @@ impl Holders {
 
     fn below(dir: &Path) -> Self {
         let partitions = entries(dir).into_iter();
-        let partitions = partitions.filter(|it| it.join("partition").exists());
+        let partitions = partitions.filter(|dir| dir.join("partition").exists());
         let all = partitions.chain([dir.to_owned()]);
         let mut found = Self::default();
-        for holder in all.flat_map(|it| entries(&it.join("holders"))) {
+        for holder in all.flat_map(|dir| entries(&dir.join("holders"))) {
             let Some(name) = attribute(&holder, "dm/name") else {
                 let name = holder.file_name().unwrap_or_default();
                 found.devices.insert(format!("/dev/{}", name.display()));
@@ -61,7 +61,7 @@ impl Holders {
             let step = format!("if this host does not need it, stop {devices}");
             return (!devices.is_empty()).then(|| (format!("it is held by {devices}"), vec![step]));
         }
-        let names: Vec<_> = self.groups.iter().map(|it| it.name.as_str()).collect();
+        let names = Vec::from_iter(self.groups.iter().map(|group| group.name.as_str()));
         let why = format!(
             "this host's LVM has activated the volume group {} on it, so it is held by {devices}",
             names.join(", ")
@@ -87,7 +87,8 @@ impl Group {
 
 /// Whether `disk` is a block device that LVM may scan: by default it does not look into logical volumes.
 pub fn may_be_scanned_by_lvm(disk: &Path) -> bool {
-    let is_volume = |dir: &Path| attribute(dir, "dm/uuid").is_some_and(|it| it.starts_with("LVM-"));
+    let is_volume =
+        |dir: &Path| attribute(dir, "dm/uuid").is_some_and(|uuid| uuid.starts_with("LVM-"));
     sysfs_dir(disk).is_some_and(|dir| !is_volume(&dir))
 }
 

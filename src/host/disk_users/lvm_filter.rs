@@ -23,9 +23,9 @@ fn step_below(dev: &Path, disk: &Path) -> String {
         );
     };
     let name = name.to_string_lossy();
-    let literal = name.chars().map(|it| match ".+*?()$".contains(it) {
-        true => format!("[{it}]"),
-        false => it.to_string(),
+    let literal = name.chars().map(|char| match ".+*?()$".contains(char) {
+        true => format!("[{char}]"),
+        false => char.to_string(),
     });
     format!(
         "to hide a guest's disk from LVM, write global_filter = [ \"r|^{}(-?p(art)?[0-9]+)?$|\" ] into the section \
@@ -48,7 +48,7 @@ fn lasting_name(dev: &Path, disk: &Path) -> Option<PathBuf> {
         links
             .filter(|link| !link.file_name().to_string_lossy().starts_with("lvm-pv-"))
             .map(|link| link.path())
-            .filter(|link| fs::canonicalize(link).is_ok_and(|it| it == device))
+            .filter(|link| fs::canonicalize(link).is_ok_and(|target| target == device))
             .min()
     })
 }

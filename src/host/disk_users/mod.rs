@@ -63,7 +63,7 @@ pub fn is_device(path: &Path) -> bool {
 
 /// Whether both paths lead to the same file or device.
 pub fn is_same(a: &Path, b: &Path) -> bool {
-    let identity = |path| fs::metadata(path).map(|it| identity(&it));
+    let identity = |path| fs::metadata(path).map(|file| identity(&file));
     matches!((identity(a), identity(b)), (Ok(a), Ok(b)) if a == b)
 }
 
@@ -79,7 +79,7 @@ pub fn release_advice(user: &str) -> String {
 pub fn explain_busy_disk(disk: &Path) -> (String, Vec<String>) {
     let if_resource = "if a resource uses it: twinadm down RES".to_owned();
     let found = fs::metadata(disk).ok();
-    let Some(device) = found.filter(|it| it.file_type().is_block_device()) else {
+    let Some(device) = found.filter(|found| found.file_type().is_block_device()) else {
         let why = "a daemon has it attached, another program has locked it, or a process that ended is still writing \
                    to it";
         return (why.to_owned(), vec![if_resource]);
@@ -133,7 +133,7 @@ fn loop_device(disks: &[PathBuf], opens: Opens) -> Option<(PathBuf, String)> {
         let says = |name| fs::read_to_string(device.path().join(name)).unwrap_or_default();
         let file = says("loop/backing_file");
         let file = Path::new(file.trim_end());
-        let found = wanted.iter().find(|it| it.is_at(file, file))?;
+        let found = wanted.iter().find(|disk| disk.is_at(file, file))?;
         let name = format!("/dev/{}", device.file_name().display());
         (opens == Opens::Any || says("ro").trim() != "1").then(|| (found.path.to_owned(), name))
     })
@@ -164,7 +164,7 @@ impl<'a> Wanted<'a> {
             Identity::BlockDevice(_) => name.starts_with("/dev"),
             Identity::File { .. } => name.file_name() == Some(&self.name),
         };
-        may_be && fs::metadata(path).is_ok_and(|it| identity(&it) == self.identity)
+        may_be && fs::metadata(path).is_ok_and(|file| identity(&file) == self.identity)
     }
 }
 

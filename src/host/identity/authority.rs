@@ -151,7 +151,7 @@ pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
 pub(super) fn is_key_of(key: &[u8], certificate: &CertificateDer<'_>) -> bool {
     KeyPair::try_from(key).is_ok_and(|pair| {
         let public = pair.public_key_raw();
-        certificate.windows(public.len()).any(|it| it == public)
+        certificate.windows(public.len()).any(|key| key == public)
     })
 }
 

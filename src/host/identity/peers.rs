@@ -158,7 +158,7 @@ impl PeerTls {
     /// Whether `certificate` is that of the node with this index. That it is of the authority has been checked by
     /// TLS.
     pub fn is_of(&self, certificate: Option<&CertificateDer<'_>>, node: usize) -> bool {
-        certificate.is_some_and(|it| is_valid_for_name(it, &self.names[node]))
+        certificate.is_some_and(|der| is_valid_for_name(der, &self.names[node]))
     }
 }
 
@@ -209,7 +209,7 @@ fn server_name(cluster_id: u128, node: &str) -> Result<ServerName<'static>, Inva
 
 fn is_valid_for_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     let certificate = EndEntityCert::try_from(certificate);
-    certificate.is_ok_and(|it| it.verify_is_valid_for_subject_name(name).is_ok())
+    certificate.is_ok_and(|parsed| parsed.verify_is_valid_for_subject_name(name).is_ok())
 }
 
 /// Begins TLS with a joining node, on the issuer. The joining node has no certificate yet. The issuer shows its own
@@ -301,7 +301,7 @@ impl ServerCertVerifier for Pinned {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let authority = chain.iter().find(|it| fingerprint(it) == self.authority);
+        let authority = chain.iter().find(|der| fingerprint(der) == self.authority);
         let refused = |why| Error::InvalidCertificate(why);
         let authority = authority.ok_or(refused(CertificateError::UnknownIssuer))?;
         let anchor = anchor_from_trusted_cert(authority)

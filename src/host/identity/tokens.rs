@@ -150,14 +150,14 @@ fn load(dir: &Path, now_unix: u64) -> Result<Vec<Entry>, KeysError> {
 fn save(dir: &Path, entries: &[Entry]) -> Result<(), KeysError> {
     let text: String = entries
         .iter()
-        .map(|it| {
+        .map(|entry| {
             format!(
                 "{:016x} {} {} {} {}\n",
-                it.id,
-                hex::encode(it.hash),
-                it.expires,
-                it.failed_attempts,
-                it.node
+                entry.id,
+                hex::encode(entry.hash),
+                entry.expires,
+                entry.failed_attempts,
+                entry.node
             )
         })
         .collect();

@@ -151,11 +151,11 @@ impl Domain {
         commands.extend(
             targets
                 .iter()
-                .map(|it| vec!["blockjob", "--pivot", "--", uuid, it]),
+                .map(|target| vec!["blockjob", "--pivot", "--", uuid, target]),
         );
         let shell = Program::new("sh")
             .args(["-c", PIVOT_SCRIPT, "pivot", self.libvirt.uri()])
-            .args([commands, if_pausing("resume")].map(|it| script(&it, "; ")))
+            .args([commands, if_pausing("resume")].map(|list| script(&list, "; ")))
             .args(before_resume)
             .stdin(lock.map_or_else(Stdio::null, Stdio::from))
             .stdout(Stdio::null())
@@ -235,7 +235,7 @@ fn newest_sample(
 /// system instance has this directory.
 fn sync_definitions() {
     File::open("/etc/libvirt/qemu")
-        .and_then(|it| it.sync_all())
+        .and_then(|dir| dir.sync_all())
         .ok();
 }
 

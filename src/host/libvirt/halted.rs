@@ -56,7 +56,7 @@ impl Halted {
         let answer = ask(&before);
         if matches!(answer, Err(LibvirtError::TimedOut { .. })) {
             let now = Self::of(libvirt);
-            if now.0.iter().any(|it| !before.contains(&it.name)) {
+            if now.0.iter().any(|guest| !before.contains(&guest.name)) {
                 return ask(&now);
             }
         }
@@ -70,7 +70,9 @@ impl Halted {
 
     fn find(&self, domain: &str) -> Option<&HaltedDomain> {
         let mut all = self.0.iter();
-        all.find(|it| it.name == domain || uuid_of(&it.live).is_some_and(|uuid| uuid == domain))
+        all.find(|guest| {
+            guest.name == domain || uuid_of(&guest.live).is_some_and(|uuid| uuid == domain)
+        })
     }
 
     /// The reply to the command `words`, if that asks for the definition of a halted domain.

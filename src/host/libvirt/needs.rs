@@ -170,7 +170,7 @@ fn expect(holds: bool, otherwise: &str) -> Result<()> {
 
 fn is_packaged_qemu(path: &str) -> bool {
     let arch = path.strip_prefix("/usr/bin/qemu-system-");
-    arch.is_some_and(|it| !it.contains('/'))
+    arch.is_some_and(|arch| !arch.contains('/'))
         || ["/usr/bin/kvm", "/usr/libexec/qemu-kvm"].contains(&path)
 }
 
@@ -226,10 +226,10 @@ fn fact_from_replies(need: &Need, state: &str, definition: &str) -> Fact {
     let implies = match need {
         Need::Network(_) => network_needs(definition),
         Need::PoolVolume { volume, .. } => {
-            let directory = pool_path(definition).filter(|it| !it.starts_with("/dev"));
+            let directory = pool_path(definition).filter(|path| !path.starts_with("/dev"));
             Vec::from_iter(
                 directory
-                    .map(|it| Need::input(&format!("{it}/{volume}"), /* is_qcow2 */ false)),
+                    .map(|dir| Need::input(&format!("{dir}/{volume}"), /* is_qcow2 */ false)),
             )
         }
         _ => Vec::new(),

@@ -22,21 +22,22 @@ use crate::program::{NO_TIMEOUT, Output, Program};
 /// The volume groups of this machine.
 pub fn groups() -> Result<Vec<String>, LvmError> {
     let rows = query("vgs", "vg_name", &[])?;
-    Ok(rows.into_iter().map(|it| it.vg_name).collect())
+    Ok(rows.into_iter().map(|row| row.vg_name).collect())
 }
 
 /// The thin pools of this machine; none if LVM does not answer.
 pub fn thin_pools() -> Vec<Volume> {
     let rows = query("lvs", "vg_name,lv_name", &["-S", "segtype=thin-pool"]);
     let rows = rows.into_iter().flatten();
-    rows.map(|it| Volume::new(it.vg_name, it.lv_name)).collect()
+    rows.map(|row| Volume::new(row.vg_name, row.lv_name))
+        .collect()
 }
 
 /// The physical volumes that belong to a group, each with the name of that.
 pub fn physical_volumes() -> Result<Vec<(PathBuf, String)>, LvmError> {
     let rows = query("pvs", "pv_name,vg_name", &[])?.into_iter();
-    let used = rows.filter(|it| !it.vg_name.is_empty());
-    Ok(used.map(|it| (it.pv_name, it.vg_name)).collect())
+    let used = rows.filter(|row| !row.vg_name.is_empty());
+    Ok(used.map(|row| (row.pv_name, row.vg_name)).collect())
 }
 
 /// Whether LVM's configuration hides the device. LVM has no report for that, only these messages.
@@ -44,14 +45,14 @@ pub fn is_filtered(device: &Path) -> bool {
     const HIDDEN: [&str; 2] = ["rejected by filter config", "not in devices file"];
     // Without a column of the group, pvs does not say why it skips a device.
     let rows = query("pvs", "pv_name,vg_name", &["--", &device.to_string_lossy()]);
-    rows.is_err_and(|error| HIDDEN.iter().any(|it| error.mentions(it)))
+    rows.is_err_and(|error| HIDDEN.iter().any(|words| error.mentions(words)))
 }
 
 /// Whether LVM may activate a volume group at boot although its filter rejects the disk by a name in `/dev/disk`.
 pub fn ignores_filter_at_boot() -> bool {
     // `lvm config` fails for a key that is not set.
     let ask = |words: &[&str]| run("lvm", words, Duration::from_secs(10));
-    ask(&["version"]).is_ok_and(|it| filters_by_kernel_name(&it))
+    ask(&["version"]).is_ok_and(|version| filters_by_kernel_name(&version))
         && ask(&["config", "activation/auto_activation_volume_list"]).is_err()
 }
 
@@ -89,7 +90,7 @@ fn run(program: &'static str, arguments: &[&str], timeout: Duration) -> Result<S
         .run(timeout);
     output
         .and_then(Output::success)
-        .map_err(|it| LvmError::of(program, it))
+        .map_err(|error| LvmError::of(program, error))
 }
 
 /// Without the variable, LVM first warns about files that its caller has open.

@@ -75,7 +75,7 @@ impl Row {
     }
 
     pub(crate) fn has_tag(&self, tag: &str) -> bool {
-        self.lv_tags.split(',').any(|it| it == tag)
+        self.lv_tags.split(',').any(|known| known == tag)
     }
 
     pub(crate) fn is_thin_pool(&self) -> bool {
@@ -131,7 +131,7 @@ impl Listing {
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<&Row> {
-        self.0.iter().find(|it| it.lv_name == name)
+        self.0.iter().find(|row| row.lv_name == name)
     }
 }
 
@@ -162,7 +162,7 @@ pub(super) fn query(
 fn parse(report: &str, section: &str, columns: &str) -> Option<Vec<Row>> {
     let report: Value = serde_json::from_str(report).ok()?;
     let row = |row: &Value| {
-        let is_complete = columns.split(',').all(|it| row.get(it).is_some());
+        let is_complete = columns.split(',').all(|column| row.get(column).is_some());
         Row::deserialize(row).ok().filter(|_| is_complete)
     };
     report["report"][0][section]
@@ -196,7 +196,7 @@ fn usage<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Usage>, D::Error>
     let digits = text
         .split_once('.')
         .map(|(whole, rest)| format!("{whole}{rest:0<2.2}"));
-    Ok(digits.and_then(|it| it.parse().ok()).map(Usage))
+    Ok(digits.and_then(|digits| digits.parse().ok()).map(Usage))
 }
 
 #[cfg(test)]

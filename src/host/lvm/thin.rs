@@ -80,8 +80,8 @@ impl ThinPool {
         let dump = || -> Result<_, ProgramError> {
             let tool = ["thin_dump", "--dev-id", &id.to_string()];
             let mut running = self.with_snapshot(shell, &tool, None)?.spawn()?;
-            let parsed = thin_dump::parse(BufReader::new(&mut running), id, |it| {
-                mapped(byte(it.start)..byte(it.end))
+            let parsed = thin_dump::parse(BufReader::new(&mut running), id, |run| {
+                mapped(byte(run.start)..byte(run.end))
             });
             running.finish(NO_TIMEOUT)?.success().map(|_| parsed)
         };
@@ -103,9 +103,9 @@ impl ThinPool {
         flock(&lock, FlockOperation::LockExclusive)?;
         Ok(with_environment(shell.into())
             .args(["-c", WITH_SNAPSHOT, "sh"])
-            .arg(self.volume().map(|it| it.to_string()).unwrap_or_default())
-            .args([major(self.device), minor(self.device)].map(|it| it.to_string()))
-            .arg(memory_kib.map(|it| it.to_string()).unwrap_or_default())
+            .arg(self.volume().map_or_default(|volume| volume.to_string()))
+            .args([major(self.device), minor(self.device)].map(|number| number.to_string()))
+            .arg(memory_kib.map_or_default(|kib| kib.to_string()))
             // An option follows `--metadata-snap`, since some versions take a value for it.
             .args([tool[0], "--metadata-snap"])
             .args(&tool[1..])
@@ -160,7 +160,7 @@ impl ThinVolume {
                     _ => ranges.push(range),
                 }
             })?;
-        ranges.sort_unstable_by_key(|it| it.start);
+        ranges.sort_unstable_by_key(|range| range.start);
         Ok(ranges)
     }
 
@@ -175,7 +175,7 @@ impl ThinVolume {
         if !is_reliable(&version.map_err(|_| LvmError::NoThinDelta)?) {
             return Err(LvmError::UnreliableThinDelta);
         }
-        let [left, right] = [base.id, self.id].map(|it| it.to_string());
+        let [left, right] = [base.id, self.id].map(|id| id.to_string());
         let tool = ["thin_delta", "--snap1", &left, "--snap2", &right];
         let compare = || {
             let program =
@@ -219,9 +219,9 @@ fn device_node(device: u64) -> io::Result<PathBuf> {
 /// Whether this version of `thin_delta` can be trusted. Versions 1.0.0 to 1.0.5 merge adjacent chunks without checking
 /// where their data are, and so report changed chunks as equal. An unknown version is not trusted either.
 fn is_reliable(version: &str) -> bool {
-    let version = version.trim_start_matches(|it: char| !it.is_ascii_digit());
+    let version = version.trim_start_matches(|letter: char| !letter.is_ascii_digit());
     let mut numbers = version
-        .split(|it: char| !it.is_ascii_digit())
+        .split(|letter: char| !letter.is_ascii_digit())
         .map(str::parse::<u32>);
     !matches!(
         [(); 3].map(|()| numbers.next()?.ok()),

@@ -98,8 +98,8 @@ impl Volume {
             "lv_name,lv_tags,lv_size,vg_extent_size",
             &["--", &self.group],
         )?;
-        let row = rows.iter().find(|it| it.lv_name == self.name);
-        Ok(row.map_or(Found::Nothing, |it| classify(it, size)))
+        let row = rows.iter().find(|row| row.lv_name == self.name);
+        Ok(row.map_or(Found::Nothing, |row| classify(row, size)))
     }
 
     /// Creates the volume. It counts as [`Found::New`] until [`Self::commit`].
@@ -192,9 +192,9 @@ impl Volume {
             // LVM skips the activation of thin snapshots by default, so this one could not be read.
             SnapshotSpace::ThinPool => words.extend(["--setactivationskip", "n"]),
             SnapshotSpace::Thick { bytes, chunk_kib } => {
-                (size, chunk) = (format!("{bytes}b"), chunk_kib.map(|it| format!("{it}k")));
+                (size, chunk) = (format!("{bytes}b"), chunk_kib.map(|kib| format!("{kib}k")));
                 words.extend(["-L", &size]);
-                words.extend(chunk.iter().flat_map(|it| ["--chunksize", it]));
+                words.extend(chunk.iter().flat_map(|chunk| ["--chunksize", chunk]));
             }
         }
         self.change("lvcreate", &words)

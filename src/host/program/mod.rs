@@ -235,13 +235,13 @@ impl Output {
     /// Its error message in one short line, or else how it ended.
     pub fn message(&self) -> String {
         let mut outputs = [&self.stderr, &self.stdout].into_iter();
-        let Some(bytes) = outputs.find(|it| !it.trim_ascii().is_empty()) else {
+        let Some(bytes) = outputs.find(|bytes| !bytes.trim_ascii().is_empty()) else {
             return format!("it ended with {}", self.status);
         };
         let text = String::from_utf8_lossy(bytes);
-        let words = text.split(|it: char| it.is_whitespace() || it.is_control());
-        let words = words.filter(|it| !it.is_empty());
-        let line = words.flat_map(|it| [' '].into_iter().chain(it.chars()));
+        let words = text.split(|letter: char| letter.is_whitespace() || letter.is_control());
+        let words = words.filter(|word| !word.is_empty());
+        let line = words.flat_map(|word| [' '].into_iter().chain(word.chars()));
         line.skip(1).take(MESSAGE_LEN_MAX).collect()
     }
 }

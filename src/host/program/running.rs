@@ -108,7 +108,7 @@ impl Running {
         let pidfd = self.pidfd.as_ref().map(AsFd::as_fd);
         let sources = [self.stdout.fd(), self.stderr.fd(), pidfd];
         let fds = sources.into_iter().flatten();
-        let mut fds: Vec<_> = fds.map(|it| PollFd::new(it, PollFlags::POLLIN)).collect();
+        let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         let time = pidfd.map_or(time.min(CHECK_INTERVAL), |_| time);
         let interval =
             PollTimeout::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(PollTimeout::MAX);
@@ -116,9 +116,9 @@ impl Running {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
         }
-        let mut ready = fds.iter().map(|it| it.any() == Some(true));
+        let mut ready = fds.iter().map(|fd| fd.any() == Some(true));
         let [has_stdout, has_stderr, _] =
-            sources.map(|it| it.is_some() && ready.next() == Some(true));
+            sources.map(|source| source.is_some() && ready.next() == Some(true));
         // Checked before the pipes are read: all that an ended process has printed is in them.
         self.status = self.child.try_wait()?;
         for (capture, is_ready) in [

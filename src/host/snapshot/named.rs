@@ -40,7 +40,8 @@ pub(super) fn tag(id: &str) -> String {
 /// Carries out one step for every volume of the snapshots, and returns them with what it has learned.
 pub fn execute(mut request: StorageOrder) -> Result<Vec<SnapshotInfo>, SnapshotError> {
     let lock = || {
-        Flock::lock(File::open(&request.lock)?, FlockArg::LockExclusive).map_err(|it| it.1.into())
+        Flock::lock(File::open(&request.lock)?, FlockArg::LockExclusive)
+            .map_err(|(_, errno)| errno.into())
     };
     let changes = matches!(request.step, StorageStep::Take | StorageStep::Remove);
     let _lock = changes.then(lock).transpose().map_err(at(&request.lock))?;
@@ -75,7 +76,7 @@ impl Groups {
         if !self.0.contains_key(group) {
             let listing = match Listing::of(group) {
                 // The group no longer exists, because its disk has failed or was replaced. So it has no snapshots.
-                Err(_) if !lvm::groups()?.iter().any(|it| it == group) => Listing::default(),
+                Err(_) if !lvm::groups()?.iter().any(|known| known == group) => Listing::default(),
                 listing => listing?,
             };
             self.0.insert(group.to_owned(), listing);
@@ -93,12 +94,12 @@ pub(super) fn find_tagged_snapshot<'a>(
 ) -> Option<&'a Row> {
     listing
         .find(&snapshot.name)
-        .filter(|it| it.has_tag(tag) && !it.lv_merging)
+        .filter(|row| row.has_tag(tag) && !row.lv_merging)
 }
 
 /// How full the thin pool of `row` is, or else the volume itself.
 fn used_percent(listing: &Listing, row: &Row) -> Option<u8> {
-    let space = row.thin_pool().map_or(Some(row), |it| listing.find(it));
+    let space = row.thin_pool().map_or(Some(row), |pool| listing.find(pool));
     space?.usage().map(Usage::percent)
 }
 
@@ -185,7 +186,8 @@ fn thick_size(volume: &SnapshotVolume, requested: Option<u64>) -> u64 {
 /// Checks that each volume group has space for all of its thick snapshots together. `size` is the operator's choice.
 fn check_room(volumes: &[SnapshotVolume], size: Option<u64>) -> Result<(), LvmError> {
     let mut needs: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    for volume in volumes.iter().filter(|it| it.kind == SnapshotKind::Thick) {
+    let volumes = volumes.iter();
+    for volume in volumes.filter(|volume| volume.kind == SnapshotKind::Thick) {
         needs
             .entry(&volume.pool)
             .or_default()
@@ -245,13 +247,13 @@ fn inspect(
 ) -> Result<SnapshotState, LvmError> {
     let (is_valid, is_filling) = match logical(volume) {
         None => (
-            fs::metadata(&volume.path).is_ok_and(|it| it.len() >= volume.size_bytes),
+            fs::metadata(&volume.path).is_ok_and(|file| file.len() >= volume.size_bytes),
             check_free_space(volume).is_err(),
         ),
         Some(snapshot) => {
             let listing = groups.listing(&snapshot.group)?;
             let row = find_tagged_snapshot(listing, &snapshot, tag);
-            volume.used_percent = row.and_then(|it| used_percent(listing, it));
+            volume.used_percent = row.and_then(|row| used_percent(listing, row));
             let is_full_size = volume.kind == SnapshotKind::Thick
                 && row.is_some_and(|row| growth::is_full_size(listing, row, CHUNK_KIB));
             (

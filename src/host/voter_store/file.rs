@@ -345,7 +345,7 @@ impl<F: StoreFile> Entries<F> {
         &mut self,
         resources: impl Iterator<Item = ResourceId>,
     ) -> io::Result<()> {
-        let new = resources.filter(|it| !self.slots.contains_key(it)).count();
+        let new = resources.filter(|id| !self.slots.contains_key(id)).count();
         if self.slots.len() + new > RESOURCES_MAX {
             return Err(io::Error::other("it knows as many resources as it can"));
         }

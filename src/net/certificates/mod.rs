@@ -336,7 +336,7 @@ fn server_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateError> {
 
 /// Warns if every user of this machine can read the key: each could pretend to be this node.
 fn warn_if_world_readable(key: &Path) {
-    let mode = std::fs::metadata(key).map_or(0, |it| it.permissions().mode());
+    let mode = std::fs::metadata(key).map_or(0, |file| file.permissions().mode());
     if mode & 0o007 != 0 {
         let mode = mode & 0o777;
         tracing::warn!("{} can be read by everybody (mode {mode:o})", key.display());

@@ -32,7 +32,7 @@ const VALUE_LEN_MAX: usize = 16 * 1024;
 pub(super) fn is_stream(stderr: impl AsFd, named: Option<&OsStr>) -> bool {
     let named = named
         .and_then(OsStr::to_str)
-        .and_then(|it| it.split_once(':'))
+        .and_then(|text| text.split_once(':'))
         .and_then(|(device, inode)| Some((device.parse::<u64>().ok()?, inode.parse().ok()?)));
     let Some(named) = named else { return false };
     fstat(stderr).is_ok_and(|stat| (stat.st_dev, stat.st_ino) == named)

@@ -109,7 +109,7 @@ pub fn check(level: &str) -> Result<(), StartError> {
 pub fn level_override() -> Option<String> {
     std::env::var("TWINBLK_LOG")
         .ok()
-        .filter(|it| !it.trim().is_empty())
+        .filter(|level| !level.trim().is_empty())
 }
 
 /// Gives the running log another `[log] level`.

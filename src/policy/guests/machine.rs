@@ -678,7 +678,7 @@ impl Guest {
             let is_unsignalled = self
                 .process
                 .as_ref()
-                .is_some_and(|it| it.killed().is_none());
+                .is_some_and(|process| process.killed().is_none());
             // The process has survived a `Destroy`, and no stop is pending, so a later exit has another cause.
             if is_unsignalled && self.orders.is_idle() && !self.stopping.awaits_end() {
                 self.exits.withdraw_kill();
@@ -776,7 +776,8 @@ impl Guest {
     /// Records that the process is about to be ended by force, by a signal or by the hypervisor.
     fn note_kill(&mut self, why: KillReason) {
         // A process that is exiting was killed before, or its guest has ended in another way.
-        let is_not_exiting = |it: &&Process| it.condition(self.now) != Some(Condition::Exiting);
+        let is_not_exiting =
+            |process: &&Process| process.condition(self.now) != Some(Condition::Exiting);
         let Some(process) = self.process.as_ref().filter(is_not_exiting) else {
             return;
         };

@@ -62,14 +62,17 @@ impl ExitSchedule {
     /// Adds `exit` to `unreported`, where it replaces an earlier exit of the same guest and inherits its count.
     pub(super) fn add(&mut self, now: Instant, unreported: &mut Unreported, mut exit: ExitReport) {
         self.note(now, &exit.resource);
-        let earlier = unreported.get(&exit.resource).map_or(0, |it| it.count);
+        let earlier = unreported
+            .get(&exit.resource)
+            .map_or(0, |report| report.count);
         exit.count = exit.count.saturating_add(earlier);
         unreported.insert(exit.resource.clone(), exit);
     }
 
     fn note(&mut self, now: Instant, resource: &str) {
-        self.0
-            .retain(|_, it| it.waits_since.is_some() || now.since(it.last_exit_at) < WAIT_MAX);
+        self.0.retain(|_, pace| {
+            pace.waits_since.is_some() || now.since(pace.last_exit_at) < WAIT_MAX
+        });
         let series = self.0.entry(resource.to_owned()).or_insert(Series {
             messages: 0,
             last_exit_at: now,

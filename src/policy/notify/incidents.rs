@@ -97,9 +97,10 @@ impl Notice {
     /// The topics whose beginning it reports.
     pub fn new_topics(&self) -> Vec<Topic> {
         match self {
-            Self::Problem { incidents, .. } => {
-                incidents.iter().map(|it| it.topic.clone()).collect()
-            }
+            Self::Problem { incidents, .. } => incidents
+                .iter()
+                .map(|incident| incident.topic.clone())
+                .collect(),
             Self::Exits(_) | Self::Disks(_) | Self::Resolved(_) | Self::Test => Vec::new(),
         }
     }
@@ -182,7 +183,7 @@ impl Incidents {
     pub fn digest(&self, queued: &BTreeSet<Topic>) -> NotifyDigest {
         let mut digest = NotifyDigest::default();
         digest.findings.clone_from(&self.findings);
-        let open = self.ledger.open.iter().map(|it| it.topic.clone());
+        let open = self.ledger.open.iter().map(|open| open.topic.clone());
         let (undelivered, delivered) = open.partition(|topic| queued.contains(topic));
         (digest.queued, digest.reported) = (undelivered, delivered);
         digest
@@ -405,7 +406,7 @@ impl Incidents {
     /// that the guest stays off, so that both share a message.
     fn report_exits(&mut self, now: Instant, delay: Duration) -> Option<Notice> {
         let overdue = self.exit_schedule.overdue(now, delay)?;
-        let has_pending = self.candidates.values().any(|it| !it.is_planned);
+        let has_pending = self.candidates.values().any(|topic| !topic.is_planned);
         (!has_pending || overdue >= delay)
             .then(|| Notice::Exits(self.exit_schedule.take(&mut self.ledger.exits)))
     }

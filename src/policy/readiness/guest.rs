@@ -211,7 +211,7 @@ impl Guest {
                 bytes,
                 nodes,
             } if *page_bytes == size && self.live.is_none() => {
-                let is_within = |pool| nodes.as_ref().is_some_and(|it| it.is_subset(pool));
+                let is_within = |pool| nodes.as_ref().is_some_and(|nodes| nodes.is_subset(pool));
                 pool.is_none_or(is_within).then_some(*bytes)
             }
             _ => None,

@@ -130,7 +130,7 @@ impl<'a> Migration<'a> {
         let needs = self.footprint.needs.iter().filter(must_be_probed);
         let mut guest = Guest::default();
         guest.defined.needs = needs
-            .filter(|it| !defined.needs.contains(it))
+            .filter(|need| !defined.needs.contains(need))
             .cloned()
             .collect();
         guest
@@ -171,7 +171,7 @@ impl<'a> Migration<'a> {
             ..self.clone()
         };
         let mut back = reversed.host_blockers();
-        back.retain(|it| !forth.contains(it));
+        back.retain(|blocker| !forth.contains(blocker));
         [forth, back]
     }
 
@@ -184,8 +184,10 @@ impl<'a> Migration<'a> {
             .cloned()
             .map(Blocker::Anchor)
             .collect();
-        let is_old =
-            |host: &HostProfile| host.libvirt_version.is_some_and(|it| it < VIRTIOFS_SINCE);
+        let is_old = |host: &HostProfile| {
+            host.libvirt_version
+                .is_some_and(|version| version < VIRTIOFS_SINCE)
+        };
         if profile.has_virtiofs && (is_old(self.source) || is_old(self.target)) {
             blockers.push(Blocker::Virtiofs);
         } else {
@@ -228,7 +230,7 @@ impl<'a> Migration<'a> {
         }
         if !route.replaces_definition && !target.security_models.is_empty() {
             let models = self.profile.security_models.iter();
-            let missing = models.filter(|it| !target.security_models.contains(it));
+            let missing = models.filter(|model| !target.security_models.contains(model));
             blockers.extend(missing.cloned().map(Blocker::SecurityModel));
         }
         blockers

@@ -26,17 +26,21 @@ pub struct Surroundings {
     pub qemu: Option<(u32, u32)>,
 }
 
-/// The process id of a guest, and the QEMU version that was installed when that process was first seen. A package
-/// upgrade does not change a running process.
+/// The QEMU version that was installed when a guest's process was first seen. A package upgrade does not change a
+/// running process.
 #[derive(Debug, Default)]
-pub struct GuestQemu(Option<(i32, (u32, u32))>);
+pub struct GuestQemu {
+    pid: Option<i32>,
+    version: (u32, u32),
+}
 
 impl GuestQemu {
     /// The older of the `installed` release and that of the guest's process, if it has one here.
     pub fn oldest(&mut self, pid: Option<i32>, installed: (u32, u32)) -> (u32, u32) {
-        let known = self.0.filter(|it| Some(it.0) == pid);
-        self.0 = known.or(pid.map(|pid| (pid, installed)));
-        self.0.map_or(installed, |it| it.1.min(installed))
+        if pid.is_none() || pid != self.pid {
+            (self.pid, self.version) = (pid, installed);
+        }
+        self.version.min(installed)
     }
 }
 
@@ -64,7 +68,9 @@ pub fn conflicts(
     around: &Surroundings,
 ) -> Vec<Conflict> {
     let either = |holds: fn(&VhostUse) -> bool| holds(defined) || live.is_some_and(holds);
-    let old_qemu = around.qemu.filter(|it| *it < QEMU_RECONNECTS_SINCE);
+    let old_qemu = around
+        .qemu
+        .filter(|version| *version < QEMU_RECONNECTS_SINCE);
     let all = [
         either(VhostUse::lacks_reconnect).then_some(Conflict::NoReconnect),
         either(|used| used.lacks_memory).then_some(Conflict::Memory),

@@ -9,7 +9,8 @@ use crate::{Code, Problem, ResourceStatus};
 
 pub(crate) fn of(node: &str, resource: &ResourceStatus) -> Vec<Problem> {
     let guest = resource.guest.as_ref();
-    let Some((domain, copy)) = guest.and_then(|it| Some((&it.domain, it.state_copy.as_ref()?)))
+    let Some((domain, copy)) =
+        guest.and_then(|guest| Some((&guest.domain, guest.state_copy.as_ref()?)))
     else {
         return Vec::new();
     };
@@ -32,5 +33,5 @@ pub(crate) fn of(node: &str, resource: &ResourceStatus) -> Vec<Problem> {
         ])
     });
     let all = stale.into_iter().chain(replaced);
-    all.map(|it| it.about(&resource.name)).collect()
+    all.map(|problem| problem.about(&resource.name)).collect()
 }

@@ -66,7 +66,7 @@ pub fn end(volume: &Volume) -> Result<(), SnapshotError> {
 fn request(volume: &Volume) -> Result<(), SnapshotError> {
     volume.add_tag(MERGED_TAG)?;
     let requested = volume.with_suffix(SUFFIX).merge();
-    if requested.is_err() && Origin::read(volume).is_ok_and(|it| it.was_refused()) {
+    if requested.is_err() && Origin::read(volume).is_ok_and(|origin| origin.was_refused()) {
         // The first error is the one to report.
         end(volume).ok();
     }

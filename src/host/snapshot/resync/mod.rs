@@ -48,7 +48,8 @@ impl Health {
 
 /// The logical volumes of these disks.
 pub fn volumes_of(disks: &[PathBuf]) -> Result<Vec<Volume>, SnapshotError> {
-    let volume = |it: &PathBuf| Volume::of(it).ok_or_else(|| SnapshotError::NotLogical(it.clone()));
+    let volume =
+        |path: &PathBuf| Volume::of(path).ok_or_else(|| SnapshotError::NotLogical(path.clone()));
     disks.iter().map(volume).collect()
 }
 
@@ -64,7 +65,7 @@ pub fn health(volumes: &[Volume]) -> Result<Health, SnapshotError> {
             State::Overflowed => return Ok(Health::Overflowed),
             State::Absent | State::Foreign => return Ok(Health::Missing),
         }
-        if origin.pool.is_some_and(|it| it.is_full) {
+        if origin.pool.is_some_and(|pool| pool.is_full) {
             health = Health::PoolFilling;
         }
     }

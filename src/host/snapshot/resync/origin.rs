@@ -96,10 +96,10 @@ fn classify(listing: &Listing, name: &str) -> Option<Origin> {
         Some(_) => State::Valid,
     };
     // During a merge, either of the two may report the failure.
-    let has_failed = |it: &Row| it.lv_merge_failed || it.lv_snapshot_invalid;
+    let has_failed = |row: &Row| row.lv_merge_failed || row.lv_snapshot_invalid;
     Some(Origin {
         snapshot,
-        snapshot_bytes: row.map_or(0, |it| it.lv_size - it.free_bytes().unwrap_or(0)),
+        snapshot_bytes: row.map_or(0, |row| row.lv_size - row.free_bytes().unwrap_or(0)),
         is_merge_tagged: volume.has_tag(MERGED_TAG),
         is_stuck: snapshot == State::Merging && (has_failed(volume) || row.is_some_and(has_failed)),
         size: volume.lv_size,

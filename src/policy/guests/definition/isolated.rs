@@ -209,16 +209,10 @@ impl Builder<'_> {
 
     /// The original's machine type, or else this QEMU's version of the same chipset.
     fn machine(&self, os_type: Node<'_, '_>) -> String {
+        let capabilities = &self.isolation.capabilities;
         let machine = match os_type.attribute("machine") {
             None => return String::new(),
-            Some(it)
-                if self
-                    .isolation
-                    .capabilities
-                    .contains(&format!(">{it}</machine>")) =>
-            {
-                it
-            }
+            Some(original) if capabilities.contains(&format!(">{original}</machine>")) => original,
             Some(original) if original.contains("q35") => "q35",
             Some(original) => original.split('-').next().unwrap_or(original),
         };
@@ -323,7 +317,7 @@ impl Builder<'_> {
         let kind = node.attribute("device").unwrap_or(node.tag_name().name());
         self.result
             .omitted
-            .push(target_of(node).map_or(kind.to_owned(), |it| format!("{kind} {it}")));
+            .push(target_of(node).map_or(kind.to_owned(), |target| format!("{kind} {target}")));
         None
     }
 }

@@ -210,7 +210,7 @@ impl Footprint {
             ..Self::default()
         };
         let kvm = footprint.needs.iter().find_map(|need| match need {
-            Need::Machine(it) if it.virt_type.as_deref() == Some("kvm") => Some(it.clone()),
+            Need::Machine(kind) if kind.virt_type.as_deref() == Some("kvm") => Some(kind.clone()),
             _ => None,
         });
         let features = hyperv::required(domain);

@@ -10,20 +10,22 @@ use super::xml::child;
 pub fn for_older_libvirt(domain: &str) -> Option<String> {
     edited(domain, |tree| {
         // Part of each q35 chipset, and written out since 9.1. Another action is somebody's choice.
-        let chipset_watchdogs = tree.elements("watchdog").filter(|it| {
-            it.attribute("model") == Some("itco")
-                && it.attribute("action").is_none_or(|it| it == "reset")
+        let chipset_watchdogs = tree.elements("watchdog").filter(|node| {
+            node.attribute("model") == Some("itco")
+                && node
+                    .attribute("action")
+                    .is_none_or(|action| action == "reset")
         });
-        let mut edits = Vec::from_iter(chipset_watchdogs.map(|it| removal(tree, it)));
+        let mut edits = Vec::from_iter(chipset_watchdogs.map(|node| removal(tree, node)));
         // Since 9.2, the request for a firmware stands beside the one that was chosen.
-        if let Some(os) = child(tree.top, "domain").and_then(|it| child(it, "os"))
+        if let Some(os) = child(tree.top, "domain").and_then(|domain| child(domain, "os"))
             && let Some(request) = os.attribute_node("firmware")
-            && child(os, "loader").is_some_and(|it| it.text().is_some())
+            && child(os, "loader").is_some_and(|loader| loader.text().is_some())
         {
             edits.push((tree.locate(request.range()), String::new()));
-            edits.extend(child(os, "firmware").map(|it| removal(tree, it)));
+            edits.extend(child(os, "firmware").map(|node| removal(tree, node)));
         }
-        Some(edits).filter(|it| !it.is_empty())
+        Some(edits).filter(|edits| !edits.is_empty())
     })
 }
 

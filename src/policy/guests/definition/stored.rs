@@ -17,7 +17,7 @@ pub fn as_printed(file: &str, with_secrets: bool) -> Option<String> {
     let printed = edited(file.get(range.ok()??)?, |tree| {
         let mut edits = Vec::new();
         for element in tree.all_elements() {
-            let is_private = |it| is(it, "privateData") || !with_secrets && is(it, "cookies");
+            let is_private = |node| is(node, "privateData") || !with_secrets && is(node, "cookies");
             if element.ancestors().skip(1).any(is_private) {
                 continue;
             }

@@ -90,7 +90,10 @@ impl Guest {
 /// Describes the current process for the record of exits, including how its end would be classified. `None` without a
 /// process, or for a foreign one.
 pub(super) fn alive(guest: &Guest) -> Option<Alive> {
-    let process = guest.process.as_ref().filter(|it| !it.is_foreign())?;
+    let process = guest
+        .process
+        .as_ref()
+        .filter(|process| !process.is_foreign())?;
     let (now, conditions) = (guest.now, &guest.conditions);
     let expected = if process.has_departed() {
         Some(Exit::Migrated)
@@ -118,7 +121,10 @@ pub(super) fn alive(guest: &Guest) -> Option<Alive> {
 /// The exact reason for ending `process` by force. [`KillReason`] is coarser: it is part of a released interface, and
 /// has only `Forced` for all commands.
 pub(super) fn kill_cause(guest: &Guest, process: &Process, why: KillReason) -> Kill {
-    let is_lossy = guest.authority.activation().is_some_and(|it| it.lossy);
+    let is_lossy = guest
+        .authority
+        .activation()
+        .is_some_and(|active| active.lossy);
     match (why, process.condition(guest.now)) {
         (KillReason::LeaseOver, _) => guest.authority.lease_kill(guest.now),
         (KillReason::Superseded, _) if is_lossy => Kill::Lossy,

@@ -81,19 +81,19 @@ impl Exits {
     /// Updates the record from a process that exists. A new process ends the watch of its predecessor. A kernel panic
     /// of the guest is reported once.
     pub(super) fn note_alive(&mut self, alive: Alive) {
-        let before = self.memo.watched.filter(|it| it.id() == alive.id);
+        let before = self.memo.watched.filter(|watched| watched.id() == alive.id);
         if before.is_none() {
             self.end_watch(self.presumed_exit());
             self.memo.last = None;
         }
         // Keep expecting `Migrated` while the source process frees its memory, which may outlast the move command.
-        let migrated = before.and_then(|it| it.expected);
-        let migrated = migrated.filter(|it| *it == Exit::Migrated && !alive.runs);
-        let had_known_panic = before.is_some_and(|it| it.has_known_panic);
+        let migrated = before.and_then(|watched| watched.expected);
+        let migrated = migrated.filter(|exit| *exit == Exit::Migrated && !alive.runs);
+        let had_known_panic = before.is_some_and(|watched| watched.has_known_panic);
         self.memo.watched = Some(Watched {
             pid: alive.id.pid,
             start: alive.id.start,
-            was_started: alive.is_started || before.is_some_and(|it| it.was_started),
+            was_started: alive.is_started || before.is_some_and(|watched| watched.was_started),
             expected: alive.expected.or(migrated),
             has_known_panic: alive.has_panicked || alive.was_reset.unwrap_or(had_known_panic),
         });
@@ -124,7 +124,9 @@ impl Exits {
 
     /// Notes that the process has survived an order to end it, which is not repeated.
     pub(super) fn withdraw_kill(&mut self) {
-        self.memo.last.take_if(|it| matches!(it, Exit::Killed(_)));
+        self.memo
+            .last
+            .take_if(|exit| matches!(exit, Exit::Killed(_)));
     }
 
     /// Reports the kill of a process that never was this node's guest.
@@ -176,7 +178,7 @@ impl Exits {
 
     /// How the watched process has ended if the hypervisor does not say.
     fn presumed_exit(&self) -> Option<Exit> {
-        let watched = self.memo.watched.filter(|it| it.was_started)?;
+        let watched = self.memo.watched.filter(|watched| watched.was_started)?;
         Some(watched.expected.unwrap_or(Exit::Unknown))
     }
 

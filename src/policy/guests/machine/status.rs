@@ -220,8 +220,11 @@ impl Guest {
 
     /// Whether the guest has panicked, and its process stays until somebody ends it.
     pub(super) fn is_preserved_after_crash(&self) -> bool {
-        let process = self.process.as_ref().filter(|it| !it.is_foreign());
-        let condition = process.and_then(|it| it.condition(self.now));
+        let process = self
+            .process
+            .as_ref()
+            .filter(|process| !process.is_foreign());
+        let condition = process.and_then(|process| process.condition(self.now));
         self.conditions.preserves_crash && condition == Some(Condition::Crashed)
     }
 

@@ -14,9 +14,9 @@ use super::super::xml::{child, escaped, is, read};
 /// The features that a `<cpu>` element requires by name.
 pub fn required_features(element: &str) -> BTreeSet<String> {
     let names = read(element, |tree| {
-        let required = tree.elements("feature").filter(|it| is_required(*it));
+        let required = tree.elements("feature").filter(|node| is_required(*node));
         required
-            .filter_map(|it| Some(it.attribute("name")?.to_owned()))
+            .filter_map(|node| Some(node.attribute("name")?.to_owned()))
             .collect()
     });
     names.unwrap_or_default()
@@ -38,7 +38,7 @@ pub fn without_available(
             .map(String::as_str)
             .collect();
         let mut edits = Vec::new();
-        for feature in cpu.children().filter(|it| is(*it, "feature")) {
+        for feature in cpu.children().filter(|node| is(*node, "feature")) {
             let name = feature.attribute("name")?;
             if !is_required(feature) {
                 disabled.remove(name);

@@ -28,8 +28,10 @@ const REPORTED: [&str; 12] = [
 pub(super) fn required(domain: &str) -> BTreeSet<&'static str> {
     let features = read(domain, |tree| {
         let is_on = |name: &&str| {
-            let mut elements = tree.elements("hyperv").filter_map(|it| child(it, name));
-            elements.any(|it| it.attribute("state") == Some("on"))
+            let mut elements = tree
+                .elements("hyperv")
+                .filter_map(|hyperv| child(hyperv, name));
+            elements.any(|node| node.attribute("state") == Some("on"))
         };
         REPORTED.into_iter().filter(is_on).collect()
     });
@@ -40,9 +42,9 @@ pub(super) fn required(domain: &str) -> BTreeSet<&'static str> {
 pub fn lacking(features: &BTreeSet<&'static str>, capabilities: &str) -> Vec<&'static str> {
     let lacking = read(capabilities, |tree| {
         let offered = tree.elements("hyperv").next()?.descendants();
-        let offered = BTreeSet::from_iter(offered.filter_map(|it| it.text()));
+        let offered = BTreeSet::from_iter(offered.filter_map(|node| node.text()));
         let features = features.iter().copied();
-        Some(features.filter(|it| !offered.contains(it)).collect())
+        Some(features.filter(|name| !offered.contains(name)).collect())
     });
     lacking.ok().flatten().unwrap_or_default()
 }

@@ -70,7 +70,7 @@ impl MigrationProfile {
             });
             profile.add_cpu(cpu, has_frequency);
         }
-        let labels = domain.children().filter(|it| is(*it, "seclabel"));
+        let labels = domain.children().filter(|node| is(*node, "seclabel"));
         let models = labels.filter_map(|label| label.attribute("model"));
         // libvirt leaves these two out of the definition that it sends.
         let models = models.filter(|model| !matches!(*model, "dac" | "none"));
@@ -84,16 +84,16 @@ impl MigrationProfile {
     /// Records an invariant TSC that blocks migration, and how much of a passed-through processor is hidden.
     fn add_cpu(&mut self, cpu: Node<'_, '_>, has_tsc_frequency: bool) {
         let (disabled, enabled): (Vec<_>, Vec<_>) = (cpu.children())
-            .filter(|it| is(*it, "feature"))
-            .partition(|it| matches!(it.attribute("policy"), Some("disable" | "forbid")));
-        let is_tsc = |it: &Node<'_, '_>| it.attribute("name") == Some("invtsc");
+            .filter(|node| is(*node, "feature"))
+            .partition(|node| matches!(node.attribute("policy"), Some("disable" | "forbid")));
+        let is_tsc = |timer: &Node<'_, '_>| timer.attribute("name") == Some("invtsc");
         if enabled.iter().any(is_tsc) && !has_tsc_frequency {
             self.anchors.push(Anchor::InvariantTsc);
         }
         if matches!(cpu.attribute("mode"), Some("host-passthrough" | "maximum")) {
             let bits =
                 value_in(cpu, "maxphysaddr", "bits").or(value_in(cpu, "maxphysaddr", "limit"));
-            let names = disabled.iter().filter_map(|it| it.attribute("name"));
+            let names = disabled.iter().filter_map(|node| node.attribute("name"));
             self.host_cpu = Some(HostCpu {
                 disabled: names.map(str::to_owned).collect(),
                 address_bits_max: bits.and_then(|bits| bits.parse().ok()),

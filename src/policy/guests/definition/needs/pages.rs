@@ -22,7 +22,7 @@ pub(super) fn of_memory(element: Node<'_, '_>, memory_bytes: u64) -> Vec<Need> {
     let Some(domain) = domain_of(element) else {
         return Vec::new();
     };
-    let pages: Vec<_> = element.children().filter(|it| is(*it, "page")).collect();
+    let pages = Vec::from_iter(element.children().filter(|node| is(*node, "page")));
     let size = |page: &Node<'_, '_>| kib(page.attribute("size")?);
     // `None`: ordinary pages. `Some(None)`: huge pages of the default size.
     let size_in = |cell: u32| {
@@ -38,7 +38,7 @@ pub(super) fn of_memory(element: Node<'_, '_>, memory_bytes: u64) -> Vec<Need> {
     let cells = cells.into_iter().flat_map(|numa| numa.children());
     let mut parts = Vec::new();
     let mut rest = memory_bytes;
-    for (id, cell) in (0..).zip(cells.filter(|it| is(*it, "cell"))) {
+    for (id, cell) in (0..).zip(cells.filter(|node| is(*node, "cell"))) {
         let id = cell
             .attribute("id")
             .and_then(|id| id.parse().ok())
@@ -60,7 +60,7 @@ pub(super) fn of_memory(element: Node<'_, '_>, memory_bytes: u64) -> Vec<Need> {
 pub(super) fn of_module(element: Node<'_, '_>) -> Option<Vec<Need>> {
     let (source, domain) = (element.parent_element()?, domain_of(element)?);
     // The guest's memory includes its modules.
-    if child(domain, "memoryBacking").is_some_and(|it| child(it, "hugepages").is_some()) {
+    if child(domain, "memoryBacking").is_some_and(|backing| child(backing, "hugepages").is_some()) {
         return None;
     }
     let bytes = kib(child(child(source.parent()?, "target")?, "size")?.text()?)?;
@@ -80,7 +80,8 @@ fn needs(
     if bytes == 0 || page_bytes.is_some_and(|size| size <= PAGE_LEN) {
         return Vec::new();
     }
-    let source = child(domain, "memoryBacking").and_then(|it| value_in(it, "source", "type"));
+    let source =
+        child(domain, "memoryBacking").and_then(|backing| value_in(backing, "source", "type"));
     let mount = (source != Some("memfd")).then_some(Need::HugePageMount { page_bytes });
     let pages = Need::HugePages {
         page_bytes,
