@@ -37,7 +37,7 @@ impl CompressionStatus {
         let state = if all.iter().all(is_off) {
             return None;
         } else if has(CompressionState::OldPeer) {
-            "not used, since the peer runs a version before 0.4.0"
+            "not used, since the peer does not offer it"
         } else if has(CompressionState::FastLink) {
             "paused where the link is fast"
         } else if has(CompressionState::On) {
@@ -83,7 +83,7 @@ mod tests {
             summary(&[(On, 0), (FastLink, 0)]).unwrap(),
             "compression: paused where the link is fast; this node has compressed nothing yet\n"
         );
-        assert!(summary(&[(OldPeer, 0)]).unwrap().contains("before 0.4.0"));
+        assert!(summary(&[(OldPeer, 0)]).unwrap().contains("not offer"));
         assert!(
             summary(&[(Disconnected, 1)])
                 .unwrap()
