@@ -66,8 +66,8 @@ pub fn prospect(standpoint: Standpoint) -> Prospect {
         Standpoint::Alone => return (No, Some(Reason::HostAway)),
         Standpoint::Unserved => return (No, Some(Reason::Unserved)),
         Standpoint::Primary {
-            is_successor_in_sync,
-        } if is_successor_in_sync => return (Unknown, Some(Reason::Unchecked)),
+            is_successor_in_sync: true,
+        } => return (Unknown, Some(Reason::Unchecked)),
         Standpoint::Primary { .. } => return (No, Some(Reason::Replica)),
         Standpoint::Successor(facts) => facts,
     };

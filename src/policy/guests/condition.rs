@@ -178,11 +178,6 @@ impl Condition {
         Self::Off,
     ];
 
-    /// The condition by libvirt's codes alone; see [`DomainStatus::of_codes`].
-    pub fn of(state: u32, reason: u32) -> Option<Self> {
-        DomainStatus::of_codes(state, reason).map(|status| status.condition)
-    }
-
     /// Whether the guest's processors run.
     pub fn runs(self) -> bool {
         matches!(
@@ -374,6 +369,10 @@ mod libvirt {
 mod tests {
     use super::*;
 
+    fn condition_of(state: u32, reason: u32) -> Option<Condition> {
+        DomainStatus::of_codes(state, reason).map(|status| status.condition)
+    }
+
     fn cells() -> impl Iterator<Item = (Condition, Action, Treatment)> {
         let row = |action| {
             Condition::ALL.map(|condition| (condition, action, treatment(condition, action)))
@@ -481,7 +480,7 @@ mod tests {
             .chain(pauses.map(|(reason, it)| (3, reason, it)))
         {
             assert_eq!(
-                Condition::of(state, reason),
+                condition_of(state, reason),
                 Some(condition),
                 "{state}, {reason}"
             );
@@ -508,7 +507,7 @@ mod tests {
         ];
         for (reason, how) in (0..).zip(ends) {
             assert_eq!(state(5, reason), Some(DomainState::Off(how)));
-            assert_eq!(Condition::of(5, reason), Some(Off));
+            assert_eq!(condition_of(5, reason), Some(Off));
         }
         assert_eq!((state(0, 0), state(8, 0)), (None, None));
     }

@@ -11,12 +11,15 @@
 //!
 //! - It periodically observes the guest on the Primary ([`Attempt`]), and updates the guest's start history on this
 //!   node ([`Trial`]), which is stored across restarts.
-//! - Once the start has been given up, it collects that history, the node's state and the peer's answer ([`MoveBackAnswer`])
-//!   in a [`MoveBackFacts`]. If [`MoveBackFacts::obstacle`] finds no [`MoveBackBlocker`], the daemon moves the resource as `twinadm
+//! - Once the start has been given up, it collects that history, the node's state and the peer's answer
+//!   ([`MoveBackAnswer`])
+//!   in a [`MoveBackFacts`]. If [`MoveBackFacts::obstacle`] finds no [`MoveBackBlocker`], the daemon moves the resource
+//! as `twinadm
 //!   move` does, with the same checks.
 //!
 //! Invariant: a resource does not bounce between the nodes for ever. A node that failed to start the guest answers
-//! [`MoveBackAnswer::CouldNot`] until the guest has run there, or an operator wants the resource there again. No resource is
+//! [`MoveBackAnswer::CouldNot`] until the guest has run there, or an operator wants the resource there again. No
+//! resource is
 //! moved back to such a node.
 
 use core::time::Duration;
@@ -68,32 +71,17 @@ impl Trial {
     /// Returns the history updated with one observation on the Primary. `arrived` says that the resource has moved here
     /// from the peer since the previous observation.
     pub fn after(&self, arrived: bool, attempt: &Attempt) -> Self {
-        let moved_here = self.came || arrived;
         // An arrival begins a new trial: the outcome of an earlier stay on this node is stale.
-        let failed = self.failed.clone().filter(|_| !arrived);
-        let ran = self.ran && !arrived;
-        match attempt {
-            Attempt::Open => Self {
-                came: moved_here,
-                failed,
-                ran,
-            },
-            Attempt::Off => Self {
-                came: moved_here,
-                failed,
-                ran: false,
-            },
-            Attempt::Runs { settled } => Self {
-                came: moved_here && !settled,
-                failed: None,
-                ran: true,
-            },
-            Attempt::GivenUp(why) => Self {
-                came: moved_here,
-                failed: Some(why.clone()),
-                ran: false,
-            },
-        }
+        let earlier_failure = self.failed.clone().filter(|_| !arrived);
+        let (failed, ran) = match attempt {
+            Attempt::Open => (earlier_failure, self.ran && !arrived),
+            Attempt::Off => (earlier_failure, false),
+            Attempt::Runs { .. } => (None, true),
+            Attempt::GivenUp(why) => (Some(why.clone()), false),
+        };
+        let is_settled = matches!(attempt, Attempt::Runs { settled: true });
+        let came = (self.came || arrived) && !is_settled;
+        Self { came, failed, ran }
     }
 }
 

@@ -24,11 +24,15 @@ pub struct GuestTiming {
     pub start_after: Duration,
 }
 
+/// The start delay for leases with this `timing`: 0.2 s, 1 s and 3.2 s in the three timing profiles.
+pub(super) fn start_delay(timing: &Timing) -> Duration {
+    timing.lease * 2 / 5
+}
+
 impl GuestTiming {
-    /// The deadlines for leases with this `timing`. The start delay is two fifths of the lease: 0.2 s, 1 s and 3.2 s in
-    /// the three timing profiles.
+    /// The deadlines for leases with this `timing`.
     pub fn of(timing: &Timing) -> Self {
-        let start_delay = timing.lease * 2 / 5;
+        let start_delay = start_delay(timing);
         Self {
             freeze_after: start_delay / 4,
             kill_after: start_delay / 2,

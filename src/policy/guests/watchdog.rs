@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use replicator::types::Instant;
 
 use super::facts::ProcessId;
+use super::timing::start_delay;
 use twinblk_quorum::controller::lease::Timing;
 
 /// How many times the watchdog is fed within one timeout while leases are renewed.
@@ -34,8 +35,7 @@ const FINAL_FEED_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest usable watchdog timeout, in whole seconds: a fresh lease plus the start delay, less two beacon intervals
 /// for latency. `None` if leases are too short for any watchdog.
 pub fn watchdog_timeout(timing: &Timing) -> Option<u32> {
-    let start_delay = timing.lease * 2 / 5;
-    let timeout_max = (timing.lease + start_delay).saturating_sub(timing.beacon * 2);
+    let timeout_max = (timing.lease + start_delay(timing)).saturating_sub(timing.beacon * 2);
     u32::try_from(timeout_max.as_secs())
         .ok()
         .filter(|secs| *secs > 0)

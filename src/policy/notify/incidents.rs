@@ -184,8 +184,7 @@ impl Incidents {
         let mut digest = NotifyDigest::default();
         digest.findings.clone_from(&self.findings);
         let open = self.ledger.open.iter().map(|open| open.topic.clone());
-        let (undelivered, delivered) = open.partition(|topic| queued.contains(topic));
-        (digest.queued, digest.reported) = (undelivered, delivered);
+        (digest.queued, digest.reported) = open.partition(|topic| queued.contains(topic));
         digest
     }
 
@@ -344,7 +343,7 @@ impl Incidents {
             let mut peer_findings = observation.peer.iter().flat_map(|peer| &peer.findings);
             // If both hosts find the topic, B leaves the report to A for a while.
             let is_deferred = self.node == NodeId::B
-                && peer_findings.any(|finding| finding.0 == topic && finding.1 >= urgency);
+                && peer_findings.any(|(theirs, level)| *theirs == topic && *level >= urgency);
             let mut threshold = match now.since(self.joined_at) < startup {
                 _ if is_planned => observation.downtime.max(observation.delay),
                 true if !self.has_failovers(&topic) => startup,

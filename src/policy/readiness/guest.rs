@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use twinblk_api::HostProfile;
 
-use super::storage::{Owner, Owners};
+use super::storage::{Owner, Owners, resource_of};
 use crate::guests::definition::needs::{Footprint, Need, Store, StoreKind};
 
 /// A guest, as its libvirt definitions describe it.
@@ -277,12 +277,7 @@ fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<GuestFindin
     let is_defined = (guest.defined.stores.iter()).any(|defined| {
         defined.target == store.target || defined.export.is_some() && defined.export == store.export
     });
-    let resource = store
-        .export
-        .as_ref()
-        .and_then(|export| export.split('/').next());
-    if let Some(resource) = resource.filter(|name| host.resources.iter().any(|known| known == name))
-    {
+    if let Some(resource) = resource_of(store, &host.resources) {
         return match guest.resource.as_ref().is_none_or(|own| own == resource) {
             true => (!is_defined).then(|| GuestFinding::NotPersistent(store.clone())),
             false => Some(GuestFinding::OtherResource(store.clone())),

@@ -204,11 +204,9 @@ impl UnitFacts {
 impl MountFacts {
     /// The faults of this mount point. `is_here` says that the service is on this host, so its volume may be mounted.
     fn faults(&self, is_here: bool) -> impl Iterator<Item = MountFault> {
+        let other_mount = self.mounted.clone().filter(|_| !is_here);
         let faults = [
-            self.mounted
-                .clone()
-                .filter(|_| !is_here)
-                .map(MountFault::Busy),
+            other_mount.map(MountFault::Busy),
             self.is_file.then_some(MountFault::NoDirectory),
             self.is_mounted_at_boot.then_some(MountFault::MountedAtBoot),
         ];

@@ -66,16 +66,15 @@ impl Residence {
     }
 }
 
+/// The one of `resources` of which the store is a volume.
+pub(super) fn resource_of<'a>(store: &'a Store, resources: &[String]) -> Option<&'a str> {
+    let name = store.export.as_ref()?.split('/').next()?;
+    resources.iter().any(|known| known == name).then_some(name)
+}
+
 /// Whether the store is no volume of one of `resources`, and its definition does not say that it is shared.
 pub fn may_be_local(store: &Store, resources: &[String]) -> bool {
-    let resource = store
-        .export
-        .as_ref()
-        .and_then(|export| export.split('/').next());
-    !store.is_shared
-        && !resources
-            .iter()
-            .any(|known| Some(known.as_str()) == resource)
+    !store.is_shared && resource_of(store, resources).is_none()
 }
 
 /// The owners after the hosts have exchanged a definition with the footprint `defined`.

@@ -145,8 +145,9 @@ impl Downtime {
         self.ended = automation_frozen && change == PrimaryChange::None && !was_stopped;
     }
 
-    /// Notes that the peer serves the volume, or has served it, which ends an operator's wish to keep the guest off
-    /// here. The wish is dropped now, because this daemon may be killed after the next takeover, and the next daemon
+    /// Notes that the peer serves the volume, or has served it, which ends an operator's decision to keep the guest off
+    /// here. The decision is dropped now, because this daemon may be killed after the next takeover, and the next
+    /// daemon
     /// process would not know of that takeover.
     pub(super) fn note_peer_served(&mut self, has_process: bool) {
         self.switched_off = false;

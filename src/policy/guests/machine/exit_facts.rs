@@ -118,8 +118,7 @@ pub(super) fn alive(guest: &Guest) -> Option<Alive> {
     })
 }
 
-/// The exact reason for ending `process` by force. [`KillReason`] is coarser: it is part of a released interface, and
-/// has only `Forced` for all commands.
+/// The exact reason for ending `process` by force. [`KillReason`] is coarser: it has only `Forced` for all commands.
 pub(super) fn kill_cause(guest: &Guest, process: &Process, why: KillReason) -> Kill {
     let is_lossy = guest
         .authority

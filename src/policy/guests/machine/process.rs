@@ -84,8 +84,10 @@ pub(super) struct Process {
     killed: Option<(KillReason, Instant)>,
     /// Back-off: the hypervisor gets no order for it before this time.
     pause_until: Instant,
-    /// How many times in a row it was resumed after a disk error, and when last.
-    io_tries: (u32, Instant),
+    /// How many times in a row it was resumed after a disk error.
+    io_tries: u32,
+    /// When the last of those attempts was made.
+    io_tried_at: Instant,
     /// Which disk has which error, in the hypervisor's words.
     disk_error: Option<String>,
 }
@@ -122,7 +124,8 @@ impl Process {
             frozen: (started_in != Some(0)).then_some(false),
             killed: None,
             pause_until: now,
-            io_tries: (0, now),
+            io_tries: 0,
+            io_tried_at: now,
             disk_error: None,
         };
         process.set_domain_state(domain_state.unwrap_or(assumed));
@@ -261,9 +264,8 @@ impl Process {
             return;
         };
         self.set_domain_state(domain_state);
-        let (tries, last) = &mut self.io_tries;
-        if domain_state == DomainState::Running && now.since(*last) >= IO_RECOVERY_TIME {
-            *tries = 0;
+        if domain_state == DomainState::Running && now.since(self.io_tried_at) >= IO_RECOVERY_TIME {
+            self.io_tries = 0;
         }
     }
 
@@ -333,10 +335,10 @@ impl Process {
             DomainState::Paused(PauseReason::Migration) => departs,
             // The disk was unavailable, and is served again.
             DomainState::Paused(PauseReason::IoError) => {
-                let (tries, last) = self.io_tries;
-                let is_due = is_demanded || tries == 0 || now >= last.plus(self.io_retry_delay());
+                let retry_at = self.io_tried_at.plus(self.io_retry_delay());
+                let is_due = is_demanded || self.io_tries == 0 || now >= retry_at;
                 if is_due {
-                    self.io_tries = (tries + 1, now);
+                    (self.io_tries, self.io_tried_at) = (self.io_tries + 1, now);
                 }
                 is_due
             }
@@ -347,7 +349,7 @@ impl Process {
     /// Notes that the order to resume the guest has ended. `was_lost` says that the hypervisor did not answer, so the
     /// attempt does not count towards the backoff for I/O errors.
     pub(super) fn note_resume(&mut self, now: Instant, was_lost: bool) {
-        self.io_tries.0 = self.io_tries.0.saturating_sub(was_lost.into());
+        self.io_tries = self.io_tries.saturating_sub(was_lost.into());
         self.demand.take_if(|demand| *demand == Demand::Resume);
         self.pause_until = now.plus(RECHECK_INTERVAL);
     }
@@ -412,15 +414,14 @@ impl Process {
 
     /// How long it is left paused after another disk error.
     fn io_retry_delay(&self) -> Duration {
-        let doublings = self.io_tries.0.saturating_sub(IO_TRIES);
+        let doublings = self.io_tries.saturating_sub(IO_TRIES);
         IO_PAUSE_MAX.min(RECHECK_INTERVAL * 2_u32.saturating_pow(doublings))
     }
 
     /// Whether its disk keeps returning errors although the resource is served.
     fn has_persistent_io_error(&self, now: Instant) -> bool {
-        let (tries, last) = self.io_tries;
         let has_stopped = self.domain_state == DomainState::Paused(PauseReason::IoError);
-        tries >= IO_TRIES && (has_stopped || now.since(last) < IO_RECOVERY_TIME)
+        self.io_tries >= IO_TRIES && (has_stopped || now.since(self.io_tried_at) < IO_RECOVERY_TIME)
     }
 
     pub(super) fn check_invariants(&self) {

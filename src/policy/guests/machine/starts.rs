@@ -141,21 +141,15 @@ impl Starts {
     /// Notes that the process has exited unexpectedly.
     pub(super) fn note_unexpected_end(&mut self, now: Instant) {
         match self.late_failure.take() {
-            // The process never ran, so this is a failed start. `false`: the hypervisor has answered.
-            Some(fault) => self.fail(now, fault, false),
+            // The process never ran, so this is a failed start.
+            Some(fault) => self.fail(now, fault, /* is_unresponsive */ false),
             None => self.note_crash(now),
         }
     }
 
     fn note_crash(&mut self, now: Instant) {
         self.crashes.push_back(now);
-        while self
-            .crashes
-            .front()
-            .is_some_and(|at| now.since(*at) > CRASH_WINDOW)
-        {
-            self.crashes.pop_front();
-        }
+        self.crashes.retain(|at| now.since(*at) <= CRASH_WINDOW);
         if self.crashes.len() > CRASHES_MAX {
             self.crashes.clear();
             self.blocked = Some(Blocked::Flapping);

@@ -44,7 +44,7 @@ pub(in crate::guests) enum MemoryNeed {
 }
 
 impl Guest {
-    /// When [`Self::handle_tick`] is due even if nothing else happens.
+    /// When the state machine has to run again even if nothing else happens.
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = [
             self.orders.is_idle().then(|| self.probe.next_at()),
@@ -262,9 +262,9 @@ impl Guest {
         let is_meant = match self.exits.last() {
             Some(Exit::Migrated) => false,
             Some(Exit::Destroyed) => true,
-            // A late response to twinblk's own shutdown request is not deliberate. `false` selects the longer time
-            // window, that of a node which is not in standby.
-            _ => !self.downtime.was_asked(self.now, false),
+            // A late response to twinblk's own shutdown request is not deliberate. This uses the longer time window,
+            // that of a node which is not in standby.
+            _ => !self.downtime.was_asked(self.now, /* standby */ false),
         };
         let would_start = self.settings.starts && self.conditions.hold == Hold::None;
         self.downtime.is_switched_off()

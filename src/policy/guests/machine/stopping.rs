@@ -226,7 +226,7 @@ impl Stopping {
         // A frozen guest counts as halted (`true`), so it gets no shutdown request.
         self.awaits_end()
             && matches!(
-                self.next_step(now, steps, true),
+                self.next_step(now, steps, /* is_halted */ true),
                 Some(Action::Destroy | Action::Kill)
             )
     }
