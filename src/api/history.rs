@@ -28,9 +28,8 @@ pub struct HistoryReport {
 pub struct HistoryEntry {
     /// Milliseconds since 1970-01-01 UTC, on the clock of the node that noted it.
     pub unix_millis: u64,
-    /// `view`, `primary`, `secondary`, `takeover`, `refused`, `lease`, `order`, `failback`,
-    /// `hook`, `store`, `alarm`, `disk`, `exit` (a guest or service has ended) or `kill` (twinblk has ended it by
-    /// force).
+    /// `view`, `primary`, `secondary`, `takeover`, `refused`, `lease`, `order`, `failback`, `hook`, `store`, `alarm`,
+    /// `disk`, `exit` (a guest or service has ended) or `kill` (twinblk has ended it by force).
     pub kind: String,
     /// The view that it is about, if any.
     pub view: Option<u64>,

@@ -101,8 +101,7 @@ fn shared(
 }
 
 /// The problem that stands for `members`. It has the text of the member that is nearest to the cause: one about the
-/// node
-/// rather than a resource, and one of the host that has the fault rather than of its peer.
+/// node rather than a resource, and one of the host that has the fault rather than of its peer.
 fn joined(members: &[Problem], guests: &GuestNames<'_>) -> Problem {
     let distance = |member: &&Problem| {
         let is_of_peer = matches!(member.id, Code::PeerDiskAway | Code::NoFailover);

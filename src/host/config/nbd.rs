@@ -192,8 +192,7 @@ impl NbdConfig {
 /// a thin disk. Zeroes then become holes on the connections that it opens.
 ///
 /// libvirt opens the destination of a copy with the settings of its source, which are fixed while the guest runs.
-/// Without
-/// `discard` and `detect_zeroes` among them, QEMU would allocate the whole volume.
+/// Without `discard` and `detect_zeroes` among them, QEMU would allocate the whole volume.
 pub fn sparse_marker(socket: &str, pid: i32) -> String {
     format!("{socket}.sparse-{pid}")
 }

@@ -196,8 +196,7 @@ fn find_process(
 }
 
 /// Whether the process `pid` is a child of one of the `parents` that was between fork and exec when it had this `name`,
-/// or is
-/// gone. Such a child has its parent's descriptors, but never uses them. It keeps the name of the thread that has
+/// or is gone. Such a child has its parent's descriptors, but never uses them. It keeps the name of the thread that has
 /// started it until exec has closed them, so `name` must be read before the descriptors.
 fn has_only_inherited(pid: i32, name: &str, parents: [Option<i32>; 2]) -> bool {
     let Ok(status) = procfs::read(pid, "status") else {

@@ -85,12 +85,10 @@ impl Domain {
     }
 
     /// Has QEMU take over the disks of a guest that has arrived by live migration, and leaves it paused. Only for the
-    /// node
-    /// that serves them.
+    /// node that serves them.
     ///
     /// QEMU leaves them inactive until the guest is resumed. Meanwhile it aborts if a disk is resized, and before 10.0
-    /// also
-    /// if the guest is migrated again, as by the failback after a drain.
+    /// also if the guest is migrated again, as by the failback after a drain.
     pub fn activate_disks(&self) -> Result<()> {
         let Err(error) = self.monitor("blockdev-set-active", &json!({ "active": true })) else {
             return Ok(());
@@ -132,8 +130,7 @@ impl Domain {
     }
 
     /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to
-    /// no
-    /// new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
+    /// no new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
     /// paused if the command `before_resume` fails.
     ///
     /// This goes on if the program is killed, and keeps `lock` open until it has ended. After a timeout the guest

@@ -1,8 +1,7 @@
 //! Reads the definitions of a domain whose QEMU is halted from libvirt's files.
 //!
 //! From libvirt 11.0 on, `dumpxml` waits up to 30 s for the domain's job. A guest that is frozen, or paused for held
-//! I/O,
-//! may keep that for hours, and every command that looks at all domains would fail for it.
+//! I/O, may keep that for hours, and every command that looks at all domains would fail for it.
 //!
 //! *Halted* means that the QEMU process is stopped by a signal or a tracer (state `T` or `t` in `/proc`). The libvirt
 //! client asks [`Halted`] before each `dumpxml`, and uses its reply in place of that of `virsh`.

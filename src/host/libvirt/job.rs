@@ -75,8 +75,7 @@ impl Domain {
 
     /// Begins a live migration, after which the guest is paused. `target` is the URI of the other libvirt, and the
     /// administrator's options. QEMU slows a guest down that changes its memory faster than the link takes it, and
-    /// gives
-    /// up if the guest stops for a disk error.
+    /// gives up if the guest stops for a disk error.
     pub fn begin_migration(&self, target: &[String], launcher: Launcher) -> Result<Pending> {
         let mut words = vec!["--live", "--suspend", "--auto-converge", "--abort-on-error"];
         words.push(self.name());

@@ -67,8 +67,7 @@ pub struct ThinVolume {
 
 impl ThinPool {
     /// Passes the mapped ranges among the first `len` bytes of volume `id` to `mapped`, in any order. After an error
-    /// they
-    /// are incomplete. `shell` starts `sh`.
+    /// they are incomplete. `shell` starts `sh`.
     pub fn mappings(
         self,
         shell: Command,

@@ -2,12 +2,11 @@
 //!
 //! A guest that was protected while it ran keeps its old error policy, which QEMU cannot change, and libvirt before 9.2
 //! gives it no reconnect delay. A crash of the daemon would fail its requests. But QEMU can put another NBD node
-//! beneath
-//! the disk's format node while the guest writes. With a delay, that node repeats its requests on the next connection.
+//! beneath the disk's format node while the guest writes. With a delay, that node repeats its requests on the next
+//! connection.
 //!
 //! libvirt addresses the old node by name, for example to unplug the disk. So the node is replaced twice, and the
-//! second
-//! replacement has the old name.
+//! second replacement has the old name.
 //!
 //! Invariant: the disk has a working node after each step, and [`extend`] continues from any of them.
 

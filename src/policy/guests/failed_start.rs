@@ -12,15 +12,12 @@
 //! - It periodically observes the guest on the Primary ([`Attempt`]), and updates the guest's start history on this
 //!   node ([`Trial`]), which is stored across restarts.
 //! - Once the start has been given up, it collects that history, the node's state and the peer's answer
-//!   ([`MoveBackAnswer`])
-//!   in a [`MoveBackFacts`]. If [`MoveBackFacts::obstacle`] finds no [`MoveBackBlocker`], the daemon moves the resource
-//! as `twinadm
-//!   move` does, with the same checks.
+//!   ([`MoveBackAnswer`]) in a [`MoveBackFacts`]. If [`MoveBackFacts::obstacle`] finds no [`MoveBackBlocker`], the
+//!   daemon moves the resource as `twinadm move` does, with the same checks.
 //!
 //! Invariant: a resource does not bounce between the nodes for ever. A node that failed to start the guest answers
 //! [`MoveBackAnswer::CouldNot`] until the guest has run there, or an operator wants the resource there again. No
-//! resource is
-//! moved back to such a node.
+//! resource is moved back to such a node.
 
 use core::time::Duration;
 

@@ -128,8 +128,7 @@ fn space_for(volume: &Volume, state: &Origin, copied: u64) -> Result<SnapshotSpa
     }
 }
 
-/// Whether a thin pool has room for what a resync overwrites and guests write, with a tenth left for its other
-/// volumes.
+/// Whether a thin pool has room for what a resync overwrites and guests write, with a tenth left for its other volumes.
 fn fits_in(pool: Pool, copied: u64) -> bool {
     let wanted = copied.saturating_add(copied / 10);
     !pool.is_full && wanted.saturating_add(pool.size / 10) <= pool.free

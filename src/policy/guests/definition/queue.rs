@@ -133,8 +133,7 @@ fn system_id<'a>(tree: &Tree<'a>) -> Option<&'a str> {
 }
 
 /// The queue that `target` gets on `link`, unless it has a [`queue_obstacle`]; without a link, the shortest that is
-/// safe.
-/// `None` if its bus has no such setting.
+/// safe. `None` if its bus has no such setting.
 ///
 /// A guest whose operating system is unknown may be OpenBSD, unless one of its disks has [`Queue::SHORTEST`] already. A
 /// fragment of disks without a `<domain>` counts as Linux, since the administrator tries it at once.

@@ -147,8 +147,7 @@ impl Downtime {
 
     /// Notes that the peer serves the volume, or has served it, which ends an operator's decision to keep the guest off
     /// here. The decision is dropped now, because this daemon may be killed after the next takeover, and the next
-    /// daemon
-    /// process would not know of that takeover.
+    /// daemon process would not know of that takeover.
     pub(super) fn note_peer_served(&mut self, has_process: bool) {
         self.switched_off = false;
         self.under_repair = false;
