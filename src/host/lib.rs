@@ -14,10 +14,10 @@
 //! | `disk_guard` | asks who uses a disk before it is deleted, overwritten or renamed |
 //! | `pools` | finds the pools below disks, and reads their free and promised space |
 //! | `mounts` | parses the mount table and `/etc/fstab` |
-//! | `procfs` | lists processes and their open files |
-//! | `sysfs` | walks from a block device down to its physical disks |
 //! | `files` | replaces a file atomically, and creates a directory durably |
 //! | `lock` | locks what other users can open, too |
+//!
+//! `procfs` lists processes and their open files, and `sysfs` walks from a block device down to its physical disks.
 
 pub mod bad_sectors;
 pub mod config;
