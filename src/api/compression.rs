@@ -1,4 +1,6 @@
-//! What `status` says about compression: a resync that crawls although `[net] compression` is on should show why.
+//! The status of compression on the replication link: whether a node compresses, why not, and how much it has saved.
+//!
+//! This explains a resync that is slow although `[net] compression` is on.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,11 +32,12 @@ impl CompressionStatus {
 
     /// One line about all these resources; `None` if compression is off.
     pub fn summary(all: &[Self]) -> Option<String> {
-        let has = |state| all.iter().any(|it| it.state == state);
-        let state = if all.iter().all(|it| it.state == CompressionState::Off) {
+        let has = |state| all.iter().any(|status| status.state == state);
+        let is_off = |status: &Self| status.state == CompressionState::Off;
+        let state = if all.iter().all(is_off) {
             return None;
         } else if has(CompressionState::OldPeer) {
-            "not used, since the peer runs a version before 0.4.0"
+            "not used, since the peer does not offer it"
         } else if has(CompressionState::FastLink) {
             "paused where the link is fast"
         } else if has(CompressionState::On) {
@@ -43,7 +46,7 @@ impl CompressionStatus {
             "not used, since the peer is not connected"
         };
         let mut saved = Savings::default();
-        all.iter().for_each(|it| saved += it.saved);
+        all.iter().for_each(|status| saved += status.saved);
         let (input, output) = (size(saved.input_bytes), size(saved.output_bytes));
         Some(match saved.input_bytes {
             0 => format!("compression: {state}; this node has compressed nothing yet\n"),
@@ -80,7 +83,7 @@ mod tests {
             summary(&[(On, 0), (FastLink, 0)]).unwrap(),
             "compression: paused where the link is fast; this node has compressed nothing yet\n"
         );
-        assert!(summary(&[(OldPeer, 0)]).unwrap().contains("before 0.4.0"));
+        assert!(summary(&[(OldPeer, 0)]).unwrap().contains("not offer"));
         assert!(
             summary(&[(Disconnected, 1)])
                 .unwrap()

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::major;
 
-use crate::disk_cache::{DEPTH_MAX, entries, line_of, place_of, whole_device};
 use crate::disk_users::is_device;
 use crate::files::nearest_existing;
 use crate::program::Program;
+use crate::sysfs::{DEPTH_MAX, attribute, entries, place_of, slaves, whole_device};
 use crate::wait::Timeout;
 use crate::{lvm, mounts};
 
@@ -64,19 +64,19 @@ fn of_path(path: &Path, depth: usize) -> Option<bool> {
 /// Whether every way down from the device that sysfs describes at `place` leads through dm-crypt.
 fn of_device(place: &Path, depth: usize) -> Option<bool> {
     let place = whole_device(place)?;
-    let uuid = line_of(&place.join("dm/uuid")).unwrap_or_default();
+    let uuid = attribute(&place, "dm/uuid").unwrap_or_default();
     let mut words = uuid.split('-');
     if words.next() == Some("CRYPT")
         && words
             .next()
-            .is_some_and(|it| !UNENCRYPTED_KINDS.contains(&it))
+            .is_some_and(|kind| !UNENCRYPTED_KINDS.contains(&kind))
     {
         return Some(true);
     }
-    if let Some(file) = line_of(&place.join("loop/backing_file")) {
+    if let Some(file) = attribute(&place, "loop/backing_file") {
         return of_path(Path::new(&file), depth + 1);
     }
-    let below = entries(&place.join("slaves"));
+    let below = slaves(&place);
     if !below.is_empty() {
         return of_all(&below, depth + 1);
     }
@@ -95,7 +95,7 @@ fn of_all(devices: &[PathBuf], depth: usize) -> Option<bool> {
     if devices.is_empty() || depth > DEPTH_MAX {
         return None;
     }
-    let all = Vec::from_iter(devices.iter().map(|it| of_device(it, depth)));
+    let all = Vec::from_iter(devices.iter().map(|device| of_device(device, depth)));
     match all.contains(&Some(false)) {
         true => Some(false),
         false => (!all.contains(&None)).then_some(true),
@@ -144,9 +144,9 @@ fn dataset_of_volume(name: &Path) -> Option<String> {
 fn btrfs_devices(sys: &Path, member: &Path) -> Vec<PathBuf> {
     let is_member = |device: &PathBuf| device.file_name() == member.file_name();
     let filesystems = entries(&sys.join("fs/btrfs")).into_iter();
-    let mut devices = filesystems.map(|it| entries(&it.join("devices")));
+    let mut devices = filesystems.map(|dir| entries(&dir.join("devices")));
     devices
-        .find(|it| it.iter().any(is_member))
+        .find(|members| members.iter().any(is_member))
         .unwrap_or_default()
 }
 

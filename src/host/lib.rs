@@ -16,6 +16,8 @@
 //! | `mounts` | parses the mount table and `/etc/fstab` |
 //! | `files` | replaces a file atomically, and creates a directory durably |
 //! | `lock` | locks what other users can open, too |
+//!
+//! `procfs` lists processes and their open files, and `sysfs` walks from a block device down to its physical disks.
 
 pub mod bad_sectors;
 pub mod config;
@@ -43,11 +45,13 @@ pub mod mounts;
 pub mod output_file;
 pub mod overlay;
 pub mod pools;
+pub mod procfs;
 pub mod program;
 pub mod qemu_disks;
 pub mod rpc;
 pub mod snapshot;
 pub mod storage_hazards;
+mod sysfs;
 pub mod system_error;
 pub mod voter_store;
 pub mod wait;

@@ -1,5 +1,7 @@
-//! What another process does, as far as `/proc` shows it. Nothing here touches the files that the process has open, so
-//! it works while their server hangs.
+//! Tells from `/proc` whether another process makes progress or is dying, and which processes hold a lock.
+//!
+//! The daemon judges by this whether a task of `twinadm` has stalled, and whom to signal when it is cancelled. Nothing
+//! here accesses the files that the process has open, so it works while their server hangs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,7 +10,7 @@ use std::path::Path;
 
 use nix::sys::signal::Signal;
 
-use super::process_stat::ProcessStat;
+use twinblk_host::procfs::{self, OpenFile, ProcessStat, field};
 
 /// The lines of `/proc/PID/status`, which describe the main thread.
 pub struct MainThread {
@@ -19,8 +21,7 @@ pub struct MainThread {
 impl MainThread {
     /// `None` if the process is gone or not visible.
     pub fn of(pid: i32) -> Option<Self> {
-        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
-        let status = String::from_utf8_lossy(&status).into_owned();
+        let status = procfs::read(pid, "status").ok()?;
         Some(Self { pid, status })
     }
 
@@ -36,18 +37,19 @@ impl MainThread {
     /// Whether the process is killed or exits. It may stay in the kernel for any time, but runs no more of its program.
     pub fn is_dying(&self) -> bool {
         let has_kill = |name| {
-            let pending = field(&self.status, name).and_then(|it| u64::from_str_radix(it, 16).ok());
-            pending.is_some_and(|it| it & (1 << (Signal::SIGKILL as u32 - 1)) != 0)
+            let pending =
+                field(&self.status, name).and_then(|hex| u64::from_str_radix(hex, 16).ok());
+            pending.is_some_and(|mask| mask & (1 << (Signal::SIGKILL as u32 - 1)) != 0)
         };
         has_kill("SigPnd")
             || has_kill("ShdPnd")
-            || ProcessStat::of(self.pid).is_ok_and(|it| it.is_ending)
+            || ProcessStat::of(self.pid).is_ok_and(|stat| stat.is_ending)
     }
 
     /// How often it has slept, plus the clock ticks in which it has computed.
     pub fn activity(&self) -> u64 {
         let stat = self.thread_file("stat");
-        let ticks = ProcessStat::parse(&stat).map_or(0, |it| it.user_ticks + it.system_ticks);
+        let ticks = ProcessStat::parse(&stat).map_or(0, |stat| stat.user_ticks + stat.system_ticks);
         number(&self.status, "voluntary_ctxt_switches") + ticks
     }
 
@@ -55,28 +57,25 @@ impl MainThread {
     pub fn work_of_children(&self) -> BTreeMap<i32, u64> {
         let work = |pid: i32| {
             let stat = ProcessStat::of(pid).ok()?;
-            let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+            let io = procfs::read(pid, "io").unwrap_or_default();
             let bytes = number(&io, "rchar") + number(&io, "wchar");
             Some((pid, stat.user_ticks + stat.system_ticks + (bytes >> 18)))
         };
         let children = self.thread_file("children");
-        let children = children.split_whitespace().filter_map(|it| it.parse().ok());
+        let children = children
+            .split_whitespace()
+            .filter_map(|pid| pid.parse().ok());
         children.filter_map(work).collect()
     }
 
     fn thread_file(&self, name: &str) -> String {
-        fs::read_to_string(format!("/proc/{0}/task/{0}/{name}", self.pid)).unwrap_or_default()
+        procfs::read(self.pid, &format!("task/{}/{name}", self.pid)).unwrap_or_default()
     }
-}
-
-fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    let mut lines = text.lines();
-    lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
 }
 
 fn number(text: &str, name: &str) -> u64 {
     field(text, name)
-        .and_then(|it| it.parse().ok())
+        .and_then(|value| value.parse().ok())
         .unwrap_or(0)
 }
 
@@ -86,17 +85,11 @@ pub fn lock_holders(path: &Path) -> Vec<i32> {
         return Vec::new();
     };
     let inode = format!(":{} ", file.ino());
-    let holds = |pid: &i32| {
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter();
-        descriptors.flatten().flatten().any(|descriptor| {
-            // Only the names are compared, since the process may see the directory under another path.
-            let target = fs::read_link(descriptor.path());
-            target.is_ok_and(|it| it.file_name() == path.file_name()) && {
-                let info = format!("/proc/{pid}/fdinfo/{}", descriptor.file_name().display());
-                let info = fs::read_to_string(info).unwrap_or_default();
-                field(&info, "lock").is_some_and(|it| it.contains("WRITE") && it.contains(&inode))
-            }
-        })
+    let is_exclusive = |lock: &str| lock.contains("WRITE") && lock.contains(&inode);
+    // Only the names are compared, since the process may see the directory under another path.
+    let is_locked = |open: OpenFile| {
+        open.target.file_name() == path.file_name()
+            && field(&open.info(), "lock").is_some_and(is_exclusive)
     };
     // A child of this process has all its descriptors until it executes its own program.
     let program = |pid: &str| fs::read_link(format!("/proc/{pid}/exe")).ok();
@@ -105,10 +98,9 @@ pub fn lock_holders(path: &Path) -> Vec<i32> {
         program(&pid.to_string()) == own_program
             && MainThread::of(pid).is_some_and(|thread| thread.is_child_of_this_process())
     };
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    all.filter_map(|it| it.file_name().to_str()?.parse().ok())
-        .filter(|pid: &i32| pid.cast_unsigned() != std::process::id() && !is_before_exec(*pid))
-        .filter(holds)
+    procfs::pids()
+        .filter(|pid| pid.cast_unsigned() != std::process::id() && !is_before_exec(*pid))
+        .filter(|pid| procfs::open_files(*pid).is_ok_and(|mut files| files.any(is_locked)))
         .collect()
 }
 

@@ -1,4 +1,7 @@
-//! Rules of `[metrics]`: one address for all nodes, or one for each.
+//! Checks `[metrics] listen`, the address of the Prometheus page: one for all nodes, or one for each.
+//!
+//! This is part of the second pass over the configuration. A `Located` value carries its position in the file, and
+//! `Findings` collects the errors.
 
 use replicator::types::NodeId;
 use twinblk_api::Code;
@@ -15,13 +18,13 @@ use super::types::{MetricsConfig, NodeConfig};
 /// Where the metrics page listens when nothing is written.
 pub const LISTEN_DEFAULT: &str = "127.0.0.1:9943";
 
-/// Notes the addresses of single nodes in `nodes`, and returns what holds for the others.
+/// Stores in `nodes` the address of each node that `listen` names, and returns the setting for the other nodes.
 pub(super) fn resolve(
     listen: Option<Located<PerNode<'_>>>,
     nodes: &mut [NodeConfig],
     found: &mut Findings,
 ) -> MetricsConfig {
-    let each = match listen.map(|it| it.value) {
+    let each = match listen.map(|listen| listen.value) {
         None => Vec::new(),
         Some(PerNode::Same(text)) => return read(&text, nodes, found),
         Some(PerNode::Each(each)) => each,
@@ -46,6 +49,7 @@ pub(super) fn resolve(
     }
 }
 
+/// Parses one address. The empty string switches the page off.
 fn read(text: &Located<&str>, nodes: &[NodeConfig], found: &mut Findings) -> MetricsConfig {
     let (listen, span) = (text.value.parse().ok(), text.span);
     match listen {
@@ -68,7 +72,7 @@ fn read(text: &Located<&str>, nodes: &[NodeConfig], found: &mut Findings) -> Met
 impl Config {
     /// Where `node` serves its metrics.
     pub fn metrics_of(&self, node: NodeId) -> MetricsConfig {
-        let own = self.node(node).and_then(|it| it.metrics);
+        let own = self.node(node).and_then(|node| node.metrics);
         own.unwrap_or(self.metrics)
     }
 }

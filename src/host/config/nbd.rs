@@ -24,15 +24,10 @@ pub(super) const NEEDS_NO_SCOPE: &str =
 
 /// The directory of the certificates if `tls-dir` is not written; `None`: clear text, for loopback addresses.
 pub(super) fn tls_dir_default(listen: &[Option<SocketAddr>; 2]) -> Option<PathBuf> {
-    let only_loopback = loopback(listen) == Some(true);
+    let addresses = || listen.iter().flatten();
+    let only_loopback =
+        addresses().count() > 0 && addresses().all(|address| address.ip().is_loopback());
     (!only_loopback).then(|| PathBuf::from(TLS_DIR_DEFAULT))
-}
-
-/// Whether all addresses are loopback addresses; `None` if there is no address.
-fn loopback(listen: &[Option<SocketAddr>; 2]) -> Option<bool> {
-    let mut addresses = listen.iter().flatten().peekable();
-    addresses.peek()?;
-    Some(addresses.all(|address| address.ip().is_loopback()))
 }
 
 /// Checks the `[nbd]` table as it was read (`draft`), and builds its configuration. Errors are added to `found`.
@@ -51,14 +46,16 @@ pub(super) fn resolve(
         }
     }
     warn_of_shared_address(&listen, nodes, found);
-    let by_node = listen.each_ref().map(|it| it.as_ref().map(|at| at.value));
+    let by_node = listen
+        .each_ref()
+        .map(|address| address.as_ref().map(|at| at.value));
     let tls_dir = match draft.tls_dir {
         None => tls_dir_default(&by_node),
         Some(text) if text.value.is_empty() => {
             refuse_clear_text(&listen, text.span, found);
             None
         }
-        Some(text) => path(&text, "tls-dir", found).map(|it| it.value),
+        Some(text) => path(&text, "tls-dir", found).map(|dir| dir.value),
     };
     NbdConfig {
         max_connections: draft.max_connections,
@@ -135,8 +132,8 @@ pub(super) fn refuse_cluster_address(
     found: &mut Findings,
 ) {
     let wanted = address.value;
-    let is_taken_by = |it: &SocketAddr| {
-        it.port() == wanted.port() && (it.ip() == wanted.ip() || wanted.ip().is_unspecified())
+    let is_taken_by = |other: &SocketAddr| {
+        other.port() == wanted.port() && (other.ip() == wanted.ip() || wanted.ip().is_unspecified())
     };
     let of_node = |node: &&NodeConfig| node.addresses.iter().any(is_taken_by);
     if let Some(node) = nodes.iter().find(of_node) {
@@ -165,7 +162,7 @@ fn warn_of_shared_address(
         format!("`listen` is {address} for both nodes, but only one of them can have that address");
     let each = nodes.iter().take(2);
     let each: Vec<_> = each
-        .map(|it| format!("{} = \"IP:PORT\"", key_text(&it.name)))
+        .map(|node| format!("{} = \"IP:PORT\"", key_text(&node.name)))
         .collect();
     let label = format!("write {{ {} }}", each.join(", "));
     found.at(Code::ListenShared, second.span, message, label);
@@ -175,8 +172,8 @@ fn warn_of_shared_address(
 fn refuse_clear_text(listen: &[Option<Located<SocketAddr>>; 2], span: Span, found: &mut Findings) {
     let non_loopback = listen.iter().flatten();
     let non_loopback = non_loopback
-        .map(|it| it.value)
-        .find(|it| !it.ip().is_loopback());
+        .map(|address| address.value)
+        .find(|address| !address.ip().is_loopback());
     if let Some(address) = non_loopback {
         let message = format!("`tls-dir` is empty, and {address} is not a loopback address");
         let label = "write the directory of the certificates: NBD between machines needs TLS";
@@ -194,8 +191,8 @@ impl NbdConfig {
 /// The file beside a resource's NBD `socket` by which `guest protect` announces that the process `pid` is about to copy
 /// a thin disk. Zeroes then become holes on the connections that it opens.
 ///
-/// libvirt opens the destination of a copy with the settings of its source, which are fixed while the guest runs. Without
-/// `discard` and `detect_zeroes` among them, QEMU would allocate the whole volume.
+/// libvirt opens the destination of a copy with the settings of its source, which are fixed while the guest runs.
+/// Without `discard` and `detect_zeroes` among them, QEMU would allocate the whole volume.
 pub fn sparse_marker(socket: &str, pid: i32) -> String {
     format!("{socket}.sparse-{pid}")
 }

@@ -1,4 +1,7 @@
-//! Where the vhost-user sockets of a resource are.
+//! Names the vhost-user sockets of a resource, through which QEMU can use a volume without NBD.
+//!
+//! Each volume has its own: `vhost/RESOURCE.sock` in the run directory for the first one, and `vhost/RESOURCE.N.sock`
+//! for a further volume N.
 
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -43,7 +46,7 @@ pub fn vhost_socket_of(first: &Path, row: &VolumeRow, volume: VolumeId) -> PathB
 
 /// Splits a name that ends like that of a further volume's socket. No resource with `vhost-user` has such a name.
 pub(super) fn split_number(name: &str) -> Option<(&str, &str)> {
-    let is_number = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     name.rsplit_once('.').filter(|(_, end)| is_number(end))
 }
 

@@ -47,10 +47,10 @@ impl<'a> Workloads<'a> {
 
     /// The workloads that must not share a host with `name`. The rule is symmetric: either of the two may state it.
     pub fn partners(&self, name: &str) -> Vec<&'a str> {
-        let own = self.0.get(name).map_or(&[][..], |it| it.apart_from);
-        let names = |list: &[String], name: &str| list.iter().any(|it| it == name);
+        let own = self.0.get(name).map_or(&[][..], |own| own.apart_from);
+        let names = |list: &[String], name: &str| list.iter().any(|listed| listed == name);
         let all = self.0.iter();
-        all.filter(|(other, it)| names(own, other) || names(it.apart_from, name))
+        all.filter(|(other, rules)| names(own, other) || names(rules.apart_from, name))
             .map(|(other, _)| *other)
             .collect()
     }
@@ -75,7 +75,7 @@ impl<'a> Workloads<'a> {
     pub fn predecessors(&self, name: &'a str) -> Vec<&'a str> {
         let (mut found, mut seen, mut to_visit) = (Vec::new(), BTreeSet::new(), vec![name]);
         while let Some(one) = to_visit.pop() {
-            for other in self.0.get(one).map_or(&[][..], |it| it.after) {
+            for other in self.0.get(one).map_or(&[][..], |rules| rules.after) {
                 if seen.insert(other) {
                     found.push(other.as_str());
                     to_visit.push(other);
@@ -91,36 +91,38 @@ impl<'a> Workloads<'a> {
         let known = earlier
             .iter()
             .chain([&name])
-            .filter_map(|it| self.0.get(it));
-        (known.map(|it| it.priority).fold(0, u32::max), earlier.len())
+            .filter_map(|name| self.0.get(name));
+        let priority = known.map(|rules| rules.priority).fold(0, u32::max);
+        (priority, earlier.len())
     }
 
-    /// A workload whose `prefer` contradicts that of `name`: it prefers the same host although `sides` (from
-    /// [`Self::sides`]) puts it on the other one, or the reverse.
-    fn conflicting_preference(
-        &self,
-        name: &str,
-        sides: &BTreeMap<&'a str, bool>,
-    ) -> Option<&'a str> {
-        let own = self.0.get(name)?.prefer?;
-        let clashes = |(other, side): &(&&str, &bool)| {
-            let prefer = self.0.get(**other).and_then(|it| it.prefer);
-            prefer.is_some_and(|it| (it != own) != **side)
-        };
-        sides.iter().find(clashes).map(|(other, _)| *other)
+    /// Two workloads whose `prefer` contradicts `sides` (from [`Self::sides`]): they prefer the same host although they
+    /// are on different sides, or the reverse.
+    fn conflicting_preferences(&self, sides: &BTreeMap<&'a str, bool>) -> Option<[&'a str; 2]> {
+        // Each preference implies which side belongs on node A, and all must agree on that.
+        let mut implied = sides.iter().filter_map(|(name, side)| {
+            let prefer = self.0.get(name)?.prefer?;
+            Some((*name, (prefer == NodeId::A) == *side))
+        });
+        let (first, side_of_a) = implied.next()?;
+        let (other, _) = implied.find(|(_, side)| *side != side_of_a)?;
+        Some([first, other])
     }
 }
 
 /// Reports unknown names, cycles in `after`, and `apart-from` rules that cannot be satisfied.
 pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings) {
-    let all = Workloads::of(resources.iter().map(|it| &it.value));
+    let all = Workloads::of(resources.iter().map(|resource| &resource.value));
     for Located { value, span } in resources {
         let Some(guest) = &value.guest else {
             continue;
         };
         let name = guest.domain.as_str();
         for (key, others) in [("after", &guest.after), ("apart-from", &guest.apart_from)] {
-            for other in others.iter().filter(|it| !all.0.contains_key(it.as_str())) {
+            for other in others
+                .iter()
+                .filter(|other| !all.0.contains_key(other.as_str()))
+            {
                 // This is a warning, which only a strict load of all files turns into an error. Otherwise one broken
                 // file would also disable the resources that refer to its guest.
                 let message = format!("`{key}` of {name}: no guest is named {}", shown(other));
@@ -144,25 +146,14 @@ pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings)
         let reason = match all.sides(name) {
             _ if guest.apart_from.is_empty() => continue,
             None => "two hosts are not enough".to_owned(),
-            Some(sides) => match sides.keys().find_map(|it| {
-                Some((
-                    it,
-                    all.conflicting_preference(it, &sides_relative_to(&sides, it))?,
-                ))
-            }) {
-                Some((one, other)) => format!("it contradicts `prefer` of {one} and {other}"),
+            Some(sides) => match all.conflicting_preferences(&sides) {
+                Some([one, other]) => format!("it contradicts `prefer` of {one} and {other}"),
                 None => continue,
             },
         };
         let message = format!("`apart-from` of {name} cannot hold: {reason}");
         found.at(Code::BadValue, *span, message, "remove one of these rules");
     }
-}
-
-/// The same two-colouring, flipped if necessary so that `name` is on the `false` side.
-fn sides_relative_to<'a>(sides: &BTreeMap<&'a str, bool>, name: &str) -> BTreeMap<&'a str, bool> {
-    let own = sides.get(name) == Some(&true);
-    sides.iter().map(|(it, side)| (*it, *side != own)).collect()
 }
 
 #[cfg(test)]

@@ -84,11 +84,11 @@ impl Domain {
         Ok(())
     }
 
-    /// Has QEMU take over the disks of a guest that has arrived by live migration, and leaves it paused. Only for the node
-    /// that serves them.
+    /// Has QEMU take over the disks of a guest that has arrived by live migration, and leaves it paused. Only for the
+    /// node that serves them.
     ///
-    /// QEMU leaves them inactive until the guest is resumed. Meanwhile it aborts if a disk is resized, and before 10.0 also
-    /// if the guest is migrated again, as by the failback after a drain.
+    /// QEMU leaves them inactive until the guest is resumed. Meanwhile it aborts if a disk is resized, and before 10.0
+    /// also if the guest is migrated again, as by the failback after a drain.
     pub fn activate_disks(&self) -> Result<()> {
         let Err(error) = self.monitor("blockdev-set-active", &json!({ "active": true })) else {
             return Ok(());
@@ -129,8 +129,8 @@ impl Domain {
         Ok(field(&reply, "cur=").zip(field(&reply, "end=")))
     }
 
-    /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to no
-    /// new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
+    /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to
+    /// no new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
     /// paused if the command `before_resume` fails.
     ///
     /// This goes on if the program is killed, and keeps `lock` open until it has ended. After a timeout the guest
@@ -148,11 +148,11 @@ impl Domain {
         commands.extend(
             targets
                 .iter()
-                .map(|it| vec!["blockjob", "--pivot", "--", uuid, it]),
+                .map(|target| vec!["blockjob", "--pivot", "--", uuid, target]),
         );
         let shell = Program::new("sh")
             .args(["-c", PIVOT_SCRIPT, "pivot", self.libvirt.uri()])
-            .args([commands, if_pausing("resume")].map(|it| script(&it, "; ")))
+            .args([commands, if_pausing("resume")].map(|list| script(&list, "; ")))
             .args(before_resume)
             .stdin(lock.map_or_else(Stdio::null, Stdio::from))
             .stdout(Stdio::null())
@@ -232,16 +232,14 @@ fn newest_sample(
 /// system instance has this directory.
 fn sync_definitions() {
     File::open("/etc/libvirt/qemu")
-        .and_then(|it| it.sync_all())
+        .and_then(|dir| dir.sync_all())
         .ok();
 }
 
 /// Whether QEMU may not have activated the disks yet. A resumed guest has done so, and one that has ended needs none.
 fn may_have_inactive_disks(condition: Condition) -> bool {
-    !matches!(
-        condition,
-        Condition::Running | Condition::ShuttingDown | Condition::Exiting | Condition::Off
-    )
+    use Condition::{Exiting, Off, Running, ShuttingDown};
+    !matches!(condition, Running | ShuttingDown | Exiting | Off)
 }
 
 #[cfg(test)]

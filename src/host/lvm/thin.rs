@@ -13,8 +13,8 @@ use nix::sys::stat::{major, makedev, minor};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{LvmError, Volume, run, thin_dump, with_environment};
-use crate::disk_cache::place_of;
 use crate::program::{NO_TIMEOUT, Output, Program, ProgramError};
+use crate::sysfs::{attribute, place_of};
 use crate::wait::Timeout;
 
 /// A shell script that reserves the pool's metadata snapshot, runs a command, and releases the snapshot even if its
@@ -66,8 +66,8 @@ pub struct ThinVolume {
 }
 
 impl ThinPool {
-    /// Passes the mapped ranges among the first `len` bytes of volume `id` to `mapped`, in any order. After an error they
-    /// are incomplete. `shell` starts `sh`.
+    /// Passes the mapped ranges among the first `len` bytes of volume `id` to `mapped`, in any order. After an error
+    /// they are incomplete. `shell` starts `sh`.
     pub fn mappings(
         self,
         shell: Command,
@@ -79,8 +79,8 @@ impl ThinPool {
         let dump = || -> Result<_, ProgramError> {
             let tool = ["thin_dump", "--dev-id", &id.to_string()];
             let mut running = self.with_snapshot(shell, &tool, None)?.spawn()?;
-            let parsed = thin_dump::parse(BufReader::new(&mut running), id, |it| {
-                mapped(byte(it.start)..byte(it.end))
+            let parsed = thin_dump::parse(BufReader::new(&mut running), id, |run| {
+                mapped(byte(run.start)..byte(run.end))
             });
             running.finish(NO_TIMEOUT)?.success().map(|_| parsed)
         };
@@ -102,9 +102,9 @@ impl ThinPool {
         flock(&lock, FlockOperation::LockExclusive)?;
         Ok(with_environment(shell.into())
             .args(["-c", WITH_SNAPSHOT, "sh"])
-            .arg(self.volume().map(|it| it.to_string()).unwrap_or_default())
-            .args([major(self.device), minor(self.device)].map(|it| it.to_string()))
-            .arg(memory_kib.map(|it| it.to_string()).unwrap_or_default())
+            .arg(self.volume().map_or_default(|volume| volume.to_string()))
+            .args([major(self.device), minor(self.device)].map(|number| number.to_string()))
+            .arg(memory_kib.map_or_default(|kib| kib.to_string()))
             // An option follows `--metadata-snap`, since some versions take a value for it.
             .args([tool[0], "--metadata-snap"])
             .args(&tool[1..])
@@ -115,8 +115,8 @@ impl ThinPool {
 
     /// The pool as LVM knows it.
     fn volume(self) -> Option<Volume> {
-        let read = |name| fs::read_to_string(place_of(self.device).join(name)).ok();
-        pool_volume(read("dm/uuid")?.trim(), read("dm/name")?.trim())
+        let read = |name| attribute(&place_of(self.device), name);
+        pool_volume(&read("dm/uuid")?, &read("dm/name")?)
     }
 }
 
@@ -159,7 +159,7 @@ impl ThinVolume {
                     _ => ranges.push(range),
                 }
             })?;
-        ranges.sort_unstable_by_key(|it| it.start);
+        ranges.sort_unstable_by_key(|range| range.start);
         Ok(ranges)
     }
 
@@ -174,7 +174,7 @@ impl ThinVolume {
         if !is_reliable(&version.map_err(|_| LvmError::NoThinDelta)?) {
             return Err(LvmError::UnreliableThinDelta);
         }
-        let [left, right] = [base.id, self.id].map(|it| it.to_string());
+        let [left, right] = [base.id, self.id].map(|id| id.to_string());
         let tool = ["thin_delta", "--snap1", &left, "--snap2", &right];
         let compare = || {
             let program =
@@ -218,9 +218,9 @@ fn device_node(device: u64) -> io::Result<PathBuf> {
 /// Whether this version of `thin_delta` can be trusted. Versions 1.0.0 to 1.0.5 merge adjacent chunks without checking
 /// where their data are, and so report changed chunks as equal. An unknown version is not trusted either.
 fn is_reliable(version: &str) -> bool {
-    let version = version.trim_start_matches(|it: char| !it.is_ascii_digit());
+    let version = version.trim_start_matches(|letter: char| !letter.is_ascii_digit());
     let mut numbers = version
-        .split(|it: char| !it.is_ascii_digit())
+        .split(|letter: char| !letter.is_ascii_digit())
         .map(str::parse::<u32>);
     !matches!(
         [(); 3].map(|()| numbers.next()?.ok()),

@@ -3,13 +3,12 @@
 //! Creation has two steps, so that an interrupted command can be repeated safely. A new volume carries an LVM tag until
 //! the caller *commits* it, and only a volume with that tag may be reused.
 
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::fmt;
 use std::path::Path;
-use std::{fmt, fs};
 
 use super::report::{Row, query};
 use super::{LvmError, PoolDefect, change};
-use crate::disk_cache::place_of;
+use crate::sysfs::{attribute, block_device};
 
 /// Tag of volumes that were created here and do not serve yet. Only these are reused after an interrupted command.
 const NEW_TAG: &str = "twinblk.new";
@@ -71,13 +70,9 @@ impl Volume {
 
     /// The active volume to which `path` leads under any name, such as one in /dev/disk/by-id.
     pub fn behind(path: &Path) -> Option<Self> {
-        let device = path
-            .metadata()
-            .ok()
-            .filter(|found| found.file_type().is_block_device())?;
-        let attribute = |name| fs::read_to_string(place_of(device.rdev()).join(name)).ok();
-        attribute("dm/uuid").filter(|uuid| uuid.starts_with("LVM-"))?;
-        Self::of(&Path::new("/dev/mapper").join(attribute("dm/name")?.trim_end()))
+        let device = block_device(path)?;
+        attribute(&device, "dm/uuid").filter(|uuid| uuid.starts_with("LVM-"))?;
+        Self::of(&Path::new("/dev/mapper").join(attribute(&device, "dm/name")?))
     }
 
     /// The volume in the same group whose name has this suffix.
@@ -103,8 +98,8 @@ impl Volume {
             "lv_name,lv_tags,lv_size,vg_extent_size",
             &["--", &self.group],
         )?;
-        let row = rows.iter().find(|it| it.lv_name == self.name);
-        Ok(row.map_or(Found::Nothing, |it| classify(it, size)))
+        let row = rows.iter().find(|row| row.lv_name == self.name);
+        Ok(row.map_or(Found::Nothing, |row| classify(row, size)))
     }
 
     /// Creates the volume. It counts as [`Found::New`] until [`Self::commit`].
@@ -197,9 +192,9 @@ impl Volume {
             // LVM skips the activation of thin snapshots by default, so this one could not be read.
             SnapshotSpace::ThinPool => words.extend(["--setactivationskip", "n"]),
             SnapshotSpace::Thick { bytes, chunk_kib } => {
-                (size, chunk) = (format!("{bytes}b"), chunk_kib.map(|it| format!("{it}k")));
+                (size, chunk) = (format!("{bytes}b"), chunk_kib.map(|kib| format!("{kib}k")));
                 words.extend(["-L", &size]);
-                words.extend(chunk.iter().flat_map(|it| ["--chunksize", it]));
+                words.extend(chunk.iter().flat_map(|chunk| ["--chunksize", chunk]));
             }
         }
         self.change("lvcreate", &words)

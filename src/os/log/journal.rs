@@ -32,7 +32,7 @@ const VALUE_LEN_MAX: usize = 16 * 1024;
 pub(super) fn is_stream(stderr: impl AsFd, named: Option<&OsStr>) -> bool {
     let named = named
         .and_then(OsStr::to_str)
-        .and_then(|it| it.split_once(':'))
+        .and_then(|text| text.split_once(':'))
         .and_then(|(device, inode)| Some((device.parse::<u64>().ok()?, inode.parse().ok()?)));
     let Some(named) = named else { return false };
     fstat(stderr).is_ok_and(|stat| (stat.st_dev, stat.st_ino) == named)
@@ -124,9 +124,7 @@ fn variable(field: &str) -> String {
 
 /// Appends `NAME=value`, or the length and the value after the name if the value has several lines.
 fn put(record: &mut Vec<u8>, name: &str, value: &str) {
-    let whole = |end: &usize| value.is_char_boundary(*end);
-    let end = (0..=VALUE_LEN_MAX.min(value.len())).rev().find(whole);
-    let value = &value.as_bytes()[..end.unwrap_or_default()];
+    let value = &value.as_bytes()[..value.floor_char_boundary(VALUE_LEN_MAX)];
     record.extend_from_slice(name.as_bytes());
     if value.contains(&b'\n') {
         record.push(b'\n');

@@ -178,11 +178,6 @@ impl Condition {
         Self::Off,
     ];
 
-    /// The condition by libvirt's codes alone; see [`DomainStatus::of_codes`].
-    pub fn of(state: u32, reason: u32) -> Option<Self> {
-        DomainStatus::of_codes(state, reason).map(|status| status.condition)
-    }
-
     /// Whether the guest's processors run.
     pub fn runs(self) -> bool {
         matches!(
@@ -243,7 +238,7 @@ impl Action {
 }
 
 /// What the hypervisor reports about a domain. It is more precise than [`DomainState`], which has one value for paused,
-/// suspended and crashed, and cannot change because released versions depend on it.
+/// suspended and crashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DomainStatus {
     /// The guest's condition, as far as the hypervisor knows it.
@@ -256,23 +251,21 @@ pub struct DomainStatus {
     pub was_saved: bool,
 }
 
+/// The coarse state of a guest that is suspended or has crashed.
+const HALTED: DomainState = DomainState::Paused(PauseReason::Other);
+
 impl DomainStatus {
     /// A guest that has suspended itself to RAM.
-    pub const SUSPENDED: Self = Self::halted(Condition::Suspended);
+    pub const SUSPENDED: Self = Self::new(Condition::Suspended, HALTED);
     /// A crashed guest whose memory is preserved.
-    pub const CRASHED: Self = Self::halted(Condition::Crashed);
+    pub const CRASHED: Self = Self::new(Condition::Crashed, HALTED);
     /// A guest that has powered off, and whose process is being ended.
-    pub const EXITING: Self = Self {
-        condition: Condition::Exiting,
-        state: DomainState::ShuttingDown,
-        was_reset: false,
-        was_saved: false,
-    };
+    pub const EXITING: Self = Self::new(Condition::Exiting, DomainState::ShuttingDown);
 
-    const fn halted(condition: Condition) -> Self {
+    const fn new(condition: Condition, state: DomainState) -> Self {
         Self {
             condition,
-            state: DomainState::Paused(PauseReason::Other),
+            state,
             was_reset: false,
             was_saved: false,
         }
@@ -337,12 +330,7 @@ impl From<DomainState> for DomainStatus {
             DomainState::ShuttingDown => Condition::ShuttingDown,
             DomainState::Off(_) => Condition::Off,
         };
-        Self {
-            condition,
-            state,
-            was_reset: false,
-            was_saved: false,
-        }
+        Self::new(condition, state)
     }
 }
 
@@ -380,6 +368,10 @@ mod libvirt {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn condition_of(state: u32, reason: u32) -> Option<Condition> {
+        DomainStatus::of_codes(state, reason).map(|status| status.condition)
+    }
 
     fn cells() -> impl Iterator<Item = (Condition, Action, Treatment)> {
         let row = |action| {
@@ -488,7 +480,7 @@ mod tests {
             .chain(pauses.map(|(reason, it)| (3, reason, it)))
         {
             assert_eq!(
-                Condition::of(state, reason),
+                condition_of(state, reason),
                 Some(condition),
                 "{state}, {reason}"
             );
@@ -515,7 +507,7 @@ mod tests {
         ];
         for (reason, how) in (0..).zip(ends) {
             assert_eq!(state(5, reason), Some(DomainState::Off(how)));
-            assert_eq!(Condition::of(5, reason), Some(Off));
+            assert_eq!(condition_of(5, reason), Some(Off));
         }
         assert_eq!((state(0, 0), state(8, 0)), (None, None));
     }

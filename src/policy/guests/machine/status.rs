@@ -44,7 +44,7 @@ pub(in crate::guests) enum MemoryNeed {
 }
 
 impl Guest {
-    /// When [`Self::handle_tick`] is due even if nothing else happens.
+    /// When the state machine has to run again even if nothing else happens.
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = [
             self.orders.is_idle().then(|| self.probe.next_at()),
@@ -220,8 +220,11 @@ impl Guest {
 
     /// Whether the guest has panicked, and its process stays until somebody ends it.
     pub(super) fn is_preserved_after_crash(&self) -> bool {
-        let process = self.process.as_ref().filter(|it| !it.is_foreign());
-        let condition = process.and_then(|it| it.condition(self.now));
+        let process = self
+            .process
+            .as_ref()
+            .filter(|process| !process.is_foreign());
+        let condition = process.and_then(|process| process.condition(self.now));
         self.conditions.preserves_crash && condition == Some(Condition::Crashed)
     }
 
@@ -259,9 +262,9 @@ impl Guest {
         let is_meant = match self.exits.last() {
             Some(Exit::Migrated) => false,
             Some(Exit::Destroyed) => true,
-            // A late response to twinblk's own shutdown request is not deliberate. `false` selects the longer time
-            // window, that of a node which is not in standby.
-            _ => !self.downtime.was_asked(self.now, false),
+            // A late response to twinblk's own shutdown request is not deliberate. This uses the longer time window,
+            // that of a node which is not in standby.
+            _ => !self.downtime.was_asked(self.now, /* standby */ false),
         };
         let would_start = self.settings.starts && self.conditions.hold == Hold::None;
         self.downtime.is_switched_off()
