@@ -12,7 +12,7 @@ use crate::state::power::set_switched_off;
 use crate::state::replicas::serves;
 use crate::workloads::hypervisor::SYSTEMD;
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::program::Program;
+use twinblk_host::program::{Program, ProgramError};
 use twinblk_host::wait::Timeout;
 use twinblk_policy::evidence::Fact;
 
@@ -46,18 +46,28 @@ fn is_system_stopping() -> Fact {
     let query = Program::new("systemctl").arg("is-system-running");
     let state = query.run(Timeout::Brief);
     match state.map_or(Fact::Unknown, |output| is_stopping(&output.stdout)) {
-        Fact::No => is_shutdown_announced().into(),
+        Fact::No => is_shutdown_announced(),
         fact => fact,
     }
 }
 
 /// Whether logind lets programs prepare for a shutdown, before any unit stops. With `auto_shutdown_*` in its
 /// `qemu.conf`, libvirt ends its guests then. Without logind there is no such time.
-fn is_shutdown_announced() -> bool {
+fn is_shutdown_announced() -> Fact {
     let words = "get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager \
                  PreparingForShutdown";
     let query = Program::new("busctl").args(words.split(' '));
-    (query.run(Timeout::Brief)).is_ok_and(|output| output.stdout.trim_ascii() == b"b true")
+    is_announced(query.run(Timeout::Brief).map(|output| output.stdout))
+}
+
+/// Reads the answer of `busctl`. Without logind that fails at once. A logind that is too busy to answer may be shutting
+/// the host down.
+fn is_announced(answer: Result<Vec<u8>, ProgramError>) -> Fact {
+    match answer {
+        Ok(stdout) => (stdout.trim_ascii() == b"b true").into(),
+        Err(ProgramError::TimedOut { .. }) => Fact::Unknown,
+        Err(_) => Fact::No,
+    }
 }
 
 /// The exit code is no help: it also reports a failure if any unit has failed.
@@ -150,6 +160,28 @@ mod tests {
             b.take_over();
             assert!(b.runs_guest(), "{end:?}");
         }
+    }
+
+    #[test]
+    fn a_logind_that_does_not_answer_may_be_shutting_the_host_down() {
+        let output = Box::new(twinblk_host::program::Output {
+            status: std::process::ExitStatus::default(),
+            stdout: Vec::new(),
+            stderr: Vec::new(),
+            is_truncated: false,
+        });
+        let timeout = Timeout::Brief.get();
+        let answers = [
+            Ok(b"b true\n".to_vec()),
+            Ok(b"b false\n".to_vec()),
+            Ok(Vec::new()),
+            Err(ProgramError::NotInstalled),
+            Err(ProgramError::TimedOut { timeout, output }),
+        ];
+        assert_eq!(
+            answers.map(is_announced),
+            [Fact::Yes, Fact::No, Fact::No, Fact::No, Fact::Unknown]
+        );
     }
 
     #[test]
