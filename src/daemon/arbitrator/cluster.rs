@@ -16,9 +16,8 @@ use replicator::io::clock;
 use replicator::types::Instant;
 use twinblk_api::ErrorReport;
 
-use super::control::Entrance;
+use super::control::Endpoints;
 use super::ports::{Port, Ports};
-use super::shared::lock;
 use crate::Program;
 use crate::monitors::key_rotation::KeyMonitor;
 use crate::monitors::listeners::ListenerMonitor;
@@ -36,6 +35,7 @@ use crate::runtime::start::{NodeFiles, log_warnings, site};
 use crate::state::board::{Publisher, subject};
 use twinblk_net::binding::How;
 use twinblk_net::udp::Carrier;
+use twinblk_os::guarded::Guarded;
 use twinblk_os::listeners::{InheritedSockets, KeptListeners};
 use twinblk_os::log;
 
@@ -52,16 +52,16 @@ pub(super) struct Cluster {
     /// The voter store. Locked by the thread that writes to it.
     pub(super) store: Mutex<Watched>,
     /// Its control socket, and the calls of its hosts.
-    pub(super) entrance: Entrance,
+    pub(super) endpoints: Endpoints,
     /// Publishes the state of the system disk in this cluster's status.
     pub(super) disks: Publisher<subject::Disks>,
     /// Watches the cluster's TLS keys for changes; `None` without keys.
     keys: Option<KeyMonitor>,
     /// Keeps the optional listener for metrics open, which only the first cluster has. `None` once the cluster is
     /// closed.
-    listeners: Mutex<Option<ListenerMonitor>>,
+    listeners: Guarded<Option<ListenerMonitor>>,
     /// The periodic check of this host, and the time of its next run.
-    self_check: Mutex<(SelfCheck, Instant)>,
+    self_check: Guarded<(SelfCheck, Instant)>,
     /// The lock on the run directory, which keeps a second daemon out.
     _run_lock: Flock<File>,
 }
@@ -108,7 +108,7 @@ impl Cluster {
             .map_err(failed("eventfd"))?,
         );
         let beacon = Beacon::new(node.for_beacon(), make_controller(settings)?, carrier);
-        let entrance = Entrance::new(&node, further.clone())
+        let endpoints = Endpoints::new(&node, further.clone())
             .map_err(|error| errors::directory_refusal(&flags.run_dir, &error))?;
         let publishers = node.monitor_publishers.take();
         let listeners = ListenerMonitor::new(&node.for_monitors(), &node.process, optional);
@@ -122,9 +122,9 @@ impl Cluster {
             node,
             ports,
             store: Mutex::new(Watched::new(store)),
-            entrance,
-            listeners: Mutex::new(Some(listeners)),
-            self_check: Mutex::new((self_check, clock::now())),
+            endpoints,
+            listeners: Guarded::new(Some(listeners)),
+            self_check: Guarded::new((self_check, clock::now())),
             _run_lock: run_lock,
         };
         Ok((cluster, beacon))
@@ -136,10 +136,10 @@ impl Cluster {
         if let Some(keys) = &self.keys {
             keys.check(&node.daemon);
         }
-        if let Some(listeners) = &mut *lock(&self.listeners) {
+        if let Some(listeners) = &mut *self.listeners.lock() {
             listeners.run(&node);
         }
-        let (self_check, due) = &mut *lock(&self.self_check);
+        let (self_check, due) = &mut *self.self_check.lock();
         if clock::now() >= *due {
             self_check.run(&node);
             *due = clock::now().plus(self_check.interval());
@@ -161,6 +161,6 @@ impl Cluster {
         self.node.shutdown.begin_stop();
         // This cluster still holds the lock on its run directory, so the socket cannot be another daemon's.
         fs::remove_file(self.node.daemon.run_dir().join(CONTROL_SOCKET)).ok();
-        drop(lock(&self.listeners).take());
+        drop(self.listeners.lock().take());
     }
 }

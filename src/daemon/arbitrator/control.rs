@@ -34,14 +34,14 @@ use twinblk_os::threads::STACK_LEN;
 
 /// How requests reach one cluster: its control socket and its incoming calls. Each cluster has its own connection
 /// limits.
-pub(super) struct Entrance {
+pub(super) struct Endpoints {
     listener: UnixListener,
     clients: Arc<AtomicUsize>,
     calls: IncomingCalls,
     handler: Arc<dyn ControlHandler>,
 }
 
-impl Entrance {
+impl Endpoints {
     /// Creates the control socket, which clients do not find yet. `further` is as in [`Cluster::further`].
     pub(super) fn new(node: &Arc<Handles>, further: Option<Arc<str>>) -> io::Result<Self> {
         Ok(Self {
@@ -74,7 +74,7 @@ pub(super) fn start(shared: &Arc<Shared>) -> io::Result<()> {
 /// stops.
 fn serve_until_woken(shared: &Arc<Shared>, clusters: &[Arc<Cluster>]) {
     let ports = ports_of(clusters.iter());
-    let sockets = clusters.iter().map(|it| it.entrance.listener.as_fd());
+    let sockets = clusters.iter().map(|it| it.endpoints.listener.as_fd());
     let fds = sockets.chain(ports.values().map(|it| it.listener.as_fd()));
     let fds = fds.chain([shared.control.as_fd()]);
     let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
@@ -82,11 +82,11 @@ fn serve_until_woken(shared: &Arc<Shared>, clusters: &[Arc<Cluster>]) {
         poll_until(&mut fds, None);
         // `ready` follows the order of `fds`: the control sockets, the TCP ports, and last the wake-up.
         let mut ready = fds.iter().map(|fd| fd.any() == Some(true));
-        for entrance in clusters.iter().map(|it| &it.entrance) {
+        for endpoints in clusters.iter().map(|cluster| &cluster.endpoints) {
             if ready.next() == Some(true)
-                && let Some(stream) = accepted(entrance.listener.accept(), &shared.control)
+                && let Some(stream) = accepted(endpoints.listener.accept(), &shared.control)
             {
-                admit(stream, &entrance.clients, &entrance.handler);
+                admit(stream, &endpoints.clients, &endpoints.handler);
             }
         }
         for port in ports.values() {
@@ -109,9 +109,9 @@ fn admit_call(shared: &Arc<Shared>, clusters: &[Arc<Cluster>], stream: TcpStream
     let Ok(from) = stream.peer_addr() else {
         return;
     };
-    let entrances = || clusters.iter().map(|it| &it.entrance);
-    let likely = entrances().find(|it| it.calls.is_of_node(from.ip()));
-    let Some(likely) = likely.or_else(|| entrances().next()) else {
+    let all_endpoints = || clusters.iter().map(|cluster| &cluster.endpoints);
+    let likely = all_endpoints().find(|it| it.calls.is_of_node(from.ip()));
+    let Some(likely) = likely.or_else(|| all_endpoints().next()) else {
         return;
     };
     let Some(mut call) = likely.calls.begin(stream, None) else {
@@ -121,8 +121,8 @@ fn admit_call(shared: &Arc<Shared>, clusters: &[Arc<Cluster>], stream: TcpStream
     spawn_client(move || {
         // If no cluster has that name, the likely one refuses the call.
         if let Some(named) = shared.get(call.read_cluster()?) {
-            call.pass_to(&named.entrance.calls);
-            handler = Arc::clone(&named.entrance.handler);
+            call.pass_to(&named.endpoints.calls);
+            handler = Arc::clone(&named.endpoints.handler);
         }
         call.serve(&*handler)
     });

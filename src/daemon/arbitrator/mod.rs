@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   main ── signals, the end of the process
-//!   clusters ── opens and closes clusters, checks their keys, notifies (`keeper`)
+//!   clusters ── opens and closes clusters, checks their keys, notifies (`manager`)
 //!   control ── accepts clients of all control sockets, and calls of all hosts (`control`)
 //!   beacon ── UDP, all controllers (`voting`) ── records ──▶ store × up to 16 (`stores`)
 //! ```
@@ -20,7 +20,7 @@
 
 mod cluster;
 mod control;
-mod keeper;
+mod manager;
 mod ports;
 mod shared;
 mod stores;
@@ -35,7 +35,7 @@ use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
 use twinblk_api::{Code, ErrorReport};
 
-use self::keeper::Keeper;
+use self::manager::ClusterManager;
 use self::shared::Shared;
 use crate::Program;
 use crate::runtime::args::Flags;
@@ -66,12 +66,12 @@ pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
     let shared = Arc::new(Shared::new().map_err(failed("eventfd"))?);
     voting::start(&shared).map_err(failed("beacon thread"))?;
     control::start(&shared).map_err(failed("control thread"))?;
-    let mut keeper = Keeper::new(Arc::clone(&shared), flags.clone(), program.clone());
-    if let Err(failure) = first.and_then(|files| keeper.open(None, files)) {
+    let mut manager = ClusterManager::new(Arc::clone(&shared), flags.clone(), program.clone());
+    if let Err(failure) = first.and_then(|files| manager.open(None, files)) {
         // The first cluster's failure must not cost the others their votes.
         if has_further {
-            keeper.note_failure(None, &failure);
-            keeper.look();
+            manager.note_failure(None, &failure);
+            manager.reconcile();
         }
         if shared.all().is_empty() {
             return Err(match has_further {
@@ -85,7 +85,7 @@ pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
             });
         }
     }
-    keeper.start().map_err(failed("thread for the clusters"))?;
+    manager.start().map_err(failed("thread for the clusters"))?;
     notify_ready();
     let is_reexec = wait_for_the_end(&shared, &signals).map_err(|why| {
         // Removes the control sockets. Nothing is waited for: a disk may hang.
@@ -133,7 +133,7 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
         // A cluster's status board has `again` set once it has accepted `reexec`.
         if clusters
             .iter()
-            .any(|it| it.node.daemon.read(|board| board.again))
+            .any(|cluster| cluster.node.daemon.read(|board| board.again))
         {
             return Ok(true);
         }

@@ -1,4 +1,7 @@
-//! The addresses of an arbitrator. Each is bound once, for all clusters that name it, and as long as one does.
+//! The listening sockets of an arbitrator, the third voter, which may serve many clusters in one process.
+//!
+//! Clusters may name the same address. Each address is bound once, for TCP and UDP, and its [`Port`] is closed when the
+//! last cluster that uses it is dropped.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -11,8 +14,8 @@ use super::cluster::Cluster;
 use crate::preflight::prepare;
 use twinblk_net::binding;
 
-/// Room in the kernel for datagrams of each direction, in bytes: some thousand. The usual 200 KiB would not hold what
-/// 200 pairs send in one moment. Answers to one host that is off would fill them, too, while they wait for ARP.
+/// Size of the UDP receive and send buffers, in bytes: some thousand datagrams. The usual 200 KiB would not hold a
+/// burst from 200 clusters. Answers to a host that is off would fill the send buffer, too, while they wait for ARP.
 const BUFFER_LEN: usize = 4 << 20;
 
 /// The sockets of one address.
@@ -54,7 +57,7 @@ pub(super) fn ports_of<'c>(
     clusters: impl Iterator<Item = &'c Arc<Cluster>>,
 ) -> BTreeMap<SocketAddr, Arc<Port>> {
     let mut ports = BTreeMap::new();
-    for port in clusters.flat_map(|it| &it.ports) {
+    for port in clusters.flat_map(|cluster| &cluster.ports) {
         ports
             .entry(port.address)
             .or_insert_with(|| Arc::clone(port));
@@ -62,7 +65,8 @@ pub(super) fn ports_of<'c>(
     ports
 }
 
-/// Only root may exceed the machine's limit. With less room more datagrams are lost, and repeated.
+/// Sets both buffers to [`BUFFER_LEN`]. Only root may exceed the machine's limit. Smaller buffers only cause more
+/// retransmissions.
 fn enlarge(socket: &UdpSocket) {
     setsockopt(socket, sockopt::RcvBufForce, &BUFFER_LEN)
         .or_else(|_| setsockopt(socket, sockopt::RcvBuf, &BUFFER_LEN))

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
 use super::cluster::Cluster;
@@ -16,6 +16,7 @@ use super::stores::Stores;
 use super::voting::Change;
 use crate::quorum::beacon::Beacon;
 use crate::rpc::control_socket;
+use twinblk_os::guarded::Guarded;
 use twinblk_os::mailbox::Mailbox;
 use twinblk_os::threads::spawn_named;
 
@@ -25,8 +26,8 @@ pub(super) const CLUSTERS_MAX: usize = 1024;
 /// State of the whole process.
 pub(super) struct Shared {
     /// By [`Cluster::key`].
-    clusters: Mutex<BTreeMap<u64, Arc<Cluster>>>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    clusters: Guarded<BTreeMap<u64, Arc<Cluster>>>,
+    threads: Guarded<Vec<JoinHandle<()>>>,
     is_stopping: AtomicBool,
     pub(super) has_panicked: AtomicBool,
     pub(super) stores: Stores,
@@ -43,8 +44,8 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
-            clusters: Mutex::default(),
-            threads: Mutex::default(),
+            clusters: Guarded::default(),
+            threads: Guarded::default(),
             is_stopping: AtomicBool::new(false),
             has_panicked: AtomicBool::new(false),
             stores: Stores::new()?,
@@ -68,21 +69,21 @@ impl Shared {
             let guard = PanicGuard(shared);
             run(&guard.0);
         })?;
-        lock(&self.threads).push(thread);
+        self.threads.lock().push(thread);
         Ok(())
     }
 
     pub(super) fn get(&self, key: u64) -> Option<Arc<Cluster>> {
-        lock(&self.clusters).get(&key).cloned()
+        self.clusters.lock().get(&key).cloned()
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Cluster>> {
-        lock(&self.clusters).values().cloned().collect()
+        self.clusters.lock().values().cloned().collect()
     }
 
     /// Has all threads serve a cluster. After a failure it must be [removed](Self::remove).
     pub(super) fn add(self: &Arc<Self>, cluster: &Arc<Cluster>, beacon: Beacon) -> io::Result<()> {
-        let mut clusters = lock(&self.clusters);
+        let mut clusters = self.clusters.lock();
         if self.is_stopping() {
             return Err(io::Error::other("the process is stopping"));
         }
@@ -100,7 +101,7 @@ impl Shared {
 
     /// Ends the service of a cluster. Its files are closed when the last thread has let go of it.
     pub(super) fn remove(&self, cluster: &Cluster) {
-        lock(&self.clusters).remove(&cluster.key);
+        self.clusters.lock().remove(&cluster.key);
         self.stores.remove(cluster);
         // Full only if that thread is stuck: then it answers nobody.
         self.changes.push(Change::Remove(cluster.key)).ok();
@@ -123,7 +124,7 @@ impl Shared {
         self.changes.wake();
         self.hangups.wake();
         self.control.wake();
-        core::mem::take(&mut *lock(&self.threads))
+        core::mem::take(&mut *self.threads.lock())
     }
 }
 
@@ -137,9 +138,4 @@ impl Drop for PanicGuard {
             self.0.main.wake();
         }
     }
-}
-
-/// Locks a value, also after a panic: that ends the process anyway.
-pub(super) fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }

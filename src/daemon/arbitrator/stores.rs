@@ -9,15 +9,15 @@
 //! other until that thread has finished and armed it again.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError};
 
 use nix::poll::PollTimeout;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use replicator::io::clock;
 
 use super::cluster::Cluster;
-use super::shared::{Shared, lock};
+use super::shared::Shared;
 use crate::quorum::store::{self, STACK_LEN};
 use crate::runtime::sinks::NodeSink;
 use twinblk_os::mailbox::Mailbox;
@@ -90,7 +90,11 @@ fn run(shared: &Shared) {
             continue;
         };
         let sink = NodeSink::new(&cluster.node);
-        cluster.logged(|| lock(&cluster.store).turn(cluster.node.quorum.store(), &sink));
+        cluster.logged(|| {
+            // A panic while it was locked ends the process anyway.
+            let mut store = cluster.store.lock().unwrap_or_else(PoisonError::into_inner);
+            store.turn(cluster.node.quorum.store(), &sink)
+        });
         // Fails if the cluster was removed meanwhile.
         ready
             .modify(

@@ -50,7 +50,7 @@ const UNLISTED_LOGGED_EVERY: Duration = Duration::from_secs(600);
 type ClusterName = Option<Arc<str>>;
 
 /// Opens and closes clusters.
-pub(super) struct Keeper {
+pub(super) struct ClusterManager {
     shared: Arc<Shared>,
     /// The directories of the first cluster.
     flags: Flags,
@@ -63,7 +63,7 @@ pub(super) struct Keeper {
     disks: Disks,
 }
 
-impl Keeper {
+impl ClusterManager {
     pub(super) fn new(shared: Arc<Shared>, flags: Flags, program_path: PathBuf) -> Self {
         Self {
             shared,
@@ -85,7 +85,7 @@ impl Keeper {
                     return;
                 }
                 self.run_periodic_work(is_hangup);
-                self.look();
+                self.reconcile();
                 let mut fds = [PollFd::new(shared.hangups.as_fd(), PollFlags::POLLIN)];
                 poll_until(&mut fds, Some(clock::now().plus(CHECK_INTERVAL)));
             }
@@ -93,7 +93,7 @@ impl Keeper {
     }
 
     /// Closes the clusters that were removed or have failed, and opens those that are missing.
-    pub(super) fn look(&mut self) {
+    pub(super) fn reconcile(&mut self) {
         let configured = self.configured();
         self.failed.retain(|name, _| configured.contains(name));
         let mut missing = configured;
