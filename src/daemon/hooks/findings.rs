@@ -1,4 +1,4 @@
-//! Finds hooks that are installed, but cannot be run.
+//! Finds hooks (the administrator's programs that the daemon calls on events) that are installed, but cannot be run.
 
 use twinblk_api::{Code, ErrorReport};
 

@@ -1,4 +1,7 @@
-//! Runs one hook: a program of the administrator's, with a limit on its time.
+//! Runs one hook: an administrator's program that the daemon calls on an event, such as a promotion.
+//!
+//! A hook runs with the daemon's privileges, so its file is refused if another user could have written it. It gets the
+//! event in environment variables and as one line of JSON on its standard input, and is killed after a timeout.
 
 use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;

@@ -83,7 +83,7 @@ impl Mapper {
     pub(crate) fn map(&self, resource: &str, volume: VolumeId) -> Result<(Device, bool), MapError> {
         let driver = open_driver()?;
         let is_claimed_by_other =
-            |it: &MapError| matches!(it, MapError::Refused(DeviceRefusal::Taken(_)));
+            |error: &MapError| matches!(error, MapError::Refused(DeviceRefusal::Taken(_)));
         let (device, is_new) = self.retry(is_claimed_by_other, || {
             self.reconcile();
             let _changing = self.changing.lock();
@@ -123,7 +123,7 @@ impl Mapper {
     ) -> Result<bool, MapError> {
         let device = nbd_device::find(self.run_dir(), resource, volume);
         if let Some(device) = device.as_ref().filter(|_| !force) {
-            let is_in_use = |it: &MapError| matches!(it, MapError::InUse(_));
+            let is_in_use = |error: &MapError| matches!(error, MapError::InUse(_));
             self.retry(is_in_use, || {
                 probe::user(device)?.map_or(Ok(()), |user| Err(MapError::InUse(user)))
             })?;
@@ -138,7 +138,7 @@ impl Mapper {
         let (live, failed): (Vec<_>, Vec<_>) = devices.iter().partition(|it| it.is_live());
         let mut names: BTreeSet<_> = devices
             .iter()
-            .map(|it| (it.resource.clone(), it.volume))
+            .map(|device| (device.resource.clone(), device.volume))
             .collect();
         let claims = self.daemon.read(claims).into_iter();
         names.extend(claims.filter_map(|(id, volume, _)| {
@@ -330,7 +330,7 @@ fn open_driver() -> Result<Driver, MapError> {
 /// The volumes on which devices have claims. [`Mapper::reconcile`] is due when this changes.
 pub(crate) fn claims(board: &BoardState) -> Vec<(ResourceId, VolumeId, Volume)> {
     let claims = board.resources.iter().flat_map(|(id, known)| {
-        let own = known.shard.iter().flat_map(|it| &it.device_claims);
+        let own = known.shard.iter().flat_map(|shard| &shard.device_claims);
         own.map(|it| (*id, it.volume, state_of(board, *id, it.volume)))
     });
     claims.collect()

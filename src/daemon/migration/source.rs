@@ -79,14 +79,14 @@ impl Tunnel<'_> {
         options: &[String],
         migrate: impl FnOnce(&[String]) -> T,
     ) -> Result<(T, Option<TunnelError>), TunnelError> {
-        let (entrances, arguments) = self.listen(options)?;
+        let (sockets, arguments) = self.listen(options)?;
         // `running` is dropped when `migrate` returns. That makes `stop` readable, which ends all tunnel threads.
         let (stop, running) = io::pipe()?;
         let failure = OnceLock::new();
         let outcome = thread::scope(|scope| {
             let (_running, stop, failure) = (running, stop.as_fd(), &failure);
             spawn(scope, move || {
-                if let Err(error) = self.accept(scope, &entrances, stop, failure) {
+                if let Err(error) = self.accept(scope, &sockets, stop, failure) {
                     failure.set(error).ok();
                 }
             })
@@ -104,7 +104,7 @@ impl Tunnel<'_> {
             .join(format!("tunnel-{:x}", self.ticket));
         let libvirt = std::path::absolute(libvirt)?;
         let mut arguments = [&[libvirt_uri(&libvirt)], options].concat();
-        let mut entrances = TunnelSockets {
+        let mut sockets = TunnelSockets {
             listeners: vec![(TunnelStream::Libvirt, UnixListener::bind(&libvirt)?)],
             libvirt,
             memory_dir: None,
@@ -116,8 +116,8 @@ impl Tunnel<'_> {
                 .any(has) => {}
             Some(socket) => {
                 let (listener, dir) = socket.listen()?;
-                entrances.listeners.push((TunnelStream::Memory, listener));
-                entrances.memory_dir = Some(dir);
+                sockets.listeners.push((TunnelStream::Memory, listener));
+                sockets.memory_dir = Some(dir);
                 arguments.extend(["--migrateuri".to_owned(), socket.uri()]);
             }
             None => arguments.extend(
@@ -127,14 +127,14 @@ impl Tunnel<'_> {
                     .map(str::to_owned),
             ),
         }
-        Ok((entrances, arguments))
+        Ok((sockets, arguments))
     }
 
     /// Gives each connection a thread, until `stop` is closed.
     fn accept<'scope>(
         &'scope self,
         scope: &'scope Scope<'scope, '_>,
-        entrances: &TunnelSockets,
+        sockets: &TunnelSockets,
         stop: BorrowedFd<'scope>,
         failure: &'scope OnceLock<TunnelError>,
     ) -> Result<(), TunnelError> {
@@ -142,13 +142,13 @@ impl Tunnel<'_> {
         loop {
             let fds = [stop]
                 .into_iter()
-                .chain(entrances.listeners.iter().map(|it| it.1.as_fd()));
+                .chain(sockets.listeners.iter().map(|it| it.1.as_fd()));
             let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
             poll_until(&mut fds, None);
             let (stream, listener) = match fds.iter().position(|it| it.any() == Some(true)) {
                 None => continue,
                 Some(0) => return Ok(()),
-                Some(index) => &entrances.listeners[index - 1],
+                Some(index) => &sockets.listeners[index - 1],
             };
             let (stream, (local, _)) = (*stream, listener.accept()?);
             if stream == TunnelStream::Libvirt && !is_privileged(&local) {

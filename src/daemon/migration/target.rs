@@ -59,7 +59,7 @@ pub(crate) struct TunnelTarget<'a> {
 impl TunnelTarget<'_> {
     /// Answers whether an awaited migration would reach libvirt.
     pub(crate) fn check(&self) -> Outcome {
-        let refused = |it: TunnelRefusal| it.report(self.daemon);
+        let refused = |refusal: TunnelRefusal| refusal.report(self.daemon);
         self.admit().map_err(refused)?;
         match self.daemon.libvirt().ping().is_ok() {
             true => done(false, "libvirt answers"),
@@ -116,7 +116,7 @@ impl TunnelTarget<'_> {
             .named(self.resource)
             .ok_or(TunnelRefusal::NotConfigured)?;
         let guest = resource.guest.as_ref();
-        let guest = guest.filter(|it| it.migration.iter().any(MigrationConfig::is_tunnelled));
+        let guest = guest.filter(|guest| guest.migration.iter().any(MigrationConfig::is_tunnelled));
         Ok((
             resource.id(),
             guest.ok_or(TunnelRefusal::NotConfigured)?.domain.clone(),

@@ -1,4 +1,7 @@
-//! Turns the addresses of the files, which are the same on all nodes, into those that this host uses.
+//! Turns the addresses in the configuration files, which are the same on all nodes, into those that this host binds.
+//!
+//! A link-local address names a network interface, whose index differs from host to host. An arbitrator (the third
+//! voter, which holds no data) may be behind NAT, and then does not have its configured address at all.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -34,7 +37,7 @@ pub(super) fn resolve(config: &mut Config, node: NodeId) -> Result<Vec<String>, 
         format!("{address} is not used: {why}; once it has, restart the daemon: twinadm reexec")
     });
     let mut notes: Vec<_> = unused.collect();
-    // Behind NAT the files name the address at which the hosts reach it. A data node is not given this liberty: its
+    // Behind NAT the files name the address at which the hosts reach it. A data node never listens on a wildcard: its
     // own addresses choose the paths to its peer.
     if own.addresses.iter().all(|it| binding::is_elsewhere(*it)) {
         let written = texts(&own.addresses);

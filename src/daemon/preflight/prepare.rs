@@ -22,6 +22,7 @@ use twinblk_api::{Code, ErrorReport};
 use super::restart_changes::swapped_node_harm;
 use crate::report::errors::directory_refusal;
 use twinblk_host::config::{Config, LogConfig, parse_log_level};
+use twinblk_host::files::nearest_existing;
 use twinblk_host::system_error;
 use twinblk_host::voter_store::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore};
 use twinblk_host::wait::{Timeout, Wait};
@@ -147,10 +148,7 @@ fn make_dir(dir: &Path) -> io::Result<()> {
 /// do not tell: root has them all, also on a read-only filesystem and in `/proc`.
 pub(super) fn probe_dir(dir: &Path) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
-    let existing = dir.ancestors().find(|it| it.symlink_metadata().is_ok());
-    let probe = existing
-        .unwrap_or(&dir)
-        .join(format!(".twinblk-{:032x}", clock::random_id()?));
+    let probe = nearest_existing(&dir).join(format!(".twinblk-{:032x}", clock::random_id()?));
     // Creates the same file as bind(2), whose limit on the length of the path would apply to this longer name.
     mknod(&probe, SFlag::S_IFSOCK, Mode::empty(), 0)?;
     fs::remove_file(probe)
@@ -264,14 +262,14 @@ fn store_refusal(dir: &Path, error: &OpenStoreError) -> ErrorReport {
     let what = format!("cannot use {}", dir.display());
     let why = error.to_string();
     match error {
-        OpenStoreError::Locked { .. } => Code::AlreadyRunning.error( what, why),
+        OpenStoreError::Locked { .. } => Code::AlreadyRunning.error(what, why),
         OpenStoreError::System { error, .. } => directory_refusal(dir, error),
-        OpenStoreError::Foreign { .. } => Code::DirectoryUnusable.error( what, why)
+        OpenStoreError::Foreign { .. } => Code::DirectoryUnusable.error(what, why)
             .next("name this node's own directory with --state-dir DIR"),
         OpenStoreError::Copied { path } => {
             let [store, note] = [path, &dir.join(twinblk_host::voter_store::ORIGIN_FILE)]
                 .map(|file| quoted(&file.to_string_lossy()).into_owned());
-            Code::StoreDamaged.error( what, why)
+            Code::StoreDamaged.error(what, why)
                 .next(format!(
                     "if it was restored, start again as a new voter: mv {store} {store}.restored"
                 ))
@@ -279,9 +277,9 @@ fn store_refusal(dir: &Path, error: &OpenStoreError) -> ErrorReport {
                     "only if you have moved it while this daemon was stopped, and it has not run since: rm {note}"
                 ))
         }
-        OpenStoreError::Newer { .. } => Code::MetadataTooNew.error( what, why),
+        OpenStoreError::Newer { .. } => Code::MetadataTooNew.error(what, why),
         OpenStoreError::Damaged { path, .. } => {
-            Code::StoreDamaged.error( what, why).next(format!(
+            Code::StoreDamaged.error(what, why).next(format!(
                 "move {} away, but keep it, and start again: this node then starts as a new voter, without a vote on \
                  resources that already exist",
                 quoted(&path.to_string_lossy())

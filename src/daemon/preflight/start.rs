@@ -166,7 +166,7 @@ fn socket_shortfalls(config: &Config, node: NodeId, run_dir: &Path) -> Vec<Short
 
 fn watchdog_shortfall(config: &Config, run_dir: &Path) -> Option<Shortfall> {
     let why = watchdog::check_required(&config.quorum, run_dir).err()?;
-    let cause = Code::NoWatchdog.error( "the required watchdog cannot be armed", why)
+    let cause = Code::NoWatchdog.error("the required watchdog cannot be armed", why)
         .next("load the driver of a watchdog that no other program uses: iTCO_wdt, sp5100_tco, hpwdt, ipmi_watchdog")
         .next("or give quorum.watchdog the value \"auto\"");
     Some(Shortfall {

@@ -73,7 +73,7 @@ pub(super) fn route(how: &MigrationConfig) -> Route {
             && !how
                 .options
                 .iter()
-                .any(|it| it.contains("://") || it.contains("unix:")),
+                .any(|option| option.contains("://") || option.contains("unix:")),
         replaces_definition: has("--xml"),
     }
 }

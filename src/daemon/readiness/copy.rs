@@ -12,7 +12,6 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-use nix::sys::statvfs::statvfs;
 use replicator::io::clock;
 use twinblk_api::text::{resync_line, size};
 use twinblk_api::{Code, ErrorReport, GuestDescription, ReadinessStep, Reply, ResyncStatus, Verb};
@@ -21,7 +20,7 @@ use super::permissions::{QemuAccess, copy_owner_and_mode, create_directories, is
 use crate::peer::relay::PeerClient;
 use crate::report::outcome::{Outcome, done};
 use crate::report::progress::Progress;
-use twinblk_host::files::check_not_wider;
+use twinblk_host::files::{check_not_wider, free_bytes};
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Answers;
@@ -98,8 +97,7 @@ pub(super) fn fetch(
     create_directories(directory, &guest.directories, false, qemu_uid)?;
     let partial = directory.join(".twinblk-partial");
     fs::remove_file(&partial).ok();
-    let room = statvfs(directory)?;
-    let free = room.blocks_available().saturating_mul(room.fragment_size());
+    let free = free_bytes(directory)?;
     if free < len.saturating_add(RESERVE_LEN) {
         return Err(io::Error::other(format!(
             "{} has {} free, of which {} must remain",

@@ -115,51 +115,85 @@ pub(crate) fn assess_all(
     check: &mut HostCheck,
     resources: &[&ResourceConfig],
 ) -> Vec<Result<Assessment, Fault>> {
-    let home_of = |resource: &ResourceConfig| {
-        let primary = daemon.read(|board| primary_of(board, resource.id()));
-        primary.map_or(daemon.name(), |(_, node)| daemon.node_name(node))
+    let survey = Survey::take(daemon, peers, check, resources);
+    let assess_one = |resource: &&ResourceConfig| {
+        if let Some(service) = service_of(resource) {
+            let report = service::readiness::report(
+                daemon.run_dir(),
+                daemon.name(),
+                &resource.name,
+                service,
+            );
+            return Ok(Assessment {
+                report,
+                ..Assessment::default()
+            });
+        }
+        match libvirt_guest(resource) {
+            Some(table) => survey
+                .as_ref()
+                .map_err(Fault::clone)?
+                .assess(daemon, resource, table),
+            None => Ok(Assessment::default()),
+        }
     };
-    let (owners, domains): (Vec<&ResourceConfig>, Vec<_>) = resources
-        .iter()
-        .filter_map(|it| Some((*it, libvirt_guest(it)?.domain.as_str())))
-        .unzip();
-    let peers = peers.filter(|_| daemon.read(|board| is_heard(board, daemon.peer())));
-    let is_served_by_peer = |owner: &ResourceConfig| home_of(owner) != daemon.name();
-    // Read all definitions, and survey the host once for the needs of all guests together.
-    let surveyed = check.guests(&domains).and_then(|guests| {
-        // A domain that is not defined is a problem of its own.
-        let guests = guests.into_iter().zip(&owners).map(|(guest, owner)| Guest {
+    resources.iter().map(assess_one).collect()
+}
+
+/// The name of the resource's Primary, or of this node if none is known.
+fn home_of<'a>(daemon: &'a Daemon, resource: &ResourceConfig) -> &'a str {
+    let primary = daemon.read(|board| primary_of(board, resource.id()));
+    primary.map_or(daemon.name(), |(_, node)| daemon.node_name(node))
+}
+
+/// The libvirt guests of some resources, and what this host has of their needs.
+struct Survey {
+    guests: Vec<Guest>,
+    host: Host,
+    /// The peer's side. `None` if it was not needed, or the peer has not answered.
+    comparison: Option<Comparison>,
+}
+
+impl Survey {
+    /// Reads all definitions, and surveys the host once for the needs of all guests together.
+    fn take(
+        daemon: &Daemon,
+        peers: Option<&PeerClient>,
+        check: &mut HostCheck,
+        resources: &[&ResourceConfig],
+    ) -> Result<Self, Fault> {
+        let (owners, domains): (Vec<&ResourceConfig>, Vec<_>) = resources
+            .iter()
+            .filter_map(|resource| Some((*resource, libvirt_guest(resource)?.domain.as_str())))
+            .unzip();
+        let peers = peers.filter(|_| daemon.read(|board| is_heard(board, daemon.peer())));
+        // A domain that is not defined counts as a guest without needs: another check reports it.
+        let guests = check.guests(&domains)?.into_iter().zip(&owners);
+        let mut guests = Vec::from_iter(guests.map(|(guest, owner)| Guest {
             resource: Some(owner.name.clone()),
             ..guest.unwrap_or_default()
-        });
-        let mut guests: Vec<_> = guests.collect();
-        let theirs = || {
-            guests
-                .iter()
-                .zip(&owners)
-                .filter(|(_, it)| is_served_by_peer(it))
-        };
-        let compared = theirs().filter_map(|(guest, owner)| {
-            let config = libvirt_guest(owner)?;
+        }));
+        let mut on_peer = Vec::from_iter(guests.iter().zip(&owners));
+        on_peer.retain(|(_, owner)| home_of(daemon, owner) != daemon.name());
+        let compared = Vec::from_iter(on_peer.iter().filter_map(|(guest, owner)| {
+            let table = libvirt_guest(owner)?;
             let is_wanted =
-                config.migration.is_some() || guest.defined.needs.contains(&Need::TimeZone);
+                table.migration.is_some() || guest.defined.needs.contains(&Need::TimeZone);
             // Skip a guest that is migrating here: it already uses the resources that would be checked, and its source
             // is busy.
             let arrives = daemon.read(|board| board.known(owner.id()).guest.incoming.is_some());
-            (is_wanted && !arrives).then_some(config.domain.as_str())
-        });
-        let compared: Vec<_> = compared.collect();
-        // Fetch the Primary's side of the comparison. If that fails, the report says that the blockers of a migration
-        // are unknown.
+            (is_wanted && !arrives).then_some(table.domain.as_str())
+        }));
+        // If this fails, the report says that the blockers of a migration are unknown.
         let comparison = peers
             .and_then(|peers| Comparison::fetch(daemon, peers, check, &compared, None).ok()?);
-        let further = theirs().filter_map(|(guest, owner)| {
+        let further = on_peer.iter().filter_map(|(guest, owner)| {
             Some(migration_of(comparison.as_ref()?, owner)?.further_needs(&guest.defined))
         });
         let all: Vec<_> = guests.iter().cloned().chain(further).collect();
         let mut host = check.survey(daemon, &all)?;
         if let Some(peers) = peers {
-            let needs = theirs().flat_map(|(it, _)| it.defined.needs.clone());
+            let needs = on_peer.iter().flat_map(|(it, _)| it.defined.needs.clone());
             compare_files(peers, &needs.collect::<Vec<_>>(), &mut host);
         }
         for (guest, &resource) in guests.iter_mut().zip(&owners) {
@@ -168,66 +202,54 @@ pub(crate) fn assess_all(
             // that guest's start reads the record itself.
             storage.note_probe(guest, &host, peers).ok();
         }
-        Ok((host, guests, comparison))
-    });
-    let assess_one = |resource: &&ResourceConfig| {
-        let name = resource.name.as_str();
-        if let Some(config) = service_of(resource) {
-            let report = service::readiness::report(daemon.run_dir(), daemon.name(), name, config);
-            return Ok(Assessment {
-                report,
-                ..Assessment::default()
-            });
-        }
-        let Some(GuestConfig {
-            domain,
-            migration: how,
-            ..
-        }) = libvirt_guest(resource)
-        else {
-            return Ok(Assessment::default());
-        };
-        let (host, guests, comparison) = surveyed.as_ref().map_err(Fault::clone)?;
-        let index = domains.iter().position(|it| it == domain);
-        let guest = &guests[index.ok_or(Fault::NoDomain)?];
-        let home = home_of(resource);
+        Ok(Self {
+            guests,
+            host,
+            comparison,
+        })
+    }
+
+    /// Assesses this host for one of the surveyed resources. `table` is its `[guest]` table.
+    fn assess(
+        &self,
+        daemon: &Daemon,
+        resource: &ResourceConfig,
+        table: &GuestConfig,
+    ) -> Result<Assessment, Fault> {
+        let (name, home) = (&resource.name, home_of(daemon, resource));
+        let is_own = |guest: &&Guest| guest.resource.as_ref() == Some(name);
+        let guest = self.guests.iter().find(is_own).ok_or(Fault::NoDomain)?;
+        let is_on_peer = home != daemon.name();
         let subject = Subject {
-            domain,
+            domain: &table.domain,
             node: daemon.name(),
             home,
-            offers_copy: home != daemon.name(),
+            offers_copy: is_on_peer,
         };
-        let comparison = comparison.as_ref().filter(|_| is_served_by_peer(resource));
-        let mut findings = assess(guest, guests, host);
-        findings.extend(comparison.and_then(|it| it.clock(&guest.defined)));
+        let comparison = self.comparison.as_ref().filter(|_| is_on_peer);
+        let mut findings = assess(guest, &self.guests, &self.host);
+        findings.extend(comparison.and_then(|comparison| comparison.clock(&guest.defined)));
         let mut assessment = Assessment::of(&findings, guest, &subject, Some(name));
-        // An empty list if no live migration to this host is configured, and `None` if the blockers are unknown.
-        assessment.report.migration_blockers = match how
-            .as_ref()
-            .filter(|_| is_served_by_peer(resource))
-        {
-            None => Some(Vec::new()),
-            Some(how) => comparison
-                .and_then(|it| migration_of(it, resource))
-                .map(|migration| {
-                    let mut blockers = migration.blockers(&guest.defined, host);
-                    blockers.retain(|_| migration.is_active());
-                    let problems = blockers.iter().map(|blocker| {
-                        let mut problem = migration::problem(blocker, &subject, subject.node);
-                        problem
-                            .next
-                            .push(migration::step_to_turn_off(name, how).into());
-                        problem.about(name)
-                    });
-                    problems.collect()
-                }),
+        let blockers_of = |how| {
+            let migration = migration_of(comparison?, resource)?;
+            let mut blockers = migration.blockers(&guest.defined, &self.host);
+            blockers.retain(|_| migration.is_active());
+            Some(Vec::from_iter(blockers.iter().map(|blocker| {
+                let mut problem = migration::problem(blocker, &subject, subject.node);
+                problem
+                    .next
+                    .push(migration::step_to_turn_off(name, how).into());
+                problem.about(name)
+            })))
         };
+        // An empty list if no live migration to this host is configured, and `None` if the blockers are unknown.
+        let how = table.migration.as_ref().filter(|_| is_on_peer);
+        assessment.report.migration_blockers = how.map_or(Some(Vec::new()), blockers_of);
         let missing = transport::missing_socket(&daemon.board, resource, guest, &subject);
         assessment.report.obstacles.extend(missing);
         assessment.guest = guest.clone();
         Ok(assessment)
-    };
-    resources.iter().map(assess_one).collect()
+    }
 }
 
 /// The migration to this host, if the resource's guest is to migrate live.

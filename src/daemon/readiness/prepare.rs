@@ -54,11 +54,9 @@ pub(crate) fn describe(daemon: &Daemon, domain: &str) -> Result<GuestDescription
             && Path::new(path).is_file()
             && let Some(file) = permissions::describe(path.as_ref())
         {
-            let way = Path::new(path)
-                .parent()
-                .into_iter()
-                .flat_map(permissions::describe_ancestors);
-            description.directories.extend(way);
+            let parent = Path::new(path).parent().into_iter();
+            let ancestors = parent.flat_map(permissions::describe_ancestors);
+            description.directories.extend(ancestors);
             description.files.insert(path.clone(), file);
         }
     }
@@ -84,27 +82,22 @@ pub(crate) fn prepare(
 ) -> Result<ReadinessReport, ErrorReport> {
     let failed = |fault| libvirt_failed(daemon, &fault);
     let mut check = HostCheck::patient(daemon);
-    let (mut guest, description) = if subject.home == subject.node {
-        let guest = check
-            .guests(&[subject.domain])
-            .map_err(failed)?
-            .pop()
-            .flatten();
-        (
-            guest.ok_or_else(|| failed(Fault::NoDomain))?,
-            GuestDescription::default(),
-        )
+    let is_peers_guest = subject.home != subject.node;
+    let (mut guest, description) = if !is_peers_guest {
+        let guest = check.guests(&[subject.domain]).map_err(failed)?.pop();
+        let guest = guest.flatten().ok_or_else(|| failed(Fault::NoDomain))?;
+        (guest, GuestDescription::default())
     } else {
         let description = peers.ask(rpc::describe_guest(subject.domain))?;
         (guest_of(&description).map_err(failed)?, description)
     };
     // Unless the guest's table says otherwise, `protect` sets `migrate-to = "peer"`, without options.
-    let mut way = Route::default();
+    let mut migration_route = Route::default();
     for resource in daemon.resources().all() {
         if let Some(table) = libvirt_guest(&resource).filter(|table| table.domain == subject.domain)
         {
             guest.allowed = own_storage::allowed(daemon, &resource.name);
-            way = table.migration.as_ref().map_or(way, route);
+            migration_route = table.migration.as_ref().map_or(migration_route, route);
         }
     }
     let remedies_of =
@@ -123,7 +116,12 @@ pub(crate) fn prepare(
         host.has_start_hook = false;
         let mut findings = assess(&guest, &[], &host);
         // The disks are what `protect` is about to replicate.
-        findings.retain(|it| !matches!(it, GuestFinding::NotReplicated { store, .. } | GuestFinding::NotPersistent(store) if store.kind == StoreKind::Disk));
+        findings.retain(|finding| match finding {
+            GuestFinding::NotReplicated { store, .. } | GuestFinding::NotPersistent(store) => {
+                store.kind != StoreKind::Disk
+            }
+            _ => true,
+        });
         let remedies: BTreeSet<_> = findings.iter().flat_map(remedies_of).collect();
         Ok::<_, ErrorReport>((findings, remedies))
     };
@@ -132,29 +130,21 @@ pub(crate) fn prepare(
         Ok::<_, ErrorReport>(qemu_uid_in(&capabilities?).unwrap_or(0))
     };
     if !agreed.is_empty() {
-        for remedy in survey(&mut check)?
-            .1
-            .iter()
-            .filter(|it| agreed.contains(&describe_remedy(it)))
-        {
+        let (_, mut remedies) = survey(&mut check)?;
+        remedies.retain(|remedy| agreed.contains(&describe_remedy(remedy)));
+        for remedy in &remedies {
             progress.tell(describe_remedy(remedy));
             let what = format!("could not {}", describe_remedy(remedy));
+            let (domain, directories) = (subject.domain, &description.directories);
             let done = match remedy {
-                Remedy::CopyFile(path) => copy::fetch(
-                    peers,
-                    subject.domain,
-                    path,
-                    &description,
-                    qemu_uid()?,
-                    progress,
-                ),
+                Remedy::CopyFile(path) => {
+                    copy::fetch(peers, domain, path, &description, qemu_uid()?, progress)
+                }
                 // `true`: the guest creates its output files in this directory.
-                Remedy::CreateDirectory(path) => permissions::create_directories(
-                    path.as_ref(),
-                    &description.directories,
-                    true,
-                    qemu_uid()?,
-                ),
+                Remedy::CreateDirectory(path) => {
+                    permissions::create_directories(path.as_ref(), directories, true, qemu_uid()?)
+                }
+                // libvirt carries out the other remedies below.
                 _ => Ok(()),
             };
             done.map_err(|error| twinblk_host::system_error::without_device(&what, &error))?;
@@ -169,7 +159,6 @@ pub(crate) fn prepare(
         }
     }
     let (mut findings, remedies) = survey(&mut check)?;
-    let is_peers_guest = subject.home != subject.node;
     // For a guest of the peer, also compare the two hosts: their time zones, and whether it can migrate live.
     let compared = is_peers_guest.then_some(subject.domain);
     let time = Some(Timeout::Change + Timeout::Change);
@@ -181,7 +170,7 @@ pub(crate) fn prepare(
     }
     if let Some(migration) = comparison
         .as_ref()
-        .and_then(|it| it.migration(subject.domain, way))
+        .and_then(|comparison| comparison.migration(subject.domain, migration_route))
     {
         let found = objections(daemon, &mut check, &migration, &guest, subject);
         let [lasting, temporary] = found.map_err(failed)?;
@@ -191,7 +180,7 @@ pub(crate) fn prepare(
     report.remedies = remedies.iter().map(describe_remedy).collect();
     report.needs_operator = findings
         .iter()
-        .any(|it| it.prevents_start() && remedies_of(it).is_empty());
+        .any(|finding| finding.prevents_start() && remedies_of(finding).is_empty());
     Ok(report)
 }
 
@@ -228,13 +217,18 @@ fn other_copies(guest: &Guest, subject: &Subject<'_>) -> Vec<Problem> {
         domain, node, home, ..
     } = subject;
     let stores = &guest.defined.stores;
-    let is_protected = stores.iter().any(|it| it.export.is_some());
+    let is_protected = stores.iter().any(|store| store.export.is_some());
     let disks = stores
         .iter()
-        .filter(|it| is_protected && it.kind == StoreKind::Disk && it.export.is_none());
+        .filter(|store| is_protected && store.kind == StoreKind::Disk && store.export.is_none());
     let here = disks.filter(|it| it.place.starts_with('/') && fingerprint(&it.place).is_some());
-    here.map(|disk| {
-        let what = format!("{node} has a file {}, too; {} gets only the data of that on {home}", disk.place, disk.target);
-        Problem::new(Code::DiskNotReplicated, what).steps([format!("if {domain} has ever run on {node}, look there for newer data before you delete the file")])
-    }).collect()
+    let warnings = here.map(|disk| {
+        let (place, target) = (&disk.place, &disk.target);
+        let what = format!("{node} has a file {place}, too; {target} gets only the data of that on {home}");
+        let next = format!(
+            "if {domain} has ever run on {node}, look there for newer data before you delete the file"
+        );
+        Problem::new(Code::DiskNotReplicated, what).steps([next])
+    });
+    warnings.collect()
 }

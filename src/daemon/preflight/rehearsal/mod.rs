@@ -150,7 +150,7 @@ pub(crate) fn rehearse(
         shortfalls.extend_from_slice(listener.shortfalls());
     }
     shortfalls.extend(libvirt_shortfall(&config, node, predecessor));
-    shortfalls.retain(|it| !predecessor.lacking.contains(&it.need));
+    shortfalls.retain(|shortfall| !predecessor.lacking.contains(&shortfall.need));
     shortfalls.dedup_by_key(|it| std::mem::discriminant(&it.need));
     shortfalls.into_iter().map(Setback::Shortfall).collect()
 }
