@@ -62,19 +62,14 @@ pub(super) fn admit<'a>(
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Result<Announcement<'a>, ErrorReport> {
-    let began = clock::now();
+    let (daemon, began) = (context.daemon, clock::now());
     loop {
         let announcement = Announcement {
-            daemon: context.daemon,
+            daemon,
             id: new.id.clone(),
         };
         if mode != Mode::CheckOnly {
-            context
-                .daemon
-                .operations()
-                .starting
-                .lock()
-                .push(new.clone());
+            daemon.operations().starting.lock().push(new.clone());
         }
         let Some((obstacle, other)) = attempt(context, new, mode) else {
             return Ok(announcement);
@@ -83,7 +78,7 @@ pub(super) fn admit<'a>(
         let wait = timeout.unwrap_or_else(|| default_wait(new, &other));
         // `Starting` means that the other task is only announced. Node A then retries sooner, which breaks the tie
         // between two hosts that both backed off.
-        let (wait, pause) = match (obstacle, context.daemon.node()) {
+        let (wait, pause) = match (obstacle, daemon.node()) {
             (TaskBlocker::Incomplete, _) => return Err(text::half_written(new, &other)),
             (TaskBlocker::Running, _) => (wait, RETRY_INTERVAL),
             (TaskBlocker::Starting, NodeId::A) if other.kind != TaskKind::Move => {
@@ -94,8 +89,7 @@ pub(super) fn admit<'a>(
         let message = format!("waiting for {}", text::name(&other));
         if clock::now().since(began) >= wait
             || answers.send(&Reply::Progress { message }).is_err()
-            || context
-                .daemon
+            || daemon
                 .wait(pause, |board| board.stopping.then_some(()))
                 .is_some()
             || answers.is_gone()
@@ -129,23 +123,20 @@ fn attempt(
     new: &TaskRecord,
     mode: Mode,
 ) -> Option<(TaskBlocker, TaskRecord)> {
+    let daemon = context.daemon;
     // A move must not be delayed by a failing peer: it asks once, and only if heartbeats arrive.
     let mut starting = match new.kind {
-        TaskKind::Move
-            if !context
-                .daemon
-                .read(|board| reconcile::is_peer_seen(context.daemon, board)) =>
-        {
+        TaskKind::Move if !daemon.read(|board| reconcile::is_peer_seen(daemon, board)) => {
             Vec::new()
         }
         TaskKind::Move => starting_on_peer(context, Duration::ZERO),
         _ => starting_on_peer(context, Timeout::Brief.get()),
     };
     // Mark tasks whose process has died as interrupted, so that they no longer conflict.
-    store::reap(context.daemon);
-    store::note(context.daemon, |records| {
+    store::reap(daemon);
+    store::note(daemon, |records| {
         // Local moves have no record, so their announcements count, too.
-        let own = context.daemon.operations().starting.lock().clone();
+        let own = daemon.operations().starting.lock().clone();
         starting.extend(own.into_iter().filter(|it| it.kind == TaskKind::Move));
         let found = obstacle(new, records, &starting).map(|(why, other)| (why, other.clone()));
         if found.is_none() && mode == Mode::Record {

@@ -53,12 +53,6 @@ pub(super) fn answer(
     let daemon = context.daemon;
     let tasks = Tasks::of(daemon);
     let is_from_arbitrator = asker.relayed_by.is_some_and(|it| !it.is_data());
-    let job = |words, is_query, json| Job::Command {
-        words,
-        is_query,
-        json,
-        is_from_arbitrator,
-    };
     let failed = |error: io::Error| {
         let what = format!("{} cannot carry out the command", daemon.name());
         Code::SystemRefused.error(what, error.to_string())
@@ -82,15 +76,25 @@ pub(super) fn answer(
             task.subject
                 .extend(is_from_arbitrator.then_some(OF_ARBITRATOR));
             task.command.clone_from(&wanted.command);
-            // Neither a query, nor with JSON output.
-            let job = job(wanted.command, false, false);
+            let job = Job::Command {
+                words: wanted.command,
+                is_query: false,
+                json: false,
+                is_from_arbitrator,
+            };
             tasks.start(daemon, &mut task, &job).map_err(failed)?;
             // Wake the task monitor, which watches the task's progress.
             daemon.operations().add_news();
             list.operations.push(task);
         }
         BackgroundRequest::Query { words, json } => {
-            let output = query(daemon, &job(words, true, json), Timeout::Storage.get());
+            let job = Job::Command {
+                words,
+                is_query: true,
+                json,
+                is_from_arbitrator,
+            };
+            let output = query(daemon, &job, Timeout::Storage.get());
             return output.map(Reply::CommandOutput).map_err(failed);
         }
         BackgroundRequest::Backups(question) => {
@@ -104,9 +108,7 @@ pub(super) fn answer(
         BackgroundRequest::Cancel { id } => {
             // The id may also be that of a command that was started in the foreground, and has a record in the task
             // store. The arbitrator may cancel only its own background tasks.
-            let is_operation = store::records(&context.daemon.board)
-                .iter()
-                .any(|it| it.id == id);
+            let is_operation = store::records(&daemon.board).iter().any(|it| it.id == id);
             if is_operation && is_from_arbitrator {
                 find(&id).map_err(|_| no_access(&id))?;
             } else if !is_operation {
@@ -141,7 +143,7 @@ fn no_access(id: &str) -> ErrorReport {
         .next("run the command on either host")
 }
 
-/// The peer's background tasks; empty if it does not answer, or its version has none.
+/// The peer's background tasks; empty if it does not answer.
 fn of_peer(context: TaskContext<'_>) -> Vec<TaskRecord> {
     let request = TaskRequest::Background(BackgroundRequest::List { with_peer: false });
     let list = context.peers.ask(rpc::operations(request));
@@ -183,7 +185,7 @@ impl Tasks {
             .map(|it| it.path())
             .filter(|it| it.extension().is_some_and(|it| it == "json"));
         let mut all: Vec<_> = records
-            .filter_map(|it| Some(self.with_state(read(&it)?)))
+            .filter_map(|path| Some(self.with_state(read(&path)?)))
             .collect();
         all.sort_by_key(|it| it.started_unix_millis);
         all

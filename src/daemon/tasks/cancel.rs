@@ -71,8 +71,8 @@ pub(crate) fn end_backups(daemon: &Daemon, cause: Cause, progress: &mut Progress
         daemon.operations().hold_backups(Some(until));
     }
     // Without need, the daemon's exit does not wait for its state directory.
-    let is_own_backup = |it: &TaskRecord| {
-        it.kind == TaskKind::Backup && it.is_running() && it.node == daemon.name()
+    let is_own_backup = |record: &TaskRecord| {
+        record.kind == TaskKind::Backup && record.is_running() && record.node == daemon.name()
     };
     if cause == Cause::DaemonExit && !store::records(&daemon.board).iter().any(is_own_backup) {
         return;

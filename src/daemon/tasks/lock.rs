@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use replicator::types::{ResourceId, Role};
-use twinblk_api::{ErrorReport, TaskKind, TaskRecord, TaskState};
+use twinblk_api::{ErrorReport, TaskRecord, TaskState};
 
 use super::store;
 use crate::state::board::Board;
@@ -27,7 +27,7 @@ pub(crate) fn incomplete(board: &Board, resource: &str) -> Option<TaskRecord> {
     incomplete_volumes_record(&store::records(board), resource).cloned()
 }
 
-/// Records an operation that an older version has begun, as interrupted. It replaces an earlier one for the same work.
+/// Records a task from a lock file of version 0.2.0, as interrupted. It replaces an earlier one for the same work.
 pub(crate) fn import(
     daemon: &Daemon,
     shards: &Shards,
@@ -40,7 +40,8 @@ pub(crate) fn import(
     Ok(())
 }
 
-/// Unlocks a resource that an older version has finished writing.
+/// Durably records that no volume of `resource` is incomplete any more, and unlocks it. An interrupted task that had
+/// locked it counts as done.
 pub(crate) fn complete(
     daemon: &Daemon,
     shards: &Shards,
@@ -59,11 +60,9 @@ pub(crate) fn record_half_written(daemon: &Daemon, shards: &Shards) {
         let Some(resource) = daemon.resources().with_id(id) else {
             continue;
         };
-        let mut record = store::own(daemon, TaskRecord::new(TaskKind::Restore, &resource.name));
-        record.state = TaskState::Interrupted;
+        let mut record = store::interrupted_restore(daemon, &resource);
         // Of the volumes that are replaced together, the one with the lowest number has the marker.
-        let volumes = resource.volumes.iter().map(|it| it.id.0);
-        record.incomplete = volumes.filter(|it| *it >= marked.0).collect();
+        record.incomplete.retain(|volume| *volume >= marked.0);
         store::note(daemon, |all| {
             if incomplete_volumes_record(all, &resource.name).is_none() {
                 all.push(record);
@@ -78,18 +77,19 @@ pub(crate) fn record_half_written(daemon: &Daemon, shards: &Shards) {
 /// volume.
 pub(crate) fn unlock_in_use(daemon: &Daemon, shards: &Shards) {
     let records = store::records(&daemon.board);
-    for lock in records
-        .iter()
-        .filter(|it| it.subject == store::LOST_RECORDS && !it.incomplete.is_empty())
-    {
+    let is_precaution = |record: &&TaskRecord| {
+        record.subject == store::LOST_RECORDS && !record.incomplete.is_empty()
+    };
+    for lock in records.iter().filter(is_precaution) {
         let is_used = daemon.read(|board| {
-            let known = board.resources.get(&ResourceId::of_name(&lock.resource))?;
-            Some(
-                known.guest.shown.as_ref()?.here
-                    && known.shard.as_ref()?.engine.role == Role::Primary,
-            )
+            let known = board.known(ResourceId::of_name(&lock.resource));
+            known.guest.shown.iter().any(|shown| shown.here)
+                && known
+                    .shard
+                    .iter()
+                    .any(|shard| shard.engine.role == Role::Primary)
         });
-        if is_used == Some(true) {
+        if is_used {
             store::note(daemon, |all| {
                 if let Some(own) = all.iter_mut().find(|it| it.id == lock.id) {
                     lifecycle::finish_imported(std::slice::from_mut(own), &lock.resource);

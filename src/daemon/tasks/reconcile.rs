@@ -9,8 +9,8 @@
 //! waits for the peer to record them before it writes to them, before the peer joins `in_sync` (the replicas that the
 //! voters allow to take over), and before a replaced peer gets its vote.
 
-use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
-use twinblk_api::{Code, ErrorReport, TaskKind, TaskList, TaskRecord, TaskRequest};
+use replicator::types::{ConnectionState, DiskState, ResourceId, Role, View};
+use twinblk_api::{Code, ErrorReport, TaskKind, TaskList, TaskRequest};
 
 use super::{TaskContext, lock, store};
 use crate::state::board::BoardState;
@@ -59,20 +59,17 @@ pub(super) fn list(daemon: &Daemon) -> TaskList {
         });
         list.served = served.collect();
         // The resources on which a command is ending this node's role as Primary.
-        let leaving = resources.iter().filter(|resource| {
-            let known = board.resources.get(&resource.id());
-            known.is_some_and(|known| known.passage.is_leaving())
-        });
+        let leaving = resources
+            .iter()
+            .filter(|resource| board.known(resource.id()).passage.is_leaving());
         list.moving = leaving.map(|resource| resource.name.clone()).collect();
     });
-    list.moving.extend(announced_moves(&list.starting));
+    let moves = list
+        .starting
+        .iter()
+        .filter(|task| task.kind == TaskKind::Move);
+    list.moving.extend(moves.map(|task| task.resource.clone()));
     list
-}
-
-/// The resources of the `move` commands among `starting`.
-fn announced_moves(starting: &[TaskRecord]) -> impl Iterator<Item = String> {
-    let moves = starting.iter().filter(|task| task.kind == TaskKind::Move);
-    moves.map(|task| task.resource.clone())
 }
 
 /// Merges the peer's records into this node's.
@@ -102,9 +99,9 @@ fn ask(context: TaskContext<'_>, request: TaskRequest) -> Result<TaskList, PeerE
             return Err(PeerError::Away);
         }
     };
-    store::learn(daemon, theirs.version, |own| {
+    store::merge_from_peer(daemon, theirs.version, |own| {
         merge(daemon.name(), own, &theirs.operations, |name| {
-            authority(context, &theirs, name)
+            authority(daemon, &theirs, name)
         })
     });
     lock::enforce_all(daemon, context.shards);
@@ -119,20 +116,13 @@ fn note_peer_away(daemon: &Daemon) {
 }
 
 /// Whose records decide which volumes of the resource `name` are incomplete, by the roles of the two nodes.
-fn authority(context: TaskContext<'_>, theirs: &TaskList, name: &str) -> Authority {
-    let Some(id) = context
-        .daemon
-        .resources()
-        .named(name)
-        .map(|resource| resource.id())
-    else {
+fn authority(daemon: &Daemon, theirs: &TaskList, name: &str) -> Authority {
+    let Some(resource) = daemon.resources().named(name) else {
         return Authority::Own;
     };
-    let peer = context.daemon.peer();
-    let standing = context.daemon.read(|board| {
-        let view = board
-            .controller_state(id)
-            .and_then(|controller| controller.view);
+    let (id, peer) = (resource.id(), daemon.peer());
+    let standing = daemon.read(|board| {
+        let view = newest_view(board, id);
         Standing {
             is_primary: board
                 .shard_state(id)
@@ -145,12 +135,13 @@ fn authority(context: TaskContext<'_>, theirs: &TaskList, name: &str) -> Authori
     standing.authority()
 }
 
-/// Whether the peer is in `in_sync` of the newest view, the cluster state that the voters have agreed on.
+/// The newest view: the voters' agreed record of the Primary and the in-sync replicas.
+fn newest_view(board: &BoardState, id: ResourceId) -> Option<View> {
+    board.controller_state(id)?.view
+}
+
 fn is_peer_in_sync(daemon: &Daemon, board: &BoardState, id: ResourceId) -> bool {
-    let view = board
-        .controller_state(id)
-        .and_then(|controller| controller.view);
-    view.is_some_and(|view| view.in_sync.contains(daemon.peer()))
+    newest_view(board, id).is_some_and(|view| view.in_sync.contains(daemon.peer()))
 }
 
 /// Whether the peer is in `in_sync`, or may be once the view that is being decided is known.
@@ -165,21 +156,13 @@ pub(crate) fn send_incomplete_volumes(
     context: TaskContext<'_>,
     name: &str,
 ) -> Result<(), PeerError> {
-    match exchange(context) {
-        Ok(theirs)
-            if !covers(
-                &theirs.operations,
-                &store::records(&context.daemon.board),
-                name,
-            ) =>
-        {
-            Err(PeerError::NoAnswer(
-                "it does not follow this node".to_owned(),
-            ))
-        }
-        Ok(_) => Ok(()),
-        Err(error) => Err(error),
+    let theirs = exchange(context)?;
+    let own = store::records(&context.daemon.board);
+    if covers(&theirs.operations, &own, name) {
+        return Ok(());
     }
+    let why = "it does not follow this node";
+    Err(PeerError::NoAnswer(why.to_owned()))
 }
 
 /// Waits until the peer has recorded the incomplete volumes of a resource, or is disconnected and outdated. In that

@@ -36,7 +36,7 @@ pub(crate) fn without_scratch(board: &Board, mut status: Status) -> Status {
     let Some(name) = scratch_resource(&records) else {
         return status;
     };
-    status.resources.retain(|it| it.name != name);
+    status.resources.retain(|resource| resource.name != name);
     let cluster = &mut status.cluster;
     cluster.without_file.retain(|it| it != name);
     let blockers = (cluster.other_nodes.iter_mut()).map(|it| &mut it.takeover_blockers);
@@ -79,7 +79,7 @@ pub(crate) fn with_operations(
 
 /// The `exists` events with which `events2` begins: one for each unfinished task.
 pub(crate) fn existing(records: &[TaskRecord], unix_millis: u64) -> impl Iterator<Item = Event> {
-    let unfinished = records.iter().filter(|it| it.is_unfinished());
+    let unfinished = records.iter().filter(|record| record.is_unfinished());
     unfinished.map(move |it| event(EventKind::Exists, it, unix_millis))
 }
 
@@ -136,7 +136,7 @@ fn event(event: EventKind, record: &TaskRecord, unix_millis: u64) -> Event {
         ),
     ];
     // The name of a resource that does not exist yet is not validated.
-    let word = |value: &str| value.replace(|it: char| !it.is_ascii_graphic(), "?");
+    let word = |value: &str| value.replace(|letter: char| !letter.is_ascii_graphic(), "?");
     let progress = record
         .progress
         .iter()

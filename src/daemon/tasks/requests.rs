@@ -21,6 +21,7 @@ use twinblk_host::wait::{Timeout, Wait};
 
 use super::admission::{Mode, admit};
 use super::{TaskContext, background, lock, reconcile, store, text};
+use crate::state::daemon::Daemon;
 use twinblk_net::request::{Answers, Asker};
 use twinblk_policy::tasks::exclusion::{is_freezing, is_midway, preemptor};
 use twinblk_policy::tasks::lifecycle::repeated;
@@ -52,7 +53,7 @@ pub(crate) fn answer(
             list
         }
         TaskRequest::Begin { operation, dry_run } => {
-            let new = checked(context, *operation, asker)?;
+            let new = validate_new(context.daemon, *operation, asker)?;
             let mode = if dry_run {
                 Mode::CheckOnly
             } else {
@@ -64,7 +65,7 @@ pub(crate) fn answer(
             // since the client then needs its data.
             let earlier = repeated(&list.operations, &new).cloned();
             list.operations
-                .retain(|it| it.resource == new.resource && it.is_unfinished());
+                .retain(|record| record.resource == new.resource && record.is_unfinished());
             list.operations.extend(earlier);
             list
         }
@@ -81,17 +82,16 @@ pub(crate) fn answer(
 }
 
 /// Validates a client's new record, and makes it one of this node.
-fn checked(
-    context: TaskContext<'_>,
+fn validate_new(
+    daemon: &Daemon,
     operation: TaskRecord,
     asker: Asker,
 ) -> Result<TaskRecord, ErrorReport> {
-    let mut new = store::own(context.daemon, operation);
-    let is_known = store::records(&context.daemon.board)
-        .iter()
-        .any(|it| it.id == new.id);
+    let mut new = store::own(daemon, operation);
+    let records = store::records(&daemon.board);
+    let is_known = records.iter().any(|record| record.id == new.id);
     if is_known
-        || store::lock_path(context.daemon, &new.id).is_none()
+        || store::lock_path(daemon, &new.id).is_none()
         || !new.is_running()
         || new.needs_recovery()
     {
@@ -124,7 +124,7 @@ fn update(context: TaskContext<'_>, id: &str, changes: &[TaskChange]) -> Result<
     }
     let changes_lock = has(|it| matches!(it, Incomplete(_)));
     if changes_lock {
-        check_primary(context, &own.resource)?;
+        check_primary(daemon, &own.resource)?;
     }
     let edit = store::applying(id, changes);
     match has(|it| matches!(it, Data(_) | Undo(_) | Incomplete(_))) {
@@ -135,7 +135,7 @@ fn update(context: TaskContext<'_>, id: &str, changes: &[TaskChange]) -> Result<
     // freeze and waits for it.
     let freezes =
         has(|it| matches!(it, Undo(all) if all.iter().any(|it| it.action == UndoAction::Thaw)));
-    if freezes && !is_freezing(own) && is_changing_role(context, &own.resource) {
+    if freezes && !is_freezing(own) && is_changing_role(daemon, &own.resource) {
         store::note(daemon, store::applying(id, &[Undo(own.undo.clone())]));
         let what = format!("the guest of {} is not frozen", own.resource);
         return Err(
@@ -162,24 +162,20 @@ fn update(context: TaskContext<'_>, id: &str, changes: &[TaskChange]) -> Result<
 }
 
 /// Whether a command is moving or demoting the resource, or suspending its writes.
-fn is_changing_role(context: TaskContext<'_>, name: &str) -> bool {
+fn is_changing_role(daemon: &Daemon, name: &str) -> bool {
     let id = ResourceId::of_name(name);
-    context
-        .daemon
-        .read(|board| !board.known(id).passage.is_free())
+    daemon.read(|board| !board.known(id).passage.is_free())
 }
 
-fn check_primary(context: TaskContext<'_>, name: &str) -> Result<(), ErrorReport> {
-    let resource = context.daemon.resources().named(name);
-    if resource.is_some_and(|resource| {
-        context
-            .daemon
+fn check_primary(daemon: &Daemon, name: &str) -> Result<(), ErrorReport> {
+    if let Some(resource) = daemon.resources().named(name)
+        && daemon
             .board
-            .engine(&resource, |it| it.role == Role::Primary)
-    }) {
+            .engine(&resource, |engine| engine.role == Role::Primary)
+    {
         return Ok(());
     }
-    let what = format!("{name} cannot be written on {}", context.daemon.name());
+    let what = format!("{name} cannot be written on {}", daemon.name());
     Err(Code::NoPrimary
         .error(what, "this host is not its Primary")
         .next(format!(
@@ -193,7 +189,7 @@ fn abandon(context: TaskContext<'_>, id: &str, dry_run: bool) -> Result<(), Erro
     await_death(context, id);
     let mut result = Ok(());
     store::commit(context.daemon, |records| {
-        match records.iter_mut().find(|it| it.id == id) {
+        match records.iter_mut().find(|record| record.id == id) {
             None => result = Err(text::unknown(id)),
             Some(record) if record.is_running() || !record.incomplete.is_empty() => {
                 result = Err(text::not_abandoned(record));

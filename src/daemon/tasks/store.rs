@@ -23,6 +23,7 @@ use twinblk_api::{
 use super::text;
 use crate::state::board::Board;
 use crate::state::daemon::Daemon;
+use twinblk_host::config::ResourceConfig;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_policy::tasks::lifecycle;
 
@@ -50,13 +51,19 @@ pub(crate) fn load(daemon: &Daemon) -> io::Result<()> {
 /// Locks every volume. Recovery unlocks those that have no marker.
 fn suspect_all(daemon: &Daemon) -> Vec<TaskRecord> {
     let all = daemon.resources().all().into_iter().map(|resource| {
-        let mut record = own(daemon, TaskRecord::new(TaskKind::Restore, &resource.name));
-        record.state = TaskState::Interrupted;
+        let mut record = interrupted_restore(daemon, &resource);
         LOST_RECORDS.clone_into(&mut record.subject);
-        record.incomplete = resource.volumes.iter().map(|it| it.id.0).collect();
         record
     });
     all.collect()
+}
+
+/// A record that locks all volumes of `resource`, in place of one that is lost.
+pub(super) fn interrupted_restore(daemon: &Daemon, resource: &ResourceConfig) -> TaskRecord {
+    let mut record = own(daemon, TaskRecord::new(TaskKind::Restore, &resource.name));
+    record.state = TaskState::Interrupted;
+    record.incomplete = resource.volumes.iter().map(|volume| volume.id.0).collect();
+    record
 }
 
 /// Returns `record` with this node as its owner, and with a random id and the present time unless it has its own.
@@ -100,13 +107,14 @@ pub(super) fn note<T>(daemon: &Daemon, edit: impl FnOnce(&mut Vec<TaskRecord>) -
 
 /// Like [`note`], to merge the peer's records. `version` is the peer's process and a serial number; a list older than
 /// the last one from that process is ignored.
-pub(super) fn learn(
+pub(super) fn merge_from_peer(
     daemon: &Daemon,
     version: (u64, u64),
     merge: impl FnOnce(&[TaskRecord]) -> Vec<TaskRecord>,
 ) {
     let mut last = daemon.operations().writer.lock();
-    if last.0 != version.0 || last.1 <= version.1 {
+    let ((last_process, last_serial), (process, serial)) = (*last, version);
+    if last_process != process || last_serial <= serial {
         *last = version;
         let mut new = merge(&records(&daemon.board));
         save(daemon, &mut new).ok();
@@ -131,10 +139,10 @@ pub(super) fn applying(id: &str, changes: &[TaskChange]) -> impl FnOnce(&mut Vec
 /// Prunes old records and writes the file. A change of progress alone is not written.
 fn save(daemon: &Daemon, new: &mut Vec<TaskRecord>) -> Result<(), ErrorReport> {
     lifecycle::prune(new, daemon.name());
-    let without_progress = |it: &TaskRecord| {
-        let mut it = it.clone();
-        it.progress = None;
-        it
+    let without_progress = |record: &TaskRecord| {
+        let mut copy = record.clone();
+        copy.progress = None;
+        copy
     };
     let is_same =
         (records(&daemon.board).iter().map(without_progress)).eq(new.iter().map(without_progress));
@@ -185,7 +193,7 @@ pub(crate) fn finish(daemon: &Daemon, id: &str) {
 pub(crate) fn reap(daemon: &Daemon) {
     if records(&daemon.board)
         .iter()
-        .any(|it| it.is_running() && is_dead(daemon, it))
+        .any(|record| record.is_running() && is_dead(daemon, record))
     {
         note(daemon, |all| {
             lifecycle::interrupt(all, |it| is_dead(daemon, it))

@@ -165,7 +165,7 @@ fn ways_to_complete(lock: &TaskRecord) -> impl Iterator<Item = String> {
 
 /// The warnings of `status` on `node`: half-written volumes, pending undo steps, and interrupted or stalled tasks.
 pub(super) fn problems(node: &str, records: &[TaskRecord]) -> Vec<Problem> {
-    let unfinished = || records.iter().filter(|it| it.needs_recovery());
+    let unfinished = || records.iter().filter(|record| record.needs_recovery());
     let locks = unfinished().filter(|it| {
         incomplete_volumes_record(records, &it.resource).is_some_and(|lock| lock.id == it.id)
     });

@@ -1,8 +1,8 @@
 //! Makes sure that a guest is resumed or thawed after a command has paused it or frozen its filesystems, even if the
 //! command fails or the daemon dies.
 //!
-//! Before the change, [`owe`] writes a durable task record of the kind `Cleanup`, and returns a [`Debt`]. The command
-//! settles the debt once it has undone the change. Otherwise the record stays, and a background monitor calls
+//! Before the change, [`owe`] writes a durable task record of the kind `Cleanup`, and returns a [`PendingUndo`]. The
+//! command settles that once it has undone the change. Otherwise the record stays, and a background monitor calls
 //! [`settle`] until the guest runs again.
 //!
 //! Invariant: from before such a change until it is known to be undone, a record names it.
@@ -25,16 +25,16 @@ use twinblk_os::state_file;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::tasks::exclusion::is_freezing;
 
-/// The changes that end a debt: nothing is left to undo, and the record is discarded.
+/// The changes that settle a pending undo: nothing is left to undo, and the record is discarded.
 const SETTLED: [TaskChange; 2] = [TaskChange::Undo(Vec::new()), TaskChange::Discard];
 
-/// The duty to resume or thaw a guest. If it is dropped without [`Debt::settle`], a monitor takes it over.
-pub(crate) struct Debt<'a> {
+/// The duty to resume or thaw a guest. If it is dropped without [`Self::settle`], a monitor takes it over.
+pub(crate) struct PendingUndo<'a> {
     hold: Hold<'a>,
     was_already_pending: bool,
 }
 
-impl Debt<'_> {
+impl PendingUndo<'_> {
     /// Whether an earlier command has left the same change behind.
     pub(crate) fn was_already_pending(&self) -> bool {
         self.was_already_pending
@@ -52,21 +52,21 @@ pub(crate) fn owe<'a>(
     daemon: &'a Daemon,
     resource: &str,
     undo: Undo,
-) -> Result<Debt<'a>, ErrorReport> {
+) -> Result<PendingUndo<'a>, ErrorReport> {
     let mut new = store::own(daemon, TaskRecord::new(TaskKind::Cleanup, resource));
     new.undo.push(undo);
-    let mut debt = None;
+    let mut pending = None;
     store::commit(daemon, |records| {
         let earlier = (records.iter())
             .find(|it| (&it.kind, &it.node, &it.undo) == (&new.kind, &new.node, &new.undo));
         let was_already_pending = earlier.is_some();
-        debt = Hold::take(daemon, &earlier.unwrap_or(&new).id).map(|hold| Debt {
+        pending = Hold::take(daemon, &earlier.unwrap_or(&new).id).map(|hold| PendingUndo {
             hold,
             was_already_pending,
         });
         records.extend((!was_already_pending).then_some(new));
     })?;
-    debt.ok_or_else(|| {
+    pending.ok_or_else(|| {
         let what = format!("the guest of {resource} is busy");
         Code::OrderUnderWay.error(what, "an earlier freeze or pause has not ended")
     })
@@ -90,15 +90,12 @@ pub(crate) fn settle(daemon: &Daemon, id: &str) {
     let Some(hold) = Hold::take(daemon, id) else {
         return;
     };
-    let Some(mut record) = store::records(&daemon.board)
-        .iter()
-        .find(|it| it.id == id)
-        .cloned()
-    else {
+    let records = store::records(&daemon.board);
+    let Some(mut record) = records.iter().find(|record| record.id == id).cloned() else {
         return;
     };
     record.undo.retain(|undo| {
-        let undone = carry_out(daemon, &record.resource, undo);
+        let undone = try_undo(daemon, &record.resource, undo);
         !undone.unwrap_or_else(|fault| {
             record.error = Some(guest_fault(&fault));
             false
@@ -116,12 +113,10 @@ pub(crate) fn settle(daemon: &Daemon, id: &str) {
 }
 
 /// Tries one undo step. Returns `true` if it is done or no longer needed, and `false` if it must be tried again later.
-fn carry_out(daemon: &Daemon, resource: &str, undo: &Undo) -> Result<bool, Fault> {
+fn try_undo(daemon: &Daemon, resource: &str, undo: &Undo) -> Result<bool, Fault> {
     // Try later if the guest is frozen for lack of a lease, or paused because its I/O is held.
-    if daemon
-        .read(|board| halt_of(board, ResourceId::of_name(resource)))
-        .is_some()
-    {
+    let id = ResourceId::of_name(resource);
+    if daemon.read(|board| halt_of(board, id)).is_some() {
         return Ok(false);
     }
     let libvirt = daemon.libvirt();
@@ -133,38 +128,40 @@ fn carry_out(daemon: &Daemon, resource: &str, undo: &Undo) -> Result<bool, Fault
                 _ => Ok(true),
             }
         }
-        UndoAction::Resume => {
-            let pid = undo
-                .target
-                .parse()
-                .ok()
-                .filter(|pid| ProcessStat::of(*pid).is_ok());
-            let resource = daemon.resources().named(resource).filter(|_| pid.is_some());
-            let Some((resource, guest)) = resource
-                .as_ref()
-                .and_then(|it| Some((it, it.guest.as_ref()?)))
-            else {
-                return Ok(true);
-            };
-            let shown = daemon.read(|board| board.known(resource.id()).guest.shown.clone());
-            let is_served = daemon.board.engine(resource, |it| it.role == Role::Primary);
-            // Without its connections, the guest would get the errors that the pause is to prevent.
-            let is_served =
-                is_served && !daemon.read(|board| is_disconnected(board, resource.id()));
-            // Decide only once the supervisor has probed the guest since the daemon started.
-            match shown.filter(|it| it.looked) {
-                Some(shown) if shown.pid == pid && is_served => {
-                    let control = Control::of(guest, &libvirt);
-                    control.await_pause()?;
-                    control.command("cont").map(|_| true)
-                }
-                // If the guest is another process now, or gone, the paused one has ended and its id was reused.
-                // Otherwise wait until the volume is served.
-                Some(shown) => Ok(shown.pid != pid && (shown.pid.is_some() || !shown.here)),
-                None => Ok(false),
-            }
-        }
+        UndoAction::Resume => try_resume(daemon, id, &undo.target),
         _ => Ok(false),
+    }
+}
+
+/// Like [`try_undo`], for the paused process whose id is `target`.
+fn try_resume(daemon: &Daemon, id: ResourceId, target: &str) -> Result<bool, Fault> {
+    let pid = target
+        .parse()
+        .ok()
+        .filter(|pid| ProcessStat::of(*pid).is_ok());
+    let Some(resource) = daemon.resources().with_id(id).filter(|_| pid.is_some()) else {
+        return Ok(true);
+    };
+    let Some(guest) = &resource.guest else {
+        return Ok(true);
+    };
+    let shown = daemon.read(|board| board.known(id).guest.shown.clone());
+    let is_primary = daemon
+        .board
+        .engine(&resource, |engine| engine.role == Role::Primary);
+    // Without its connections, the guest would get the errors that the pause is to prevent.
+    let is_served = is_primary && !daemon.read(|board| is_disconnected(board, id));
+    // Decide only once the supervisor has probed the guest since the daemon started.
+    match shown.filter(|shown| shown.looked) {
+        Some(shown) if shown.pid == pid && is_served => {
+            let control = Control::of(guest, &daemon.libvirt());
+            control.await_pause()?;
+            control.command("cont").map(|_| true)
+        }
+        // If the guest is another process now, or gone, the paused one has ended and its id was reused. Otherwise wait
+        // until the volume is served.
+        Some(shown) => Ok(shown.pid != pid && (shown.pid.is_some() || !shown.here)),
+        None => Ok(false),
     }
 }
 

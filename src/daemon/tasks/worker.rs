@@ -45,15 +45,15 @@ pub(super) fn program(daemon: &Daemon, job: &Job) -> io::Result<Program> {
 /// If the client is gone. The job is finished all the same.
 pub(crate) fn run(daemon: &Daemon, job: &Job, answers: &mut dyn Answers) -> io::Result<()> {
     let response = match start(daemon, job) {
-        Ok(child) => hand_on(child, answers)?,
+        Ok(child) => forward_answers(child, answers)?,
         Err(error) => Some(failed(&format!("it cannot be run: {error}"))),
     };
     response.map_or(Ok(()), |response| answers.send(&response))
 }
 
 /// Passes the answers of `child` on until it ends. If none of them was final, returns the one that is missing.
-fn hand_on(mut child: Running, answers: &mut dyn Answers) -> io::Result<Option<Reply>> {
-    let mut gone = Ok(());
+fn forward_answers(mut child: Running, answers: &mut dyn Answers) -> io::Result<Option<Reply>> {
+    let mut delivered = Ok(());
     let mut is_answered = false;
     let mut lines = BufReader::new(&mut child);
     let mut line = Vec::new();
@@ -68,11 +68,11 @@ fn hand_on(mut child: Running, answers: &mut dyn Answers) -> io::Result<Option<R
         };
         is_answered = response.is_final();
         // Even if the client is gone, keep reading, so that the child ends after a whole step.
-        gone = gone.and_then(|()| answers.send(&response));
+        delivered = delivered.and_then(|()| answers.send(&response));
         line.clear();
     }
     let status = child.finish(NO_TIMEOUT).map_err(io::Error::other)?.status;
-    gone?;
+    delivered?;
     Ok((!is_answered).then(|| failed(&format!("it ended with {status}"))))
 }
 

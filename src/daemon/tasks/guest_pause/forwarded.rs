@@ -88,35 +88,27 @@ impl<'a> ForwardedPause<'a> {
         });
         let mut uses = VolumeUse::all(daemon);
         uses.retain(|used| resources.contains(&used.resource.name));
-        let mut hold = |used: &VolumeUse| {
+        let refusal = |failure: NotPaused| failure.report(what.to_owned());
+        for used in &uses {
             let resource = used.resource.name.clone();
-            let held = Pauses::of(run_dir).hold(&resource);
-            held.map(|file| self.holds.push(file))
-                .map_err(|error| NotPaused {
-                    resource,
-                    cause: Cause::System(error),
-                })
-        };
-        let libvirt = daemon.libvirt();
+            let held = Pauses::of(run_dir).hold(&resource).map_err(Cause::System);
+            self.holds
+                .push(held.map_err(|cause| refusal(NotPaused { resource, cause }))?);
+        }
         let mut on_wait = || {
             progress.remind_after(WORTH_TELLING, || {
                 format!("{} is pausing the guests that it forwards", daemon.name())
             })
         };
-        uses.iter()
-            .try_for_each(&mut hold)
-            .and_then(|()| {
-                pause_all(
-                    run_dir,
-                    &libvirt,
-                    uses,
-                    Scope::Forwarded,
-                    fixed::STOP_PAUSE,
-                    &mut on_wait,
-                )
-            })
-            .map(drop)
-            .map_err(|failure| failure.report(what.to_owned()))
+        let paused = pause_all(
+            run_dir,
+            &daemon.libvirt(),
+            uses,
+            Scope::Forwarded,
+            fixed::STOP_PAUSE,
+            &mut on_wait,
+        );
+        paused.map(drop).map_err(refusal)
     }
 
     /// The wanted resources with `role` that can have forwarded clients. Without the data link, those are cut off already.
@@ -138,13 +130,8 @@ impl<'a> ForwardedPause<'a> {
 pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> Outcome {
     let attached = board.read(|board| {
         let shard = board.shard_state(ResourceId::of_name(resource));
-        shard.map_or(0, |shard| {
-            shard
-                .nbd_clients
-                .iter()
-                .filter(|client| client.forwarded)
-                .count()
-        })
+        let clients = shard.iter().flat_map(|shard| shard.nbd_clients.iter());
+        clients.filter(|client| client.forwarded).count()
     });
     let message = format!("{attached} of {count} forwarded clients are attached");
     let what = "a guest stays paused";
