@@ -14,7 +14,6 @@ pub(crate) mod offsite;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use replicator::io::clock;
@@ -30,6 +29,7 @@ use crate::state::daemon::Daemon;
 use twinblk_host::config::Schedule;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::system_error;
+use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
 const ENABLED_TIMERS: &str = "/etc/systemd/system/timers.target.wants";
@@ -187,8 +187,8 @@ fn update(
     resource: &str,
     change: impl FnOnce(&mut BackupLog),
 ) -> Result<bool, ErrorReport> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    let _alone = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    static LOCK: Guarded<()> = Guarded::new(());
+    let _alone = LOCK.lock();
     let dir = dir(daemon);
     let failed = |error| system_error::report(format!("cannot write to {}", dir.display()), &error);
     let old = read(daemon, resource).map_err(failed)?;

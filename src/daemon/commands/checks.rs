@@ -16,7 +16,7 @@ use super::role::pre_promote::quote_hook;
 use crate::commands::local::Local;
 use crate::commands::query::why::controller_silent;
 use crate::commands::resync::verify::with_steps_to_sync;
-use crate::quorum::handle::QuorumHandle;
+use crate::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::report::current::brief_status;
 use crate::report::decisions::note_history;
 use crate::report::errors;
@@ -24,9 +24,9 @@ use crate::report::no_good_copy::steps_without_copy;
 use crate::state::board::Presence;
 use crate::state::daemon::Daemon;
 use crate::state::history::History;
-use twinblk_host::config::ResourceConfig;
+use twinblk_host::config::{ResourceConfig, VolumeConfig};
 use twinblk_net::request::Asker;
-use twinblk_quorum::controller::{Command, Done, OrderRefusal};
+use twinblk_quorum::controller::{Command, Done, OrderRefusal, Why};
 
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("there is no resource {name}");
@@ -119,23 +119,18 @@ pub(crate) fn check_mirrored(
         return Ok(());
     }
     let why = format!("both replicas must be up to date: here {own}, on {peer} {theirs}");
-    Err(with_steps_to_sync(
-        local.daemon,
-        Code::NotUpToDate.error(what, why),
-        local.resource,
-        engine,
-    ))
+    let report = Code::NotUpToDate.error(what, why);
+    Err(with_steps_to_sync(local, report, engine))
 }
 
-/// Refuses if the command names a volume that the resource lacks.
-pub(crate) fn check_volume(
+pub(crate) fn find_volume(
     resource: &ResourceConfig,
-    named: Option<u16>,
-) -> Result<(), ErrorReport> {
-    let is_unknown = |named: &u16| resource.volumes.iter().all(|volume| volume.id.0 != *named);
-    named.filter(is_unknown).map_or(Ok(()), |volume| {
-        let what = format!("{} has no volume {volume}", resource.name);
-        Err(Code::NoSuchPart.error(what, "it is not configured"))
+    number: u16,
+) -> Result<&VolumeConfig, ErrorReport> {
+    let found = resource.volumes.iter().find(|volume| volume.id.0 == number);
+    found.ok_or_else(|| {
+        let what = format!("{} has no volume {number}", resource.name);
+        Code::NoSuchPart.error(what, "it is not configured")
     })
 }
 
@@ -185,6 +180,19 @@ pub(crate) fn order_result(
     })
 }
 
+/// What the controller knows of a resource: its view, its lease, and what blocks a promotion or a move. `None` if the
+/// controller does not know the resource.
+pub(crate) fn ask_controller(
+    daemon: &Daemon,
+    quorum: &QuorumHandle,
+    id: ResourceId,
+) -> Result<Option<Box<Why>>, ErrorReport> {
+    match quorum.ask(Question::Why(id)) {
+        Some(Answer::Why(why)) => Ok(why),
+        _ => Err(controller_silent(daemon)),
+    }
+}
+
 /// Whether `order` would change something. Refuses as the order would, without giving it.
 pub(crate) fn foresee(
     local: Local<'_>,
@@ -224,6 +232,12 @@ pub(crate) fn note_command(
 ) {
     let by = Some(describe_asker(daemon, asker));
     note_history(daemon, history, resource, "order", None, by, text);
+}
+
+/// The error if the engine has not carried out a request in time. `subject` follows the words "no answer about".
+pub(crate) fn engine_timeout(subject: &str) -> ErrorReport {
+    let why = "the engine did not accept the command in time";
+    Code::TimedOut.error(format!("no answer about {subject}"), why)
 }
 
 /// Whether the engine has a disk that it can use.

@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use replicator::engine::Snapshot;
 use replicator::types::{ResourceId, Role, View};
-use twinblk_api::{Code, ErrorReport};
+use twinblk_api::{Code, ErrorReport, Problem};
 
 use crate::commands::{Outcome, would};
 use crate::report::errors::names_of;
 use crate::report::refusals::Names;
 use crate::state::board::{GuestShown, Presence, ResourceBoard};
 use crate::state::daemon::Daemon;
+use crate::state::guest_disks::halt_of;
 use crate::state::workload_handle::WorkloadHandle;
 use twinblk_datapath::snapshot::NbdClient;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
@@ -88,8 +89,7 @@ impl<'a> Local<'a> {
     }
 
     pub(crate) fn nbd_socket(self) -> PathBuf {
-        let (config, node) = (self.daemon.config(), self.daemon.node());
-        config.nbd_socket(node, self.daemon.run_dir(), self.name())
+        self.daemon.nbd_socket(self.name())
     }
 
     /// Reads the resource's entry on the board.
@@ -130,6 +130,22 @@ impl<'a> Local<'a> {
         self.engine(|engine| engine.role == Role::Primary)
     }
 
+    /// Whether the workload is on record as stopped, so that neither host starts it.
+    pub(crate) fn stays_off(self) -> bool {
+        self.daemon.read(|board| board.power.stays_off(self.name()))
+    }
+
+    /// Whether twinblk has frozen the guest for lack of a lease, or paused it because its I/O is held.
+    pub(crate) fn is_guest_halted(self) -> bool {
+        self.daemon
+            .read(|board| halt_of(board, self.id()).is_some())
+    }
+
+    /// The first line of the refusal of a command that would take the resource off this node.
+    pub(crate) fn stays_here_text(self) -> String {
+        format!("{} stays on {}", self.name(), self.node_name())
+    }
+
     /// Refuses to leave the guests to a peer whose disk has died while it was idle, and which is still in sync.
     pub(crate) fn check_peer_disk(self, what: &str) -> Result<(), ErrorReport> {
         let mut ailment = None;
@@ -147,6 +163,15 @@ impl<'a> Local<'a> {
                 self.name()
             );
             Err(Code::LastGoodCopy.error(what, why).next(next))
+        })
+    }
+
+    /// The problem with this id that `status` shows for the resource.
+    pub(crate) fn problem(self, id: Code) -> Option<Problem> {
+        self.daemon.read(|board| {
+            let mut all = board.problems.values().flatten();
+            all.find(|it| it.is(id) && it.resource.as_deref() == Some(self.name()))
+                .cloned()
         })
     }
 

@@ -14,9 +14,9 @@ use twinblk_api::text::quoted;
 
 use twinblk_host::config::{Config, Difference, ResourceConfig, service_of};
 
-/// What runs of a resource on this node.
+/// How a resource is in use on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Runs {
+pub(crate) struct LocalUse {
     /// It is up, or would come up with the next start.
     pub(crate) up: bool,
     /// A process of its guest runs here.
@@ -36,13 +36,13 @@ pub(crate) struct Harm {
     pub(crate) next: String,
 }
 
-/// All harmful changes for `node`, in the order of their keys. `is_in_use` says whether a path is only another name
-/// of what a resource has for this key.
+/// All harmful changes for `node`, in the order of their keys. `runs` says how a resource is in use. `is_in_use` says
+/// whether a path is only another name of the device that a resource already has for this key.
 pub(crate) fn harms(
     in_force: &Config,
     files: &Config,
     node: NodeId,
-    runs: impl Fn(&ResourceConfig) -> Runs,
+    runs: impl Fn(&ResourceConfig) -> LocalUse,
     is_in_use: impl Fn(&ResourceConfig, &str, &Path) -> bool,
 ) -> Vec<Harm> {
     let name = in_force.node_name(node);
@@ -226,7 +226,7 @@ meta = "/dev/a/web.md"
 domain = "web"
 "#;
 
-    const ALL: Runs = Runs {
+    const ALL: LocalUse = LocalUse {
         up: true,
         guest: true,
         clients: true,
@@ -243,7 +243,7 @@ domain = "web"
     }
 
     #[track_caller]
-    fn after(from: &str, to: &str, runs: Runs) -> Vec<Harm> {
+    fn after(from: &str, to: &str, runs: LocalUse) -> Vec<Harm> {
         let new = BASE.replace(from, to);
         assert_ne!(new, BASE);
         let in_use = |_: &ResourceConfig, _: &str, path: &Path| path.starts_with("/dev/renamed");
@@ -288,7 +288,7 @@ domain = "web"
     fn a_host_replaced_by_one_that_sorts_elsewhere_is_refused() {
         let after = |new: &str| {
             let files = config(&BASE.replace("kvm-a", new));
-            let runs = |_: &ResourceConfig| Runs::default();
+            let runs = |_: &ResourceConfig| LocalUse::default();
             harms(&config(BASE), &files, NodeId::B, runs, |_, _, _| false)
         };
         let found = after("kvm-c");
@@ -304,7 +304,7 @@ domain = "web"
     #[test]
     fn volumes_that_a_replica_does_not_have_keep_it_from_being_attached() {
         let after = |old: &[&str], new: &str, blocks| {
-            let runs = Runs { blocks, ..ALL };
+            let runs = LocalUse { blocks, ..ALL };
             let old = config(&with_volumes(old));
             harms(&old, &config(new), NodeId::A, |_| runs, |_, _, _| false)
         };
@@ -363,9 +363,9 @@ domain = "web"
             ("domain = \"web\"", "domain = \"web-2\""),
             ("resource.web", "resource.mail"),
         ] {
-            assert_eq!(after(from, to, Runs::default()), [], "{from} → {to}");
+            assert_eq!(after(from, to, LocalUse::default()), [], "{from} → {to}");
         }
-        let idle = Runs {
+        let idle = LocalUse {
             guest: false,
             clients: false,
             ..ALL

@@ -12,7 +12,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use super::incoming_calls::IncomingCalls;
 use twinblk_host::wait::fixed::REQUEST_MAX;
 use twinblk_host::wait::within;
 use twinblk_net::accept::{ACCEPT_PAUSE, ConnectionPermit};
-use twinblk_net::incoming::{Call, IncomingCall};
+use twinblk_net::incoming::IncomingCall;
 use twinblk_net::request::{Answers, Asker, ClientStream};
 use twinblk_net::wire::Wire;
 use twinblk_os::mailbox::Mailbox;
@@ -66,8 +66,8 @@ pub(crate) trait ControlHandler: Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct ControlServer {
     path: PathBuf,
+    /// An item in it ends the accepting thread.
     stop: Arc<Mailbox<()>>,
-    stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -84,13 +84,11 @@ impl ControlServer {
         let path = run_dir.join(CONTROL_SOCKET);
         let listener = listen(run_dir)?;
         let stop = Arc::new(Mailbox::new(1)?);
-        let stopping = Arc::new(AtomicBool::new(false));
         let acceptor = Acceptor {
             listener,
             handler,
             calls,
             stop: Arc::clone(&stop),
-            stopping: Arc::clone(&stopping),
             clients: Arc::new(AtomicUsize::new(0)),
         };
         let thread = spawn_named("control", STACK_LEN, move || acceptor.run())?;
@@ -98,7 +96,6 @@ impl ControlServer {
         Ok(Self {
             path,
             stop,
-            stopping,
             thread: Some(thread),
         })
     }
@@ -106,8 +103,7 @@ impl ControlServer {
 
 impl Drop for ControlServer {
     fn drop(&mut self) {
-        self.stopping.store(true, Ordering::Release);
-        self.stop.wake();
+        self.stop.push(()).ok();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
@@ -147,32 +143,28 @@ struct Acceptor {
     handler: Arc<dyn ControlHandler>,
     calls: IncomingCalls,
     stop: Arc<Mailbox<()>>,
-    stopping: Arc<AtomicBool>,
     clients: Arc<AtomicUsize>,
 }
 
 impl Acceptor {
     fn run(&self) {
-        while !self.stopping.load(Ordering::Acquire) {
-            let mut fds: Vec<_> = [self.listener.as_fd(), self.stop.as_fd()]
-                .into_iter()
-                .chain([self.calls.from_shard.as_fd()])
-                .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
-                .collect();
+        while self.stop.is_empty() {
+            let mut fds = [
+                self.listener.as_fd(),
+                self.stop.as_fd(),
+                self.calls.from_shard.as_fd(),
+            ]
+            .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             poll_until(&mut fds, None);
             for IncomingCall { stream, call } in self.calls.from_shard.drain() {
-                self.admit_call(TcpStream::from(stream), call);
+                if let Some(call) = self.calls.begin(TcpStream::from(stream), Some(call)) {
+                    let handler = Arc::clone(&self.handler);
+                    spawn_client(move || call.serve(&*handler));
+                }
             }
             if let Some(stream) = accepted(self.listener.accept(), &self.stop) {
                 admit(stream, &self.clients, &self.handler);
             }
-        }
-    }
-
-    fn admit_call(&self, stream: TcpStream, call: Call) {
-        let handler = Arc::clone(&self.handler);
-        if let Some(call) = self.calls.begin(stream, Some(call)) {
-            spawn_client(move || call.serve(&*handler));
         }
     }
 }

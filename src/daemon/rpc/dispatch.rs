@@ -16,7 +16,7 @@ use twinblk_host::wait::{fixed, within};
 
 use super::control_socket::ControlHandler;
 use super::dry_run;
-use super::first_look::await_first_look;
+use super::first_probe::await_first_probe;
 use super::resource_verbs::ResourceVerbs;
 use super::route::route;
 use crate::commands::apply::receive::{check_files, fetch_files, list_files};
@@ -45,7 +45,7 @@ use crate::commands::query::status::Reporter;
 use crate::commands::query::version::version;
 use crate::commands::query::what_if::what_if;
 use crate::commands::resource::provision::{make_node_part, provide_disks};
-use crate::commands::resource::remove::{RemovePart, end_resource, guest_part};
+use crate::commands::resource::remove::{end_resource, guest_part, remove_part};
 use crate::commands::resource::reserve::reserve;
 use crate::commands::resync::control::ResyncPriorities;
 use crate::commands::role::accept_loss::{AcceptedLosses, accept_loss};
@@ -137,15 +137,6 @@ impl Dispatcher {
         }
     }
 
-    fn switches(&self, asker: Asker) -> Switches<'_> {
-        Switches {
-            is_dry_run: asker.is_dry_run,
-            daemon: &self.daemon,
-            quorum: &self.quorum,
-            file: &self.automation_file,
-        }
-    }
-
     fn operations(&self) -> TaskContext<'_> {
         TaskContext {
             daemon: &self.daemon,
@@ -158,7 +149,12 @@ impl Dispatcher {
         Drain {
             daemon: &self.daemon,
             mover: &self.mover,
-            switches: self.switches(asker),
+            switches: Switches {
+                is_dry_run: asker.is_dry_run,
+                daemon: &self.daemon,
+                quorum: &self.quorum,
+                file: &self.automation_file,
+            },
         }
     }
 
@@ -180,7 +176,7 @@ impl Dispatcher {
         let (daemon, board, peers) = (&*self.daemon, &self.daemon.board, &*self.peers);
         let (claims, quorum, shards) = (&*self.claims, &*self.quorum, &*self.shards);
         // Just after the daemon's start, a verb that depends on the state of guests waits for their first probe.
-        if let Err(report) = await_first_look(board, &request.verb) {
+        if let Err(report) = await_first_probe(board, &request.verb) {
             return answers.send(&Reply::Error(report));
         }
         let resource = request.verb.resource().map(str::to_owned);
@@ -211,12 +207,10 @@ impl Dispatcher {
             Verb::PauseForwarded { resources } => pause_for_peer(daemon, &resources, answers),
             Verb::Part { order } => make_node_part(daemon, quorum, &order, asker, answers),
             Verb::Disks { order } => provide_disks(daemon, &order, asker, answers),
-            Verb::RemovePart { resource, step } => RemovePart {
-                daemon,
-                quorum,
-                placement_file: &self.placement_file,
+            Verb::RemovePart { resource, step } => {
+                let file = &self.placement_file;
+                remove_part(daemon, quorum, file, &resource, step, asker, answers)
             }
-            .run(&resource, step, asker, answers),
             verb => {
                 let timeout = request.timeout_ms.map(Duration::from_millis);
                 let timeout = timeout.map(|time| time.min(fixed::REQUEST_MAX));
@@ -260,7 +254,8 @@ impl Dispatcher {
     ) -> Outcome {
         let (daemon, board, peers) = (&*self.daemon, &self.daemon.board, &*self.peers);
         let (claims, quorum, reporter) = (&*self.claims, &*self.quorum, &*self.reporter);
-        let (adjuster, switches) = (self.adjuster(), self.switches(asker));
+        let (adjuster, drain) = (self.adjuster(), self.drain(asker));
+        let switches = &drain.switches;
         let (history, losses) = (&*self.history, &*self.losses);
         let adjusted = |dry_run| move |changes| Reply::Adjusted { changes, dry_run };
         match verb {
@@ -300,24 +295,20 @@ impl Dispatcher {
             Verb::Adjust { resource, dry_run } => {
                 adjust(adjuster, resource.as_deref(), dry_run).map(adjusted(dry_run))
             }
-            Verb::NodeDrain => self
-                .drain(asker)
-                .run(Restart::AsConfigured, timeout, answers),
-            Verb::DrainLive => self.drain(asker).run(Restart::Never, timeout, answers),
-            Verb::NodeEvacuate => evacuate(&self.drain(asker), answers),
+            Verb::NodeDrain => drain.run(Restart::AsConfigured, timeout, answers),
+            Verb::DrainLive => drain.run(Restart::Never, timeout, answers),
+            Verb::DrainRestarting => drain.run(Restart::IfNeeded, timeout, answers),
+            Verb::NodeEvacuate => evacuate(&drain, answers),
             Verb::NodeResume => switches.node_resume(),
             Verb::Maintenance { on } => switches.maintenance(on),
             Verb::FreezeAutomation { on } => switches.freeze_automation(on),
             Verb::ConfirmFenced { dead } => {
                 confirm_fenced(daemon, &self.fences, quorum, &dead, asker)
             }
-            Verb::DrillIsolate { isolated, time_ms } => drill_isolate(
-                daemon,
-                peers,
-                &isolated,
-                Duration::from_millis(time_ms),
-                asker,
-            ),
+            Verb::DrillIsolate { isolated, time_ms } => {
+                let time = Duration::from_millis(time_ms);
+                drill_isolate(daemon, peers, &isolated, time, asker)
+            }
             Verb::VoterReadmit { voter } => {
                 restore_vote(daemon, quorum, &voter, false, timeout, asker, answers)
             }
@@ -339,9 +330,7 @@ impl Dispatcher {
                 content::answer(self.snapshots_of(&resource), query).map(Reply::Content)
             }
             Verb::Encryption => Ok(encryption::describe(daemon)),
-            Verb::Measure(subject) => {
-                measure(daemon, &self.quorum, peers, &subject, asker, answers)
-            }
+            Verb::Measure(subject) => measure(daemon, quorum, peers, &subject, asker, answers),
             Verb::NotifySync { intent } => Ok(self.notifier.answer_sync(intent, asker)),
             Verb::NotifyRelay { receiver, message } => {
                 Ok(self.notifier.answer_relay(&receiver, &message))
@@ -352,7 +341,7 @@ impl Dispatcher {
             }
             Verb::Power(request) => {
                 let handles = self.mover.power();
-                power::answer(handles, &self.history, &request, timeout, asker, answers)
+                power::answer(handles, history, &request, timeout, asker, answers)
             }
             Verb::Readiness(step) => answer_readiness(daemon, peers, &step, answers),
 
@@ -374,9 +363,7 @@ impl Dispatcher {
             Verb::AcceptLoss { resource } => {
                 accept_loss(daemon, losses, peers, history, &resource, asker)
             }
-            Verb::GuestPart { resource, part } => {
-                guest_part(daemon, &self.quorum, resource, part, asker)
-            }
+            Verb::GuestPart { resource, part } => guest_part(daemon, quorum, resource, part, asker),
             Verb::Replace(step) => answer_replace(daemon, step, asker),
             // libvirt's hook script waits only for `LIBVIRT_HOOK`. Leave two fifths of that for sending the answer.
             Verb::LibvirtHook(action) => within(fixed::LIBVIRT_HOOK * 3 / 5, || {
@@ -385,7 +372,6 @@ impl Dispatcher {
             Verb::DrillScratch { time_ms } => {
                 drill_scratch(daemon, peers, Duration::from_millis(time_ms), asker)
             }
-            Verb::DrainRestarting => self.drain(asker).run(Restart::IfNeeded, timeout, answers),
             verb => {
                 let carry_out = self
                     .resource_verbs

@@ -93,23 +93,12 @@ impl Issuer {
             io::Error::other("the request of the node that wants to join is not understood")
         })?;
         if for_file.is_some() {
-            return self.send_configuration(&mut stream, &request);
+            self.send_configuration(&mut stream, &request)?;
+        } else {
+            let answer = self.decide(&request, &keys, &authority, policy);
+            log_answer(&request, &answer, policy);
+            stream.write_message(&encode_answer(&answer))?;
         }
-        let answer = self.decide(&request, &keys, &authority, policy);
-        match &answer {
-            Ok(_) => tracing::info!("{} has joined and now has a certificate", request.node),
-            Err(why) => {
-                // Anybody can cause this, and give any name: only configured names are logged.
-                static LOG_LIMIT: LogRateLimiter = LogRateLimiter::new();
-                if LOG_LIMIT.is_due(clock::now(), LOG_INTERVAL) {
-                    let names = &policy.names;
-                    let known = names.iter().find(|name| **name == request.node);
-                    let who = known.map_or("somebody", |name| name);
-                    tracing::warn!("{who} may not join: {why}");
-                }
-            }
-        }
-        stream.write_message(&encode_answer(&answer))?;
         stream.flush()?;
         stream.send_close_notify();
         Ok(())
@@ -134,13 +123,10 @@ impl Issuer {
                 for part in file.text.as_bytes().chunks(MESSAGE_LEN_MAX) {
                     stream.write_message(part)?;
                 }
-                stream.write_message(&[])?;
+                stream.write_message(&[])
             }
-            Err(refusal) => stream.write_message(&encode_answer(&Err(refusal)))?,
+            Err(refusal) => stream.write_message(&encode_answer(&Err(refusal))),
         }
-        stream.flush()?;
-        stream.send_close_notify();
-        Ok(())
     }
 
     /// Checks the request's token. With `uses_up`, a valid token is also durably marked as used.
@@ -188,5 +174,19 @@ impl Issuer {
             certificate: certificate.to_vec(),
             authority: keys.authority.to_vec(),
         })
+    }
+}
+
+fn log_answer(request: &JoinRequest, answer: &JoinAnswer, policy: &CallPolicy) {
+    static LOG_LIMIT: LogRateLimiter = LogRateLimiter::new();
+    match answer {
+        Ok(_) => tracing::info!("{} has joined and now has a certificate", request.node),
+        // Anybody can cause a refusal, and give any name. So few are logged, and only with configured names.
+        Err(why) if LOG_LIMIT.is_due(clock::now(), LOG_INTERVAL) => {
+            let known = policy.names.iter().find(|name| **name == request.node);
+            let who = known.map_or("somebody", |name| name);
+            tracing::warn!("{who} may not join: {why}");
+        }
+        Err(_) => {}
     }
 }

@@ -1,4 +1,9 @@
-//! The process that libvirt's qemu hook runs: it asks the daemon, or else the configuration files.
+//! The process that libvirt's qemu hook script runs before a domain is started, restored or migrated, and after a
+//! start.
+//!
+//! It keeps `virsh` from starting a guest in a way that endangers its replicated disks, such as on a host that is not
+//! Primary. It asks the daemon over the control socket. If the daemon does not answer in time, it decides from the
+//! configuration files alone. libvirt shows the refusal as the reason why its operation has failed.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -31,7 +31,7 @@ pub(super) fn refusal(config_dir: &Path, domain: &str, definition: &str) -> Opti
             "its disk {target} is {path}, which holds a replica of {name}, and its writes would not be replicated"
         );
         let next = format!("replace that disk by the one that this prints: twinadm guest xml {name}");
-        Some(Code::LibvirtActionRefused.error( what, why).next(next))
+        Some(Code::LibvirtActionRefused.error(what, why).next(next))
     })
 }
 

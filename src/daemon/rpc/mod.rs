@@ -5,7 +5,7 @@ mod access;
 pub(crate) mod control_socket;
 pub(crate) mod dispatch;
 mod dry_run;
-mod first_look;
+mod first_probe;
 pub(crate) mod incoming_calls;
 pub(crate) mod join_issuer;
 pub(crate) mod libvirt_hook;

@@ -13,7 +13,7 @@ use twinblk_api::{Access, Code, ErrorReport, Verb};
 use super::access::caller;
 use super::dispatch::Dispatcher;
 use crate::commands::Outcome;
-use crate::commands::checks::{check_peer, check_volume, find_resource};
+use crate::commands::checks::{check_peer, find_resource, find_volume};
 use crate::commands::disk::attach::{attach, detach};
 use crate::commands::guest::receive::release_guest;
 use crate::commands::guest::state::Transfer;
@@ -72,7 +72,11 @@ pub(crate) fn carry_out(
         Verb::Attach { volume, .. }
         | Verb::Detach { volume, .. }
         | Verb::Map { volume, .. }
-        | Verb::Unmap { volume, .. } => check_volume(&resource, *volume)?,
+        | Verb::Unmap { volume, .. } => {
+            volume
+                .map(|number| find_volume(&resource, number))
+                .transpose()?;
+        }
         _ => {}
     }
     let choice = begin_choice(daemon, placement_file, &verb, asker);
@@ -151,10 +155,8 @@ fn run(
         Verb::Connect { .. } => set_connected(local, shards, true, timeout),
         Verb::Disconnect { .. } if local.is_dry_run => set_connected(local, shards, false, timeout),
         Verb::Disconnect { .. } => {
-            let (what, progress) = (
-                format!("{name} stays connected"),
-                &mut Progress::new(answers),
-            );
+            let what = format!("{name} stays connected");
+            let progress = &mut Progress::new(answers);
             // A guest on the Secondary does its I/O through this link. Pause it first, on whichever host it runs.
             let mut forwarded = ForwardedPause::new(daemon);
             forwarded.here(std::slice::from_ref(&resource.name), &what, progress)?;
@@ -230,13 +232,8 @@ fn run(
                 return plan_move(mover, resource, &to, restart, timeout, progress);
             }
             mover.notice_start(resource, progress);
-            mover.move_resource(
-                restart.first_choice(local),
-                resource,
-                &to,
-                timeout,
-                progress,
-            )
+            let stop = restart.first_choice(local);
+            mover.move_resource(stop, resource, &to, timeout, progress)
         }
         Verb::PrePromote { .. } => {
             PrePromoteRunner::new(daemon, &handles.pre_promote_calls, quorum, history)
@@ -247,8 +244,8 @@ fn run(
     }
 }
 
-/// A mistake in this daemon is reported to the client, and the daemon goes on serving.
-pub(super) fn misrouted() -> ErrorReport {
+/// The error for a verb that the dispatcher should not have passed here. That is a bug, but no reason to stop serving.
+fn misrouted() -> ErrorReport {
     let why = "the request should have been handled elsewhere: this is a bug in the daemon";
     Code::BadRequest.error("this node cannot do this", why)
 }

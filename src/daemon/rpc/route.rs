@@ -1,4 +1,8 @@
 //! Decides which node carries out a request. For example, a `verify` that is typed on the Secondary goes to the Primary.
+//!
+//! A request goes to the node that it names (`--node`), or else to the node whose role it needs. The [`Asker`] is its
+//! sender, and says whether another node has forwarded it already. A [`Snapshot`] is a copy of the replication engine's
+//! status.
 
 use replicator::engine::Snapshot;
 use replicator::types::{NodeId, Role};
@@ -21,12 +25,16 @@ pub(super) fn route(
     asker: Asker,
 ) -> Result<(Option<NodeId>, Request), ErrorReport> {
     let mut request = as_promotion(daemon, request, asker);
-    if let Some(wanted) = check(daemon, &request, asker)? {
-        return Ok((Some(wanted), request));
+    let named = addressee(daemon, &request, asker)?;
+    authorize(daemon, &request.verb, asker, named.unwrap_or(daemon.node()))?;
+    if named.is_some() {
+        return Ok((named, request));
     }
-    // The nodes may disagree about their roles, so a request follows those only once.
-    let to_peer_if = |name: &str, is_so: fn(&Snapshot) -> bool| {
-        let is_there = daemon.board.engine(&*find_resource(daemon, name)?, is_so);
+    // Forward by role only once: nodes that disagree about their roles would pass the request back and forth.
+    let to_peer_if = |name: &str, predicate: fn(&Snapshot) -> bool| {
+        let is_there = daemon
+            .board
+            .engine(&*find_resource(daemon, name)?, predicate);
         Ok::<_, ErrorReport>((is_there && asker.relayed_by.is_none()).then(|| daemon.peer()))
     };
     let target = match &request.verb {
@@ -41,7 +49,7 @@ pub(super) fn route(
         | Verb::VolumeDel { resource, .. } => to_peer_if(resource, |engine| {
             engine.role != Role::Primary && engine.peer_role == Role::Primary
         })?,
-        // The target decides which resync goes first.
+        // The target of a resync decides which one goes first.
         Verb::ResyncFirst { resource } => to_peer_if(resource, is_source)?,
         Verb::InvalidateRemote {
             resource,
@@ -67,14 +75,6 @@ pub(super) fn route(
         }
     }
     Ok((target, request))
-}
-
-/// Checks that the asker may make the request. Returns the other node that the request is for, if any.
-fn check(daemon: &Daemon, request: &Request, asker: Asker) -> Result<Option<NodeId>, ErrorReport> {
-    let other = addressee(daemon, request, asker)?;
-    let target = other.unwrap_or(daemon.node());
-    authorize(daemon, &request.verb, asker, target)?;
-    Ok(other)
 }
 
 /// The node that the request names, unless it is this one.

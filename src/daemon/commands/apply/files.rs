@@ -36,7 +36,7 @@ pub(crate) fn others(daemon: &Daemon) -> impl Iterator<Item = NodeId> {
 /// Whether a file of this name may travel between these nodes. The name may come from the other one.
 pub(super) fn is_shared(name: &str, nodes: [NodeId; 2]) -> bool {
     let is_plain = |file: &str| {
-        let is_odd = |it: char| it == '/' || it.is_control();
+        let is_odd = |letter: char| letter == '/' || letter.is_control();
         file.ends_with(".toml") && !file.starts_with('.') && !file.contains(is_odd)
     };
     let of_resources = name.strip_prefix("resources.d/").is_some_and(is_plain);
@@ -187,13 +187,13 @@ pub(super) fn check(
         let is_left_out = refused.iter().any(|file| file.resources.contains(&it.name));
         new.resource(&it.name).is_none() && !is_left_out && !is_away(&daemon.board, it, true)
     });
-    lost.map_or(Ok(()), |it| {
-        let why = format!("{} is up there, but no file would define it", it.name);
-        Err(Code::StillServed
+    if let Some(name) = lost.as_ref().map(|resource| &resource.name) {
+        let why = format!("{name} is up there, but no file would define it");
+        return Err(Code::StillServed
             .error(what, why)
             .next("put its definition back, then run the command again")
-            .next(format!("to end the resource: twinadm remove {}", it.name)))
-    })?;
+            .next(format!("to end the resource: twinadm remove {name}")));
+    }
     if concerned(CLUSTER_FILE) {
         check_start(daemon, &new)?;
     }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use replicator::types::{NodeId, ResourceId};
+use replicator::types::NodeId;
 use twinblk_api::{Code, ConfigChange, ErrorReport, FileChange, FileOffer, Reply};
 
 use super::files::{self, CLUSTER_FILE, Texts};
@@ -99,12 +99,7 @@ pub(crate) fn fetch_files(
         texts.flat_map(|it| files::resources_in(it.1)).collect()
     };
     let mut resources = BTreeSet::from_iter(defined(&before));
-    resources.retain(|it| {
-        daemon
-            .resources()
-            .with_id(ResourceId::of_name(it))
-            .is_some()
-    });
+    resources.retain(|name| daemon.resources().named(name).is_some());
     resources.extend(defined(&after));
     resources.retain(|_| daemon.node().is_data());
     let cluster = is_applied(&theirs, CLUSTER_FILE, &after);

@@ -82,7 +82,7 @@ pub(super) fn check<'a>(
 
 /// Whether both have the same volumes, sizes and paths.
 fn has_same_storage(old: &ResourceConfig, new: &ResourceConfig) -> bool {
-    let storage = |it: &VolumeConfig| (it.id, it.size, it.replicas.clone());
+    let storage = |volume: &VolumeConfig| (volume.id, volume.size, volume.replicas.clone());
     old.layout == new.layout
         && old
             .volumes
@@ -110,7 +110,7 @@ impl Survey {
     fn judge(&self) -> Result<(), Misfit> {
         let (node, new) = (self.node, &self.new);
         let is_own = |it: &Superblock| it.node == node && self.recorded_row(it).is_some();
-        let has_data = |it: &Superblock| it.state != ReplicaState::Blank;
+        let has_data = |superblock: &Superblock| superblock.state != ReplicaState::Blank;
         let old_superblock = (self.old.as_ref())
             .and_then(|it| superblock_in(&it.meta(node)))
             .filter(is_own);
@@ -375,7 +375,7 @@ fn refusal(daemon: &Daemon, new: &ResourceConfig, misfit: &Misfit) -> ErrorRepor
         ),
     };
     let what = format!("the files are not applied: {name} would not attach on {node}");
-    let report = Code::FileMisfit.error( what, why).next(format!(
+    let report = Code::FileMisfit.error(what, why).next(format!(
         "correct its file before a daemon restarts; this shows the changes: twinadm adjust {name} --dry-run"
     ));
     report.steps(step)

@@ -216,15 +216,13 @@ impl Apply<'_> {
 
     /// The files of `other`; none if it cannot be asked.
     fn fetch_file_states(&self, other: NodeId) -> Result<(Delivery, FileStates), ErrorReport> {
-        let report = match files::ask_for_states(self.adjuster.daemon, self.peers, other) {
-            Ok(theirs) => return Ok((Delivery::Reached, theirs)),
-            Err(report) => report,
-        };
-        let delivery = match report.id {
-            Code::NodeUnreachable | Code::DaemonGone => Delivery::Away,
-            _ => return Err(report),
-        };
-        Ok((delivery, FileStates::new()))
+        match files::ask_for_states(self.adjuster.daemon, self.peers, other) {
+            Ok(theirs) => Ok((Delivery::Reached, theirs)),
+            Err(report) if matches!(report.id, Code::NodeUnreachable | Code::DaemonGone) => {
+                Ok((Delivery::Away, FileStates::new()))
+            }
+            Err(report) => Err(report),
+        }
     }
 
     fn record_offers(&self, plans: &[Plan]) -> Result<(), ErrorReport> {
@@ -247,8 +245,7 @@ impl Apply<'_> {
 
 /// Whether a node cannot read files that this one has read.
 fn is_parse_error(report: &ErrorReport) -> bool {
-    let ids = [Code::BadValue, Code::UnknownKey];
-    ids.contains(&report.id)
+    matches!(report.id, Code::BadValue | Code::UnknownKey)
 }
 
 /// Explains why `node` refuses files. The refusal may also be about one of its own files, so its words are kept.
@@ -260,7 +257,7 @@ fn refusal_of(node: &str, report: ErrorReport) -> ErrorReport {
         "{node} refuses them, perhaps because it runs an older version: {}: {}",
         report.what, report.why
     );
-    Code::CannotReceiveFiles.error( "the files are not applied", why)
+    Code::CannotReceiveFiles.error("the files are not applied", why)
         .next(format!("upgrade twinblk on {node}, run `twinadm reexec` there, and repeat the command; or leave the key out"))
         .next(format!("if it has this version, correct what {node} names"))
 }

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use replicator::engine::AdminRequest;
+use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Role};
 use twinblk_api::{Code, ErrorReport};
 
@@ -23,7 +23,6 @@ use crate::commands::role::move_resource::peer_claim;
 use crate::commands::volume::resize::all_volumes;
 use crate::commands::{Outcome, done};
 use crate::quorum::handle::QuorumHandle;
-use crate::state::board::BoardState;
 use crate::state::replicas;
 use crate::state::shards::Shards;
 use crate::tasks::claims::Claims;
@@ -48,7 +47,7 @@ pub(crate) fn attach(
     }
     // An earlier `attach` or `detach` may have begun to release it, and still waits for the disk.
     let needs_release =
-        local.engine(|it| matches!(it.disk, DiskState::Failed | DiskState::Detaching));
+        local.engine(|engine| matches!(engine.disk, DiskState::Failed | DiskState::Detaching));
     if needs_release {
         check_reattach_is_safe(local)?;
     }
@@ -63,18 +62,11 @@ pub(crate) fn attach(
         }
         release_failed_disk(local, shards, timeout)?;
     }
-    attach_disk(local, shards, timeout).map_err(|report| {
-        let serves = local.is_primary();
-        with_advice_for_other_disk(report, local.name(), serves)
-    })?;
-    done(
-        true,
-        format!(
-            "{}{} is attached",
-            local.name(),
-            all_volumes(local.resource)
-        ),
-    )
+    let name = local.name();
+    attach_disk(local, shards, timeout)
+        .map_err(|report| with_advice_for_other_disk(report, name, local.is_primary()))?;
+    let volumes = all_volumes(local.resource);
+    done(true, format!("{name}{volumes} is attached"))
 }
 
 /// Takes the claim of a resource that is up. The order that had the claim before may have been a `down`.
@@ -109,7 +101,7 @@ pub(crate) fn reattach_and_reconnect(
 /// Whether `up` attaches the disk of a resource that is up. A diskless Primary is left alone: it serves from its peer's
 /// disk, and its own may be dead. Only `attach` tries it.
 pub(crate) fn lacks_disk(local: Local<'_>) -> bool {
-    local.engine(|it| it.disk == DiskState::Diskless && it.role != Role::Primary)
+    local.engine(|engine| engine.disk == DiskState::Diskless && engine.role != Role::Primary)
 }
 
 /// Whether `up` connects a resource that is up. If the peer was refused, trying again does not help.
@@ -139,14 +131,10 @@ fn check_reattach_is_safe(local: Local<'_>) -> Result<(), ErrorReport> {
                 "if {peer} is lost permanently, this says what helps: twinadm status {name}"
             )));
     }
-    let id = local.id();
     // `is_failed_disk_intact`: the disk's last failure is expected to have cost no acknowledged write.
-    if !local
-        .daemon
-        .read(|board| board.known(id).is_failed_disk_intact)
-    {
+    if !local.read(|known| known.is_failed_disk_intact) {
         let why = format!("its disk may have lost unflushed writes that {peer} still has");
-        return Err(Code::LastGoodCopy.error( what, why)
+        return Err(Code::LastGoodCopy.error(what, why)
             .next(format!("bring back {peer} or the link to it; no data is lost then"))
             .next("or wait: a disk that works for 150 s is attached without them, and the guest restarts")
             .next(format!(
@@ -165,8 +153,8 @@ pub(crate) fn release_failed_disk(
 ) -> Result<(), ErrorReport> {
     let (name, serves_from_peer) = (local.name(), serves_from_peer(local));
     shards.admin(local.resource, AdminRequest::Detach);
-    let gone = |it: &replicator::engine::Snapshot| {
-        it.disk == DiskState::Diskless && (serves_from_peer || it.role != Role::Primary)
+    let gone = |engine: &Snapshot| {
+        engine.disk == DiskState::Diskless && (serves_from_peer || engine.role != Role::Primary)
     };
     if local.wait_engine(timeout, gone) {
         return Ok(());
@@ -204,7 +192,7 @@ pub(crate) fn check_peer_does_not_need_disk(
 ) -> Result<(), ErrorReport> {
     let peer_serves = peer_claim(&local.daemon.board, local.resource).is_some_and(|it| it.active);
     // If it is detached or has failed, no guest uses it.
-    let is_whole = local.engine(|it| it.disk == DiskState::UpToDate);
+    let is_whole = local.engine(|engine| engine.disk == DiskState::UpToDate);
     if !is_whole || !peer_serves || !is_only_replica(local) {
         return Ok(());
     }
@@ -212,7 +200,7 @@ pub(crate) fn check_peer_does_not_need_disk(
     let peer = local.peer_name();
     let what = format!("{name} stays {state} on {node}");
     let why = format!("{peer} has no up-to-date copy: its guests read and write this disk");
-    Err(Code::LastGoodCopy.error( what, why)
+    Err(Code::LastGoodCopy.error(what, why)
         .next(format!(
             "on {peer}, once its disk works: twinadm attach {name}, then twinadm wait-sync {name}"
         ))
@@ -226,9 +214,9 @@ pub(crate) fn check_peer_does_not_need_disk(
 /// its own one.
 pub(crate) fn needs_peers_disk(local: Local<'_>) -> bool {
     let serves_from_peer = serves_from_peer(local);
-    let needs_peer = |it: &replicator::engine::Snapshot| {
-        let is_away = matches!(it.disk, DiskState::Diskless | DiskState::Failed);
-        it.role == Role::Primary && (is_away || serves_from_peer)
+    let needs_peer = |engine: &Snapshot| {
+        let is_away = matches!(engine.disk, DiskState::Diskless | DiskState::Failed);
+        engine.role == Role::Primary && (is_away || serves_from_peer)
     };
     local.engine(needs_peer) && !is_only_replica(local)
 }
@@ -263,7 +251,7 @@ pub(crate) fn detach(
         true => local.read(|known| known.retried),
         false => shards.attachments.end_retries(local.id()),
     };
-    if local.engine(|it| it.disk == DiskState::Diskless) {
+    if local.engine(|engine| engine.disk == DiskState::Diskless) {
         if local.is_dry_run {
             return local.would_if(&[(retried, "stop attaching it automatically")]);
         }
@@ -275,19 +263,20 @@ pub(crate) fn detach(
     }
     // Closing a disk file that was deleted would destroy its data, which may be the only copy.
     check_copy_outlasts_close(local, &format!("{name} stays attached"))?;
-    let failed = local.engine(|it| it.disk == DiskState::Failed);
+    let failed = local.engine(|engine| engine.disk == DiskState::Failed);
     let serves = local.is_primary();
     let serves_from_peer = serves_from_peer(local);
     let leaves_working_disk = serves && !failed && !serves_from_peer;
     let deadline = Deadline::after(timeout);
-    // A Primary must first take a working disk out of the view. It may release any other disk only if its guests use
-    // the peer's and no resync to it is finishing, or if it is the only replica and has failed anyway.
+    // A Primary may release a disk without a change of the view if its guests use the peer's and no resync to this one
+    // is finishing, or if it is the only replica and has failed anyway.
+    let may_release = || {
+        serves_from_peer && (local.is_dry_run || end_own_resync(local, shards))
+            || failed && is_only_replica(local)
+    };
     if leaves_working_disk {
         switch_guests_to_peer_disk(local, quorum, shards, timeout)?;
-    } else if serves
-        && !(serves_from_peer && (local.is_dry_run || end_own_resync(local, shards))
-            || failed && is_only_replica(local))
-    {
+    } else if serves && !may_release() {
         let what = format!("{name} stays attached on {}", local.node_name());
         let why = match failed {
             true => "it is Primary here, and the view still counts on its failed disk",
@@ -307,7 +296,7 @@ pub(crate) fn detach(
     shards.admin(local.resource, AdminRequest::Detach);
     // The steps above may have used up the time, and the engine still needs some to flush and close the disk.
     let left = deadline.left().max(timeout / 4);
-    if local.wait_engine(left, |it| it.disk == DiskState::Diskless) {
+    if local.wait_engine(left, |engine| engine.disk == DiskState::Diskless) {
         let guests = match leaves_working_disk {
             true => format!(
                 "; its guests use the disk of {}, the only up-to-date copy until you attach one on {}",
@@ -344,15 +333,14 @@ fn switch_guests_to_peer_disk(
     let (name, id, node) = (local.name(), local.id(), local.node_name());
     let what = format!("{name} stays attached on {node}");
     let again = format!("twinadm detach {name}");
-    if local.engine(|it| it.suspension.is_some()) {
+    if local.engine(|engine| engine.suspension.is_some()) {
         let why = "writes are suspended (suspend-io): snapshots of this disk may be under way";
         let report = Code::IoSuspended.error(what, why);
         return Err(report.next(format!("twinadm resume-io {name}, then: {again}")));
     }
     // The peer's copy must be known to be equal: not just declared so, and not found to differ by a verify.
     check_compared(local)?;
-    let differs = |board: &BoardState| board.resources.get(&id).is_some_and(replicas::differs);
-    if board.read(differs) {
+    if local.read(replicas::differs) {
         // A `move` may choose the other copy, since guests are started again for it.
         let peer = local.peer_name();
         if replicas::is_result_lost(board, id) {
@@ -361,7 +349,7 @@ fn switch_guests_to_peer_disk(
             return Err(Code::LastGoodCopy.error(what, why).next(next));
         }
         let why = format!("the copy of {peer} differs, and guests would continue with it");
-        return Err(Code::LastGoodCopy.error( what, why)
+        return Err(Code::LastGoodCopy.error(what, why)
             .next(format!(
                 "if the copy of {node} is good: twinadm verify {name} --repair --keep {node}, then: {again}"
             ))
@@ -394,7 +382,7 @@ fn switch_guests_to_peer_disk(
         return Ok(());
     }
     // Throttles the guests' writes until the end of this function, if the peer lags far behind.
-    let _hurried = let_peer_catch_up(local, shards, &again, deadline.left())?;
+    let _throttle = let_peer_catch_up(local, shards, &again, deadline.left())?;
     shards.admin(local.resource, AdminRequest::Leave);
     let peer = local.daemon.peer();
     // Wait until a view has only the peer in sync, and the engine acts on that view.
@@ -418,10 +406,8 @@ fn switch_guests_to_peer_disk(
 /// `attach`, since `up` does not attach a Primary's disk.
 fn with_advice_for_other_disk(mut report: ErrorReport, name: &str, serves: bool) -> ErrorReport {
     if serves {
-        let (up, attach) = (
-            format!("twinadm up {name}"),
-            format!("twinadm adjust {name}, twinadm attach {name}"),
-        );
+        let up = format!("twinadm up {name}");
+        let attach = format!("twinadm adjust {name}, twinadm attach {name}");
         for step in &mut report.next {
             *step = step.replace(&up, &attach);
         }

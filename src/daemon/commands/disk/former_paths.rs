@@ -78,29 +78,25 @@ pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
 /// replica that the cluster knows.
 fn problem(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
     let (known, node) = (daemon.board.marks(resource.id()).known, daemon.node());
-    let is_peer_failed = daemon.board.engine(resource, |engine| {
-        matches!(engine.peer_disk, DiskState::Failed | DiskState::Diskless)
-    });
+    let local = Local::new(daemon, resource);
+    let is_peer_failed =
+        local.engine(|engine| matches!(engine.peer_disk, DiskState::Failed | DiskState::Diskless));
     // The peer can fill a new disk if it has a current copy on a working disk, and its heartbeats arrive.
     let has_source =
         !known.only_copy && !is_peer_failed && daemon.read(|board| is_heard(board, daemon.peer()));
-    if has_source
-        || daemon
-            .board
-            .engine(resource, |engine| engine.disk == DiskState::UpToDate)
-    {
+    if has_source || local.engine(|engine| engine.disk == DiskState::UpToDate) {
         return None;
     }
     let record = file(daemon, &resource.name).read().ok()??;
     // `last` is the replica that was attached last, and `named` the one that the cluster has agreed on. They differ
     // while a new disk is attached but not filled yet. Then the data are at the paths before the last ones.
     let has_successor = known.last != known.named;
+    let recorded = match has_successor {
+        true => record.previous,
+        false => record.last,
+    };
     let mut former = resource.clone();
-    for (id, disk, meta) in if has_successor {
-        record.previous
-    } else {
-        record.last
-    } {
+    for (id, disk, meta) in recorded {
         for volume in former.volumes.iter_mut().filter(|volume| volume.id.0 == id) {
             let paths = &mut volume.replicas[node.index()];
             (paths.disk, paths.meta) = (disk.clone(), meta.clone());
@@ -171,13 +167,7 @@ fn describe(
 
 /// Replaces the advice after a failed attach, which would otherwise be to create new metadata.
 pub(crate) fn with_advice(local: Local<'_>, mut report: ErrorReport) -> ErrorReport {
-    let is_about = |problem: &&Problem| {
-        problem.id == Code::FormerDiskNeeded && problem.resource.as_deref() == Some(local.name())
-    };
-    if let Some(problem) = local
-        .daemon
-        .read(|board| board.problems.values().flatten().find(is_about).cloned())
-    {
+    if let Some(problem) = local.problem(Code::FormerDiskNeeded) {
         report.why += &format!("; {}", problem.what);
         report.next = problem.next.into_iter().map(String::from).collect();
     }

@@ -34,7 +34,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A resource that an order moves away, and whose guest is waited for. While this value lives, this node would take
 /// the resource back even if it is in standby.
-pub(crate) struct Awaited<'a> {
+pub(crate) struct AwaitedGuest<'a> {
     daemon: &'a Daemon,
     moves: &'a GuestMoves,
     resource: Arc<ResourceConfig>,
@@ -90,13 +90,13 @@ enum Fate {
     Unseen(Option<String>),
 }
 
-impl Drop for Awaited<'_> {
+impl Drop for AwaitedGuest<'_> {
     fn drop(&mut self) {
         self.moves.end_awaiting(self.resource.id());
     }
 }
 
-impl Awaited<'_> {
+impl AwaitedGuest<'_> {
     pub(crate) fn domain(&self) -> &str {
         let guest = self.resource.guest.as_ref();
         guest.map_or("its guest", |it| it.domain.as_str())
@@ -113,7 +113,7 @@ impl Awaited<'_> {
         }
     }
 
-    /// Judges by what both nodes say; `there` is the other node's status of the resource.
+    /// Judges by this node's board, and by `there`, the peer's status of the resource.
     fn poll_arrival(&mut self, there: Option<&ResourceStatus>) -> Arrival {
         if there.is_some_and(|it| it.held) {
             return Arrival::Failed(Fate::Held);
@@ -123,7 +123,9 @@ impl Awaited<'_> {
             self.failed = Some(why);
         }
         let (id, before) = (self.resource.id(), self.activation);
-        let here = self.daemon.read(|board| here(board, id, before));
+        let here = self
+            .daemon
+            .read(|board| fate_if_returned(board, id, before));
         // An operator has stopped this guest or the whole cluster meanwhile.
         let is_stopped = self
             .daemon
@@ -209,16 +211,16 @@ impl Awaited<'_> {
 
 /// The guest's fate if the resource has come back: this node serves it in a later activation than `before`. Otherwise
 /// `None`.
-fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival> {
+fn fate_if_returned(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival> {
     // The resource must be served here now: another command may have moved it to the peer again.
     board.controller_state(resource).filter(|it| it.activated)?;
     let guest = &board.resources.get(&resource)?.guest;
     let activation = guest.activation.filter(|it| it.number > before)?;
     // `shown` is the guest's last published state. It counts only if it belongs to this activation.
     let shown = guest.shown.as_ref();
-    let shown = shown.filter(|it| it.activation == activation.number);
-    let given_up = shown.and_then(|it| it.given_up.clone());
-    Some(match (shown.is_some_and(|it| it.runs), given_up) {
+    let shown = shown.filter(|shown| shown.activation == activation.number);
+    let given_up = shown.and_then(|shown| shown.given_up.clone());
+    Some(match (shown.is_some_and(|shown| shown.runs), given_up) {
         (true, _) => Arrival::Failed(Fate::Back),
         (false, Some(why)) => Arrival::Failed(Fate::Nowhere(why)),
         (false, None) => Arrival::Pending(None),
@@ -232,10 +234,10 @@ pub(crate) fn await_guest<'a>(
     moves: &'a GuestMoves,
     stop: Stop,
     resource: &ResourceConfig,
-) -> Option<Awaited<'a>> {
+) -> Option<AwaitedGuest<'a>> {
     let guest = resource.guest.as_ref();
     let current = daemon.resources().named(&resource.name)?;
-    guest.filter(|it| it.start_on_failover && stop != Stop::Migrates)?;
+    guest.filter(|guest| guest.start_on_failover && stop != Stop::Migrates)?;
     let is_wanted = daemon.read(|board| {
         board.known(resource.id()).guest.is_wanted() && !board.power.stays_off(&resource.name)
     });
@@ -243,7 +245,7 @@ pub(crate) fn await_guest<'a>(
         return None;
     }
     let activation = moves.begin_awaiting(resource.id());
-    Some(Awaited {
+    Some(AwaitedGuest {
         daemon,
         moves,
         resource: current,
@@ -257,7 +259,7 @@ pub(crate) fn await_guest<'a>(
 /// Waits until each guest runs on the other node, is back here or was stopped, within [`arrival_timeout`].
 pub(crate) fn await_guests_on_peer(
     mover: &Mover,
-    mut awaited: Vec<Awaited<'_>>,
+    mut awaited: Vec<AwaitedGuest<'_>>,
     progress: &mut Progress<'_>,
 ) -> AbsentGuests {
     let peer = mover.daemon.peer_name();

@@ -3,6 +3,7 @@
 
 use twinblk_api::{GuestCheckReport, HostRequirement, Reply, UnmetRequirement};
 
+use super::migrate::migrate_arguments;
 use crate::commands::Outcome;
 use crate::commands::checks::arbitrator_refusal;
 use crate::migration;
@@ -11,7 +12,7 @@ use crate::readiness::libvirt_failed;
 use crate::report::readiness::state;
 use crate::state::daemon::Daemon;
 use crate::workloads::hypervisor::host_check::{HostCheck, processor};
-use twinblk_host::config::{MigrationConfig, Tls, migration_address};
+use twinblk_host::config::{MigrationConfig, Tls};
 use twinblk_host::libvirt::{Libvirt, SYSTEM_URI};
 use twinblk_policy::guests::definition::needs::Need;
 use twinblk_policy::readiness::guest::{Guest, GuestFinding, assess};
@@ -78,9 +79,6 @@ pub(crate) fn reaches_peer(
         to: format!("{to}{}no_tty=1", if to.contains('?') { '&' } else { '?' }),
         options: Vec::new(),
     };
-    daemon.config().node(daemon.peer()).is_some_and(|peer| {
-        let address = migration_address(&peer.addresses);
-        let uri = &migration.arguments(&peer.name, address)[0];
-        Libvirt::new(uri).ping().is_ok()
-    })
+    migrate_arguments(daemon, &migration)
+        .is_some_and(|words| Libvirt::new(&words[0]).ping().is_ok())
 }

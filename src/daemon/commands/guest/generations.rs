@@ -41,9 +41,8 @@ pub(crate) fn answer_generation(
     })?;
     let changed = match step {
         GenerationStep::List => {
-            return Ok(Reply::KeptStates {
-                states: list(guest),
-            });
+            let states = list(guest);
+            return Ok(Reply::KeptStates { states });
         }
         GenerationStep::Fetch { copy } => {
             return answer_fetch(guest, copy.as_deref());
@@ -73,10 +72,8 @@ pub(crate) fn answer_generation(
         _ => return Err(refusal(guest, "the resource is changing hosts")),
     };
     handles.copies.note_problem(resource.id(), None);
-    guest
-        .daemon
-        .workloads()
-        .send(resource.id(), WorkloadRequest::Recheck);
+    let workloads = guest.daemon.workloads();
+    workloads.send(resource.id(), WorkloadRequest::Recheck);
     Ok(match (changed, guest.send()) {
         (Reply::Done { changed, message }, Err(report)) => Reply::Done {
             changed,
@@ -117,16 +114,14 @@ fn kept(guest: &Transfer<'_>, copy: Option<&str>) -> Result<Option<Parts>, State
 fn answer_fetch(guest: &Transfer<'_>, copy: Option<&str>) -> Outcome {
     guest.check_private()?;
     let state = match kept(guest, copy) {
-        // Without a record, send the present files: earlier versions installed state without recording it.
+        // State that an older version has installed has no record, so send the present files.
         Ok(None) if copy.is_none() => guest.local().capture().map(Some),
         state => state,
     };
     match state {
-        Ok(Some(state)) => Ok(Reply::GuestState(Box::new(guest.report(
-            ViewNumber::NONE,
-            state,
-            false,
-        )))),
+        Ok(Some(state)) => Ok(Reply::GuestState(Box::new(
+            guest.report(ViewNumber::NONE, state),
+        ))),
         Ok(None) | Err(StateError::Libvirt(Fault::NoDomain)) => done(false, "there is none"),
         Err(error) => Err(guest.failure(&error)),
     }
@@ -142,14 +137,10 @@ pub(super) fn fetch(
 }
 
 fn ask<R>(guest: &Transfer<'_>, request: Rpc<R>) -> Result<R, ErrorReport> {
-    if !guest
-        .daemon
-        .read(|board| is_heard(board, guest.daemon.peer()))
-    {
-        return Err(refusal(
-            guest,
-            format!("{} does not answer", guest.daemon.peer_name()),
-        ));
+    let daemon = guest.daemon;
+    if !daemon.read(|board| is_heard(board, daemon.peer())) {
+        let why = format!("{} does not answer", daemon.peer_name());
+        return Err(refusal(guest, why));
     }
     guest.ask(request)
 }

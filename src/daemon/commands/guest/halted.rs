@@ -21,9 +21,8 @@ pub(crate) fn check_not_halted(
     };
     let halt = |board: &BoardState| halt_of(board, local.id());
     // A script's next command may come just before the thaw.
-    local
-        .daemon
-        .wait(Timeout::Brief, |board| halt(board).is_none().then_some(()));
+    let is_thawed = |board: &BoardState| halt(board).is_none().then_some(());
+    local.daemon.wait(Timeout::Brief, is_thawed);
     let (name, domain, node) = (local.name(), &guest.domain, local.node_name());
     let why = match local.daemon.read(halt) {
         None => return Ok(()),

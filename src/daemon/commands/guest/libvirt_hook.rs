@@ -21,9 +21,11 @@ use twinblk_api::{Code, ErrorReport, LibvirtAction, LibvirtOperation, StateLayou
 use super::renamed::Renamed;
 use super::start_guard::prepare_start;
 use super::state::Transfer;
+use crate::commands::local::Local;
 use crate::commands::power::cluster::check_not_stopped;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
+use crate::readiness::libvirt_guest;
 use crate::readiness::own_storage::{OwnStorage, unreplicated_places};
 use crate::report::decisions::note_history;
 use crate::state::board::{BoardState, Presence};
@@ -62,11 +64,13 @@ pub(crate) fn answer_hook(
         let facts = daemon.read(|board| Facts {
             is_save_current,
             served: served(board, id, daemon.node()),
-            is_awaited: (board.resources.get(&id)).is_some_and(|it| it.guest.incoming.is_some()),
+            is_awaited: board.known(id).guest.incoming.is_some(),
             ..facts
         });
+        let is_start = action.operation == LibvirtOperation::Prepare && facts.has_volume;
+        let starts_managed_guest = is_start && facts.is_named;
         // No managed guest starts during a cluster stop.
-        if action.operation == LibvirtOperation::Prepare && facts.is_named && facts.has_volume {
+        if starts_managed_guest {
             check_not_stopped(&daemon.board, || {
                 format!("twinblk refuses to start {}", action.domain)
             })
@@ -76,8 +80,7 @@ pub(crate) fn answer_hook(
             })?;
         }
         // A managed guest that was renamed in libvirt would run without fencing.
-        if action.operation == LibvirtOperation::Prepare
-            && facts.has_volume
+        if is_start
             && let Some(renamed) = Renamed::find(daemon, &resource)
             && renamed.new == action.domain
         {
@@ -85,10 +88,7 @@ pub(crate) fn answer_hook(
         }
         match decide(action.operation, facts) {
             HookDecision::Allow => {
-                if action.operation == LibvirtOperation::Prepare
-                    && facts.is_named
-                    && facts.has_volume
-                {
+                if starts_managed_guest {
                     let storage = OwnStorage {
                         daemon,
                         resource: &resource,
@@ -109,14 +109,8 @@ pub(crate) fn answer_hook(
                 let report = report(refusal, &resource.name, &action.domain);
                 let text = format!("{}: {}", report.what, report.why);
                 note_history(daemon, history, id, "guest", None, None, text);
-                let stays_off = daemon.read(|board| board.power.stays_off(&resource.name));
-                return Err(report.next(next_step(
-                    daemon,
-                    &resource,
-                    &action.domain,
-                    facts,
-                    stays_off,
-                )));
+                let local = Local::new(daemon, &resource);
+                return Err(report.next(next_step(local, &action.domain, facts.served)));
             }
         }
     }
@@ -239,8 +233,7 @@ pub(super) fn has_volume(
 
 /// Name of the resource's guest, if libvirt runs it.
 pub(crate) fn libvirt_domain(resource: &ResourceConfig) -> Option<&str> {
-    let guest = resource.guest.as_ref()?;
-    (guest.qemu.is_none() && guest.service.is_none()).then_some(&guest.domain)
+    Some(&libvirt_guest(resource)?.domain)
 }
 
 /// The facts that follow from the configuration alone. `None` if the resource has no libvirt guest.
@@ -262,13 +255,13 @@ fn configured(
 
 /// Where the resource is served, according to this node's engine and the newest agreed view. `me` is this node.
 pub(super) fn served(board: &BoardState, resource: ResourceId, me: NodeId) -> Served {
-    let known = board.resources.get(&resource);
-    let Some(known) = known.filter(|it| it.presence == Presence::Running) else {
+    let known = board.known(resource);
+    if known.presence != Presence::Running {
         return Served::Down;
-    };
+    }
     let is_primary = (known.shard.as_ref()).is_some_and(|it| it.engine.role == Role::Primary);
     let view = known.controller.as_ref().and_then(|it| it.view);
-    match view.filter(|it| !it.held) {
+    match view.filter(|view| !view.held) {
         _ if is_primary => Served::Here,
         Some(view) if view.primary == me => Served::Here,
         Some(_) => Served::OnPeer,
@@ -298,24 +291,18 @@ fn report(refusal: HookRefusal, resource: &str, domain: &str) -> ErrorReport {
 }
 
 /// How to get the domain running on this host.
-fn next_step(
-    daemon: &Daemon,
-    resource: &ResourceConfig,
-    domain: &str,
-    facts: Facts,
-    stays_off: bool,
-) -> String {
-    let (name, here, boot) = (&resource.name, daemon.name(), boot_command(domain));
-    let starts = (resource.guest.as_ref()).is_some_and(|it| it.start_on_failover);
-    let then = match starts && !stays_off {
+fn next_step(local: Local<'_>, domain: &str, served: Served) -> String {
+    let (name, here, boot) = (local.name(), local.node_name(), boot_command(domain));
+    let starts = local.guest().is_some_and(|guest| guest.start_on_failover);
+    let then = match starts && !local.stays_off() {
         true => String::new(),
         false => format!(" && twinadm start {name}"),
     };
-    match facts.served {
+    match served {
         Served::Here | Served::Unknown => format!("to boot it from its disks, on {here}: {boot}"),
         Served::OnPeer => format!(
             "to move it from {}, on {here}: twinadm move {name} {here}{then}",
-            daemon.peer_name()
+            local.peer_name()
         ),
         Served::Nowhere => format!("on {here}: twinadm primary {name}{then}"),
         Served::Down => format!("first, on {here}: twinadm up {name}"),

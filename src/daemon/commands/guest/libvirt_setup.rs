@@ -49,7 +49,7 @@ pub(crate) fn unmarked_disks(
         let (domain, definition) = definitions.get_key_value(&guest.domain)?;
         let disks = Inventory::of(definition).ok()?.disks.into_iter();
         let mut volumes = disks.filter(|it| matches!(it.source, Some(Source::Export { .. })));
-        let disk = volumes.find(|it| allows_snapshots(definition, &it.target))?;
+        let disk = volumes.find(|volume| allows_snapshots(definition, &volume.target))?;
         let what = format!("{} of {domain} lacks snapshot='no'", disk.target);
         let why =
             "after a disk-only snapshot by libvirt, the guest's writes would not be replicated";

@@ -43,12 +43,10 @@ impl LostDomains {
         let resources = daemon.resources().all();
         let guests = resources
             .iter()
-            .filter_map(|it| Some((it, libvirt_domain(it)?)));
+            .filter_map(|resource| Some((resource, libvirt_domain(resource)?)));
         let mut lost: Vec<_> = guests.collect();
-        let (mut found, checked_stamps) = (
-            unreplicated(daemon),
-            std::mem::take(&mut self.checked_stamps),
-        );
+        let mut found = unreplicated(daemon);
+        let checked_stamps = std::mem::take(&mut self.checked_stamps);
         // Keep the guests whose definition file is missing. On the way, look for renames and shared UEFI variables,
         // unless the definitions are unchanged since the last check. A stamp is *settled* once it is old enough that
         // any further change alters it.

@@ -29,7 +29,7 @@ use super::vhost_disks::VhostDisks;
 use super::write_through;
 use crate::commands::guest::migration_error::MigrationError;
 use crate::commands::local::Local;
-use crate::commands::role::catch_up::{Hurried, hurry_if_behind};
+use crate::commands::role::catch_up::{Throttle, throttle_if_peer_lags};
 use crate::commands::role::manual_placement::lost_addresses;
 use crate::commands::role::move_resource::{
     self, HandedOver, Mover, await_successor_serving, peer_claim,
@@ -39,7 +39,8 @@ use crate::migration::source::{Tunnel, TunnelError};
 use crate::peer::relay::PeerClient;
 use crate::report::progress::Progress;
 use crate::state::board::{Board, BoardState};
-use crate::state::guest_disks::{await_connections, halt_of, is_resuming};
+use crate::state::daemon::Daemon;
+use crate::state::guest_disks::{await_connections, is_resuming};
 use crate::state::placement::Chosen;
 use crate::state::readiness::FailedMigration;
 use crate::state::shards::Shards;
@@ -57,7 +58,7 @@ use twinblk_policy::guests::{Fault, Stop};
 use twinblk_quorum::controller::{Automation, Blocker};
 
 /// How often a migration is checked.
-const CHECK_EVERY: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often the client hears how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -80,14 +81,15 @@ struct Departure<'a> {
     guest: &'a GuestConfig,
     /// The guest's process.
     pid: i32,
-    /// The result of [`taken`] when the migration began. If it changes, the volume is no longer as the guest left it.
-    taken: Option<u64>,
+    /// The result of [`last_takeover`] when the migration began. If it changes, the volume is no longer as the guest
+    /// left it.
+    last_takeover: Option<u64>,
     vhost_disks: VhostDisks,
     /// What the migration was decided on.
     before: Circumstances,
     /// Throttles the guest's writes while the peer lags. Under protocols A and B the memory competes with the writes
     /// for the link, and whatever the peer still lacks at the end must be sent while the guest is paused.
-    hurried: Option<Hurried<'a>>,
+    throttle: Option<Throttle<'a>>,
     /// The open request by which the other node awaits the guest.
     target: Target<'a>,
     /// Keeps the stop request `Stop::Migrates` in force, so that this node does not restart the departed guest.
@@ -127,13 +129,13 @@ pub(crate) fn migrate(
     mover: &Mover,
     resource: &ResourceConfig,
     timeout: Duration,
-    progress_out: &mut Progress<'_>,
+    progress: &mut Progress<'_>,
     final_check: impl FnOnce() -> Result<(), ErrorReport>,
 ) -> Outcome {
     let local = mover.local(resource);
     let guest = resource.guest.as_ref();
     let (guest, how) = guest
-        .and_then(|it| Some((it, it.migration.as_ref()?)))
+        .and_then(|guest| Some((guest, guest.migration.as_ref()?)))
         .expect("only a guest with `migrate-to` migrates");
     let stays = |why: MigrationError| not_migrated(local, guest, &why);
     let (pid, condition) = match wait_until_ready(local, guest, timeout) {
@@ -149,17 +151,17 @@ pub(crate) fn migrate(
     let before = circumstances(local);
     final_check()?;
     let is_paused = condition == Condition::Paused;
-    let departure = begin_departure(mover, resource, guest, pid, is_paused, before);
-    let mut departure = departure.map_err(stays)?;
-    let sent = departure.send(how, progress_out);
+    let mut departure =
+        begin_departure(mover, resource, guest, pid, is_paused, before).map_err(stays)?;
+    let sent = departure.send(how, progress);
     let confirmed = sent.map_err(|why| match departure.is_here() {
         true => stays(why),
         false => departure.lost(&why),
     })?;
     departure.await_exit().map_err(stays)?;
-    let handed = departure.hand_over(timeout, progress_out);
+    let handed = departure.hand_over(timeout, progress);
     let handed = handed.map_err(|why| departure.lost(&why))?;
-    let released = departure.release(handed.ended.view, confirmed.is_paused, progress_out);
+    let released = departure.release(handed.ended.view, confirmed.is_paused, progress);
     released.map_err(|failure| match failure {
         Unreleased::Lost(why) => departure.lost(&why),
         Unreleased::Unknown(why) => departure.unknown(&why),
@@ -200,10 +202,10 @@ fn begin_departure<'a>(
         local,
         guest,
         pid,
-        taken: local.daemon.read(|board| taken(board, resource)),
+        last_takeover: last_takeover(local),
         vhost_disks,
         before,
-        hurried: None,
+        throttle: None,
         target,
         _stopped: request_guest_stop(local, Stop::Migrates),
     })
@@ -212,12 +214,10 @@ fn begin_departure<'a>(
 /// What a move does to the guest here: it is migrated if it may be and its condition allows that, and otherwise stopped
 /// as `stop` says.
 pub(crate) fn migrate_or_stop(local: Local<'_>, stop: Stop) -> Stop {
-    let guest = local.guest().filter(|it| it.migration.is_some());
+    let guest = local.guest().filter(|guest| guest.migration.is_some());
     let (is_here, current_stop) = local.daemon.read(|board| {
-        (
-            has_guest(board, local.id()),
-            board.known(local.id()).guest.stop,
-        )
+        let id = local.id();
+        (has_guest(board, id), board.known(id).guest.stop)
     });
     // Another command is migrating the guest. A stop request now would make that command abandon the migrated copy.
     if guest.is_some() && current_stop == Stop::Migrates {
@@ -241,8 +241,8 @@ pub(crate) fn migrate_or_stop(local: Local<'_>, stop: Stop) -> Stop {
 /// The guest's condition. The board's may be some seconds old, but knows of stops and kills, which libvirt does not.
 fn condition_now(local: Local<'_>, guest: &GuestConfig) -> Option<Condition> {
     let daemon = local.daemon;
-    let (known, pid) = local.daemon.read(|board| {
-        let guest = &board.resources.get(&local.id())?.guest;
+    let (known, pid) = local.read(|known| {
+        let guest = &known.guest;
         guest.condition.zip(guest.shown.as_ref().map(|it| it.pid))
     })?;
     // libvirt answers nothing while it waits for a process to exit.
@@ -250,10 +250,7 @@ fn condition_now(local: Local<'_>, guest: &GuestConfig) -> Option<Condition> {
         return Some(Condition::Exiting);
     }
     // A guest is *halted* if twinblk has frozen it or holds its I/O. Its QEMU may not answer then.
-    let is_halted = local
-        .daemon
-        .read(|board| halt_of(board, local.id()).is_some());
-    if is_halted || matches!(known, Condition::ShuttingDown | Condition::Exiting) {
+    if local.is_guest_halted() || matches!(known, Condition::ShuttingDown | Condition::Exiting) {
         return Some(known);
     }
     let fresh = daemon.libvirt().domain(&guest.domain).condition().ok();
@@ -268,12 +265,8 @@ pub(super) fn is_alive(pid: i32) -> bool {
 
 /// Waits while the process of a guest that was migrated here is still exiting on the other node. Until then that node
 /// lacks the memory, and its libvirt may not answer. What is in the way after that is refused by the checks of a move.
-pub(crate) fn await_old_process(
-    local: Local<'_>,
-    peers: &PeerClient,
-    progress_out: &mut Progress<'_>,
-) {
-    let Some(guest) = local.guest().filter(|it| it.migration.is_some()) else {
+pub(crate) fn await_old_process(local: Local<'_>, peers: &PeerClient, progress: &mut Progress<'_>) {
+    let Some(guest) = local.guest().filter(|guest| guest.migration.is_some()) else {
         return;
     };
     let lingering_pid = || {
@@ -286,11 +279,17 @@ pub(crate) fn await_old_process(
     };
     let mut wait = while_running(&local.daemon.board, memory_timeout(memory_of(local))).slow();
     while lingering_pid().is_some() && wait.pause().is_ok() {
-        progress_out.remind_after(PROGRESS_INTERVAL, || {
+        progress.remind_after(PROGRESS_INTERVAL, || {
             let (domain, peer) = (&guest.domain, local.peer_name());
             format!("waiting until {peer} has freed the memory that {domain} had there")
         });
     }
+}
+
+/// The URI of the peer's libvirt, followed by the options of `virsh migrate`. `None` if there is no peer.
+pub(super) fn migrate_arguments(daemon: &Daemon, how: &MigrationConfig) -> Option<Vec<String>> {
+    let peer = daemon.config().node(daemon.peer())?;
+    Some(how.arguments(&peer.name, migration_address(&peer.addresses)))
 }
 
 fn memory_of(local: Local<'_>) -> Option<u64> {
@@ -317,14 +316,14 @@ fn wait_until_ready(
 ) -> Result<(i32, Condition), MigrationError> {
     let process = |board: &BoardState| {
         check_peer_could_serve(local, board)?;
-        let known = board.resources.get(&local.id()).map(|it| &it.guest);
-        if known.is_some_and(|it| it.incoming.is_some() || it.stop != Stop::No) {
+        let known = &board.known(local.id()).guest;
+        if known.incoming.is_some() || known.stop != Stop::No {
             return Err(MigrationError::OtherCommand);
         }
-        let shown = known.and_then(|it| it.shown.as_ref());
-        let shown = shown.ok_or(MigrationError::NotProbed)?;
+        let shown = known.shown.as_ref().ok_or(MigrationError::NotProbed)?;
         shown.pid.ok_or(MigrationError::NoProcess(shown.word))
     };
+    // Extends `timeout` if the guest must first be resumed or woken.
     let ready = |timeout: &mut Duration| -> Result<_, MigrationError> {
         let pid = local.daemon.read(process)?;
         let condition = condition_now(local, guest);
@@ -358,7 +357,7 @@ fn wait_until_ready(
 fn check_peer_could_serve(local: Local<'_>, board: &BoardState) -> Result<(), MigrationError> {
     let (name, peer) = (local.name(), local.peer_name());
     let controller = board.controller_state(local.id());
-    match controller.and_then(|it| it.move_blocker) {
+    match controller.and_then(|controller| controller.move_blocker) {
         None => Ok(()),
         Some(Blocker::PeerSilent) => Err(MigrationError::PeerSilent(peer.to_owned())),
         Some(_) => Err(MigrationError::PeerCannotServe(peer.into(), name.into())),
@@ -391,15 +390,13 @@ impl Departure<'_> {
     fn send(
         &mut self,
         how: &MigrationConfig,
-        progress_out: &mut Progress<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<Confirmed, MigrationError> {
         let daemon = self.local.daemon;
-        let peer = daemon.config().node(daemon.peer());
-        let peer = peer.expect("both data nodes are configured");
-        let target = how.arguments(&peer.name, migration_address(&peer.addresses));
+        let target = migrate_arguments(daemon, how).expect("both data nodes are configured");
         let ended = match how.is_tunnelled() {
-            true => self.send_through_tunnel(&target[1..], progress_out),
-            false => self.send_to(&target, progress_out),
+            true => self.send_through_tunnel(&target[1..], progress),
+            false => self.send_to(&target, progress),
         };
         let record = FailedMigration::of(daemon, self.local.name());
         match ended {
@@ -423,7 +420,7 @@ impl Departure<'_> {
     fn send_through_tunnel(
         &mut self,
         options: &[String],
-        progress_out: &mut Progress<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<Confirmed, SendFailure> {
         let tunnel = Tunnel {
             daemon: self.local.daemon,
@@ -432,7 +429,7 @@ impl Departure<'_> {
             domain: &self.guest.domain,
             ticket: self.target.ticket(),
         };
-        match tunnel.carry(options, |target| self.send_to(target, progress_out)) {
+        match tunnel.carry(options, |target| self.send_to(target, progress)) {
             // Report both errors: the failed migration may have broken the tunnel, or the other way round.
             Ok((Err(SendFailure::Failed(why)), Some(error @ TunnelError::Broken(_)))) => Err(
                 SendFailure::Failed(MigrationError::WithTunnel(why.into(), error)),
@@ -448,7 +445,7 @@ impl Departure<'_> {
     fn send_to(
         &mut self,
         target: &[String],
-        progress_out: &mut Progress<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<Confirmed, SendFailure> {
         let (domain, peer) = (&self.guest.domain, self.local.peer_name());
         let memory_bytes = memory_of(self.local);
@@ -459,23 +456,23 @@ impl Departure<'_> {
             memory_bytes,
         };
         let mut migration = LiveMigration::begin(guest, target)?;
-        progress_out.tell(format!("migrating {domain} to {peer}"));
-        let mut here_at = clock::now();
-        while !migration.ends_within(CHECK_EVERY) {
+        progress.tell(format!("migrating {domain} to {peer}"));
+        let mut last_seen_here = clock::now();
+        while !migration.ends_within(CHECK_INTERVAL) {
             // Once libvirt ends the guest's process, giving up could only cost the guest its memory.
             if self.is_here() {
-                here_at = clock::now();
-                let progress = migration.check().map_err(MigrationError::Stuck);
-                if let Err(why) = progress.and_then(|()| self.check()) {
+                last_seen_here = clock::now();
+                let advancing = migration.check().map_err(MigrationError::Stuck);
+                if let Err(why) = advancing.and_then(|()| self.check()) {
                     return migration.abort().ok_or(SendFailure::GivenUp(why));
                 }
-                if self.hurried.is_none() {
-                    self.hurried = hurry_if_behind(self.local, &self.mover.shards);
+                if self.throttle.is_none() {
+                    self.throttle = throttle_if_peer_lags(self.local, &self.mover.shards);
                 }
-            } else if clock::now().since(here_at) >= memory_timeout(memory_bytes) {
+            } else if clock::now().since(last_seen_here) >= memory_timeout(memory_bytes) {
                 break;
             }
-            progress_out.remind_after(PROGRESS_INTERVAL, || match migration.line() {
+            progress.remind_after(PROGRESS_INTERVAL, || match migration.line() {
                 Some(line) => format!("{domain} {line}"),
                 None => format!("waiting until {peer} takes {domain}"),
             });
@@ -544,10 +541,9 @@ impl Departure<'_> {
     }
 
     fn check_still_wanted(&self, board: &BoardState) -> Result<(), MigrationError> {
-        let known = board.resources.get(&self.local.id());
-        match known.map(|it| it.guest.stop) {
+        match board.known(self.local.id()).guest.stop {
             _ if board.stopping => Err(MigrationError::Stopping),
-            Some(Stop::Migrates) => Ok(()),
+            Stop::Migrates => Ok(()),
             _ => Err(MigrationError::GuestStopped),
         }
     }
@@ -556,25 +552,24 @@ impl Departure<'_> {
     fn hand_over(
         &self,
         timeout: Duration,
-        progress_out: &mut Progress<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<HandedOver, MigrationError> {
         let board = &self.local.daemon.board;
         let mut wait = Wait::new(paused_step_timeout());
         loop {
             board.read(|board| self.check_still_wanted(board))?;
             self.target.check_awaits()?;
-            let report =
-                match move_resource::hand_over(self.mover, self.local, timeout, progress_out) {
-                    Ok(handed) => return Ok(handed),
-                    Err(report) => report,
-                };
+            let report = match move_resource::hand_over(self.mover, self.local, timeout, progress) {
+                Ok(handed) => return Ok(handed),
+                Err(report) => report,
+            };
             let id = self.local.id();
             let blocker = board.read(|board| board.controller_state(id)?.move_blocker);
             let may_clear_by_waiting = blocker.is_none_or(|blocker| blocker.may_clear_by_waiting());
             if !(self.local.is_primary() && may_clear_by_waiting) || wait.pause().is_err() {
                 return Err(MigrationError::Refused(report.into()));
             }
-            progress_out.remind_after(PROGRESS_INTERVAL, || {
+            progress.remind_after(PROGRESS_INTERVAL, || {
                 format!("{} is paused until its volume has moved", self.guest.domain)
             });
         }
@@ -585,18 +580,17 @@ impl Departure<'_> {
         &mut self,
         view: ViewNumber,
         is_paused: bool,
-        progress_out: &mut Progress<'_>,
+        progress: &mut Progress<'_>,
     ) -> Result<(), Unreleased> {
-        let (board, resource, before) = (&self.local.daemon.board, self.local.resource, self.taken);
-        let has_volume_changed = || board.read(|board| taken(board, resource)) != before;
+        let (local, before) = (self.local, self.last_takeover);
+        let (board, resource) = (&local.daemon.board, local.resource);
+        let has_volume_changed = || last_takeover(local) != before;
         if has_volume_changed() {
             // Acknowledged writes may be missing from the volume, and the guest would take them for durable (R17).
             return Err(Unreleased::Lost(MigrationError::WritesLost));
         }
         // An operator has stopped the guest by force during the migration.
-        if self.local.read(|known| known.guest.stop == Stop::Forced)
-            && board.read(|board| board.power.stays_off(&resource.name))
-        {
+        if self.local.read(|known| known.guest.stop == Stop::Forced) && self.local.stays_off() {
             return Err(Unreleased::Lost(MigrationError::GuestStopped));
         }
         let disks = board.read(|board| self.vhost_disks.check(board, resource));
@@ -604,7 +598,7 @@ impl Departure<'_> {
         let (domain, peer) = (&self.guest.domain, self.local.peer_name());
         let mut wait = while_running(board, FOREVER);
         self.target.release(view, is_paused, || {
-            progress_out.remind_after(PROGRESS_INTERVAL, || {
+            progress.remind_after(PROGRESS_INTERVAL, || {
                 format!("waiting until {domain} continues on {peer}")
             });
             if wait.pause().is_err() {
@@ -651,6 +645,6 @@ impl Departure<'_> {
 
 /// Number of this node's newest activation that followed the peer's, or may have lost writes. No guest from before it
 /// may continue.
-fn taken(board: &BoardState, resource: &ResourceConfig) -> Option<u64> {
-    Some(board.known(resource.id()).guest.activation?.taken)
+fn last_takeover(local: Local<'_>) -> Option<u64> {
+    local.read(|known| Some(known.guest.activation?.taken))
 }

@@ -1,4 +1,5 @@
-//! Why the source of a live migration refuses it, gives it up, or loses sight of its guest.
+//! The errors on the source host of a live migration: why it does not begin, why it is cancelled, or why the guest is
+//! not known to continue on the target. They become the reason in the error of `move` or `node drain`.
 
 use twinblk_api::ErrorReport;
 

@@ -18,7 +18,6 @@ use crate::readiness::{HostCheck, assess_now, copy, libvirt_failed, prepare};
 use crate::report::progress::Progress;
 use crate::report::readiness::Subject;
 use crate::state::daemon::Daemon;
-use crate::state::guest_disks::halt_of;
 use crate::workloads::hypervisor::host_check::fingerprint;
 use twinblk_host::{disk_encryption, disk_guard};
 use twinblk_net::request::Answers;
@@ -108,11 +107,8 @@ pub(crate) fn answer_readiness(
                 return Ok(Reply::Readiness(ReadinessReport::default()));
             }
             let assessment = assess_now(daemon, Some(peers), &resource);
-            Ok(Reply::Readiness(
-                assessment
-                    .map_err(|fault| libvirt_failed(daemon, &fault))?
-                    .report,
-            ))
+            let assessment = assessment.map_err(|fault| libvirt_failed(daemon, &fault))?;
+            Ok(Reply::Readiness(assessment.report))
         }
         ReadinessStep::Prepare {
             domain,
@@ -150,7 +146,7 @@ pub(crate) fn answer_readiness(
             let mut domains: Vec<_> = domains.iter().map(String::as_str).collect();
             // Skip guests that twinblk has frozen or whose I/O it holds: their QEMU would delay the whole answer.
             for resource in daemon.resources().all() {
-                if daemon.read(|board| halt_of(board, resource.id())).is_some() {
+                if Local::new(daemon, &resource).is_guest_halted() {
                     domains.retain(|domain| Some(*domain) != libvirt_domain(&resource));
                 }
             }

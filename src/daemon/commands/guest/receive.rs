@@ -27,7 +27,7 @@ use crate::commands::checks::find_resource;
 use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::report::errors::guest_fault;
-use crate::state::board::{Board, BoardState, GuestBoard, Presence};
+use crate::state::board::{Board, BoardState, GuestBoard, GuestShown, Presence};
 use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
 use crate::state::workload_handle::WorkloadHandle;
@@ -129,13 +129,13 @@ pub(crate) fn receive_guest(
 
 fn is_released(board: &BoardState, resource: ResourceId) -> bool {
     let incoming = board.known(resource).guest.incoming;
-    incoming.is_some_and(|it| matches!(it.arrival, Arrival::Released { .. }))
+    incoming.is_some_and(|incoming| matches!(incoming.arrival, Arrival::Released { .. }))
 }
 
 /// The process of the migration, if it has just been found.
 fn new_process(board: &BoardState, resource: ResourceId) -> Option<i32> {
     let guest = &board.resources.get(&resource)?.guest;
-    guest.received.filter(|it| it.pid.is_none())?;
+    guest.received.filter(|received| received.pid.is_none())?;
     guest.shown.as_ref()?.pid
 }
 
@@ -158,8 +158,8 @@ fn begin_reception<'a>(
     ticket: u64,
 ) -> Result<Reception<'a>, NotReady> {
     let id = resource.id();
-    if !board.engine(resource, |it| {
-        it.role != Role::Primary && it.disk == DiskState::UpToDate
+    if !board.engine(resource, |engine| {
+        engine.role != Role::Primary && engine.disk == DiskState::UpToDate
     }) {
         return Err(NotReady::NotSecondary);
     }
@@ -223,7 +223,7 @@ fn activate_if_paused(local: Local<'_>) {
     let daemon = local.daemon;
     let received = local.read(|known| known.guest.received);
     if let Some(guest) = &local.resource.guest
-        && received.is_some_and(|it| it.stays_paused)
+        && received.is_some_and(|received| received.stays_paused)
         && let Err(error) = daemon.libvirt().domain(&guest.domain).activate_disks()
     {
         let why = guest_fault(&error.into());
@@ -247,12 +247,7 @@ enum Fate {
 /// of the migration has booted, so its memory is lost.
 fn fate_of(guest: &GuestBoard, ticket: u64) -> Option<Fate> {
     let is_awaited = guest.incoming.is_some_and(|it| it.ticket == ticket);
-    let pid = received_process(guest, ticket);
-    match guest
-        .shown
-        .as_ref()
-        .filter(|it| pid.is_some() && it.pid == pid)
-    {
+    match state_of_received(guest, ticket) {
         Some(shown)
             if shown.runs || matches!(shown.phase(), GuestPhase::Paused | GuestPhase::PausedIo) =>
         {
@@ -260,19 +255,21 @@ fn fate_of(guest: &GuestBoard, ticket: u64) -> Option<Fate> {
         }
         _ if is_adopted(guest, ticket) => None,
         Some(shown) if is_awaited && shown.phase() == GuestPhase::Incoming => None,
-        None if is_awaited && pid.is_none() => None,
+        None if is_awaited && received_process(guest, ticket).is_none() => None,
         _ => Some(Fate::Lost),
     }
 }
 
 /// Whether the process of the migration `ticket` has become this node's guest, and still is.
 fn is_adopted(guest: &GuestBoard, ticket: u64) -> bool {
-    let pid = received_process(guest, ticket);
-    let shown = guest
-        .shown
-        .as_ref()
-        .filter(|it| pid.is_some() && it.pid == pid);
-    shown.is_some_and(|it| !matches!(it.phase(), GuestPhase::Incoming | GuestPhase::Killing))
+    let shown = state_of_received(guest, ticket);
+    shown.is_some_and(|shown| !matches!(shown.phase(), GuestPhase::Incoming | GuestPhase::Killing))
+}
+
+/// The guest's latest state, if its process is that of the migration `ticket`.
+fn state_of_received(guest: &GuestBoard, ticket: u64) -> Option<&GuestShown> {
+    let pid = received_process(guest, ticket)?;
+    guest.shown.as_ref().filter(|shown| shown.pid == Some(pid))
 }
 
 fn received_process(guest: &GuestBoard, ticket: u64) -> Option<i32> {
@@ -306,7 +303,7 @@ fn activation_for(
     ticket: u64,
     handed: ViewNumber,
 ) -> Option<Result<u64, &'static str>> {
-    let Some(incoming) = guest.incoming.filter(|it| it.ticket == ticket) else {
+    let Some(incoming) = guest.incoming.filter(|incoming| incoming.ticket == ticket) else {
         return Some(Err(NOT_AWAITED));
     };
     // `incoming.after` is the number of the last activation before the migration.
@@ -322,7 +319,7 @@ fn activation_for(
 /// Judges whether a migration to this node is over: it has succeeded, or no longer can.
 struct MigrationWatch {
     source: NodeId,
-    /// What operators had switched off here when it began.
+    /// This node's standby, maintenance and freeze settings when the migration began.
     automation: Automation,
     /// From when on this node has served the volume.
     serves_since: Option<Instant>,

@@ -22,22 +22,15 @@ pub(crate) struct Renamed<'a> {
 }
 
 impl<'a> Renamed<'a> {
-    /// Does not ask libvirt. A new domain with the old name and the same volumes is a matter for `guest state`.
+    /// Finds the renamed guest of `resource` in libvirt's files, without calling libvirt. A new domain with the old
+    /// name and the same volumes is not a rename: `guest state` handles that.
     pub(crate) fn find(daemon: &Daemon, resource: &'a ResourceConfig) -> Option<Self> {
         let old = libvirt_domain(resource)?;
         let stored = |name: &str| GuestState::new(daemon, &resource.name, name).stored_definition();
-        let has_it = |xml: &str| {
-            has_volume(
-                daemon.config(),
-                daemon.run_dir(),
-                resource,
-                &disk_sockets(xml),
-            )
-        };
-        let new = GuestState::new(daemon, &resource.name, old)
-            .naming()
-            .other_name()?;
-        has_it(&stored(&new)?).then_some(Self {
+        let state = GuestState::new(daemon, &resource.name, old);
+        let new = state.naming().other_name()?;
+        let sockets = disk_sockets(&stored(&new)?);
+        has_volume(daemon.config(), daemon.run_dir(), resource, &sockets).then_some(Self {
             old,
             new,
             is_old_taken: stored(old).is_some(),

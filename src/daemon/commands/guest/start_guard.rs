@@ -30,7 +30,7 @@ use twinblk_policy::guests::Fault;
 
 /// Why a guest is not started.
 enum StartRefusal {
-    /// Neither host has the file. With the error if the peer has not answered.
+    /// This host lacks the file, and the peer has none either. With an error, the peer has not answered.
     Missing(StatePart, Option<ErrorReport>),
     /// An installation of replicated state was interrupted, so the files may not belong together.
     HalfInstalled,
@@ -219,11 +219,8 @@ fn reset_step(guest: &Transfer<'_>, part: StatePart) -> String {
 }
 
 fn report(guest: &Transfer<'_>, refusal: &StartRefusal) -> ErrorReport {
-    let (name, node, peer) = (
-        &guest.resource.name,
-        guest.daemon.name(),
-        guest.daemon.peer_name(),
-    );
+    let name = &guest.resource.name;
+    let (node, peer) = (guest.daemon.name(), guest.daemon.peer_name());
     let (why, steps) = match refusal {
         StartRefusal::Missing(part, silence) => {
             let (cause, step) = match silence {

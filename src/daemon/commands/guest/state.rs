@@ -72,13 +72,7 @@ impl GuestStateSteps<'_> {
         step: &GuestStateStep,
         asker: Asker,
     ) -> Outcome {
-        let Self {
-            daemon,
-            peers,
-            history,
-            copies,
-            newer_there,
-        } = *self;
+        let (daemon, peers) = (self.daemon, self.peers);
         let (GuestStateStep::Send { domain }
         | GuestStateStep::Pull { domain }
         | GuestStateStep::Fetch { domain }
@@ -98,12 +92,13 @@ impl GuestStateSteps<'_> {
             GuestStateStep::Send { .. } => transfer.send(),
             GuestStateStep::Forget { .. } => transfer.forget(),
             GuestStateStep::Define { file, .. } => transfer.define(file),
-            GuestStateStep::Pull { .. } => transfer.pull(history, copies),
+            GuestStateStep::Pull { .. } => transfer.pull(self.history, self.copies),
             GuestStateStep::Unmirrored { target, file, .. } => {
                 let place = format!("{}, where {target} is {file}", daemon.peer_name());
-                let is_news = newer_there.note_told(&resource.name, place.replace('\n', " "));
+                let place = place.replace('\n', " ");
+                let changed = self.newer_there.note_told(&resource.name, place);
                 done(
-                    is_news,
+                    changed,
                     format!("{domain} is not started on {}", daemon.name()),
                 )
             }
@@ -155,7 +150,7 @@ impl<'a> Transfer<'a> {
         sent.inspect_err(|_| self.notify_peer_of_overlay())
     }
 
-    /// Has the peer note at once that the guest writes to an external snapshot, if it does. The peer's own questions
+    /// Has the peer note at once that the guest writes to an external snapshot, if it does. The peer's periodic check
     /// would take a minute, and a failover meanwhile would boot the guest without those writes.
     fn notify_peer_of_overlay(&self) {
         let (id, domain) = (self.resource.id(), self.domain.to_owned());
@@ -263,23 +258,20 @@ impl<'a> Transfer<'a> {
         Ok(Reply::GuestState(Box::new(GuestStateReport {
             local_stores,
             received_definition: local.received_definition().filter(|_| is_for_peer),
-            ..self.report(view, state, is_unused)
+            is_unused,
+            ..self.report(view, state)
         })))
     }
 
-    pub(super) fn report(
-        &self,
-        view: ViewNumber,
-        state: Parts,
-        is_unused: bool,
-    ) -> GuestStateReport {
+    /// `state` in the form in which it is sent or stored, with the paths of this node's sockets.
+    pub(crate) fn report(&self, view: ViewNumber, state: Parts) -> GuestStateReport {
         let [nbd_socket, vhost_socket] = self.sockets();
         GuestStateReport {
             view: view.0,
             definition: state.definition.unwrap_or_default(),
             nvram: state.nvram,
             tpm: state.tpm,
-            is_unused,
+            is_unused: false,
             nbd_socket,
             vhost_socket,
             local_stores: None,
@@ -300,15 +292,8 @@ impl<'a> Transfer<'a> {
     /// Writes to the log and the resource's history.
     pub(crate) fn note(&self, history: &History, text: String) {
         tracing::warn!(resource = self.resource.name, "{text}");
-        note_history(
-            self.daemon,
-            history,
-            self.resource.id(),
-            "guest",
-            None,
-            None,
-            text,
-        );
+        let id = self.resource.id();
+        note_history(self.daemon, history, id, "guest", None, None, text);
     }
 
     /// Fetches the Primary's state, and installs it here.
@@ -326,7 +311,7 @@ impl<'a> Transfer<'a> {
         }
         let failure = |error| self.failure(&error);
         let local = self.local();
-        let _order = local.lock_transfer().map_err(failure)?;
+        let _transfer_lock = local.lock_transfer().map_err(failure)?;
         let before = self.receiver();
         let report = self.ask(rpc::guest_state(&self.resource.name, self.domain))?;
         let (view, is_unused) = (ViewNumber(report.view), report.is_unused);
@@ -336,7 +321,7 @@ impl<'a> Transfer<'a> {
         let incoming = self.parts_of(report);
         self.check_disk(incoming.definition.as_deref().unwrap_or_default())
             .map_err(|_| failure(StateError::Malformed))?;
-        // Check for truncated files here, since earlier versions send them unchecked.
+        // An older Primary may send a truncated file.
         let unit = unit_of(&incoming).map_err(failure)?;
         let is_truncated = |part: &StatePart| unit.file(*part) != unit.whole_file(*part);
         if let Some(part) = StatePart::ALL.into_iter().find(is_truncated) {
@@ -489,11 +474,11 @@ impl<'a> Transfer<'a> {
     /// a change of Primary.
     fn receiver(&self) -> Receiver {
         self.daemon.read(|board| {
-            let guest = board.resources.get(&self.resource.id()).map(|it| &it.guest);
+            let guest = &board.known(self.resource.id()).guest;
             Receiver {
                 view: primary_of(board, self.resource.id()),
-                activations: guest.and_then(|it| it.activation).map_or(0, |it| it.number),
-                awaits_guest: guest.is_some_and(|it| it.incoming.is_some()),
+                activations: guest.activation.map_or(0, |activation| activation.number),
+                awaits_guest: guest.incoming.is_some(),
             }
         })
     }
@@ -508,10 +493,10 @@ impl<'a> Transfer<'a> {
 
     /// The resource's NBD socket and first vhost-user socket on this node.
     fn sockets(&self) -> [String; 2] {
-        let (node, run_dir) = (self.daemon.node(), self.daemon.run_dir());
-        let nbd = (self.daemon.config()).nbd_socket(node, run_dir, &self.resource.name);
+        let nbd = self.daemon.nbd_socket(&self.resource.name);
+        let vhost = vhost_path(self.resource, self.daemon.run_dir());
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
-        [nbd, vhost_path(self.resource, run_dir)].map(|it| absolute(it).display().to_string())
+        [nbd, vhost].map(|it| absolute(it).display().to_string())
     }
 
     /// Fails unless the domain with this definition writes directly to this resource, by its NBD or vhost-user socket.
@@ -540,7 +525,7 @@ impl<'a> Transfer<'a> {
 /// checking the peer, whose libvirt may be the cause.
 fn move_refusal(name: &str, node: &str, peer: &str, cause: ErrorReport) -> ErrorReport {
     let what = format!("{name} stays on {node}: {}", cause.what);
-    Code::GuestStateRefused.error( what, cause.why)
+    Code::GuestStateRefused.error(what, cause.why)
         .next("fix that, then run the command again")
         .next(format!(
             "or, only if libvirt on {peer} answers and has the guest, reboot it with the state that {peer} has: \

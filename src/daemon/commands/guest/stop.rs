@@ -113,9 +113,7 @@ pub(crate) fn stop_guest(
     progress: &mut Progress<'_>,
 ) -> Result<GuestStopped, ErrorReport> {
     if stop != Stop::Forced {
-        check_not_halted(local, || {
-            format!("{} stays on {}", local.name(), local.node_name())
-        })?;
+        check_not_halted(local, || local.stays_here_text())?;
     }
     let stopped = request_guest_stop(local, stop);
     let Some(guest) = &local.resource.guest else {
@@ -161,22 +159,19 @@ pub(crate) fn request_guest_stop(local: Local<'_>, stop: Stop) -> GuestStopped {
 /// Waits for the result of `request`, with progress messages. The deadline is extended while the kernel frees the
 /// memory of a guest that has already powered off.
 fn await_stop(request: &StopRequest<'_>, progress: &mut Progress<'_>) -> StopEnd {
-    let (id, domain) = (request.local.id(), request.domain);
+    let (daemon, id, domain) = (request.local.daemon, request.local.id(), request.domain);
     let begun = clock::now();
     let asked_until = begun.plus(request.shutdown_timeout);
     let until = asked_until.plus(stop_grace());
     loop {
-        let exit_time = request.local.daemon.read(|board| time_to_exit(board, id));
+        let exit_time = daemon.read(|board| time_to_exit(board, id));
         let left = until
             .plus(exit_time.unwrap_or_default())
             .since(clock::now());
-        let ended = request
-            .local
-            .daemon
-            .wait(left.min(progress.silence_left()), |board| {
-                let end = stop_end(&board.known(id).guest, request.stop_request_id);
-                end.or(board.stopping.then_some(StopEnd::Failed))
-            });
+        let ended = daemon.wait(left.min(progress.silence_left()), |board| {
+            let end = stop_end(&board.known(id).guest, request.stop_request_id);
+            end.or(board.stopping.then_some(StopEnd::Failed))
+        });
         match ended {
             Some(StopEnd::Off) if clock::now().since(begun) >= WORTH_TELLING => {
                 // The client restarts its timeout at each progress message, so the next step gets the full timeout.
@@ -211,10 +206,8 @@ fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
     // behind.
     let disk_fault = local.guest_shown().and_then(|shown| shown.astray);
     if let (StopEnd::Failed, Some(fault)) = (end, disk_fault) {
-        let (domain, disk) = (
-            quoted(domain),
-            quoted(fault.bypassing_disk().unwrap_or("DISK")),
-        );
+        let domain = quoted(domain);
+        let disk = quoted(fault.bypassing_disk().unwrap_or("DISK"));
         return Code::GuestStays.error(what, guest_fault(&fault))
             .next(format!(
                 "bring its data back into the volume: virsh blockcommit {domain} {disk} --active --pivot"
@@ -266,32 +259,30 @@ pub(crate) fn libvirt_stop_failure(
     domain: &str,
     what: &str,
 ) -> Option<ErrorReport> {
-    local
-        .read(|known| known.guest.has_libvirt_failed_stop)
-        .then(|| {
-            let why = "it was not asked to shut down, because libvirt has failed or not answered";
-            let (node, domain) = (local.node_name(), quoted(domain));
-            Code::GuestStays
-                .error(what, why)
-                .next(format!(
-                    "on {node}, check the load and libvirt's daemon; run the command again when \
-                 `virsh dumpxml {domain}` answers promptly"
-                ))
-                .next("or kill it: the same command with --force")
-        })
+    if !local.read(|known| known.guest.has_libvirt_failed_stop) {
+        return None;
+    }
+    let why = "it was not asked to shut down, because libvirt has failed or not answered";
+    let (node, domain) = (local.node_name(), quoted(domain));
+    let check = format!(
+        "on {node}, check the load and libvirt's daemon; run the command again when \
+    `virsh dumpxml {domain}` answers promptly"
+    );
+    let report = Code::GuestStays.error(what, why).next(check);
+    Some(report.next("or kill it: the same command with --force"))
 }
 
 /// Whether the resource's guest is on this node, or has shut down only after an earlier stop request timed out
 /// (`has_shut_down_late`).
 pub(crate) fn had_guest(board: &BoardState, resource: ResourceId) -> bool {
     let shown = board.known(resource).guest.shown.as_ref();
-    shown.is_some_and(|it| it.here || it.has_shut_down_late)
+    shown.is_some_and(|shown| shown.here || shown.has_shut_down_late)
 }
 
 /// Whether a process of the resource's guest is on this node.
 pub(crate) fn has_guest(board: &BoardState, resource: ResourceId) -> bool {
     let shown = board.known(resource).guest.shown.as_ref();
-    shown.is_some_and(|it| it.here)
+    shown.is_some_and(|shown| shown.here)
 }
 
 /// What became of the request `stop_request_id`; `None`: the guest may still stop.
@@ -299,17 +290,15 @@ fn stop_end(guest: &GuestBoard, stop_request_id: u64) -> Option<StopEnd> {
     let shown = guest.shown.as_ref()?;
     // `stopped` is the number of the newest request for which the guest was seen off. An older number does not count:
     // somebody may have started the guest since.
-    match shown.stopped >= Some(stop_request_id) {
-        true => Some(StopEnd::Off),
-        false => {
-            (shown.stop_failed == Some((stop_request_id, guest.stop))).then_some(StopEnd::Failed)
-        }
+    if shown.stopped >= Some(stop_request_id) {
+        return Some(StopEnd::Off);
     }
+    (shown.stop_failed == Some((stop_request_id, guest.stop))).then_some(StopEnd::Failed)
 }
 
 /// How long the resource's guest may take to stop. After that, its hypervisor or its process hangs.
 pub(crate) fn time_to_stop(resource: &ResourceConfig) -> Duration {
-    let steps = resource.guest.as_ref().map(|it| &it.on_demote[..]);
+    let steps = resource.guest.as_ref().map(|guest| &guest.on_demote[..]);
     time_to_shut_down(steps.unwrap_or_default()).saturating_add(stop_grace())
 }
 

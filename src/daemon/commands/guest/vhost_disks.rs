@@ -45,10 +45,8 @@ impl VhostDisks {
         let interruptions = local.read(|known| {
             let shard = known.shard.as_ref()?;
             let is_connected = |disk: &DiskIndex| {
-                shard
-                    .nbd_clients
-                    .iter()
-                    .any(|it| it.pid == Some(pid) && it.disk_index() == *disk)
+                let mut clients = shard.nbd_clients.iter();
+                clients.any(|client| client.pid == Some(pid) && client.disk_index() == *disk)
             };
             disks
                 .iter()
@@ -69,7 +67,7 @@ impl VhostDisks {
     ) -> Result<(), MigrationError> {
         let now = board
             .shard_state(resource.id())
-            .map(|it| it.vhost_interruptions);
+            .map(|shard| shard.vhost_interruptions);
         match self.interruptions.is_none() || self.interruptions == now {
             true => Ok(()),
             false => Err(MigrationError::VhostInterrupted),

@@ -1,14 +1,18 @@
-//! Keeps a guest's write-through disks as they are across a live migration or a downgrade. Such a guest sends no flushes,
-//! so a device with a cache would lose its acknowledged writes. Version 0.5.0 has no vhost-user sockets for these disks.
+//! Keeps a guest's write-through disks as they are across a live migration or a downgrade.
+//!
+//! A guest that sees a disk without a write cache sends it no flushes. If that disk gained a cache, a power cut would
+//! lose acknowledged writes. With the vhost-user transport such a disk needs a socket of its own, which version 0.5.0
+//! lacks.
 
 use std::fs;
 
-use twinblk_host::config::{GuestConfig, migration_address};
+use twinblk_host::config::GuestConfig;
 use twinblk_host::libvirt::{LibvirtError, Listed, Xml};
 use twinblk_policy::guests::definition::VhostUse;
 use twinblk_policy::guests::definition::cache::disk_gaining_cache;
 
 use super::libvirt_hook::libvirt_domain;
+use super::migrate::migrate_arguments;
 use super::migration_error::MigrationError;
 use crate::commands::local::Local;
 use crate::peer::relay::PeerClient;
@@ -38,9 +42,7 @@ pub(super) fn check_target(
 
 /// The file that `migrate-options` names with `--xml`.
 fn targets_definition(daemon: &Daemon, guest: &GuestConfig) -> Option<String> {
-    let config = daemon.config();
-    let (peer, how) = (config.node(daemon.peer())?, guest.migration.as_ref()?);
-    let words = how.arguments(&peer.name, migration_address(&peer.addresses));
+    let words = migrate_arguments(daemon, guest.migration.as_ref()?)?;
     let at = words.iter().position(|word| word.starts_with("--xml"))?;
     let file = words[at].strip_prefix("--xml=");
     file.map(str::to_owned)
@@ -51,14 +53,9 @@ fn targets_definition(daemon: &Daemon, guest: &GuestConfig) -> Option<String> {
 /// without managed domains need not have a libvirt.
 pub(crate) fn guest_needing_socket(daemon: &Daemon) -> Result<Option<String>, LibvirtError> {
     let (libvirt, resources) = (daemon.libvirt(), daemon.resources().all());
+    let has_managed = resources.iter().any(|it| libvirt_domain(it).is_some());
     let names = match libvirt.names(Listed::All) {
-        Err(_)
-            if resources
-                .iter()
-                .all(|resource| libvirt_domain(resource).is_none()) =>
-        {
-            return Ok(None);
-        }
+        Err(_) if !has_managed => return Ok(None),
         names => names?,
     };
     let mut domains = libvirt

@@ -23,6 +23,7 @@ use twinblk_api::{ChangeEffect, Code, ConfigChange, ErrorReport};
 use crate::commands::apply::files::{first_config_error, note_versions};
 use crate::commands::checks::no_such_resource;
 use crate::commands::guest::stop::has_guest;
+use crate::commands::local::Local;
 use crate::commands::resource::up_down::Claim;
 use crate::commands::volume::add::{
     effect_on_volumes, open_added_disks, send_volumes_to_shard, with_volumes_of,
@@ -72,11 +73,10 @@ impl Selection {
     }
 }
 
-/// How what runs can follow the files.
+/// The next configuration in force: the files' new one, as far as running resources can take it.
 struct Plan<'a> {
-    /// What runs now.
     in_force: &'a Config,
-    /// What the files say.
+    /// The configuration in the files.
     new: &'a Config,
     selection: &'a Selection,
     /// The resources of the configuration that will be in force.
@@ -250,42 +250,38 @@ fn plan<'a>(
     let deadline = Deadline::after(Timeout::Brief);
     for name in names {
         let (old, new) = (in_force.resource(name), new.resource(name));
-        let Some(one) = old.or(new).filter(|_| plan.is_selected(name) && old != new) else {
+        let Some(resource) = old.or(new).filter(|_| plan.is_selected(name) && old != new) else {
             plan.list.extend(old.cloned());
             continue;
         };
+        let local = Local::new(daemon, resource);
         // An attach that is about to fail again must not keep a corrected path from taking effect.
         let has_new_local_path = new
-            .is_some_and(|new| one.with_paths_of(new, daemon.node()) != *one)
-            && daemon.board.engine(one, |engine| {
-                matches!(engine.disk, DiskState::Diskless | DiskState::Attaching)
-            });
+            .is_some_and(|new| resource.with_paths_of(new, daemon.node()) != *resource)
+            && local
+                .engine(|engine| matches!(engine.disk, DiskState::Diskless | DiskState::Attaching));
         let timeout = if has_new_local_path {
             deadline.left()
         } else {
             Duration::ZERO
         };
         // Nobody can bring the resource up or down while its configuration is replaced.
-        let claim = Claim::take_unchecked(adjuster.claims, one, timeout);
+        let claim = Claim::take_unchecked(adjuster.claims, resource, timeout);
         if has_new_local_path {
-            daemon.board.wait_engine(one, deadline.left(), |engine| {
+            local.wait_engine(deadline.left(), |engine| {
                 engine.disk != DiskState::Attaching
             });
         }
         let claimed = claim.is_ok();
         // A resource that is down and claimed takes the new configuration as a whole. A running one takes only live
         // keys.
-        let free = claimed && is_away(&daemon.board, one, new.is_none());
+        let is_replaceable = claimed && is_away(&daemon.board, resource, new.is_none());
         plan.claims.extend(claim);
         match (old, new) {
-            _ if free => plan.list.extend(new.cloned()),
+            _ if is_replaceable => plan.list.extend(new.cloned()),
             (Some(old), Some(new)) => {
                 plan.busy.push(name);
-                if claimed
-                    && daemon
-                        .board
-                        .engine(old, |it| it.disk == DiskState::Diskless)
-                {
+                if claimed && local.engine(|engine| engine.disk == DiskState::Diskless) {
                     plan.diskless.push(name);
                 }
                 let old = &plan.with_changeable_paths(old, new, daemon.node());
@@ -368,10 +364,8 @@ fn put_plan_in_force(
     daemon.note_adjusted();
     daemon.board.announce();
     daemon.wait(Timeout::Thread, |board| {
-        let mut known = without_guest
-            .iter()
-            .filter_map(|id| board.resources.get(id));
-        known.all(|it| it.guest.shown.is_none()).then_some(())
+        let is_gone = |id: &_| board.known(*id).guest.shown.is_none();
+        without_guest.iter().all(is_gone).then_some(())
     });
     if plan.selection.has(None) {
         put_resync_in_force(daemon, adjuster.shards, plan.new.resync);
@@ -450,7 +444,7 @@ fn read_usable(daemon: &Daemon) -> Result<Usable, ErrorReport> {
 pub(crate) fn is_away(board: &Board, resource: &ResourceConfig, removed: bool) -> bool {
     let up = board.read(|board| {
         let controller = board.controller_state(resource.id());
-        controller.is_some_and(|it| it.up)
+        controller.is_some_and(|controller| controller.up)
     });
     board.presence(resource) == Presence::Away && !(removed && up)
 }
@@ -539,8 +533,8 @@ fn log_adjusted(
 
 /// Replaces the resource in `list` that has the name of `new`.
 fn replace(list: &mut [ResourceConfig], new: &ResourceConfig) {
-    if let Some(one) = list.iter_mut().find(|it| it.name == new.name) {
-        one.clone_from(new);
+    if let Some(resource) = list.iter_mut().find(|it| it.name == new.name) {
+        resource.clone_from(new);
     }
 }
 

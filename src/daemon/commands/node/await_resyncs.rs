@@ -21,7 +21,7 @@ use twinblk_policy::evacuation::{Backlog, may_end_within};
 /// Whether the peer may not take the resource over, because it lacks writes.
 pub(super) fn is_peer_behind(board: &BoardState, resource: &ResourceConfig) -> bool {
     let view = board.controller_state(resource.id()).and_then(|it| it.view);
-    view.is_some_and(|it| it.in_sync != InSync::BOTH)
+    view.is_some_and(|view| view.in_sync != InSync::BOTH)
 }
 
 /// Waits until the peer has caught up with any of `awaited`, while that may happen by `deadline` and `is_wanted`.
@@ -49,7 +49,7 @@ pub(super) fn await_resync(
         if time_left.is_zero() || !can_resync || !is_wanted() {
             return false;
         }
-        let left: u64 = backlogs.iter().map(|it| it.blocks).sum();
+        let left: u64 = backlogs.iter().map(|backlog| backlog.blocks).sum();
         let rate: u64 = backlogs.iter().map(|it| it.blocks_per_second).sum();
         if rate > 0 && may_end_within(&backlogs, time_left) {
             wait.progress(left);
@@ -73,7 +73,7 @@ pub(super) fn await_resync(
 fn backlogs(board: &BoardState, awaited: &[Arc<ResourceConfig>]) -> Vec<Backlog> {
     let all = board.resources.iter().filter_map(|(id, known)| {
         let engine = &known.shard.as_ref()?.engine;
-        let running = engine.resync.filter(|it| it.ended.is_none());
+        let running = engine.resync.filter(|resync| resync.ended.is_none());
         let mut awaited = awaited.iter();
         Some(Backlog {
             is_awaited: awaited.any(|it| it.id() == *id),

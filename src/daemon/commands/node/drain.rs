@@ -17,7 +17,7 @@ use std::time::Duration;
 use replicator::types::Role;
 use twinblk_api::{Code, CommandPlan, ErrorReport, Reply, Status};
 
-use crate::commands::guest::arrival::{Awaited, await_guest, await_guests_on_peer};
+use crate::commands::guest::arrival::{AwaitedGuest, await_guest, await_guests_on_peer};
 use crate::commands::guest::kills::{KillWatch, name_kills};
 use crate::commands::local::Local;
 use crate::commands::node::maintenance::Switches;
@@ -72,7 +72,7 @@ struct Attempt<'a> {
     is_fallback: bool,
     kill: Option<Kill>,
     /// The guest whose start on the peer is to be awaited, and the guest that nothing will start there.
-    moved: Result<(Option<Awaited<'a>>, Option<GuestConfig>), ErrorReport>,
+    moved: Result<(Option<AwaitedGuest<'a>>, Option<GuestConfig>), ErrorReport>,
 }
 
 /// The command `node drain`.
@@ -121,10 +121,10 @@ impl Drain<'_> {
                 ..Drained::default()
             },
         };
-        let is_in_vain = drained.moved == 0
+        let has_moved_nothing = drained.moved == 0
             && !drained.stay.is_empty()
             && serving(self.daemon).len() == drained.stay.len();
-        let ends_standby = is_new_standby && is_in_vain;
+        let ends_standby = is_new_standby && has_moved_nothing;
         let outcome = self.report(&drained, is_new_standby || drained.moved > 0, ends_standby);
         if ends_standby {
             self.switches.change(|now| now.standby = false)?;
@@ -283,7 +283,7 @@ impl Drain<'_> {
         attempt: Attempt<'a>,
         drained: &mut Drained,
         progress: &mut Progress<'_>,
-    ) -> Option<Awaited<'a>> {
+    ) -> Option<AwaitedGuest<'a>> {
         let (name, local) = (&resource.name, self.mover.local(resource));
         drained
             .kills
@@ -293,7 +293,7 @@ impl Drain<'_> {
                 if attempt.is_fallback && left_off.is_none() {
                     drained
                         .restarted
-                        .extend(resource.guest.iter().map(|it| it.domain.clone()));
+                        .extend(resource.guest.iter().map(|guest| guest.domain.clone()));
                 }
                 drained.moved += 1;
                 let cut_off = attempt.clients.map(|clients| format!("{name}: {clients}"));
@@ -365,14 +365,14 @@ impl Drain<'_> {
         // Detect a guest that was started or stopped outside twinblk, before choosing how to stop it.
         self.mover.notice_start(resource, progress);
         let clients = clients_left_behind(local);
-        let drains = || {
+        let check_may_go_on = || {
             check_unpinned(&self.daemon.board, name)?;
             check_still_in_standby(self.daemon, self.switches.file)
         };
         let attempt = |stop, progress: &mut Progress<'_>| {
             let guest = await_guest(self.daemon, &self.mover.moves, stop, resource);
             let left_off = guest_left_off(local, stop);
-            drains()?;
+            check_may_go_on()?;
             if restart == Restart::Never && stop != Stop::Migrates && local.has_guest() {
                 let why = "its guest would be shut down, which was not so when the drain began";
                 return Err(Code::NotLive.error("", why));
@@ -383,7 +383,7 @@ impl Drain<'_> {
                 resource,
                 Some(move_timeout),
                 progress,
-                drains,
+                check_may_go_on,
             )?;
             Ok::<_, ErrorReport>((guest, left_off))
         };

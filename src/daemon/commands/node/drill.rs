@@ -25,26 +25,18 @@ pub(crate) fn drill_isolate(
     time: Duration,
     asker: Asker,
 ) -> Outcome {
-    let seconds = time.as_secs_f64();
-    let what = || format!("{name} is not cut off");
-    let refused = |why: String| Code::DrillRefused.error(what(), why);
+    let (seconds, isolation) = (time.as_secs_f64(), peers.isolation());
+    let refused = |why: String| Code::DrillRefused.error(format!("{name} is not cut off"), why);
     if name != daemon.name() {
         // Only the node itself can announce that it will be cut off.
-        if asker.is_dry_run
-            || asker
-                .relayed_by
-                .is_none_or(|by| daemon.node_name(by) != name)
-        {
+        let sender = asker.relayed_by.map(|node| daemon.node_name(node));
+        if asker.is_dry_run || sender != Some(name) {
             return Err(refused(format!("only {name} itself can do that")));
         }
-        let now = clock::now();
-        if !peers
-            .isolation()
-            .note_other(now, now.plus(DRILL_DELAY + time))
-        {
+        let (now, here) = (clock::now(), daemon.name());
+        if !isolation.note_other(now, now.plus(DRILL_DELAY + time)) {
             return Err(refused(format!(
-                "{} reports that another drill is running",
-                daemon.name()
+                "{here} reports that another drill is running"
             )));
         }
         let text = format!("{name} is cut off from the other nodes for {seconds} s, on purpose");
@@ -73,15 +65,11 @@ pub(crate) fn drill_isolate(
         peers.ask_as(asker, other, rpc::verb(verb))?;
     }
     let now = clock::now();
-    if !peers.isolation().begin(now, now.plus(DRILL_DELAY), time) {
+    if !isolation.begin(now, now.plus(DRILL_DELAY), time) {
         return Err(refused("a drill is already running".to_owned()));
     }
     let text = format!("{name} is cut off from the other nodes for {seconds} s");
-    tracing::warn!(
-        "drill: {text}, by order of {}",
-        describe_asker(daemon, asker)
-    );
-    done(true, text)
+    announce(daemon, asker, text)
 }
 
 /// Cuts the scratch resource of `qualify` off on this node. Nothing else is at stake, so no other node is asked.
@@ -109,31 +97,28 @@ pub(crate) fn drill_scratch(
         return refused("a drill is already running".to_owned());
     }
     let text = format!("{QUALIFY_RESOURCE} is cut off on {node} for {seconds} s");
-    tracing::warn!(
-        "drill: {text}, by order of {}",
-        describe_asker(daemon, asker)
-    );
+    announce(daemon, asker, text)
+}
+
+/// Logs a drill that has begun, and returns the answer for the client.
+fn announce(daemon: &Daemon, asker: Asker, text: String) -> Outcome {
+    let by = describe_asker(daemon, asker);
+    tracing::warn!("drill: {text}, by order of {by}");
     done(true, text)
 }
 
-/// What speaks against a drill: resources that are served now and would not be any more, and guests that it would kill
-/// for good.
+/// The reasons against a drill: resources that no node would serve any more, and guests that it would kill and that
+/// nothing would start again.
 fn harm(report: &WhatIfReport) -> Option<String> {
-    let lost: Vec<String> = report
-        .resources
-        .iter()
-        .filter(|it| it.primary_now.is_some() && it.primary_then.is_none())
-        .map(|it| match it.why.first() {
-            Some(why) => format!("{}: {}, because {why}", it.resource, it.text),
-            None => format!("{}: {}", it.resource, it.text),
-        })
-        .chain(
-            report
-                .resources
-                .iter()
-                .filter_map(|it| it.guest_stays_off.clone()),
-        )
-        .collect();
+    let all = report.resources.iter();
+    let unserved = all
+        .clone()
+        .filter(|fate| fate.primary_now.is_some() && fate.primary_then.is_none());
+    let mut lost = Vec::from_iter(unserved.map(|fate| match fate.why.first() {
+        Some(why) => format!("{}: {}, because {why}", fate.resource, fate.text),
+        None => format!("{}: {}", fate.resource, fate.text),
+    }));
+    lost.extend(all.filter_map(|fate| fate.guest_stays_off.clone()));
     (!lost.is_empty()).then(|| lost.join("; "))
 }
 

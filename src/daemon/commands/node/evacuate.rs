@@ -18,6 +18,7 @@ use twinblk_api::{Code, ErrorReport, Problem, Reply};
 
 use super::await_resyncs::{await_resync, is_peer_behind};
 use super::drain::{Drain, reasons, standby_step};
+use super::maintenance::Switches;
 use crate::commands::guest::kills::{KillWatch, name_kills};
 use crate::commands::guest::migrate::migrate_or_stop;
 use crate::commands::guest::probe::probe;
@@ -38,19 +39,20 @@ use twinblk_net::request::Answers;
 use twinblk_policy::guests::Stop;
 use twinblk_policy::reception::{Load, Reason};
 
-/// Carries out `node evacuate`. `node` supplies the same handles that a drain uses.
-pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
-    if node.switches.is_dry_run {
-        return plan_evacuation(node, &mut Progress::new(answers));
+/// Carries out `node evacuate`, with the same handles that a drain uses.
+pub(crate) fn evacuate(drain: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
+    if drain.switches.is_dry_run {
+        return plan_evacuation(drain, &mut Progress::new(answers));
     }
-    let (name, peer) = (node.daemon.name(), node.daemon.peer_name());
+    let (daemon, mover) = (drain.daemon, drain.mover);
+    let (name, peer) = (daemon.name(), daemon.peer_name());
     let began = clock::now();
-    let is_cluster_stop = node.daemon.power().note_host_shutdown();
+    let is_cluster_stop = daemon.power().note_host_shutdown();
     let mut progress = Progress::new(answers);
     // A cluster stop ends the backups itself.
-    let stop = is_cluster_stop.then(|| await_stop(node.daemon, &mut progress));
+    let stop = is_cluster_stop.then(|| await_stop(daemon, &mut progress));
     // End running backups now: systemd next unmounts the file server that they write to, and takes the network down.
-    end_backups(node.daemon, Cause::HostShutdown, &mut progress);
+    end_backups(daemon, Cause::HostShutdown, &mut progress);
     if let Some(stop) = stop {
         stop?;
         return done(
@@ -59,13 +61,13 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         );
     }
     // Maintenance and frozen automation both forbid automatic moves.
-    if node.switches.file.now().forbids_automatic_moves() {
+    if drain.switches.file.now().forbids_automatic_moves() {
         let why = "maintenance is on, or automation is frozen";
         return done(false, format!("{name} keeps its guests: {why}"));
     }
-    let notify_controller = |automation| node.switches.quorum.set_automation(automation);
+    let Switches { quorum, file, .. } = drain.switches;
     // The standby of `node drain` outlasts the reboot, and keeps its advice.
-    let was_standby = node.switches.file.now().standby;
+    let was_standby = file.now().standby;
     if !was_standby {
         let problem = Problem::new(
             Code::Standby,
@@ -73,45 +75,42 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         )
         .why("it takes nothing over automatically")
         .steps(["none; the standby ends when its daemon starts again"]);
-        node.switches.quorum.explain_standby(Some(problem));
+        quorum.explain_standby(Some(problem));
     }
-    node.switches
-        .file
-        .set_transient_standby(true, notify_controller);
+    file.set_transient_standby(true, |automation| quorum.set_automation(automation));
     // A libvirt that hangs must not delay the shutdown once for each guest.
     wait::within(Timeout::Query, || {
-        for resource in node.daemon.resources().all() {
-            node.mover.notice_start(&resource, &mut progress);
+        for resource in daemon.resources().all() {
+            mover.notice_start(&resource, &mut progress);
         }
     });
-    let guests = guests_to_move(node);
+    let guests = guests_to_move(drain);
     wait::within(Timeout::Peer, || {
-        let moving = guests.iter().map(|resource| node.mover.local(resource));
+        let moving = guests.iter().map(|resource| mover.local(resource));
         let planned = Vec::from_iter(
             moving.filter_map(|local| guest_plan(local, Restart::IfNeeded.first_choice(local))),
         );
-        for guest in planned.iter().chain(&guests_left(node.daemon, &planned)) {
+        for guest in planned.iter().chain(&guests_left(daemon, &planned)) {
             progress.tell(guest.to_string());
         }
     });
     // Record the shutdown as the reason for leaving, also for guests that cannot be moved: they may fail over once the
     // host is off.
     for resource in &guests {
-        node.mover
-            .moves
-            .set_departure(node.daemon, resource, Some(Departure::Shutdown));
+        let departure = Some(Departure::Shutdown);
+        mover.moves.set_departure(daemon, resource, departure);
     }
     let watches = Vec::from_iter(
-        (guests.iter()).map(|resource| (resource, KillWatch::begin(&node.daemon.board, resource))),
+        (guests.iter()).map(|resource| (resource, KillWatch::begin(&daemon.board, resource))),
     );
     let mut evacuation = Evacuation {
-        node,
+        drain,
         count: guests.len(),
         moved: 0,
         stay: Vec::new(),
     };
     let moves = || evacuation.run(&guests, began, &mut progress);
-    if let Err(report) = node.daemon.power().during_evacuation(moves) {
+    if let Err(report) = daemon.power().during_evacuation(moves) {
         evacuation.stay.push(report.why);
     }
     let Evacuation { moved, stay, .. } = evacuation;
@@ -121,8 +120,8 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let count = format!("{moved} of {} guests moved to {peer}", guests.len());
     // A cluster stop may have begun meanwhile, for example because the peer's UPS is low. The host must then stay up
     // until its remaining guests are off.
-    if node.daemon.power().note_host_shutdown() {
-        let stopped = await_stop(node.daemon, &mut progress);
+    if daemon.power().note_host_shutdown() {
+        let stopped = await_stop(daemon, &mut progress);
         let outcome = stopped.and_then(|summary| done(true, format!("{count}; {summary}")));
         return name_kills(outcome, &kills);
     }
@@ -140,24 +139,22 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
 }
 
 /// The dry run. Unlike a drain, an evacuation moves the other guests even if one is refused.
-fn plan_evacuation(node: &Drain<'_>, progress: &mut Progress<'_>) -> Outcome {
-    let (daemon, peer) = (node.daemon, node.daemon.peer_name());
-    let mut planner = Planner::new(node.mover, Reason::Evacuation, true, None);
+fn plan_evacuation(drain: &Drain<'_>, progress: &mut Progress<'_>) -> Outcome {
+    let (daemon, peer) = (drain.daemon, drain.daemon.peer_name());
+    let mut planner = Planner::new(drain.mover, Reason::Evacuation, true, None);
     let is_cluster_stop = daemon.read(|board| board.power.stop.is_on());
-    if !is_cluster_stop && !node.switches.file.now().forbids_automatic_moves() {
-        let is_standby = node.switches.file.now().standby;
-        planner
-            .plan
-            .would
-            .extend((!is_standby).then(|| standby_step(daemon)));
-        for resource in daemon.resources().all() {
-            probe(node.mover.local(&resource), progress);
+    if !is_cluster_stop && !drain.switches.file.now().forbids_automatic_moves() {
+        if !drain.switches.file.now().standby {
+            planner.plan.would.push(standby_step(daemon));
         }
-        for resource in guests_to_move(node) {
-            let local = node.mover.local(&resource);
+        for resource in daemon.resources().all() {
+            probe(drain.mover.local(&resource), progress);
+        }
+        for resource in guests_to_move(drain) {
+            let local = drain.mover.local(&resource);
             let awaits_resync = daemon
                 .read(|board| is_peer_behind(board, &resource) && is_peer_seen(daemon, board))
-                && Destination::new(node.mover, Reason::Evacuation, &resource)
+                && Destination::new(drain.mover, Reason::Evacuation, &resource)
                     .check(Load::Volume)
                     .is_ok();
             if awaits_resync {
@@ -180,18 +177,18 @@ fn plan_evacuation(node: &Drain<'_>, progress: &mut Progress<'_>) -> Outcome {
 
 /// The resources whose guests run here and would run on the peer, services first and then by priority. With `failover =
 /// "manual"` the operator places the resource, so it is left out.
-fn guests_to_move(node: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
-    let mut all = node.daemon.resources().all();
+fn guests_to_move(drain: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
+    let daemon = drain.daemon;
+    let mut all = daemon.resources().all();
     all.retain(|resource| {
-        let runs = node
-            .daemon
-            .read(|board| serves(board, resource) && board.known(resource.id()).guest.is_wanted());
+        let runs = daemon.read(|board| {
+            // A service counts even if it has stopped: systemd stops its units as soon as the shutdown begins.
+            let is_wanted = board.known(resource.id()).guest.is_wanted();
+            serves(board, resource) && (is_wanted || service_of(resource).is_some())
+        });
         let mut guest = resource.guest.iter();
-        let follows = guest.any(|it| it.start_on_failover || it.migration.is_some());
-        // systemd stops the units of a service as soon as the shutdown begins.
-        let runs =
-            runs || service_of(resource).is_some() && node.daemon.read(|it| serves(it, resource));
-        runs && follows && !placement_policy(node.daemon, resource).manual
+        let follows = guest.any(|guest| guest.start_on_failover || guest.migration.is_some());
+        runs && follows && !placement_policy(daemon, resource).manual
     });
     all.sort_by_key(|it| (service_of(it).is_none(), it.priority));
     all
@@ -199,7 +196,7 @@ fn guests_to_move(node: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
 
 /// The moves of one evacuation.
 struct Evacuation<'a> {
-    node: &'a Drain<'a>,
+    drain: &'a Drain<'a>,
     count: usize,
     moved: usize,
     /// Why guests have not moved.
@@ -214,27 +211,27 @@ impl Evacuation<'_> {
         began: Instant,
         progress: &mut Progress<'_>,
     ) -> Result<(), ErrorReport> {
-        let node = self.node;
-        let mut left = guests.to_vec();
+        let drain = self.drain;
+        let mut waiting = guests.to_vec();
         loop {
             let has_caught_up =
-                |it: &mut Arc<_>| !node.daemon.read(|board| is_peer_behind(board, it));
+                |it: &mut Arc<_>| !drain.daemon.read(|board| is_peer_behind(board, it));
             self.move_all(
-                &Vec::from_iter(left.extract_if(.., has_caught_up)),
+                &Vec::from_iter(waiting.extract_if(.., has_caught_up)),
                 progress,
             )?;
-            let Some(slowest) = left.iter().max_by_key(|it| time_to_stop(it)) else {
+            let Some(slowest) = waiting.iter().max_by_key(|it| time_to_stop(it)) else {
                 return Ok(());
             };
             // Reserve time for the slowest guest to stop, but at most half of the limit: without the resync, no guest
             // moves at all.
             let reserve = time_to_stop(slowest).min(fixed::EVACUATION / 2);
             let deadline = began.plus(fixed::EVACUATION.saturating_sub(reserve));
-            let is_wanted = || check_peer_stays_up(node, slowest).is_ok();
-            if !await_resync(node.daemon, &left, deadline, progress, is_wanted) {
+            let is_wanted = || check_peer_stays_up(drain, slowest).is_ok();
+            if !await_resync(drain.daemon, &waiting, deadline, progress, is_wanted) {
                 // The resync has not finished. Attempt the moves anyway, so that their errors explain why these guests
                 // stay.
-                return self.move_all(&left, progress);
+                return self.move_all(&waiting, progress);
             }
         }
     }
@@ -246,10 +243,10 @@ impl Evacuation<'_> {
         guests: &[Arc<ResourceConfig>],
         progress: &mut Progress<'_>,
     ) -> Result<(), ErrorReport> {
-        let (node, peer) = (self.node, self.node.daemon.peer_name());
+        let (drain, peer) = (self.drain, self.drain.daemon.peer_name());
         let mut restarts = Vec::new();
         for resource in guests {
-            let stop = migrate_or_stop(node.mover.local(resource), Stop::Asked);
+            let stop = migrate_or_stop(drain.mover.local(resource), Stop::Asked);
             if stop != Stop::Migrates && service_of(resource).is_none() {
                 restarts.push(&**resource);
                 continue;
@@ -257,7 +254,7 @@ impl Evacuation<'_> {
             match self.attempt(resource, stop, progress)? {
                 Err(report)
                     if stop == Stop::Migrates
-                        && node.daemon.read(|board| serves(board, resource)) =>
+                        && drain.daemon.read(|board| serves(board, resource)) =>
                 {
                     let name = &resource.name;
                     progress.tell(format!("{name}: {}; restarting it on {peer}", report.why));
@@ -284,10 +281,10 @@ impl Evacuation<'_> {
         guests: &[&ResourceConfig],
         progress: &mut Progress<'_>,
     ) -> Result<(), ErrorReport> {
-        let mover = self.node.mover;
+        let mover = self.drain.mover;
         let mut asked = Vec::new();
         for &resource in guests {
-            check_peer_stays_up(self.node, resource)?;
+            check_peer_stays_up(self.drain, resource)?;
             match mover.prepare(Reason::Evacuation, Stop::Asked, resource, None, progress) {
                 Ok(_) => asked.push((
                     resource,
@@ -321,12 +318,12 @@ impl Evacuation<'_> {
         stop: Stop,
         progress: &mut Progress<'_>,
     ) -> Result<Outcome, ErrorReport> {
-        let (node, peer) = (self.node, self.node.daemon.peer_name());
-        check_peer_stays_up(node, resource)?;
+        let (drain, peer) = (self.drain, self.drain.daemon.peer_name());
+        check_peer_stays_up(drain, resource)?;
         let place = format!("{} of {}", self.moved + self.stay.len() + 1, self.count);
         progress.tell(format!("{place}: moving {} to {peer}", resource.name));
-        let still = || check_in_standby(node);
-        Ok((node.mover).move_volume(Reason::Evacuation, stop, resource, None, progress, still))
+        let (mover, check) = (drain.mover, || check_in_standby(drain));
+        Ok(mover.move_volume(Reason::Evacuation, stop, resource, None, progress, check))
     }
 
     fn record_outcome(&mut self, outcome: Outcome) {
@@ -337,14 +334,14 @@ impl Evacuation<'_> {
     }
 }
 
-fn check_peer_stays_up(node: &Drain<'_>, resource: &ResourceConfig) -> Result<(), ErrorReport> {
-    check_in_standby(node)?;
-    Destination::new(node.mover, Reason::Evacuation, resource).check(Load::Volume)
+fn check_peer_stays_up(drain: &Drain<'_>, resource: &ResourceConfig) -> Result<(), ErrorReport> {
+    check_in_standby(drain)?;
+    Destination::new(drain.mover, Reason::Evacuation, resource).check(Load::Volume)
 }
 
-fn check_in_standby(node: &Drain<'_>) -> Result<(), ErrorReport> {
+fn check_in_standby(drain: &Drain<'_>) -> Result<(), ErrorReport> {
     let why = "`node resume` has ended the standby";
-    match node.switches.file.now().standby {
+    match drain.switches.file.now().standby {
         true => Ok(()),
         false => Err(Code::NotDrained.error("the guest stays", why)),
     }

@@ -16,11 +16,11 @@ use twinblk_datapath::snapshot::ShardSnapshot;
 
 /// Whether the resource has disk operations that may never end: it is stuck in `down` or `detach`, a probe of its disk
 /// hangs, or the engine waits for the disk.
-fn is_held(known: &ResourceBoard) -> bool {
-    let hangs = |it: &ShardSnapshot| {
-        it.unfinished
-            || it.engine.disk == DiskState::Detaching
-            || it.engine.held == Some(HeldReason::Disk)
+fn has_hung_io(known: &ResourceBoard) -> bool {
+    let hangs = |shard: &ShardSnapshot| {
+        shard.unfinished
+            || shard.engine.disk == DiskState::Detaching
+            || shard.engine.held == Some(HeldReason::Disk)
     };
     known.presence == Presence::Leaving
         || known.returns.probe_hangs
@@ -32,8 +32,8 @@ pub(crate) fn hanging_disk(daemon: &Daemon) -> Option<String> {
     daemon.resources().all().into_iter().find_map(|resource| {
         let failed = daemon.read(|board| {
             let known = board.resources.get(&resource.id())?;
-            let index = || known.shard.as_ref().and_then(|it| it.failed_place);
-            is_held(known).then(index)
+            let index = || known.shard.as_ref().and_then(|shard| shard.failed_place);
+            has_hung_io(known).then(index)
         })?;
         // Until one of several disks counts as failed, it may be any of them.
         let volumes = resource.volumes.iter().enumerate();
@@ -57,7 +57,7 @@ mod tests {
             let (mut known, mut shard) = (ResourceBoard::default(), serving());
             change(&mut known, &mut shard);
             known.shard = Some(shard);
-            is_held(&known)
+            has_hung_io(&known)
         };
         assert!(!with(|_, _| {}));
         assert!(with(|known, _| known.presence = Presence::Leaving));

@@ -64,13 +64,13 @@ impl Switches<'_> {
     /// Changes the switches durably, and tells the controller. Returns whether they have changed.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Automation)) -> Result<bool, ErrorReport> {
         self.check_is_host()?;
-        let told = |automation| self.quorum.set_automation(automation);
+        let tell_controller = |automation| self.quorum.set_automation(automation);
         let mut is_drained = false;
         let change = |stored: &mut Automation| {
             change(stored);
             is_drained = stored.standby;
         };
-        let changed = self.file.change(change, told);
+        let changed = self.file.change(change, tell_controller);
         // During a host shutdown, `status` says that the standby ends when the daemon starts again. That is not true of
         // a stored standby, so remove that message.
         if is_drained && changed.is_ok() {
@@ -98,7 +98,8 @@ impl Switches<'_> {
         self.turn("freeze-automation", on, |now| now.frozen = on, words)
     }
 
-    /// Carries out or plans `command`, which turns a switch on or off by `change`.
+    /// Carries out or plans `command`, which turns a switch on or off by `change`. The answer names the new `state`,
+    /// and ends with its `effect`.
     fn turn(
         &self,
         command: &str,
@@ -124,8 +125,8 @@ impl Switches<'_> {
             return would(self.file.now().standby.then_some(step));
         }
         let changed = self.change(|now| now.standby = false)?;
-        let told = |automation| self.quorum.set_automation(automation);
-        let changed = self.file.set_transient_standby(false, told) || changed;
+        let tell_controller = |automation| self.quorum.set_automation(automation);
+        let changed = self.file.set_transient_standby(false, tell_controller) || changed;
         self.daemon.operations().hold_backups(None);
         self.daemon.power().cancel_host_shutdown();
         let node = self.daemon.name();
@@ -169,10 +170,8 @@ pub(crate) fn confirm_fenced(
     // The connection of a single resource shows that the node is alive.
     let resources = daemon.resources().all();
     for resource in &resources {
-        if daemon
-            .board
-            .engine(resource, |it| it.connection == ConnectionState::Connected)
-        {
+        let local = Local::new(daemon, resource);
+        if local.engine(|engine| engine.connection == ConnectionState::Connected) {
             let why = format!("it is connected for {}", resource.name);
             return Err(Code::StillAlive.error(what, why));
         }
@@ -258,6 +257,6 @@ fn lacks_votes_to_take_over(local: Local<'_>) -> Option<Blocker> {
             .view
             .filter(|view| view.primary != local.daemon.node() && !view.held)?;
         let mut blockers = state.blockers.iter().copied();
-        blockers.find(|it| matches!(it, Blocker::NoQuorum { .. }))
+        blockers.find(|blocker| matches!(blocker, Blocker::NoQuorum { .. }))
     })
 }

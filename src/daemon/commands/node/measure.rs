@@ -7,15 +7,16 @@ use std::thread;
 use std::time::Duration;
 
 use replicator::io::clock;
-use replicator::types::NodeId;
 use twinblk_api::{Code, ErrorReport, Measurement, PathProbe, Reply, VoteTimes};
 use twinblk_host::config::TimingProfile;
 use twinblk_host::wait::{Answer, Timeout, Unknown, Wait};
 
 use super::bench_net::bench_path;
+use crate::commands::apply::files::others;
 use crate::commands::checks::arbitrator_refusal;
 use crate::commands::query::host::vote_time_max;
 use crate::peer::relay::PeerClient;
+use crate::preflight::prepare::own_addresses;
 use crate::quorum::handle::QuorumHandle;
 use crate::quorum::store::StoreRequest;
 use crate::state::daemon::{Daemon, timing};
@@ -52,18 +53,14 @@ pub(crate) fn measure(
 
 /// Probes all paths at once, since each broken one takes seconds.
 fn probe_paths(daemon: &Daemon) -> Vec<PathProbe> {
-    let addresses = |node| {
-        let node = daemon.config().node(node);
-        node.map(|it| it.addresses.clone()).unwrap_or_default()
-    };
+    let addresses = |node| own_addresses(daemon.config(), node);
     let (own, cluster) = (addresses(daemon.node()), daemon.cluster());
-    let others = NodeId::ALL.into_iter().filter(|it| *it != daemon.node());
     thread::scope(|scope| {
         let mut probes = Vec::new();
-        for target in others {
+        for target in others(daemon) {
             let name = daemon.node_name(target);
-            for (path, to) in addresses(target).into_iter().enumerate() {
-                let from = source_for(&own, path, to, false);
+            for (path, &to) in addresses(target).iter().enumerate() {
+                let from = source_for(own, path, to, false);
                 let run = move || PathProbe::new(name, path, probe(cluster, target, from, to));
                 probes.push(scope.spawn(run));
             }

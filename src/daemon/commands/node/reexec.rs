@@ -14,7 +14,6 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
@@ -40,11 +39,12 @@ use crate::commands::volume::add::size_in_force;
 use crate::commands::{Outcome, would};
 use crate::peer::relay::PeerClient;
 use crate::preflight::rehearsal::{PREDECESSOR, Predecessor};
-use crate::preflight::restart_changes::{Harm, Runs, harms};
+use crate::preflight::restart_changes::{Harm, LocalUse, harms};
 use crate::quorum::handle::QuorumHandle;
 use crate::quorum::store::StoreRequest;
 use crate::readiness::transport::would_lose_disks;
 use crate::report::progress::{Progress, WORTH_TELLING};
+use crate::state::board::GuestBoard;
 use crate::state::daemon::Daemon;
 use crate::state::shutdown::Shutdown;
 use crate::tasks::claims::Claims;
@@ -122,26 +122,26 @@ pub(crate) fn reexec(
     shutdown: &Shutdown,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let mut progress_out = Progress::new(answers);
-    let progress = || format!("{} is unmapping the memory of its guests", daemon.name());
-    guest_memory::prepare_for_exec(|| progress_out.remind_after(PROGRESS_INTERVAL, progress));
+    let mut progress = Progress::new(answers);
+    let step = || format!("{} is unmapping the memory of its guests", daemon.name());
+    guest_memory::prepare_for_exec(|| progress.remind_after(PROGRESS_INTERVAL, step));
     // The rehearsal may need most of the client's timeout.
-    progress_out.remind_after(WORTH_TELLING, progress);
-    // `passings` holds one guard for each resource, which blocks `suspend-io` until it is dropped.
-    let prepared = check_reexec(daemon, claims, quorum).and_then(|passings| {
-        let progress = || format!("{} is pausing the guests that need it", daemon.name());
-        progress_out.remind_after(WORTH_TELLING, progress);
+    progress.remind_after(WORTH_TELLING, step);
+    let prepared = check_reexec(daemon, claims, quorum).and_then(|suspension_guards| {
+        let step = || format!("{} is pausing the guests that need it", daemon.name());
+        progress.remind_after(WORTH_TELLING, step);
         let mut forwarded = ForwardedPause::new(daemon);
-        forwarded.on_peer(peers, None, &not_restarted_text(daemon), &mut progress_out)?;
+        forwarded.on_peer(peers, None, &not_restarted_text(daemon), &mut progress)?;
         let paused = pause_guests(daemon, Scope::All, &mut || {
-            progress_out.remind_after(PROGRESS_INTERVAL, progress)
+            progress.remind_after(PROGRESS_INTERVAL, step)
         });
         let paused = paused.map_err(|failure| failure.report(not_restarted_text(daemon)))?;
         // The rehearsal and the pauses took a while, so check again.
-        check_still_possible(daemon)?;
-        Ok((passings, forwarded, paused))
+        check_guests_survive(daemon)?;
+        check_no_stop(daemon)?;
+        Ok((suspension_guards, forwarded, paused))
     });
-    let (passings, forwarded, _paused) = match prepared {
+    let (suspension_guards, forwarded, _paused) = match prepared {
         Ok(prepared) => prepared,
         Err(report) => return answers.send(&Reply::Error(report)),
     };
@@ -151,7 +151,7 @@ pub(crate) fn reexec(
         return answers.send(&Reply::Error(report));
     }
     // Never dropped, so that `suspend-io` stays blocked and forwarded guests stay paused until the exec.
-    let _held = ManuallyDrop::new((passings, forwarded));
+    let _held = ManuallyDrop::new((suspension_guards, forwarded));
     tracing::info!("reexec: restarting as {}", daemon.program_path().display());
     let message = format!("{} is restarting its program", daemon.name());
     let changed = true;
@@ -183,8 +183,8 @@ fn check_reexec<'a>(
 ) -> Result<Vec<SuspensionGuard<'a>>, ErrorReport> {
     let resources = daemon.resources().all();
     // Refuse while `suspend-io` is in force: a restart would end the suspension, on which an operator's snapshots
-    // depend. `false` means without force. `passings` collects the guards that block a new suspension.
-    let passings = resources
+    // depend. `false` means without force.
+    let suspension_guards = resources
         .iter()
         .map(|resource| Local::new(daemon, resource))
         .map(|local| check_not_suspended(local, claims, false))
@@ -194,11 +194,8 @@ fn check_reexec<'a>(
     for resource in &resources {
         check_copy_outlasts_close(Local::new(daemon, resource), &not_restarted_text(daemon))?;
     }
-    check_no_migration(daemon)?;
-    check_disks(daemon)?;
-    check_clients_served_after_restart(daemon)?;
-    check_vhost_disks_reconnect(daemon)?;
-    // The client that gave the command waits a little longer.
+    check_guests_survive(daemon)?;
+    // The limit is a little below the client's timeout, so that the client gets the reason for a refusal.
     let rehearsed = within(Timeout::Brief + Timeout::Brief, || {
         // A start writes the voter store first.
         let (answer, written) = sync_channel(1);
@@ -212,16 +209,15 @@ fn check_reexec<'a>(
     }
     check_changes(daemon)?;
     check_no_stop(daemon)?;
-    Ok(passings)
+    Ok(suspension_guards)
 }
 
-/// Repeats the quick checks whose results may have changed during the rehearsal.
-fn check_still_possible(daemon: &Daemon) -> Result<(), ErrorReport> {
+/// The quick checks of guests, disks and clients. Their results may change at any moment.
+fn check_guests_survive(daemon: &Daemon) -> Result<(), ErrorReport> {
     check_no_migration(daemon)?;
     check_disks(daemon)?;
     check_clients_served_after_restart(daemon)?;
-    check_vhost_disks_reconnect(daemon)?;
-    check_no_stop(daemon)
+    check_vhost_disks_reconnect(daemon)
 }
 
 /// Refuses during a stop of the cluster, and while a command starts or stops a guest or service: the restarted daemon
@@ -238,29 +234,18 @@ fn check_no_stop(daemon: &Daemon) -> Result<(), ErrorReport> {
 /// Refuses during a live migration. The restart would abort it, and an abort in its last phase makes the guest boot
 /// anew.
 fn check_no_migration(daemon: &Daemon) -> Result<(), ErrorReport> {
-    let migrates = |resource: &&Arc<ResourceConfig>| {
-        daemon.read(|board| {
-            let guest = board.resources.get(&resource.id()).map(|it| &it.guest);
-            guest.is_some_and(|it| it.stop == Stop::Migrates || it.incoming.is_some())
-        })
-    };
-    let resources = daemon.resources().all();
-    let Some(resource) = resources.iter().find(migrates) else {
+    let migrates = |guest: &GuestBoard| guest.stop == Stop::Migrates || guest.incoming.is_some();
+    let Some(name) = resource_with_guest(daemon, migrates) else {
         return Ok(());
     };
-    let why = format!("the guest of {} is being migrated", resource.name);
+    let why = format!("the guest of {name} is being migrated");
     let report = refusal(daemon, why);
     Err(report.next("run the command again when that has ended"))
 }
 
 /// Refuses while a guest is paused whose QEMU would not connect its vhost-user disks again.
 fn check_vhost_disks_reconnect(daemon: &Daemon) -> Result<(), ErrorReport> {
-    let is_at_risk = |resource: &&Arc<ResourceConfig>| {
-        daemon.read(|board| would_lose_disks(&board.known(resource.id()).guest))
-    };
-    let resources = daemon.resources().all();
-    let Some(ResourceConfig { name, .. }) = resources.iter().find(is_at_risk).map(|it| &**it)
-    else {
+    let Some(name) = resource_with_guest(daemon, would_lose_disks) else {
         return Ok(());
     };
     let why = format!(
@@ -269,6 +254,13 @@ fn check_vhost_disks_reconnect(daemon: &Daemon) -> Result<(), ErrorReport> {
     Err(refusal(daemon, why)
         .next(format!("resume it: twinadm start {name}"))
         .next(format!("or shut it down: twinadm stop {name}")))
+}
+
+/// The name of the first resource whose guest satisfies `predicate`.
+fn resource_with_guest(daemon: &Daemon, predicate: impl Fn(&GuestBoard) -> bool) -> Option<String> {
+    let mut all = daemon.resources().all().into_iter();
+    let found = all.find(|it| Local::new(daemon, it).read(|known| predicate(&known.guest)));
+    found.map(|resource| resource.name.clone())
 }
 
 /// Refuses a downgrade while a guest needs a socket that the older program lacks.
@@ -335,7 +327,7 @@ pub(crate) fn restart_harms(daemon: &Daemon, files: &Config) -> Vec<Harm> {
     if in_force == *files {
         return Vec::new();
     }
-    let runs = |resource: &ResourceConfig| Runs {
+    let runs = |resource: &ResourceConfig| LocalUse {
         up: !is_away(&daemon.board, resource, true),
         guest: daemon.read(|board| has_guest(board, resource.id())),
         clients: has_local_clients(Local::new(daemon, resource)),
@@ -359,7 +351,7 @@ fn check_clients_served_after_restart(daemon: &Daemon) -> Result<(), ErrorReport
         let (local, id) = (Local::new(daemon, &resource), resource.id());
         let connected = daemon.read(|board| {
             let shard = board.shard_state(id);
-            let secondary = shard.filter(|it| it.engine.role != Role::Primary);
+            let secondary = shard.filter(|shard| shard.engine.role != Role::Primary);
             secondary.map(|it| it.nbd_clients.to_vec())
         });
         // On a Secondary, count idle forwarded clients, too: a restart of the Primary disconnects them, and they
@@ -382,10 +374,7 @@ fn check_clients_served_after_restart(daemon: &Daemon) -> Result<(), ErrorReport
                 resource.name,
                 daemon.name()
             ));
-            return Err(match idle.is_empty() {
-                true => report,
-                false => report.next(forget_idle_clients(local)),
-            });
+            return Err(report.steps((!idle.is_empty()).then(|| forget_idle_clients(local))));
         }
         check_own_disk_serves(local)?;
         let serves = local.is_primary();
@@ -435,10 +424,7 @@ fn check_own_disk_serves(local: Local<'_>) -> Result<(), ErrorReport> {
         ))
         .next(format!("or: twinadm move {name} {peer}"))
         .next("then: twinadm reexec");
-    Err(match idle.is_empty() {
-        true => report,
-        false => report.next(forget_idle_clients(local)),
-    })
+    Err(report.steps((!idle.is_empty()).then(|| forget_idle_clients(local))))
 }
 
 /// Waits for the test write to the voter store, the file with this node's quorum votes.

@@ -169,17 +169,12 @@ fn order_all(
     let (name, timeout) = (command.name, command.timeout);
     let (mut changed, mut refused) = (0, Vec::new());
     let mut progress = Progress::new(answers);
-    for some in resources.chunks(BATCH_SIZE) {
-        let begun: Vec<_> = some
-            .iter()
-            .map(|it| {
-                (
-                    it,
-                    (!command.is_dry_run).then(|| quorum.begin_order(it, order, timeout)),
-                )
-            })
-            .collect();
-        for (resource, under_way) in begun {
+    for batch in resources.chunks(BATCH_SIZE) {
+        let begin = |resource: &Arc<ResourceConfig>| {
+            (!command.is_dry_run).then(|| quorum.begin_order(resource, order, timeout))
+        };
+        let begun: Vec<_> = batch.iter().map(begin).collect();
+        for (resource, under_way) in batch.iter().zip(begun) {
             let mut keep_waiting = || {
                 progress.remind(|| format!("waiting for {name} and a majority of voters"));
                 !progress.is_unheard()

@@ -57,7 +57,7 @@ pub(super) fn end_stop(
             let why = format!(
                 "{peer} has not confirmed the start, and would leave it off after a failover ({error})"
             );
-            return Err(Code::StartUnconfirmed.error( "", why)
+            return Err(Code::StartUnconfirmed.error("", why)
                 .next(format!("fix that on {peer}, then: twinadm start {name}"))
                 .next(format!(
                     "or go on without {peer}: twinadm disconnect {name} --node {}; twinadm start {name}",

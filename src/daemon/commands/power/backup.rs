@@ -23,18 +23,13 @@ pub(super) fn reserving_backup(local: Local<'_>) -> Option<TaskRecord> {
     local.daemon.read(|board| {
         // A process of another PID namespace has the id 0.
         let pid = holder(board, local.resource).filter(|it| *it > 0)?;
-        let is_its_record = |it: &TaskRecord| {
-            it.kind == TaskKind::Backup
-                && it.is_running()
-                && it.node == local.node_name()
-                && it.pid == Some(pid)
+        let is_its_record = |record: &&TaskRecord| {
+            record.kind == TaskKind::Backup
+                && record.is_running()
+                && record.node == local.node_name()
+                && record.pid == Some(pid)
         };
-        board
-            .operations
-            .records
-            .iter()
-            .find(|it| is_its_record(it))
-            .cloned()
+        board.operations.records.iter().find(is_its_record).cloned()
     })
 }
 

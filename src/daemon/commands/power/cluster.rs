@@ -106,7 +106,7 @@ pub(crate) fn await_stop(
         // In one read: a second command may begin the stop anew at any moment.
         let result = daemon.read(|board| {
             (left.is_zero() || is_over(board))
-                .then(|| summary(daemon, board, resources.iter().map(|it| &**it)))
+                .then(|| summary(daemon, board, resources.iter().map(|resource| &**resource)))
         });
         if let Some(result) = result {
             return result;
@@ -183,11 +183,11 @@ fn summary<'a>(
     }
     let is_degraded = |resource: &&ResourceConfig| {
         let view = board.controller_state(resource.id()).and_then(|it| it.view);
-        view.is_some_and(|it| it.in_sync != InSync::BOTH)
+        view.is_some_and(|view| view.in_sync != InSync::BOTH)
     };
     let degraded = resources
         .filter(is_degraded)
-        .map(|it| it.name.clone())
+        .map(|resource| resource.name.clone())
         .collect();
     let subject = match has_peer {
         true => "the cluster is stopped".to_owned(),
@@ -242,14 +242,9 @@ pub(super) fn start(power: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) 
         (!board.power.is_stopped()).then_some(())
     });
     let (node, peer) = (power.daemon.name(), power.daemon.peer_name());
-    match has_peer {
-        true => done(
-            true,
-            "the cluster is started; guests and services follow in their order",
-        ),
-        false => done(
-            true,
-            format!("{node} is started; {peer} does not answer, or shuts down"),
-        ),
-    }
+    let message = match has_peer {
+        true => "the cluster is started; guests and services follow in their order".to_owned(),
+        false => format!("{node} is started; {peer} does not answer, or shuts down"),
+    };
+    done(true, message)
 }

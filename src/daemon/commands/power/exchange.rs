@@ -65,17 +65,15 @@ pub(super) fn report(power: Power<'_>) -> Reply {
 /// Answers `Refresh`. Succeeds only if the peer's intents are stored on this host's disk, since the peer takes success
 /// as the acknowledgement.
 pub(super) fn refresh(power: Power<'_>) -> Result<Reply, ErrorReport> {
+    let daemon = power.daemon;
     let error = match fetch_and_merge(power, PowerRequest::Report) {
-        Ok(()) => power
-            .daemon
-            .board
-            .read(|board| board.power.unsaved.get(FILE).cloned()),
+        Ok(()) => daemon.read(|board| board.power.unsaved.get(FILE).cloned()),
         Err(error) => Some(error.to_string()),
     };
     let Some(error) = error else {
         return Ok(report(power));
     };
-    let node = power.daemon.name();
+    let node = daemon.name();
     let what = format!("{node} has not stored the report of its peer: {error}");
     Err(Code::NodeUnreachable.error(what, ""))
 }
@@ -93,10 +91,10 @@ pub(crate) fn exchange(power: Power<'_>) -> Result<(), PeerError> {
     let offered = power
         .daemon
         .read(|board| board.power.intents.current().clone());
-    let soon = wait::Deadline::after(Timeout::Brief);
+    let quick_answer = wait::Deadline::after(Timeout::Brief);
     let stored = fetch_and_merge(power, PowerRequest::Refresh);
     // A peer that refuses, instead of timing out, can still report what it has.
-    if matches!(stored, Err(PeerError::NoAnswer(_))) && !soon.is_over() {
+    if matches!(stored, Err(PeerError::NoAnswer(_))) && !quick_answer.is_over() {
         pull(power).ok();
     }
     power.daemon.power().note_offered(offered);

@@ -82,7 +82,7 @@ fn is_on_peer(daemon: &Daemon, board: &BoardState, resource: &ResourceConfig) ->
             it.peer.is_some_and(|it| it.active)
                 || it
                     .view
-                    .is_some_and(|it| it.primary == daemon.peer() && !it.held)
+                    .is_some_and(|view| view.primary == daemon.peer() && !view.held)
         })
 }
 

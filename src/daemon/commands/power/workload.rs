@@ -29,8 +29,8 @@ use crate::commands::guest::halted::check_not_halted;
 use crate::commands::guest::kills::name_kill;
 use crate::commands::guest::renamed::Renamed;
 use crate::commands::guest::stop::{
-    has_guest, libvirt_stop_failure, request_guest_stop, stop_grace, time_to_exit,
-    time_to_shut_down, time_to_stop,
+    libvirt_stop_failure, request_guest_stop, stop_grace, time_to_exit, time_to_shut_down,
+    time_to_stop,
 };
 use crate::commands::local::Local;
 use crate::commands::role::change_role::await_clients_gone;
@@ -66,7 +66,7 @@ pub(super) struct Workload<'a> {
     kill: Cell<Option<Kill>>,
 }
 
-/// While it exists, other start and stop commands on the resource wait.
+/// While it exists, other start and stop commands on the resource wait. The supervisor's handle calls that a *turn*.
 struct CommandLock<'a>(&'a Daemon, ResourceId);
 
 impl Drop for CommandLock<'_> {
@@ -138,7 +138,7 @@ impl<'a> Workload<'a> {
             self.check()?;
         }
         let shown = self.shown();
-        let stays_off = daemon.read(|board| board.power.stays_off(self.local.name()));
+        let stays_off = self.local.stays_off();
         let (verb, changes) = match self.action {
             PowerAction::Start => {
                 let runs = shown.runs && self.condition() != Some(Condition::Exiting);
@@ -200,11 +200,9 @@ impl<'a> Workload<'a> {
                 "\nwarning: if {peer} has taken {name} over, {domain} still runs there; to stop it, on {peer}: twinadm stop {name}"
             );
         }
-        if let Some(why) = shown
-            .astray
-            .as_ref()
-            .map(guest_fault)
-            .filter(|_| shown.writes_to_overlay() && self.action == PowerAction::Stop)
+        if self.action == PowerAction::Stop
+            && shown.writes_to_overlay()
+            && let Some(why) = shown.astray.as_ref().map(guest_fault)
         {
             message += &format!("\nwarning: only `virsh start` on {node} starts it again: {why}");
         }
@@ -241,22 +239,15 @@ impl<'a> Workload<'a> {
             request.is_off_within(Timeout::Commit.get());
             self.kill.set(request.kill());
         }
-        let has_turn = daemon.workloads().begin_turn(id, SPEAKS_EVERY);
-        let busy = || {
-            self.refusal(
-                Code::OrderUnderWay,
-                "another command is starting or stopping it",
-            )
-            .steps([
-                "wait for it to end, then try again".to_owned(),
-                format!(
-                    "or end it, and kill {}: twinadm stop {} --force",
-                    self.guest.domain,
-                    self.local.name()
-                ),
-            ])
-        };
-        has_turn.then(|| CommandLock(daemon, id)).ok_or_else(busy)
+        if daemon.workloads().begin_turn(id, SPEAKS_EVERY) {
+            return Ok(CommandLock(daemon, id));
+        }
+        let (name, domain) = (self.local.name(), &self.guest.domain);
+        let why = "another command is starting or stopping it";
+        Err(self.refusal(Code::OrderUnderWay, why).steps([
+            "wait for it to end, then try again".to_owned(),
+            format!("or end it, and kill {domain}: twinadm stop {name} --force"),
+        ]))
     }
 
     fn check_not_on_peer(&self) -> Result<(), ErrorReport> {
@@ -273,12 +264,11 @@ impl<'a> Workload<'a> {
     /// is.
     fn check(&self) -> Result<(), ErrorReport> {
         let daemon = self.local.daemon;
-        let (name, id, peer) = (self.local.name(), self.local.id(), daemon.peer_name());
+        let (name, peer) = (self.local.name(), daemon.peer_name());
         self.check_not_on_peer()?;
-        let (stop, is_incoming) = daemon.read(|board| {
-            let guest = board.resources.get(&id).map(|it| &it.guest);
-            guest.map_or((Stop::No, false), |it| (it.stop, it.incoming.is_some()))
-        });
+        let (stop, is_incoming) = self
+            .local
+            .read(|known| (known.guest.stop, known.guest.incoming.is_some()));
         if stop == Stop::Migrates && !self.is_forced_stop() || is_incoming {
             return Err(self.refusal(Code::OrderUnderWay, "it is being migrated"));
         }
@@ -308,7 +298,7 @@ impl<'a> Workload<'a> {
             it.resource == self.local.name() && GuestPhase::of_word(&it.state).is_running()
         }) && board
             .controller_state(self.local.id())
-            .is_some_and(|it| it.peer.is_some())
+            .is_some_and(|controller| controller.peer.is_some())
     }
 
     /// Refuses a start or restart that cannot succeed or would endanger data. `stop` is the stop request that is in
@@ -317,12 +307,8 @@ impl<'a> Workload<'a> {
         let daemon = self.local.daemon;
         let (name, shown) = (self.local.name(), self.shown());
         check_not_stopped(&daemon.board, || self.failure_text())?;
-        if daemon
-            .wait(Timeout::Thread, |board| {
-                serves(board, self.local.resource).then_some(())
-            })
-            .is_none()
-        {
+        let is_served = |board: &BoardState| serves(board, self.local.resource).then_some(());
+        if daemon.wait(Timeout::Thread, is_served).is_none() {
             let report = self.refusal(Code::NobodyServes, format!("no host serves {name}"));
             return Err(report
                 .next(format!("twinadm why {name}"))
@@ -347,11 +333,9 @@ impl<'a> Workload<'a> {
         if !shown.here {
             self.check_saved_memory(&shown)?;
         }
-        if let Some(why) = shown
-            .astray
-            .as_ref()
-            .map(guest_fault)
-            .filter(|_| shown.here && self.action == PowerAction::Restart)
+        if self.action == PowerAction::Restart
+            && shown.here
+            && let Some(why) = shown.astray.as_ref().map(guest_fault)
         {
             let report = self.refusal(
                 Code::GuestStays,
@@ -361,24 +345,16 @@ impl<'a> Workload<'a> {
         }
         // If the workload has a process or is starting, the volume's NBD client is the workload itself. Otherwise other
         // clients must leave first.
-        if shown.here
-            || shown.is_being_created
-            || GuestPhase::of_word(shown.word) == GuestPhase::Starting
-        {
+        if shown.here || shown.is_being_created || shown.phase() == GuestPhase::Starting {
             return Ok(());
         }
-        await_clients_gone(self.local, Command::Secondary, false, Timeout::Commit.get()).map_err(
-            |report| {
-                self.refusal(
-                    Code::ClientsAttached,
-                    format!("{name} is in use: {}", report.why),
-                )
-                .next(format!(
-                    "on {}, end that client, or: twinadm unmap {name}",
-                    daemon.name()
-                ))
-            },
-        )
+        let unused =
+            await_clients_gone(self.local, Command::Secondary, false, Timeout::Commit.get());
+        unused.map_err(|report| {
+            let (why, node) = (format!("{name} is in use: {}", report.why), daemon.name());
+            let next = format!("on {node}, end that client, or: twinadm unmap {name}");
+            self.refusal(Code::ClientsAttached, why).next(next)
+        })
     }
 
     /// Refuses a start that cannot restore the guest's saved memory, on whichever host that is.
@@ -436,10 +412,11 @@ impl<'a> Workload<'a> {
         if !self.force {
             wait_until_thawed(daemon, name).map_err(|it| self.blocked_by(it))?;
         }
-        let given = time_to_shut_down(&self.guest.on_demote);
-        let (stop, timeout) = match self.force || given.is_zero() && self.timeout.is_none() {
+        let shutdown_time = time_to_shut_down(&self.guest.on_demote);
+        let (stop, timeout) = match self.force || shutdown_time.is_zero() && self.timeout.is_none()
+        {
             true => (Stop::ordered(self.force), time_to_stop(self.local.resource)),
-            false => (Stop::Graceful, given),
+            false => (Stop::Graceful, shutdown_time),
         };
         let timeout = self.timeout.unwrap_or(timeout);
         let asked_until = clock::now().plus(timeout);
@@ -488,7 +465,7 @@ impl<'a> Workload<'a> {
                 ));
                 continue;
             }
-            if !daemon.read(|board| has_guest(board, id)) && !self.shown().is_being_created {
+            if !self.local.has_guest() && !self.shown().is_being_created {
                 // Only the hypervisor's confirmation is missing.
                 break;
             }
@@ -533,13 +510,13 @@ impl<'a> Workload<'a> {
             // Freeing or preallocating a large memory takes minutes.
             let is_busy =
                 self.shown().is_being_created || self.condition() == Some(Condition::Exiting);
-            let usual = if is_busy {
+            let default_timeout = if is_busy {
                 scaled(START_TIME_MAX)
             } else {
                 Timeout::Guest.get()
             };
             let left = began
-                .plus(self.timeout.unwrap_or(usual))
+                .plus(self.timeout.unwrap_or(default_timeout))
                 .since(clock::now());
             let settled = daemon.wait(left.min(progress.silence_left()), |board| {
                 use GuestPhase::{Blocked, Off, Paused, WaitingToRetry};
@@ -571,11 +548,8 @@ impl<'a> Workload<'a> {
     }
 
     fn not_running(&self, id: Code, shown: &GuestShown) -> ErrorReport {
-        let (name, domain, node) = (
-            self.local.name(),
-            &self.guest.domain,
-            self.local.node_name(),
-        );
+        let (name, node) = (self.local.name(), self.local.node_name());
+        let domain = &self.guest.domain;
         let why = shown
             .why
             .clone()

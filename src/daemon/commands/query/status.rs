@@ -60,7 +60,7 @@ impl Reporter {
             shown.last_backup_unix_seconds = last_backup_or_zero(&self.daemon, &shown.name);
             shown.offsite_backup_unix_seconds = offsite::copied_until(&self.daemon, &shown.name);
             let idle = local.map_or_else(Vec::new, idle_clients);
-            let processes = idle.iter().filter_map(|it| it.pid);
+            let processes = idle.iter().filter_map(|client| client.pid);
             shown.idle_clients = processes.map(|pid| format!("process {pid}")).collect();
         }
         status

@@ -28,14 +28,14 @@ use twinblk_quorum::controller::{Blocker, Command, Fate};
 /// The node that has to answer `what-if`, if it is not this one: a data node that would survive. `None` if this
 /// node can answer.
 pub(crate) fn node_to_answer_what_if(daemon: &Daemon, dead: NodeId) -> Option<NodeId> {
-    // A data node can answer about its peer and about the arbitrator. About a data node its peer answers.
-    let can = daemon.node().is_data() && dead != daemon.node();
-    let left = if dead.is_data() {
+    if daemon.node().is_data() && dead != daemon.node() {
+        return None;
+    }
+    Some(if dead.is_data() {
         dead.peer()
     } else {
         NodeId::A
-    };
-    (!can).then_some(left)
+    })
 }
 
 /// Predicts what happens to each resource if the node named `kill` dies now.
@@ -71,32 +71,31 @@ pub(crate) fn what_if(daemon: &Daemon, quorum: &QuorumHandle, kill: &str) -> Out
 fn fate_report(local: Local<'_>, dead: &str, fate: &Fate) -> FateReport {
     let daemon = local.daemon;
     let names = local.names();
-    let now = local
-        .daemon
-        .read(|board| primary_now(daemon, board, local.id()));
+    let now = daemon.read(|board| primary_now(daemon, board, local.id()));
     let now = now.map(|node| daemon.node_name(node).to_owned());
     let mut description = describe_fate(fate, &names, dead, now.as_deref());
+    let mut guest_stays_off = None;
     if description.kind == FateKind::Moves {
-        local.daemon.read(|board| {
-            // A failover boots the guest, so obstacles to live migration or live backup do not matter.
-            let all = readiness::problems(board).into_iter();
-            let unrelated = [
-                Code::MigrationBlocked,
-                Code::NoLiveBackup,
-                Code::QemuLosesDisks,
-            ];
-            let all = all.filter(|it| !unrelated.iter().any(|code| it.is(*code)));
-            for problem in all.filter(|it| it.resource.as_deref() == Some(local.name())) {
-                description.why.push(problem.what.clone());
-                description
-                    .help
-                    .extend(problem.next.first().map(String::from));
+        // A failover boots the guest, so obstacles to live migration or live backup do not matter.
+        let unrelated = [
+            Code::MigrationBlocked,
+            Code::NoLiveBackup,
+            Code::QemuLosesDisks,
+        ];
+        daemon.read(|board| {
+            for problem in readiness::problems(board) {
+                if problem.resource.as_deref() == Some(local.name())
+                    && !unrelated.contains(&problem.id)
+                {
+                    description.why.push(problem.what.clone());
+                    description
+                        .help
+                        .extend(problem.next.first().map(String::from));
+                }
             }
         });
+        guest_stays_off = why_guest_stays_off(local, &mut description.why);
     }
-    let guest_stays_off = (description.kind == FateKind::Moves)
-        .then(|| why_guest_stays_off(local, &mut description.why))
-        .flatten();
     FateReport {
         resource: local.resource.name.clone(),
         fate: description.kind,
@@ -114,7 +113,8 @@ fn fate_report(local: Local<'_>, dead: &str, fate: &Fate) -> FateReport {
     }
 }
 
-/// Why this node would fail to start the resource's guest after a takeover. Anything less goes into `remarks`.
+/// Why this node would fail to start the resource's guest after a takeover. Other remarks about the guest, such as that
+/// an operator has stopped it, are added to `remarks`.
 fn why_guest_stays_off(local: Local<'_>, remarks: &mut Vec<String>) -> Option<String> {
     let (daemon, domain, node) = (local.daemon, &local.guest()?.domain, local.node_name());
     let survival = daemon
@@ -209,7 +209,7 @@ fn describe_fate(
             };
             let first = Blocker::first_of(blockers.iter().copied());
             FateText {
-                why: blockers.iter().map(|it| names.why(*it)).collect(),
+                why: blockers.iter().map(|blocker| names.why(*blocker)).collect(),
                 help: first
                     .map(|it| names.next_steps(it, Command::Primary))
                     .unwrap_or_default(),

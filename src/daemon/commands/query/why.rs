@@ -23,21 +23,22 @@ use twinblk_api::{
 use super::quorum::voter_reports;
 use super::status::Reporter;
 use crate::commands::Outcome;
-use crate::commands::checks::steps_without_vote;
+use crate::commands::checks::{ask_controller, steps_without_vote};
 use crate::commands::local::Local;
 use crate::commands::role::manual_placement::place_of;
 use crate::commands::role::move_resource::peer_claim;
 use crate::commands::role::pre_promote::quote_hook;
-use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::quorum::handle::QuorumHandle;
 use crate::report::current::moment;
 use crate::report::no_good_copy::steps_without_copy;
 use crate::report::refusals::Names;
+use crate::report::status::in_sync_names;
 use crate::state::daemon::Daemon;
 use crate::state::history::History;
 use crate::state::placement::PlacementFile;
 use twinblk_host::config::Config;
 use twinblk_quorum::controller::{
-    Blocker, Check, Command, ForceLoss, Keeper, PeerClaim, Precondition, Timing, Why,
+    Blocker, Check, Command, ForceLoss, Keeper, Precondition, Timing, Why,
 };
 
 /// How many past decisions are shown with the answer.
@@ -58,10 +59,7 @@ pub(crate) fn explain(
 ) -> Outcome {
     let daemon = local.daemon;
     let name = local.name();
-    let Some(Answer::Why(why)) = quorum.ask(Question::Why(local.id())) else {
-        return Err(controller_silent(daemon));
-    };
-    let Some(why) = why else {
+    let Some(why) = ask_controller(daemon, quorum, local.id())? else {
         let what = format!("{} knows nothing about {name}", local.node_name());
         return Err(Code::NoSuchResource.error(what, "it is not configured"));
     };
@@ -76,20 +74,21 @@ pub(crate) fn explain(
         met: Some(false),
         text: mismatch,
     });
-    let not_understood = Vec::from_iter(not_understood);
-    let told = told(local, &why, engine.as_ref());
-    let mut preconditions = told.preconditions();
+    let explanation = Explanation::of(local, &why, engine.as_ref());
+    let mut preconditions = explanation.preconditions();
     for row in &mut preconditions {
         row.text = quote_hook(local, &row.text);
     }
+    preconditions.extend(not_understood);
+    let loss = explanation.force_loses();
     Ok(Reply::Why(Box::new(WhyReport {
         schema: WHY_SCHEMA.to_owned(),
         generated: rfc3339_seconds(moment().unix_millis),
         node: local.node_name().to_owned(),
         resource: name.to_owned(),
-        verdict: told.verdict(),
-        summary: quote_hook(local, &told.summary()),
-        preconditions: [preconditions, not_understood].concat(),
+        verdict: explanation.verdict(),
+        summary: quote_hook(local, &explanation.summary()),
+        preconditions,
         view: why
             .view
             .map(|view| view_report(daemon.config(), &view, why.committed)),
@@ -111,29 +110,24 @@ pub(crate) fn explain(
         last_abort: why
             .last_abort
             .map(|(kind, abort)| format!("{kind}: {abort}")),
-        peer: claim.map(|claim| peer_report(daemon.config(), daemon.peer(), claim)),
-        force_loses: told.force_loses().0,
-        force_loses_bytes: told.force_loses().1,
+        peer: claim.map(|claim| PeerReport {
+            node: local.peer_name().to_owned(),
+            up: claim.up,
+            active: claim.active,
+            attached: claim.attached,
+            view: claim.view.0,
+        }),
+        force_loses: loss.text,
+        force_loses_bytes: loss.bytes,
         placement: place_of(local, placement_file),
         guest: (reporter.brief(name).resources.pop()).and_then(|it| it.guest),
         history: history.newest(local.id(), HISTORY_SHOWN).0,
         help: match steps_without_vote(local) {
             Some(steps) => steps.to_vec(),
             None => steps_without_copy(daemon, local.resource, &why.order_blockers)
-                .unwrap_or_else(|| told.help()),
+                .unwrap_or_else(|| explanation.help()),
         },
     })))
-}
-
-/// Combines the controller's facts with the names and the engine's status that are needed to word them.
-pub(crate) fn told<'a>(local: Local<'a>, why: &'a Why, engine: Option<&'a Snapshot>) -> Told<'a> {
-    Told {
-        config: local.daemon.config(),
-        node: local.daemon.node(),
-        names: local.names(),
-        why,
-        engine,
-    }
 }
 
 pub(crate) fn controller_silent(daemon: &Daemon) -> ErrorReport {
@@ -145,33 +139,26 @@ pub(crate) fn controller_silent(daemon: &Daemon) -> ErrorReport {
 
 /// A view as reports show it.
 pub(crate) fn view_report(config: &Config, view: &View, committed: ViewNumber) -> ViewReport {
-    let in_sync = [NodeId::A, NodeId::B].into_iter();
     ViewReport {
         number: view.number.0,
         committed: view.number <= committed,
         primary: config.node_name(view.primary).to_owned(),
-        in_sync: in_sync
-            .filter(|node| view.in_sync.contains(*node))
-            .map(|node| config.node_name(node).to_owned())
-            .collect(),
+        in_sync: in_sync_names(config, view),
         held: view.held,
         lossy: view.lossy,
         cause: format!("{:?}", view.cause),
     }
 }
 
-fn peer_report(config: &Config, peer: NodeId, claim: PeerClaim) -> PeerReport {
-    PeerReport {
-        node: config.node_name(peer).to_owned(),
-        up: claim.up,
-        active: claim.active,
-        attached: claim.attached,
-        view: claim.view.0,
-    }
+/// What a promotion by force would lose.
+pub(crate) struct Loss {
+    pub(crate) text: String,
+    /// `None` if the amount is not known.
+    bytes: Option<u64>,
 }
 
-/// The controller's facts about a resource, and the names needed to describe them.
-pub(crate) struct Told<'a> {
+/// The controller's facts about a resource, with the names and the engine's status that are needed to word them.
+pub(crate) struct Explanation<'a> {
     config: &'a Config,
     node: NodeId,
     names: Names<'a>,
@@ -179,7 +166,33 @@ pub(crate) struct Told<'a> {
     engine: Option<&'a Snapshot>,
 }
 
-impl Told<'_> {
+impl<'a> Explanation<'a> {
+    pub(crate) fn of(local: Local<'a>, why: &'a Why, engine: Option<&'a Snapshot>) -> Self {
+        Self {
+            config: local.daemon.config(),
+            node: local.daemon.node(),
+            names: local.names(),
+            why,
+            engine,
+        }
+    }
+
+    /// The blockers of all unmet preconditions.
+    fn blockers(&self) -> impl Iterator<Item = Blocker> {
+        self.why
+            .checks
+            .iter()
+            .filter_map(|(_, check)| check.blocker())
+    }
+
+    /// The bytes that are marked in this replica's dirty bitmap. `None` without a disk or without marks.
+    fn dirty_bytes(&self) -> Option<u64> {
+        let engine = self
+            .engine
+            .filter(|engine| engine.disk != DiskState::Diskless)?;
+        Some(engine.out_of_sync_blocks.saturating_mul(BLOCK_LEN)).filter(|bytes| *bytes > 0)
+    }
+
     /// Classifies the node by the first blocker. `Waiting` means that the blocker can clear without an operator.
     fn verdict(&self) -> NodeRelation {
         if self.why.active.is_some() {
@@ -198,7 +211,7 @@ impl Told<'_> {
         let Names { resource, node, .. } = &self.names;
         if let Some(view) = &self.why.active {
             let text = format!("{node} is Primary for {resource} in view {}", view.number);
-            return format!("{text}: {}", self.lease_words());
+            return format!("{text}: {}", self.describe_lease());
         }
         let blocker = self.why.first_blocker();
         let reason = blocker.map(|blocker| self.names.why(blocker));
@@ -217,7 +230,7 @@ impl Told<'_> {
         }
     }
 
-    fn lease_words(&self) -> String {
+    fn describe_lease(&self) -> String {
         let peer = self.names.peer;
         let lease = &self.why.lease;
         let seconds = |left: Duration| format!("{:.1} s", left.as_secs_f64());
@@ -249,7 +262,7 @@ impl Told<'_> {
             text,
         };
         let lease = &self.why.lease;
-        let held = self.engine.and_then(|it| it.held);
+        let held = self.engine.and_then(|engine| engine.held);
         let gate = match held {
             None => "requests are answered".to_owned(),
             Some(_) => "requests are held: see twinadm status".to_owned(),
@@ -266,7 +279,7 @@ impl Told<'_> {
             row(
                 "lease",
                 lease.needed.then_some(!lease.lapsed),
-                self.lease_words(),
+                self.describe_lease(),
             ),
             row("gate", self.engine.map(|_| held.is_none()), gate),
         ]
@@ -275,7 +288,7 @@ impl Told<'_> {
     fn precondition(&self, precondition: Precondition, check: Check) -> PreconditionReport {
         let (met, text) = match check {
             Check::Met => (Some(true), self.names.when_met(precondition)),
-            Check::Unmet(blocker) => (Some(false), self.evidence(blocker)),
+            Check::Unmet(blocker) => (Some(false), self.describe_blocker(blocker)),
             Check::NotAsked => (None, "does not apply now".to_owned()),
         };
         PreconditionReport {
@@ -293,23 +306,22 @@ impl Told<'_> {
         if self.engine.filter(joins).is_none() {
             return false;
         }
-        let unmet = || (self.why.checks.iter()).filter_map(|(_, check)| check.blocker());
-        let served = unmet().any(|it| matches!(it, Blocker::PeerActive { .. }));
-        let mut others = unmet().filter(|it| !matches!(it, Blocker::PeerActive { .. }));
+        let served = self
+            .blockers()
+            .any(|blocker| matches!(blocker, Blocker::PeerActive { .. }));
+        let mut others = self
+            .blockers()
+            .filter(|blocker| !matches!(blocker, Blocker::PeerActive { .. }));
         served && matches!(others.next(), Some(Blocker::NotInSync { .. }))
     }
 
     fn waits_for_lease(&self) -> bool {
-        let mut unmet = self
-            .why
-            .checks
-            .iter()
-            .filter_map(|(_, check)| check.blocker());
-        unmet.all(|blocker| matches!(blocker, Blocker::LeaseWait { .. }))
+        self.blockers()
+            .all(|blocker| matches!(blocker, Blocker::LeaseWait { .. }))
     }
 
     /// Words a blocker, and explains a wait for the lease that is longer than usual.
-    fn evidence(&self, blocker: Blocker) -> String {
+    fn describe_blocker(&self, blocker: Blocker) -> String {
         let text = self.names.why(blocker);
         match blocker {
             // Only an announced daemon restart makes a grant longer than that of the slowest timing profile.
@@ -323,11 +335,11 @@ impl Told<'_> {
         }
     }
 
-    /// What would be lost by making this node Primary by force, and how many bytes, if known.
-    pub(crate) fn force_loses(&self) -> (String, Option<u64>) {
+    pub(crate) fn force_loses(&self) -> Loss {
         let Names { node, peer, .. } = self.names;
         let Some(view) = &self.why.view else {
-            return ("nothing: it never had a Primary".to_owned(), Some(0));
+            let (text, bytes) = ("nothing: it never had a Primary".to_owned(), Some(0));
+            return Loss { text, bytes };
         };
         let number = view.number;
         let text = match self.why.force_loss(self.node) {
@@ -346,17 +358,15 @@ impl Told<'_> {
             )),
             ForceLoss::Nothing => {
                 let text = format!("no acknowledged write: {node} is in sync (view {number})");
-                return (text, Some(0));
+                let bytes = Some(0);
+                return Loss { text, bytes };
             }
         };
         if let Some(text) = text {
-            return (text, None);
+            return Loss { text, bytes: None };
         }
-        let known = self
-            .engine
-            .filter(|it| it.disk != DiskState::Diskless && it.out_of_sync_blocks > 0)
-            .map(|it| it.out_of_sync_blocks.saturating_mul(BLOCK_LEN));
-        let amount = known.map_or_else(
+        let bytes = self.dirty_bytes();
+        let amount = bytes.map_or_else(
             || "their size is not known here".to_owned(),
             |bytes| format!("at least {}", size(bytes)),
         );
@@ -375,7 +385,7 @@ impl Told<'_> {
             "{more}the writes acknowledged on {only} since {node} became outdated: {amount}. They stay on {only}, as \
              a split brain"
         );
-        (text, known)
+        Loss { text, bytes }
     }
 
     /// Whether the replica here is both out of sync in the view and inconsistent: a mix of old and new blocks that the
@@ -383,7 +393,7 @@ impl Told<'_> {
     /// (promise 8).
     pub(crate) fn is_outdated_and_inconsistent(&self) -> bool {
         let left_out = self.why.force_loss(self.node) == ForceLoss::LeftOut;
-        let disk = self.engine.map(|it| it.disk);
+        let disk = self.engine.map(|engine| engine.disk);
         left_out && disk == Some(DiskState::Inconsistent)
     }
 
@@ -391,17 +401,12 @@ impl Told<'_> {
     /// durable, are marked in the dirty bitmap here, and a power cut loses no more than those. The bitmap of a replica
     /// that may have been restored from a backup gives no such bound.
     fn lacks_at_most(&self, view: &View, blocker: &Blocker) -> String {
-        let marked = self
-            .engine
-            .filter(|it| it.disk != DiskState::Diskless && it.out_of_sync_blocks > 0)
-            .filter(|_| {
-                // With `Keeper::Newer` this replica may have been restored from a backup. Otherwise it has only lost
-                // cached writes.
-                let lost_cache = matches!(blocker, Blocker::PeerKeptMore { keeper, .. } if *keeper != Keeper::Newer);
-                lost_cache && view.primary == self.node
-            })
-            .map(|it| it.out_of_sync_blocks.saturating_mul(BLOCK_LEN));
-        match marked {
+        // With `Keeper::Newer` this replica may have been restored from a backup. Otherwise it has only lost cached
+        // writes.
+        let lost_cache =
+            matches!(blocker, Blocker::PeerKeptMore { keeper, .. } if *keeper != Keeper::Newer);
+        let is_bounded = lost_cache && view.primary == self.node;
+        match self.dirty_bytes().filter(|_| is_bounded) {
             Some(bytes) => format!("at most {} of the latest writes", size(bytes)),
             None => "an unknown amount of the latest writes".to_owned(),
         }
@@ -448,9 +453,9 @@ impl Told<'_> {
 
     /// The remedy for a blocker of automatic takeovers is `primary`, so the reasons to refuse that command come first.
     fn blocker_to_remove(&self) -> Option<Blocker> {
-        let is_waited_out = |it: &Blocker| {
+        let is_waited_out = |blocker: &Blocker| {
             matches!(
-                it,
+                blocker,
                 Blocker::LeaseWait { .. } | Blocker::AwaitsPeer | Blocker::HookAsked
             )
         };

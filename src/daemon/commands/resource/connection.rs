@@ -30,7 +30,7 @@ pub(crate) fn set_connected(
         true => ("connecting to", AdminRequest::Connect),
         false => ("disconnected from", AdminRequest::Disconnect),
     };
-    if local.engine(|it| is_as_requested(it.connection) && it.refused.is_none()) {
+    if local.engine(|engine| is_as_requested(engine.connection) && engine.refused.is_none()) {
         return done(false, format!("{name} is {word} {peer} already"));
     }
     if !connect {
@@ -42,7 +42,7 @@ pub(crate) fn set_connected(
     }
     shards.admin(local.resource, request);
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    if local.wait_engine(timeout, |it| is_as_requested(it.connection)) {
+    if local.wait_engine(timeout, |engine| is_as_requested(engine.connection)) {
         return done(true, format!("{name} is {word} {peer}"));
     }
     let refused = local.snapshot().and_then(|engine| engine.refused);

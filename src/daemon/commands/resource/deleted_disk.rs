@@ -14,14 +14,7 @@ pub(crate) fn check_copy_outlasts_close(
     let is_only_copy = local.engine(|engine| {
         engine.disk == DiskState::UpToDate && engine.peer_disk != DiskState::UpToDate
     });
-    let unlinked = local.daemon.read(|board| {
-        let mut problems = board.problems.values().flatten();
-        let is_its_disk = |problem: &&twinblk_api::Problem| {
-            problem.is(Code::DiskUnlinked) && problem.resource.as_deref() == Some(local.name())
-        };
-        problems.find(is_its_disk).cloned()
-    });
-    let Some(problem) = unlinked.filter(|_| is_only_copy) else {
+    let Some(problem) = local.problem(Code::DiskUnlinked).filter(|_| is_only_copy) else {
         return Ok(());
     };
     let why = format!("{}, and it is the only up-to-date copy", problem.what);

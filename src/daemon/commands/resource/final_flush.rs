@@ -32,7 +32,7 @@ pub(crate) fn await_flushes(
 fn is_flushed(state: &BoardState, resource: ResourceId) -> bool {
     let known = state.resources.get(&resource);
     let shard = known.and_then(|it| it.shard.as_ref());
-    let serves = shard.is_some_and(|it| it.engine.role == Role::Primary);
+    let serves = shard.is_some_and(|shard| shard.engine.role == Role::Primary);
     !serves || known.is_some_and(|it| it.quiesced)
 }
 

@@ -27,11 +27,11 @@ pub(crate) fn idle_clients(local: Local<'_>) -> Vec<NbdClient> {
         ..NbdClient::default()
     }));
     // A guest may have several volumes.
-    idle.sort_by_key(|it| it.pid);
+    idle.sort_by_key(|client| client.pid);
     idle.dedup_by_key(|it| it.pid);
     let has_idle_device = local.read(|known| {
         let shard = known.shard.as_ref();
-        shard.is_some_and(|it| it.device_claims.iter().any(|it| !it.is_connected))
+        shard.is_some_and(|shard| shard.device_claims.iter().any(|claim| !claim.is_connected))
     });
     idle.extend(has_idle_device.then(|| NbdClient {
         is_device: true,
@@ -45,7 +45,7 @@ pub(crate) fn idle_clients(local: Local<'_>) -> Vec<NbdClient> {
 pub(crate) fn idle_passed_on(local: Local<'_>) -> Vec<NbdClient> {
     let passed_on = shard::forwarded_pids(&local.nbd_socket());
     let mut idle = idle_clients(local);
-    idle.retain(|it| it.pid.is_some_and(|pid| passed_on.contains(&pid)));
+    idle.retain(|client| client.pid.is_some_and(|pid| passed_on.contains(&pid)));
     idle
 }
 

@@ -14,9 +14,8 @@ use twinblk_api::{
     Reply,
 };
 
-use crate::commands::checks::describe_asker;
-use crate::commands::query::why::controller_silent;
-use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::commands::checks::{ask_controller, describe_asker};
+use crate::quorum::handle::QuorumHandle;
 use crate::report::status::in_sync_names;
 use crate::state::daemon::Daemon;
 use crate::tasks::worker;
@@ -72,9 +71,9 @@ pub(crate) fn make_node_part(
         "{step}, requested by {}",
         describe_asker(daemon, asker)
     );
-    let Some(Answer::Why(why)) = quorum.ask(Question::Why(ResourceId::of_name(&order.resource)))
-    else {
-        return answers.send(&Reply::Error(controller_silent(daemon)));
+    let why = match ask_controller(daemon, quorum, ResourceId::of_name(&order.resource)) {
+        Ok(why) => why,
+        Err(report) => return answers.send(&Reply::Error(report)),
     };
     // Pass on the view (the voters' record of the Primary and the in-sync replicas) that is still stored under this
     // name, so that `twinadm` can detect an earlier resource.
@@ -123,16 +122,14 @@ fn check_disk_order(daemon: &Daemon, order: &DiskOrder, asker: Asker) -> Result<
     if asker.relayed_by.is_none() || daemon.config().is_loopback() {
         return Ok(());
     }
-    let refused = |path: &str, why| {
-        let what = format!("a command from another node may not use {path}");
-        Code::NotFromElsewhere.error(what, why)
-    };
-    let mut paths = order.create.iter().map(|it| it.path.as_str());
-    paths.try_for_each(|path| {
-        check_path(path).map_err(|why| {
-            refused(path, why).next("name a pool like vg0 or /srv/images with --pool")
-        })
-    })
+    for disk in &order.create {
+        check_path(&disk.path).map_err(|why| {
+            let what = format!("a command from another node may not use {}", disk.path);
+            let next = "name a pool like vg0 or /srv/images with --pool";
+            Code::NotFromElsewhere.error(what, why).next(next)
+        })?;
+    }
+    Ok(())
 }
 
 /// Checks whether another node may give this order. The error says why not.
@@ -151,7 +148,7 @@ fn check_path(path: &str) -> Result<(), &'static str> {
     };
     let is_file_name = |part: &str| {
         // The configuration gives braces a meaning.
-        let is_odd = |it: char| it.is_control() || "{}".contains(it);
+        let is_odd = |letter: char| letter.is_control() || "{}".contains(letter);
         !["", ".", ".."].contains(&part) && !part.contains(is_odd)
     };
     let Some(parts) = path.strip_prefix('/') else {

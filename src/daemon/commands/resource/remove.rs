@@ -14,14 +14,14 @@ use replicator::types::{NodeId, ResourceId};
 use twinblk_api::{Code, ErrorReport, GuestPart, Job, RemoveStep, Reply};
 
 use super::up_down::Claim;
-use crate::commands::checks::{describe_asker, find_resource};
+use crate::commands::checks::{ask_controller, describe_asker, find_resource};
 use crate::commands::disk::former_paths;
 use crate::commands::local::Local;
 use crate::commands::query::why::controller_silent;
 use crate::commands::resource::idle_clients::check_none_idle;
 use crate::commands::snapshot::generations;
 use crate::commands::{Outcome, backup, done, would};
-use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::quorum::handle::QuorumHandle;
 use crate::readiness::own_storage;
 use crate::report::errors::{self, names_for};
 use crate::state::daemon::Daemon;
@@ -37,64 +37,57 @@ use twinblk_host::wait::{Timeout, Wait};
 use twinblk_net::request::{Answers, Asker};
 use twinblk_quorum::controller::Command;
 
-/// This node's part of `remove`.
-pub(crate) struct RemovePart<'a> {
-    pub(crate) daemon: &'a Daemon,
-    pub(crate) quorum: &'a QuorumHandle,
-    pub(crate) placement_file: &'a PlacementFile,
-}
-
-impl RemovePart<'_> {
-    /// Starts the removal of this node's part, and hands the answers on.
-    ///
-    /// # Errors
-    /// When the client is gone; what was begun is completed anyway.
-    pub(crate) fn run(
-        &self,
-        name: &str,
-        step: RemoveStep,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> io::Result<()> {
-        if let Err(report) = check_ended(self.daemon, self.quorum, name) {
-            return answers.send(&Reply::Error(report));
-        }
-        let by = describe_asker(self.daemon, asker);
-        let word = match step {
-            RemoveStep::Erase => "erase",
-            RemoveStep::Forget => "forget",
-        };
-        tracing::info!(
-            resource = name,
-            "{word}: the resource was removed, ordered by {by}"
-        );
-        if step == RemoveStep::Forget
-            && let Err(error) = self.placement_file.forget(name)
-        {
-            tracing::warn!(%error, resource = name, "its preferred place is still recorded, and would apply to a new \
-                                                     resource with this name");
-        }
-        // Delete the resource's records in the state directory. Validate the name first: it comes from the client, and
-        // becomes part of paths.
-        if step == RemoveStep::Forget && name_fault(name).is_none() {
-            // A guest's state includes the secrets of its TPM.
-            GuestState::discard_copies(self.daemon, name);
-            former_paths::forget(self.daemon, name);
-            backup::forget(self.daemon, name);
-            forget_departure(self.daemon, name);
-            own_storage::forget(self.daemon, name);
-            StampFile::of(self.daemon.state_dir(), name).remove().ok();
-            clear_intent(self.daemon, name);
-            generations::forget(self.daemon, name);
-        }
-        tasks::forget(self.daemon, name);
-        let resource = name.to_owned();
-        let answered = worker::run(self.daemon, &Job::Remove { resource, step }, answers);
-        // Forget its tasks again: until the worker removed the configuration, a synchronization with the peer could
-        // restore their records and locks.
-        tasks::forget(self.daemon, name);
-        answered
+/// Carries out one step of this node's part of `remove`, and passes the worker's answers on.
+///
+/// # Errors
+/// When the client is gone; what was begun is completed anyway.
+pub(crate) fn remove_part(
+    daemon: &Daemon,
+    quorum: &QuorumHandle,
+    placement_file: &PlacementFile,
+    name: &str,
+    step: RemoveStep,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    if let Err(report) = check_ended(daemon, quorum, name) {
+        return answers.send(&Reply::Error(report));
     }
+    let by = describe_asker(daemon, asker);
+    let word = match step {
+        RemoveStep::Erase => "erase",
+        RemoveStep::Forget => "forget",
+    };
+    tracing::info!(
+        resource = name,
+        "{word}: the resource was removed, ordered by {by}"
+    );
+    if step == RemoveStep::Forget
+        && let Err(error) = placement_file.forget(name)
+    {
+        tracing::warn!(%error, resource = name, "its preferred place is still recorded, and would apply to a new \
+                                                     resource with this name");
+    }
+    // Delete the resource's records in the state directory. Validate the name first: it comes from the client, and
+    // becomes part of paths.
+    if step == RemoveStep::Forget && name_fault(name).is_none() {
+        // A guest's state includes the secrets of its TPM.
+        GuestState::discard_copies(daemon, name);
+        former_paths::forget(daemon, name);
+        backup::forget(daemon, name);
+        forget_departure(daemon, name);
+        own_storage::forget(daemon, name);
+        StampFile::of(daemon.state_dir(), name).remove().ok();
+        clear_intent(daemon, name);
+        generations::forget(daemon, name);
+    }
+    tasks::forget(daemon, name);
+    let resource = name.to_owned();
+    let answered = worker::run(daemon, &Job::Remove { resource, step }, answers);
+    // Forget its tasks again: until the worker removed the configuration, a synchronization with the peer could
+    // restore their records and locks.
+    tasks::forget(daemon, name);
+    answered
 }
 
 /// Has a worker carry out this host's part in renaming or deleting a guest.
@@ -134,10 +127,8 @@ pub(crate) fn end_resource(
     let id = ResourceId::of_name(name);
     let resource = match find_resource(daemon, name) {
         Ok(resource) => Some(resource),
-        Err(report) => match voter_has_view(daemon, quorum, id)? {
-            true => None,
-            false => return Err(report),
-        },
+        Err(_) if voter_has_view(daemon, quorum, id)? => None,
+        Err(report) => return Err(report),
     };
     // The claim is a lock that keeps other commands from bringing the resource up meanwhile.
     let _claim = match &resource {
@@ -148,21 +139,16 @@ pub(crate) fn end_resource(
         }
         None => None,
     };
+    let names = names_for(daemon, name);
     if asker.is_dry_run {
-        let outcome = quorum
-            .foresee(id, Command::End, timeout)
-            .ok_or_else(|| controller_silent(daemon))?;
-        errors::order_outcome(
-            Some(outcome),
-            Command::End,
-            timeout,
-            names_for(daemon, name),
-        )?;
+        let outcome = quorum.foresee(id, Command::End, timeout);
+        let outcome = outcome.ok_or_else(|| controller_silent(daemon))?;
+        errors::order_outcome(Some(outcome), Command::End, timeout, names)?;
         return would([format!("{name}: end it for all voters")]);
     }
     let order = quorum.begin_order_about(id, Command::End, timeout);
     let outcome = quorum.end_order(order, || !answers.is_gone());
-    let ended = errors::order_outcome(outcome, Command::End, timeout, names_for(daemon, name))?;
+    let ended = errors::order_outcome(outcome, Command::End, timeout, names)?;
     done(
         !ended.already,
         format!("{name} has ended: no node serves it any more"),
@@ -175,10 +161,7 @@ fn voter_has_view(
     quorum: &QuorumHandle,
     id: ResourceId,
 ) -> Result<bool, ErrorReport> {
-    match quorum.ask(Question::Why(id)) {
-        Some(Answer::Why(why)) => Ok(why.is_some_and(|it| it.view.is_some())),
-        _ => Err(controller_silent(daemon)),
-    }
+    Ok(ask_controller(daemon, quorum, id)?.is_some_and(|why| why.view.is_some()))
 }
 
 /// Refuses if a Secondary here has clients: they use the Primary through this node, or wait for one. That includes

@@ -15,8 +15,9 @@ use crate::commands::checks::{check_running, find_resource};
 use crate::commands::local::Local;
 use crate::state::daemon::Daemon;
 use crate::state::shards::Shards;
+use replicator::types::ResourceId;
 use twinblk_datapath::api::ShardCommand;
-use twinblk_host::wait::{FOREVER, Timeout, Wait};
+use twinblk_host::wait::{Answer, FOREVER, Timeout, Wait};
 use twinblk_net::request::{Answers, Asker};
 
 /// A reservation. Dropping it undoes what was changed for it.
@@ -24,13 +25,12 @@ struct Reserved<'a> {
     local: Local<'a>,
     shards: &'a Shards,
     pid: i32,
-    /// Whether the peer was disconnected for it.
-    alone: bool,
+    has_disconnected_peer: bool,
 }
 
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
-        if self.alone
+        if self.has_disconnected_peer
             && let Err(report) = set_connected(self.local, self.shards, true, None)
         {
             tracing::warn!(
@@ -47,7 +47,7 @@ impl Drop for Reserved<'_> {
     }
 }
 
-/// Reserves the resource until the client closes its connection.
+/// Reserves the resource until the client closes its connection. With `alone` the peer is disconnected meanwhile.
 ///
 /// # Errors
 /// When the client is gone.
@@ -72,6 +72,18 @@ pub(crate) fn reserve(
     answers.send(&Reply::Progress { message })?;
     Wait::new(FOREVER).until(|| answers.is_gone());
     Ok(())
+}
+
+/// Has the shard admit only the process `pid`. The answer is `false` if other clients are attached, or another process
+/// has reserved the resource.
+pub(crate) fn reserve_on_shard(shards: &Shards, resource: ResourceId, pid: i32) -> Answer<bool> {
+    let (answer, answered) = sync_channel(1);
+    shards.send(ShardCommand::Reserve {
+        resource,
+        pid,
+        answer,
+    });
+    Wait::new(Timeout::Thread).recv(&answered)
 }
 
 fn begin_reservation<'a>(
@@ -112,27 +124,21 @@ fn begin_reservation<'a>(
             refused(Code::ClientsAttached, why).next("measure a volume that no guest is bound to")
         );
     }
-    let (answer, answered) = sync_channel(1);
     // From here on the reservation is undone on drop, even if no answer comes in time.
     let mut reserved = Reserved {
         local,
         shards,
         pid,
-        alone: false,
+        has_disconnected_peer: false,
     };
-    shards.send(ShardCommand::Reserve {
-        resource: local.id(),
-        pid,
-        answer,
-    });
-    let answer = Wait::new(Timeout::Thread).recv(&answered).result();
+    let answer = reserve_on_shard(shards, local.id(), pid).result();
     if !answer.map_err(|cause| cause.report(format!("{name} is not reserved")))? {
         let why = "NBD clients are attached, or another process has reserved it".to_owned();
         return Err(refused(Code::ClientsAttached, why)
             .next(format!("stop them: twinadm status {name} counts them")));
     }
     if alone {
-        reserved.alone = true;
+        reserved.has_disconnected_peer = true;
         set_connected(local, shards, false, None)?;
     }
     Ok(reserved)

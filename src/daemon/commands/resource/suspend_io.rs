@@ -14,7 +14,7 @@ use replicator::engine::{AdminRequest, Snapshot, Suspension};
 use replicator::types::{DiskState, ResourceId, Role};
 use twinblk_api::{Code, ErrorReport};
 
-use crate::commands::checks::{check_running, describe_asker};
+use crate::commands::checks::{check_running, describe_asker, engine_timeout};
 use crate::commands::local::Local;
 use crate::commands::role::change_role::{has_lease, without_lease};
 use crate::commands::{Outcome, done};
@@ -56,13 +56,14 @@ pub(crate) fn suspend_io(
     check_running(local)?;
     check_serves(local)?;
     let name = local.name();
-    let mut passing = pass(claims, local.resource, Way::Suspending, false).ok_or_else(|| {
-        let what = format!("writes to {name} are not suspended");
-        let why = "a command is running that ends an earlier suspension or the role as Primary";
-        Code::OrderUnderWay.error(what, why)
-    })?;
+    let mut guard =
+        register_command(claims, local.resource, Way::Suspending, false).ok_or_else(|| {
+            let what = format!("writes to {name} are not suspended");
+            let why = "a command is running that ends an earlier suspension or the role as Primary";
+            Code::OrderUnderWay.error(what, why)
+        })?;
     // Settled: new writes are held, and all earlier ones are durable.
-    let is_settled = |it: &Snapshot| it.suspension == Some(Suspension::Settled);
+    let is_settled = |engine: &Snapshot| engine.suspension == Some(Suspension::Settled);
     if local.engine(is_settled) {
         return done(false, format!("writes to {name} are suspended already"));
     }
@@ -82,10 +83,10 @@ pub(crate) fn suspend_io(
         None
     });
     let Some(is_last) = given_up else {
-        return done(true, suspended_words(local));
+        return done(true, suspended_message(local));
     };
     // `give_up` has moved this command to the other count, so the guard must decrement that one.
-    passing.way = Way::Leaving;
+    guard.way = Way::Leaving;
     if is_last {
         withdraw_suspension(local, shards);
     }
@@ -120,17 +121,16 @@ pub(crate) fn withdraw_suspension(local: Local<'_>, shards: &Shards) {
     local.daemon.wait(Timeout::Commit, |board| {
         let shard = board.shard_state(local.id());
         shard
-            .is_none_or(|it| it.engine.suspension.is_none())
+            .is_none_or(|shard| shard.engine.suspension.is_none())
             .then_some(())
     });
 }
 
-fn suspended_words(local: Local<'_>) -> String {
+fn suspended_message(local: Local<'_>) -> String {
     let name = local.name();
     let (node, peer) = (local.node_name(), local.peer_name());
-    let whole = |disk| disk == DiskState::UpToDate;
-    let here = local.engine(|it| whole(it.disk));
-    let there = local.engine(|it| whole(it.peer_disk));
+    let here = local.engine(|engine| engine.disk == DiskState::UpToDate);
+    let there = local.engine(|engine| engine.peer_disk == DiskState::UpToDate);
     let disks = match (here, there) {
         (true, true) => "both disks durably hold the same data".to_owned(),
         (false, true) => format!("only the disk of {peer} durably holds all data"),
@@ -152,8 +152,8 @@ pub(crate) fn resume_io(
     check_running(local)?;
     let name = local.name();
     let before = local.snapshot().map_or(0, |it| it.resumes);
-    let goes_on = |it: &Snapshot| it.suspension.is_none();
-    if local.engine(goes_on) {
+    let is_resumed = |engine: &Snapshot| engine.suspension.is_none();
+    if local.engine(is_resumed) {
         check_serves(local)?;
         return match local.read(|known| known.resumed_by.clone()) {
             Some(by) if by.caller.is_some() && by.caller == caller_of(asker) => {
@@ -166,7 +166,7 @@ pub(crate) fn resume_io(
         return local.would("resume writes");
     }
     // Register by force (`true`), so that no concurrent `suspend-io` reports the ending suspension as its own.
-    let _passing = pass(claims, local.resource, Way::Leaving, true);
+    let _guard = register_command(claims, local.resource, Way::Leaving, true);
     let note = |caller| {
         let user = describe_asker(local.daemon, asker);
         claims.note_resumed_by(local.id(), Some(Resumer { user, caller }));
@@ -175,8 +175,8 @@ pub(crate) fn resume_io(
     shards.admin(local.resource, AdminRequest::ResumeIo);
     // The engine counts a resume only once it has a lease. Without one, the peer may have taken over and accepted
     // writes while the snapshots were taken.
-    let is_proven = |it: &Snapshot| it.resumes > before;
-    let ends = |it: &Snapshot| is_proven(it) || it.role != Role::Primary;
+    let is_proven = |engine: &Snapshot| engine.resumes > before;
+    let ends = |engine: &Snapshot| is_proven(engine) || engine.role != Role::Primary;
     let has_ended = local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), ends);
     if local.engine(is_proven) {
         note(caller_of(asker));
@@ -185,7 +185,7 @@ pub(crate) fn resume_io(
     if has_ended {
         return Err(not_suspended(local.resource, None));
     }
-    if local.engine(goes_on) {
+    if local.engine(is_resumed) {
         let (node, peer) = (local.node_name(), local.peer_name());
         let what = format!("writes to {name} may have continued before this command");
         let why = format!("{node} has lost its lease, and {peer} may have taken over");
@@ -194,9 +194,7 @@ pub(crate) fn resume_io(
             .next("discard the snapshots taken since suspend-io")
             .next(format!("twinadm status {name}")));
     }
-    let what = format!("no answer about the writes to {name}");
-    let why = "the engine did not accept the command in time";
-    Err(Code::TimedOut.error(what, why))
+    Err(engine_timeout(&format!("the writes to {name}")))
 }
 
 /// The shell or script that runs the client: its parent process and its session. `None` on another node.
@@ -211,26 +209,20 @@ fn check_serves(local: Local<'_>) -> Result<(), ErrorReport> {
     if local.is_primary() {
         return Ok(());
     }
-    Err(no_longer_primary(local))
-}
-
-fn no_longer_primary(local: Local<'_>) -> ErrorReport {
     let (node, peer) = (local.node_name(), local.peer_name());
     let what = format!("no writes to {} are held on {node}", local.name());
-    match local.engine(|engine| engine.peer_role == Role::Primary) {
-        true => Code::PeerIsPrimary
+    if local.engine(|engine| engine.peer_role == Role::Primary) {
+        return Err(Code::PeerIsPrimary
             .error(what, format!("{peer} is Primary, so guests write there"))
-            .next(format!("run the command with --node {peer}")),
-        false => Code::NoPrimary.error(
-            what,
-            format!("{node} is not Primary, so no guest writes here"),
-        ),
+            .next(format!("run the command with --node {peer}")));
     }
+    let why = format!("{node} is not Primary, so no guest writes here");
+    Err(Code::NoPrimary.error(what, why))
 }
 
 /// Registers a command of the kind `way`. `None` if a command of the opposite kind is running, unless `force` overrides
 /// that.
-pub(crate) fn pass<'a>(
+pub(crate) fn register_command<'a>(
     claims: &'a Claims,
     resource: &ResourceConfig,
     way: Way,
@@ -253,12 +245,12 @@ pub(crate) fn check_not_suspended<'a>(
     claims: &'a Claims,
     force: bool,
 ) -> Result<SuspensionGuard<'a>, ErrorReport> {
-    let passing = pass(claims, local.resource, Way::Leaving, force);
-    if let Some(passing) = passing
+    let guard = register_command(claims, local.resource, Way::Leaving, force);
+    if let Some(guard) = guard
         // Without an engine there is no suspension: the resource may be halfway up or down.
-        && (force || !local.engine(|it| it.suspension.is_some()))
+        && (force || !local.engine(|engine| engine.suspension.is_some()))
     {
-        return Ok(passing);
+        return Ok(guard);
     }
     let what = format!("{} stays Primary on {}", local.name(), local.node_name());
     let why = "writes are suspended (suspend-io), but the next Primary would let them continue";

@@ -20,6 +20,7 @@ use replicator::types::{
 };
 use twinblk_api::{Code, ErrorReport};
 
+use super::deleted_disk::check_copy_outlasts_close;
 use super::final_flush::await_flushes;
 use super::idle_clients::idle_clients;
 use super::suspend_io::check_not_suspended;
@@ -30,12 +31,10 @@ use crate::commands::disk::attach::{
 };
 use crate::commands::disk::former_paths;
 use crate::commands::guest::kills::name_kill;
-use crate::commands::guest::stop::{has_guest, stop_guest};
+use crate::commands::guest::stop::has_guest;
 use crate::commands::local::Local;
 use crate::commands::resync::control::resyncs_need_scheduling;
-use crate::commands::role::change_role::{
-    await_clients_gone, await_other_clients_gone, plan_demotion,
-};
+use crate::commands::role::change_role::{plan_demotion, stop_guest_and_order};
 use crate::commands::role::majority::check_majority;
 use crate::commands::snapshot::lock;
 use crate::commands::{Outcome, done};
@@ -49,21 +48,20 @@ use crate::state::shards::Shards;
 use crate::tasks;
 use crate::tasks::claims::Claims;
 use twinblk_datapath::api::{AttachSetup, ResourceSetup, ShardCommand, StampFile};
-use twinblk_datapath::snapshot::{AttachFailure, NbdClient, ShardSnapshot};
+use twinblk_datapath::snapshot::{AttachFailure, NbdClient};
 use twinblk_host::config::{
     OnNoQuorum, ResourceConfig, ResyncConfig, ResyncSnapshot, VolumeConfig, served_vhost_socket,
 };
 use twinblk_host::disk_owner::{neighbours, superblock_in};
 use twinblk_host::wait::{Timeout, Wait, fixed};
 use twinblk_net::request::Answers;
-use twinblk_policy::guests::Stop;
 use twinblk_quorum::controller::{Command, OrderRefusal};
 
 /// How long an orderly stop waits for the peer to take a resource over.
 fn hand_over_timeout(board: &BoardState, resource: ResourceId) -> Duration {
     let is_held_off = board
         .controller_state(resource)
-        .is_some_and(|it| it.hold_off.is_some());
+        .is_some_and(|controller| controller.hold_off.is_some());
     match is_held_off || board.hooks.peer_may_have_pre_promote() {
         // The peer must first rejoin the in-sync replicas, or run its hook `pre-promote`. The wait is worth it: without
         // an arbitrator, the peer cannot take over once this daemon is gone.
@@ -145,29 +143,20 @@ pub(crate) fn down(
     let mut progress = Progress::new(answers);
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let _claim = Claim::take(local.daemon, claims, local.resource, timeout)?;
-    let _passing = check_not_suspended(local, claims, force)?;
+    let _suspension_guard = check_not_suspended(local, claims, force)?;
     if !force {
         check_peer_does_not_need_disk(local, "up", "down")?;
-        super::deleted_disk::check_copy_outlasts_close(
-            local,
-            &format!("{} stays up", local.name()),
-        )?;
+        check_copy_outlasts_close(local, &format!("{} stays up", local.name()))?;
     }
     check_majority(local, Command::Down)?;
     if local.is_dry_run {
         return plan_demotion(local, quorum, Command::Down, force, timeout);
     }
-    await_other_clients_gone(local, Command::Down, force, timeout)?;
-    let stopped = stop_guest(local, Stop::ordered(force), &mut progress)?;
+    let was_present = local.presence() != Presence::Away;
+    let (stopped, ended) =
+        stop_guest_and_order(local, quorum, Command::Down, force, timeout, &mut progress)?;
     let kill = stopped.kill();
-    await_clients_gone(local, Command::Down, force, timeout)?;
-    let was_there = local.presence() != Presence::Away;
-    let outcome = quorum.order(local.resource, Command::Down, timeout, || {
-        progress.remind(|| errors::demotion_progress_line(local.resource));
-        !progress.is_unheard()
-    });
-    let ended = order_result(local, Command::Down, timeout, outcome)?;
-    if was_there {
+    if was_present {
         // Removing may take the whole timeout again. `twinadm` counts its own from the newest line that it
         // received.
         progress.remind_after(WORTH_TELLING, || {
@@ -178,7 +167,7 @@ pub(crate) fn down(
         shards.attachments.end_retries(local.id());
     }
     shards.attachments.set_detached(local.name(), false);
-    let outcome = match was_there || !ended.already {
+    let outcome = match was_present || !ended.already {
         true => done(true, format!("{} is down", local.name())),
         false => done(false, format!("{} is already down", local.name())),
     };
@@ -193,30 +182,29 @@ pub(crate) fn up(
     quorum: &QuorumHandle,
     shards: &Shards,
     timeout: Option<Duration>,
-    asker: &dyn Answers,
+    answers: &dyn Answers,
 ) -> Outcome {
     let timeout = timeout.unwrap_or(Timeout::Change.get());
     if local.is_dry_run {
         return plan_up(local, quorum, timeout);
     }
     let claim = Claim::take(local.daemon, claims, local.resource, timeout)?;
-    let changed;
     wait_until_removed(local, timeout)?;
-    if check_running(local).is_err() {
-        changed = true;
+    let changed = if check_running(local).is_err() {
         add(local, shards)?;
         if let Err(report) = attach_disk(local, shards, timeout) {
-            // Otherwise the daemon goes on trying, as it did before this order.
-            if !is_retried(&local.daemon.board, local.id()) {
+            // A resource whose attach the daemon was already retrying stays, and the retries go on.
+            if !local.read(|known| known.retried) {
                 remove(local, shards, Timeout::Cluster.get())?;
             }
             return Err(report);
         }
+        true
     } else {
-        changed = reattach_and_reconnect(local, shards, timeout)?;
-    }
+        reattach_and_reconnect(local, shards, timeout)?
+    };
     let held_by = held_by(&local.daemon.board, local.resource);
-    let outcome = quorum.order(local.resource, Command::Up, timeout, || !asker.is_gone());
+    let outcome = quorum.order(local.resource, Command::Up, timeout, || !answers.is_gone());
     if matches!(outcome, Some(Err(OrderRefusal::UnknownResource))) {
         // The voter store has no room for this resource: remove what was just added.
         remove(local, shards, Timeout::Cluster.get())?;
@@ -226,13 +214,10 @@ pub(crate) fn up(
     drop(claim);
     let ended = order_result(local, Command::Up, timeout, outcome)?;
     let name = local.name();
-    let word = if changed || !ended.already {
-        "is up"
-    } else {
-        "is already up"
-    };
+    let changed = changed || !ended.already;
+    let word = if changed { "is up" } else { "is already up" };
     let hold = held_by.map_or_else(String::new, |node| describe_hold(local, node));
-    done(changed || !ended.already, format!("{name} {word}{hold}"))
+    done(changed, format!("{name} {word}{hold}"))
 }
 
 /// The dry run of `up`. The daemon need not have loaded the resource.
@@ -321,7 +306,7 @@ pub(crate) fn claim_if_previously_up(
     resource: &ResourceConfig,
 ) -> bool {
     let id = resource.id();
-    let was_up = board.read(|board| board.resources.get(&id).is_some_and(|it| it.was_up));
+    let was_up = board.read(|board| board.known(id).was_up);
     if was_up {
         claims.take(id, Duration::ZERO);
         shards.attachments.expect(id);
@@ -384,12 +369,6 @@ pub(crate) fn is_attach_worth_retrying(local: Local<'_>) -> bool {
     })
 }
 
-/// Whether the daemon tries again and again to bring the resource up, because it was up before.
-fn is_retried(board: &Board, id: ResourceId) -> bool {
-    let known = |board: &BoardState| board.resources.get(&id).is_some_and(|it| it.retried);
-    board.read(known)
-}
-
 /// Adds the resource to the shard: its engine and its NBD socket, but no disk yet.
 fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
     let id = local.id();
@@ -404,10 +383,10 @@ fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
     lock::import_file(local, shards);
     tasks::enforce(local.daemon, shards, local.name());
     // An `adjust` at the same moment may have sent its change before this engine existed.
-    let now = current_protocol_settings(local);
-    if now != terms {
-        shards.admin(local.resource, AdminRequest::Protocol(now.0));
-        shards.admin(local.resource, AdminRequest::AheadTerms(now.1));
+    let (protocol, ahead) = current_protocol_settings(local);
+    if (protocol, ahead) != terms {
+        shards.admin(local.resource, AdminRequest::Protocol(protocol));
+        shards.admin(local.resource, AdminRequest::AheadTerms(ahead));
     }
     let known = local.daemon.resources().with_id(id);
     let snapshot = known.as_deref().unwrap_or(local.resource).resync_snapshot;
@@ -432,7 +411,8 @@ fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
     }
 }
 
-/// Settings that `adjust` may have changed since the resource was looked up: this order waited for others.
+/// The settings in force. `adjust` may have changed them since the resource was looked up, while this command waited
+/// for the claim.
 fn current_protocol_settings(local: Local<'_>) -> (ReplicationProtocol, AheadTerms) {
     let known = local.daemon.resources().with_id(local.id());
     let now = known.as_deref().unwrap_or(local.resource);
@@ -623,7 +603,7 @@ fn end_leaving(
     let timeout = detached_by.since(clock::now());
     // A resource that is already leaving has received all these requests.
     if local.presence() == Presence::Running {
-        if !local.wait_engine(timeout, |it| it.disk == DiskState::Diskless) {
+        if !local.wait_engine(timeout, |engine| engine.disk == DiskState::Diskless) {
             tracing::warn!(resource = local.name(), "the disk was not released in time");
         }
         shards.attachments.begin_removal(id);
@@ -637,7 +617,7 @@ pub(crate) fn has_clients(daemon: &Daemon) -> bool {
     let is_connected = daemon.read(|board| {
         board.resources.iter().any(|(id, known)| {
             let shard = known.shard.as_ref();
-            shard.is_some_and(|it| !it.nbd_clients.is_empty()) || has_guest(board, *id)
+            shard.is_some_and(|shard| !shard.nbd_clients.is_empty()) || has_guest(board, *id)
         })
     });
     let mut running = running_resources(daemon).into_iter();
@@ -650,23 +630,8 @@ pub(crate) fn has_clients(daemon: &Daemon) -> bool {
 /// to differ. Resources whose guests are off are handed over, too: when the host shuts down, libvirt stops all
 /// guests before this daemon.
 pub(crate) fn hand_over_all(daemon: &Daemon, quorum: &QuorumHandle) {
-    let idle = running_resources(daemon).into_iter().filter(|resource| {
-        let id = resource.id();
-        let may_go = daemon.read(|board| {
-            let known = board.resources.get(&id);
-            let shard = board.shard_state(id);
-            let serves_here =
-                |it: &ShardSnapshot| it.nbd_clients.iter().any(NbdClient::needs_this_node);
-            shard.is_some_and(|it| {
-                it.engine.role == Role::Primary
-                    && it.engine.equality != Equality::Assumed
-                    && !serves_here(it)
-            }) && !known.is_some_and(replicas::differs)
-                && !has_guest(board, id)
-        });
-        // A guest that is between two connections keeps its disk here, too.
-        may_go && idle_clients(Local::new(daemon, resource)).is_empty()
-    });
+    let running = running_resources(daemon).into_iter();
+    let idle = running.filter(|resource| may_hand_over(Local::new(daemon, resource)));
     let begun: Vec<_> = idle
         .map(|resource| {
             let timeout = daemon.read(|board| hand_over_timeout(board, resource.id()));
@@ -680,16 +645,28 @@ pub(crate) fn hand_over_all(daemon: &Daemon, quorum: &QuorumHandle) {
                 let peer = daemon.peer_name();
                 tracing::info!(resource = resource.name, "handed over to {peer}");
                 // Wait for the demotion to reach the board, since the role change there triggers the operator's hooks.
-                daemon
-                    .board
-                    .wait_engine(&resource, Timeout::Brief, |engine| {
-                        engine.role != Role::Primary
-                    });
+                let local = Local::new(daemon, &resource);
+                local.wait_engine(Timeout::Brief, |engine| engine.role != Role::Primary);
             }
             Some(Ok(_)) => {}
             _ => tracing::info!(resource = resource.name, "not handed over in time"),
         }
     }
+}
+
+/// Whether this node is the Primary of a resource that nothing uses here, and the peer's copy is not in doubt.
+fn may_hand_over(local: Local<'_>) -> bool {
+    let may_go = local.daemon.read(|board| {
+        let known = board.known(local.id());
+        let is_unused_primary = known.shard.as_ref().is_some_and(|shard| {
+            shard.engine.role == Role::Primary
+                && shard.engine.equality != Equality::Assumed
+                && !shard.nbd_clients.iter().any(NbdClient::needs_this_node)
+        });
+        is_unused_primary && !replicas::differs(known) && !has_guest(board, local.id())
+    });
+    // A guest that is between two connections keeps its disk here, too.
+    may_go && idle_clients(local).is_empty()
 }
 
 /// First half of an orderly stop: makes everything acknowledged durable and holds new requests. The controller

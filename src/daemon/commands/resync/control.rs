@@ -7,11 +7,11 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use replicator::engine::{AdminRequest, ResyncOrder};
+use replicator::engine::{AdminRequest, ResyncOrder, Snapshot};
 use replicator::types::{DiskState, ReplicationState, ResourceId, ResyncRate, Role};
 use twinblk_api::{Code, ErrorReport, MaxRate};
 
-use crate::commands::checks::check_running;
+use crate::commands::checks::{check_running, engine_timeout};
 use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::state::board::{Publisher, subject};
@@ -34,7 +34,7 @@ pub(crate) fn pause_resync(
         true => ("paused on", ResyncOrder::Pause),
         false => ("not paused on", ResyncOrder::Resume),
     };
-    let already = local.engine(|it| it.sync_paused == pause);
+    let already = local.engine(|engine| engine.sync_paused == pause);
     if local.is_dry_run {
         return local.would_if(&[(
             !already,
@@ -52,7 +52,7 @@ pub(crate) fn pause_resync(
     if already {
         message += " already";
     }
-    if !pause && local.engine(|it| it.peer_sync_paused) {
+    if !pause && local.engine(|engine| engine.peer_sync_paused) {
         let peer = local.peer_name();
         message += &format!(", but still on {peer}: twinadm resume-sync {name} --node {peer}");
     }
@@ -84,7 +84,7 @@ pub(crate) fn set_resync_rate(
         ResyncRate::Auto => "as fast as possible without slowing guests".to_owned(),
         ResyncRate::BytesPerSecond(rate) => format!("at {}/s at most", size_text(rate.get())),
     };
-    if local.engine(|it| it.resync_rate == rate) {
+    if local.engine(|engine| engine.resync_rate == rate) {
         return done(false, format!("resyncs of {name} already run {speed}"));
     }
     if local.is_dry_run {
@@ -97,7 +97,7 @@ pub(crate) fn set_resync_rate(
 }
 
 /// Whether a resync copies from the disk here.
-pub(crate) fn is_source(engine: &replicator::engine::Snapshot) -> bool {
+pub(crate) fn is_source(engine: &Snapshot) -> bool {
     use ReplicationState::{PausedSyncS, SyncSource, WFBitMapS};
     // A Primary that copies from the disk here to its own.
     let to_primary =
@@ -131,15 +131,13 @@ fn order_resync(
     shards: &Shards,
     order: ResyncOrder,
     timeout: Option<Duration>,
-    is_applied: impl Fn(&replicator::engine::Snapshot) -> bool,
+    is_applied: impl Fn(&Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
     shards.admin(local.resource, AdminRequest::Resync(order));
     if local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), is_applied) {
         return Ok(());
     }
-    let what = format!("no answer about the resyncs of {}", local.name());
-    let why = "the engine did not accept the command in time";
-    Err(Code::TimedOut.error(what, why))
+    Err(engine_timeout(&format!("the resyncs of {}", local.name())))
 }
 
 /// Whether there are more resources than resyncs may run in parallel. A resync into this node then waits for the

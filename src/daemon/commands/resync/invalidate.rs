@@ -29,20 +29,20 @@ use twinblk_quorum::controller::PeerClaim;
 /// Allows one `invalidate` at a time for a resource, so that a client that times out cancels only its own request.
 struct InvalidateGuard<'a> {
     all: &'a Mutex<BTreeSet<ResourceId>>,
-    mine: ResourceId,
+    resource: ResourceId,
 }
 
 impl<'a> InvalidateGuard<'a> {
-    fn of(all: &'a Mutex<BTreeSet<ResourceId>>, mine: ResourceId) -> Option<Self> {
-        let fresh = lock(all).insert(mine);
+    fn of(all: &'a Mutex<BTreeSet<ResourceId>>, resource: ResourceId) -> Option<Self> {
+        let fresh = lock(all).insert(resource);
         // Made only for the first client: dropping it lets the next one in.
-        fresh.then(|| Self { all, mine })
+        fresh.then(|| Self { all, resource })
     }
 }
 
 impl Drop for InvalidateGuard<'_> {
     fn drop(&mut self) {
-        lock(self.all).remove(&self.mine);
+        lock(self.all).remove(&self.resource);
     }
 }
 
@@ -50,7 +50,7 @@ fn lock(all: &Mutex<BTreeSet<ResourceId>>) -> MutexGuard<'_, BTreeSet<ResourceId
     all.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What decides whether data may be thrown away.
+/// The state of both replicas, which decides whether this one may be discarded.
 struct ReplicaFacts {
     engine: Snapshot,
     view: Option<View>,
@@ -71,7 +71,7 @@ pub(crate) fn invalidate(
 ) -> Outcome {
     check_peer(local.daemon, Some(from))?;
     check_running(local)?;
-    let known = known(local).ok_or_else(|| engine_silent(local.resource))?;
+    let known = gather_facts(local).ok_or_else(|| engine_silent(local.resource))?;
     if is_copying_all(&known.engine) {
         let message = format!("all of {} is being copied from {from}", local.name());
         return done(false, format!("{message} already"));
@@ -84,14 +84,14 @@ pub(crate) fn invalidate(
             "discard the data of {node}, and copy everything from {from}"
         ));
     }
-    let Some(_sole) = InvalidateGuard::of(&local.daemon.resources().invalidating, local.id())
+    let Some(_guard) = InvalidateGuard::of(&local.daemon.resources().invalidating, local.id())
     else {
         let why = "another client is waiting for the same command".to_owned();
         let what = refusing(local.daemon, local.name(), from);
         return Err(Code::OrderUnderWay.error(what, why));
     };
     let before = known.engine.invalidations;
-    let is_invalidated = |it: &Snapshot| it.invalidations > before;
+    let is_invalidated = |engine: &Snapshot| engine.invalidations > before;
     shards.admin(local.resource, AdminRequest::Invalidate);
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     if !local.wait_engine(timeout, is_invalidated) {
@@ -133,14 +133,14 @@ fn check_invalidated_despite_cancel(
     Err(Code::TimedOut.error(what, why).next(next))
 }
 
-/// Collects what decides about the order. A peer that has just started gets time for its first word about the
-/// resource.
-fn known(local: Local<'_>) -> Option<ReplicaFacts> {
+/// Reads the facts from the board. Waits briefly if the peer's daemon is heard, but has not reported on the resource
+/// yet, as just after its start.
+fn gather_facts(local: Local<'_>) -> Option<ReplicaFacts> {
     let is_complete = |known: &ReplicaFacts| known.peer.is_some() || !known.peer_seen;
-    let patient = local.daemon.wait(Timeout::Brief, |board| {
+    let complete = local.daemon.wait(Timeout::Brief, |board| {
         facts_on_board(local, board).filter(is_complete)
     });
-    patient.or_else(|| local.daemon.read(|board| facts_on_board(local, board)))
+    complete.or_else(|| local.daemon.read(|board| facts_on_board(local, board)))
 }
 
 fn facts_on_board(local: Local<'_>, board: &BoardState) -> Option<ReplicaFacts> {
@@ -296,7 +296,7 @@ fn check_not_new(
     let why = format!(
         "the replica on {node} is new: nothing of {name} was copied to it yet, so there is nothing to discard"
     );
-    Err(Code::NoDataHere.error( what, why)
+    Err(Code::NoDataHere.error(what, why)
         .next(format!(
             "it gets the data without this command; to see what it waits for: twinadm status {name} --node {node}"
         ))

@@ -11,11 +11,10 @@ use replicator::engine::{AdminRequest, Snapshot, VerifyOrder};
 use replicator::types::{DiskState, ReplicationState};
 use twinblk_api::{Code, ErrorReport, LastVerify};
 
-use crate::commands::checks::{check_mirrored, check_running, find_node};
+use crate::commands::checks::{check_mirrored, check_running, engine_timeout, find_node};
 use crate::commands::local::Local;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
-use crate::state::daemon::Daemon;
 use crate::state::replicas::is_lost;
 use crate::state::shards::Shards;
 use twinblk_host::config::ResourceConfig;
@@ -122,9 +121,8 @@ fn start_verify(
 ) -> Outcome {
     let repair = matches!(work, Compare::Repair(_));
     let name = local.name();
-    let Some(engine) = local.snapshot() else {
-        return Err(no_answer(local.resource));
-    };
+    let refused = format!("{name} is not compared");
+    let engine = local.snapshot().ok_or_else(|| no_answer(local.resource))?;
     // The engine replaces a verify that runs in the background.
     let running_verify =
         (engine.verify.as_ref()).filter(|report| is_verifying(&engine) && !report.background);
@@ -140,12 +138,11 @@ fn start_verify(
             true => format!("a repair that keeps the copy of {own} is running"),
             false => "a verify with another purpose is running".to_owned(),
         };
-        let report = Code::OrderUnderWay.error(refusing(name), why);
+        let report = Code::OrderUnderWay.error(refused, why);
         return Err(report
             .next(format!("twinadm verify {name} --stop"))
             .next("then run the command again"));
     }
-    let refused = format!("{name} is not compared");
     check_mirrored(local, &engine, &refused)?;
     if let Compare::Repair(keep) = work {
         check_good_copy(local, peers, keep.as_deref())?;
@@ -162,7 +159,7 @@ fn start_verify(
         AdminRequest::Verify(VerifyOrder::Start { repair }),
     );
     // The engine drops the order if the replicas have stopped mirroring since the check.
-    let has_begun = |it: &Snapshot| it.verifies_begun > before;
+    let has_begun = |engine: &Snapshot| engine.verifies_begun > before;
     await_verify(local, timeout, |it| {
         has_begun(it) || it.replication != ReplicationState::Established
     })?;
@@ -177,23 +174,19 @@ fn start_verify(
 /// Adds to `report` the steps that bring both replicas up to date. A diskless replica never gets there without an
 /// operator.
 pub(crate) fn with_steps_to_sync(
-    daemon: &Daemon,
+    local: Local<'_>,
     report: ErrorReport,
-    resource: &ResourceConfig,
     engine: &Snapshot,
 ) -> ErrorReport {
-    let (name, peer) = (&resource.name, daemon.peer_name());
+    let (name, peer) = (local.name(), local.peer_name());
     let is_gone = |disk| matches!(disk, DiskState::Diskless | DiskState::Failed);
     let attach = match [engine.disk, engine.peer_disk].map(is_gone) {
         [true, _] => Some(format!("twinadm attach {name}")),
         [false, true] => Some(format!("on {peer}: twinadm attach {name}")),
         [false, false] => None,
     };
-    report.steps(
-        attach
-            .into_iter()
-            .chain([format!("twinadm wait-sync {name}")]),
-    )
+    let wait = format!("twinadm wait-sync {name}");
+    report.steps(attach.into_iter().chain([wait]))
 }
 
 fn await_verify(
@@ -211,14 +204,8 @@ fn is_verifying(engine: &Snapshot) -> bool {
     engine.replication == ReplicationState::VerifyS
 }
 
-fn refusing(name: &str) -> String {
-    format!("{name} is not compared")
-}
-
 fn no_answer(resource: &ResourceConfig) -> ErrorReport {
-    let what = format!("no answer about a verify of {}", resource.name);
-    let why = "the engine did not accept the command in time";
-    Code::TimedOut.error(what, why)
+    engine_timeout(&format!("a verify of {}", resource.name))
 }
 
 #[cfg(test)]

@@ -29,53 +29,43 @@ pub(crate) fn accept_loss(
 ) -> Outcome {
     let resource = find_resource(daemon, name)?;
     let id = resource.id();
-    let lossy = daemon.read(|board| {
-        Some((
-            board.resources.get(&id)?.unaccepted_loss()?,
-            serves(board, &resource),
-        ))
-    });
-    let not_served = || {
-        Code::NobodyServes
-            .error(format!("{name} stays marked lossy"), "no node serves it")
-            .next(format!("twinadm why {name}"))
+    let (lossy_view, is_served_here) =
+        daemon.read(|board| (board.known(id).unaccepted_loss(), serves(board, &resource)));
+    let Some(view) = lossy_view else {
+        return done(false, format!("{name} is not marked lossy"));
     };
-    match lossy {
-        None => done(false, format!("{name} is not marked lossy")),
-        Some((_, true)) if asker.is_dry_run => {
-            would([format!("{name}: end the mark lossy, and allow failback")])
+    if is_served_here {
+        if asker.is_dry_run {
+            return would([format!("{name}: end the mark lossy, and allow failback")]);
         }
-        Some((view, true)) => {
-            losses.accept(id, view.number);
-            let text = format!("{name} is no longer marked lossy");
-            let entry = format!("primary --accept-loss: {text}");
-            note_command(daemon, history, id, asker, entry);
-            done(true, text)
-        }
-        Some((view, false)) if view.primary == daemon.peer() && asker.relayed_by.is_none() => {
-            let resource = name.to_owned();
-            let verb = Verb::AcceptLoss { resource };
-            if asker.is_dry_run {
-                let plan = peers
-                    .ask(rpc::dry_run(&verb))
-                    .map_err(RpcError::of_dry_run)?;
-                return Ok(Reply::Plan(Box::new(plan)));
-            }
-            let reply = peers.ask(rpc::verb(verb))?;
-            follow_accepted_losses(daemon, losses, peers);
-            Ok(reply.into())
-        }
-        Some((view, false)) if view.primary == daemon.peer() => {
-            let what = format!("{name} stays marked lossy");
-            Err(Code::NobodyServes
-                .error(what, "that node is not its Primary")
-                .next(format!(
-                    "twinadm primary {name} --accept-loss --node {}",
-                    daemon.peer_name()
-                )))
-        }
-        Some(_) => Err(not_served()),
+        losses.accept(id, view.number);
+        let text = format!("{name} is no longer marked lossy");
+        let entry = format!("primary --accept-loss: {text}");
+        note_command(daemon, history, id, asker, entry);
+        return done(true, text);
     }
+    let what = format!("{name} stays marked lossy");
+    if view.primary != daemon.peer() {
+        let report = Code::NobodyServes.error(what, "no node serves it");
+        return Err(report.next(format!("twinadm why {name}")));
+    }
+    // A request is forwarded only once.
+    if asker.relayed_by.is_some() {
+        let peer = daemon.peer_name();
+        let report = Code::NobodyServes.error(what, "that node is not its Primary");
+        return Err(report.next(format!(
+            "twinadm primary {name} --accept-loss --node {peer}"
+        )));
+    }
+    let resource = name.to_owned();
+    let verb = Verb::AcceptLoss { resource };
+    if asker.is_dry_run {
+        let plan = peers.ask(rpc::dry_run(&verb));
+        return Ok(Reply::Plan(Box::new(plan.map_err(RpcError::of_dry_run)?)));
+    }
+    let reply = peers.ask(rpc::verb(verb))?;
+    follow_accepted_losses(daemon, losses, peers);
+    Ok(reply.into())
 }
 
 /// Learns which losses were accepted on the peer. Asks only while a view of the peer is shown as lossy here.
@@ -95,8 +85,8 @@ pub(crate) fn follow_accepted_losses(daemon: &Daemon, losses: &AcceptedLosses, p
     let theirs = peers.view(None);
     for (id, view) in lossy {
         let shown = theirs.resource(&daemon.resource_name(id));
-        if shown.is_some_and(|it| {
-            it.role == Some(Role::Primary) && it.view == Some(view.number.0) && !it.lossy
+        if shown.is_some_and(|shown| {
+            shown.role == Some(Role::Primary) && shown.view == Some(view.number.0) && !shown.lossy
         }) {
             losses.accept(id, view.number);
         }

@@ -85,7 +85,7 @@ pub(crate) fn check_assume_clean_matches(local: Local<'_>) -> Result<(), ErrorRe
 /// Refuses to make a copy Primary that was only declared equal and never compared. If it is not equal, guests
 /// would continue on other data, and the next comparison would copy these over the good ones.
 pub(crate) fn check_compared(local: Local<'_>) -> Result<(), ErrorReport> {
-    if !local.engine(|it| it.equality == Equality::Assumed) {
+    if !local.engine(|engine| engine.equality == Equality::Assumed) {
         return Ok(());
     }
     let (name, node) = (local.name(), local.node_name());

@@ -16,34 +16,37 @@ use twinblk_host::config::ResourceConfig;
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// Part of the order's timeout that is reserved for the move itself, but at most half of it.
-const MOVE_TAKES: Duration = Duration::from_secs(10);
+const HANDOVER_RESERVE: Duration = Duration::from_secs(10);
 
 /// Guests are slowed down until this is dropped.
-pub(crate) struct Hurried<'a> {
+pub(crate) struct Throttle<'a> {
     shards: &'a Shards,
     resource: &'a ResourceConfig,
 }
 
-impl Drop for Hurried<'_> {
+impl Drop for Throttle<'_> {
     fn drop(&mut self) {
         self.shards.admin(self.resource, AdminRequest::Hurry(false));
     }
 }
 
 /// Whether the peer is at most [`LAG_MAX`] behind.
-fn is_close(engine: &Snapshot) -> bool {
+fn is_lag_small(engine: &Snapshot) -> bool {
     engine
         .lag_since
         .is_none_or(|at| clock::now().since(at) <= LAG_MAX)
 }
 
 /// Slows guests down until the returned value is dropped, if the peer is more than [`LAG_MAX`] behind.
-pub(crate) fn hurry_if_behind<'a>(local: Local<'a>, shards: &'a Shards) -> Option<Hurried<'a>> {
-    if local.engine(is_close) {
+pub(crate) fn throttle_if_peer_lags<'a>(
+    local: Local<'a>,
+    shards: &'a Shards,
+) -> Option<Throttle<'a>> {
+    if local.engine(is_lag_small) {
         return None;
     }
     shards.admin(local.resource, AdminRequest::Hurry(true));
-    Some(Hurried {
+    Some(Throttle {
         shards,
         resource: local.resource,
     })
@@ -56,13 +59,13 @@ pub(crate) fn let_peer_catch_up<'a>(
     shards: &'a Shards,
     command: &str,
     timeout: Duration,
-) -> Result<Option<Hurried<'a>>, ErrorReport> {
-    let Some(hurried) = hurry_if_behind(local, shards) else {
+) -> Result<Option<Throttle<'a>>, ErrorReport> {
+    let Some(throttle) = throttle_if_peer_lags(local, shards) else {
         return Ok(None);
     };
-    let time_limit = timeout.saturating_sub(MOVE_TAKES).max(timeout / 2);
-    if local.wait_engine(time_limit, is_close) {
-        return Ok(Some(hurried));
+    let time_limit = timeout.saturating_sub(HANDOVER_RESERVE).max(timeout / 2);
+    if local.wait_engine(time_limit, is_lag_small) {
+        return Ok(Some(throttle));
     }
     let (name, peer) = (local.name(), local.peer_name());
     let what = format!("{peer} cannot serve {name} yet");

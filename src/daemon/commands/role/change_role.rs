@@ -17,7 +17,7 @@ use super::pre_promote::waive_hook;
 use crate::commands::checks::{check_running, foresee, order_result};
 use crate::commands::guest::halted::check_not_halted;
 use crate::commands::guest::kills::name_kill;
-use crate::commands::guest::stop::stop_guest;
+use crate::commands::guest::stop::{GuestStopped, stop_guest};
 use crate::commands::local::Local;
 use crate::commands::power::cluster::check_not_stopped;
 use crate::commands::resource::idle_clients::{forget_idle_clients, idle_clients, idle_passed_on};
@@ -27,14 +27,15 @@ use crate::commands::{Outcome, done};
 use crate::quorum::handle::QuorumHandle;
 use crate::report::errors;
 use crate::report::progress::Progress;
+use crate::state::board::ResourceBoard;
 use crate::state::daemon::{Daemon, timing};
 use crate::tasks::claims::Claims;
 use twinblk_datapath::snapshot::NbdClient;
-use twinblk_host::config::service_of;
+use twinblk_host::config::{ResourceConfig, service_of};
 use twinblk_host::wait::{Deadline, Timeout, Wait};
 use twinblk_net::request::Answers;
 use twinblk_policy::guests::Stop;
-use twinblk_quorum::controller::Command;
+use twinblk_quorum::controller::{Command, Done};
 
 /// Carries out `primary`. With `skips_hook` the hook `pre-promote` is not asked.
 pub(crate) fn promote(
@@ -174,22 +175,20 @@ pub(crate) fn demote(
 ) -> Outcome {
     let mut progress = Progress::new(answers);
     check_running(local)?;
-    let _passing = check_not_suspended(local, claims, force)?;
+    let _suspension_guard = check_not_suspended(local, claims, force)?;
     check_majority(local, Command::Secondary)?;
-    // The guard `stopped` below lives until this function ends. If the order has failed, dropping it starts the guest
-    // again.
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     if local.is_dry_run {
         return plan_demotion(local, quorum, Command::Secondary, force, timeout);
     }
-    await_other_clients_gone(local, Command::Secondary, force, timeout)?;
-    let stopped = stop_guest(local, Stop::ordered(force), &mut progress)?;
-    await_clients_gone(local, Command::Secondary, force, timeout)?;
-    let outcome = quorum.order(local.resource, Command::Secondary, timeout, || {
-        progress.remind(|| errors::demotion_progress_line(local.resource));
-        !progress.is_unheard()
-    });
-    let ended = order_result(local, Command::Secondary, timeout, outcome)?;
+    let (stopped, ended) = stop_guest_and_order(
+        local,
+        quorum,
+        Command::Secondary,
+        force,
+        timeout,
+        &mut progress,
+    )?;
     local.wait_engine(Timeout::Commit, |engine| engine.role != Role::Primary);
     let (name, node) = (local.name(), local.node_name());
     let outcome = match ended.already {
@@ -202,6 +201,30 @@ pub(crate) fn demote(
     name_kill(outcome, local.resource, stopped.kill())
 }
 
+/// The steps that `secondary` and `down` share: stops the guest, waits for the clients to leave, and gives the
+/// controller the `order`. The guest stays off until the returned guard is dropped. After an error it starts again, if
+/// this node is still Primary.
+pub(crate) fn stop_guest_and_order(
+    local: Local<'_>,
+    quorum: &QuorumHandle,
+    order: Command,
+    force: bool,
+    timeout: Duration,
+    progress: &mut Progress<'_>,
+) -> Result<(GuestStopped, Done), ErrorReport> {
+    // If other clients stay, refuse while the guest still runs, and not after it was stopped for nothing.
+    if local.has_guest() {
+        await_clients_gone(local, order, force, timeout)?;
+    }
+    let stopped = stop_guest(local, Stop::ordered(force), progress)?;
+    await_clients_gone(local, order, force, timeout)?;
+    let outcome = quorum.order(local.resource, order, timeout, || {
+        progress.remind(|| errors::demotion_progress_line(local.resource));
+        !progress.is_unheard()
+    });
+    Ok((stopped, order_result(local, order, timeout, outcome)?))
+}
+
 /// The dry run of `secondary` or `down`, from the step on that stops the guest.
 pub(crate) fn plan_demotion(
     local: Local<'_>,
@@ -212,9 +235,7 @@ pub(crate) fn plan_demotion(
 ) -> Outcome {
     await_clients_gone(local, order, force, timeout)?;
     if !force {
-        check_not_halted(local, || {
-            format!("{} stays on {}", local.name(), local.node_name())
-        })?;
+        check_not_halted(local, || local.stays_here_text())?;
     }
     let changes = foresee(local, quorum, order, timeout)?;
     let is_down = order == Command::Down;
@@ -234,20 +255,6 @@ pub(crate) fn plan_demotion(
     ])
 }
 
-/// Waits for clients other than the guest to leave, before the guest is stopped. If they stay, the order is
-/// refused while the guest still runs, and not after it was stopped for nothing.
-pub(crate) fn await_other_clients_gone(
-    local: Local<'_>,
-    order: Command,
-    force: bool,
-    timeout: Duration,
-) -> Result<(), ErrorReport> {
-    match local.has_guest() {
-        true => await_clients_gone(local, order, force, timeout),
-        false => Ok(()),
-    }
-}
-
 /// Waits a while for NBD clients to leave that the order would cut off: those of a Primary, and for `down` also
 /// those that a Secondary forwards. Refuses, naming them, if they stay. The same applies to processes that will
 /// connect again. A running guest does not count, since the order stops it.
@@ -263,66 +270,99 @@ pub(crate) fn await_clients_gone(
     check_not_mapped(local)?;
     let until = Deadline::after(Timeout::Thread.get().min(timeout));
     let mut wait = Wait::new(until);
-    let (mut clients, mut role) = (Vec::new(), Role::Primary);
-    let (mut cuts_off_clients, mut guest) = (false, None);
-    let has_mounts = service_of(local.resource).is_some_and(|it| !it.mounts.is_empty());
-    let mut has_service = false;
-    let idle = loop {
-        let left = local.daemon.wait(until, |board| {
-            let known = board.resources.get(&local.id());
-            let shard = board.shard_state(local.id());
-            let shard =
-                shard.filter(|it| order == Command::Down || it.engine.role == Role::Primary);
-            cuts_off_clients = shard.is_some();
-            role = shard.map_or(role, |it| it.engine.role);
-            clients = shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec());
-            // A guest that counts as stopped but runs was migrated here: no order stops it, so it counts as a
-            // client.
-            let shown = known.and_then(|it| it.guest.shown.as_ref());
-            guest = shown
-                .filter(|it| it.stopped.is_none())
-                .and_then(|it| it.pid);
-            clients.retain(|it| guest.is_none() || it.pid != guest);
-            // A running service's own block device does not count either: stopping the service unmounts it.
-            has_service = has_mounts && shown.is_some_and(|it| it.here);
-            clients.retain(|it| !(has_service && it.is_device));
-            // A backup does not hold up a change of roles.
-            clients.retain(|it| order == Command::Down || !it.only_reads);
-            clients.is_empty().then_some(())
+    loop {
+        let mut users = None;
+        local.daemon.wait(until, |board| {
+            users = Users::affected_by(order, local.resource, board.known(local.id()));
+            users
+                .as_ref()
+                .is_none_or(|users| users.connected.is_empty())
+                .then_some(())
         });
-        if left.is_none() {
-            break Vec::new();
+        let Some(users) = users else {
+            return Ok(());
+        };
+        let stays = match users.role {
+            Role::Primary => "stays Primary",
+            Role::Secondary | Role::Unknown => "stays up",
+        };
+        let what = format!("{} {stays} on {}", local.name(), local.node_name());
+        if !users.connected.is_empty() {
+            let why = format!(
+                "NBD clients are attached: {}",
+                client_names(&users.connected)
+            );
+            return Err(Code::ClientsAttached.error(what, why));
         }
-        // No client is connected. Check for idle ones: processes that had the volume open, and will reconnect at their
-        // next request.
-        let mut idle = match role {
-            _ if !cuts_off_clients => Vec::new(),
+        // Idle clients have the volume open without a connection, and reconnect at their next request.
+        let mut idle = match users.role {
             Role::Primary => idle_clients(local),
             Role::Secondary | Role::Unknown => idle_passed_on(local),
         };
-        idle.retain(|it| guest.is_none() || it.pid != guest);
-        idle.retain(|it| !(has_service && it.is_device));
+        idle.retain(|client| !users.is_workload(client));
         if idle.is_empty() {
             return Ok(());
         }
         if wait.pause().is_err() {
-            break idle;
+            let why = format!("{} has it, and will connect again", client_names(&idle));
+            return Err(Code::ClientsAttached
+                .error(what, why)
+                .next("stop that process, or use --force")
+                .next(forget_idle_clients(local)));
         }
-    };
-    let stays = match role {
-        Role::Primary => "stays Primary",
-        Role::Secondary | Role::Unknown => "stays up",
-    };
-    let what = format!("{} {stays} on {}", local.name(), local.node_name());
-    if !idle.is_empty() {
-        let why = format!("{} has it, and will connect again", client_names(&idle));
-        return Err(Code::ClientsAttached
-            .error(what, why)
-            .next("stop that process, or use --force")
-            .next(forget_idle_clients(local)));
     }
-    let why = format!("NBD clients are attached: {}", client_names(&clients));
-    Err(Code::ClientsAttached.error(what, why))
+}
+
+/// Who uses a resource on this node at one moment.
+struct Users {
+    role: Role,
+    /// The connected clients that are in the way of the order.
+    connected: Vec<NbdClient>,
+    /// The process of the guest that the order stops.
+    guest_pid: Option<i32>,
+    /// A service runs here, and has mounted the resource's block devices. Stopping it unmounts them.
+    has_mounting_service: bool,
+}
+
+impl Users {
+    /// `None` if `order` cuts off no client: the resource has no engine here, or it stays up as a Secondary.
+    fn affected_by(
+        order: Command,
+        resource: &ResourceConfig,
+        known: &ResourceBoard,
+    ) -> Option<Self> {
+        let (shard, shown) = (known.shard.as_ref()?, known.guest.shown.as_ref());
+        let (role, is_down) = (shard.engine.role, order == Command::Down);
+        if !is_down && role != Role::Primary {
+            return None;
+        }
+        let has_mounts = service_of(resource).is_some_and(|service| !service.mounts.is_empty());
+        let mut users = Self {
+            role,
+            connected: Vec::new(),
+            // A guest that counts as stopped but runs was migrated here. No order stops it, so it counts as a client.
+            guest_pid: shown
+                .filter(|shown| shown.stopped.is_none())
+                .and_then(|shown| shown.pid),
+            has_mounting_service: has_mounts && shown.is_some_and(|shown| shown.here),
+        };
+        // A backup, which only reads, does not hold up a change of roles.
+        let is_in_way =
+            |client: &&NbdClient| !users.is_workload(client) && (is_down || !client.only_reads);
+        users.connected = shard
+            .nbd_clients
+            .iter()
+            .filter(is_in_way)
+            .cloned()
+            .collect();
+        Some(users)
+    }
+
+    /// Whether `client` is the guest or service that the order stops.
+    fn is_workload(&self, client: &NbdClient) -> bool {
+        self.guest_pid.is_some() && client.pid == self.guest_pid
+            || self.has_mounting_service && client.is_device
+    }
 }
 
 pub(crate) fn client_names(clients: &[NbdClient]) -> String {

@@ -5,7 +5,8 @@ use twinblk_api::{Code, ErrorReport};
 use crate::commands::local::Local;
 use crate::state::replicas;
 
-/// Only `move --restart` skips this check: an administrator chooses the other copy with it.
+/// Refuses on a Primary if a verify has found unrepaired differences between the replicas, or if its result is lost.
+/// `move --restart` skips this check: an administrator chooses the other copy with it.
 pub(crate) fn check_copies_agree(local: Local<'_>) -> Result<(), ErrorReport> {
     if !local.is_primary() || !local.read(replicas::differs) {
         return Ok(());

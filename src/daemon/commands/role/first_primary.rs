@@ -10,7 +10,6 @@
 //! has one is not new.
 
 use std::path::PathBuf;
-use std::sync::mpsc;
 
 use replicator::engine::AdminRequest;
 use replicator::meta::{ReplicaState, Superblock};
@@ -34,6 +33,7 @@ use twinblk_host::disk_owner::{
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_net::request::Asker;
+use twinblk_os::threads::in_pool;
 use twinblk_policy::first_promotion::{self, Approval, FirstPromotionRefusal, PeerDisks};
 
 /// Reads the peer's answer. `is_alive`: whether the peer is still heard. Asked only if it did not answer.
@@ -73,11 +73,9 @@ pub(crate) fn check_first_primary(
         None => PeerDisks::Absent,
     };
     let here = new_disks(daemon, local.resource);
-    let decided = first_promotion::decide(here.as_deref(), &there, force);
-    if decided.map_err(|it| first_promotion_error(daemon, local.name(), it))?
-        == Approval::OverwritesPeer
-        && !local.is_dry_run
-    {
+    let approval = first_promotion::decide(here.as_deref(), &there, force)
+        .map_err(|refusal| first_promotion_error(daemon, local.name(), refusal))?;
+    if approval == Approval::OverwritesPeer && !local.is_dry_run {
         // Without an answer the peer refuses to have its data overwritten, and `status` says what to do.
         ask(true).ok();
     }
@@ -101,9 +99,9 @@ pub(crate) fn allow_overwrite_by_peer(local: Local<'_>, shards: &Shards) -> Outc
     match local.presence() {
         Presence::Away => {
             let names = local.resource.replica_ids();
-            let change = |it: &mut Superblock| {
-                if it.node == daemon.node() && names.contains(&it.resource) {
-                    it.allow_overwrite_by_peer();
+            let change = |superblock: &mut Superblock| {
+                if superblock.node == daemon.node() && names.contains(&superblock.resource) {
+                    superblock.allow_overwrite_by_peer();
                 }
             };
             change_superblock(&local.resource.meta(daemon.node()), change).map_err(|error| {
@@ -122,16 +120,13 @@ pub(crate) fn new_disks(daemon: &Daemon, resource: &ResourceConfig) -> Option<Ve
     let replicas = resource.volumes.iter().map(|it| it.replica(daemon.node()));
     let meta = resource.meta(daemon.node());
     let disks: Vec<_> = replicas.map(|it| it.disk.clone()).collect();
-    let (found, told) = mpsc::channel();
-    // Fails if the caller has given up waiting for a disk that hung.
-    let look = move || {
-        found
-            .send(examine_new_disks(&meta, &disks))
-            .unwrap_or_default()
-    };
-    let thread = std::thread::Builder::new().name("look".to_owned());
-    thread.spawn(look).ok()?;
-    Wait::new(Timeout::Disk).recv(&told).known()
+    // On a thread of its own, so that this one can give up on a disk that hangs.
+    let results = in_pool(
+        "examine-disks",
+        1,
+        [move || examine_new_disks(&meta, &disks)],
+    );
+    Wait::new(Timeout::Disk).recv(&results[0]).known()
 }
 
 fn first_promotion_error(
@@ -147,8 +142,11 @@ fn first_promotion_error(
     };
     let primary = format!("twinadm primary {name}");
     let not_yet = |id: Code, why: String| {
-        id.error( format!("{what} yet"), why).next(format!("try again: {primary}")).next(format!(
-"if the data of {node} is good, and that of the other node may be lost: {primary} --force"))
+        let force = format!(
+            "if the data of {node} is good, and that of the other node may be lost: {primary} --force"
+        );
+        let report = id.error(format!("{what} yet"), why);
+        report.next(format!("try again: {primary}")).next(force)
     };
     match refusal {
         FirstPromotionRefusal::TimedOut { here } => {
@@ -170,7 +168,7 @@ fn first_promotion_error(
                 "{disk} of {on} was all zeroes when it was attached, but was written to since: this data would \
                  not be copied"
             );
-            Code::DataElsewhere.error( what, why)
+            Code::DataElsewhere.error(what, why)
                 .next(format!(
                     "on {on}, so that the disk is checked again: twinadm down {name}; twinadm up {name}"
                 ))
@@ -196,7 +194,7 @@ fn first_promotion_error(
                 describe_content(here, node),
                 describe_content(there, peer)
             );
-            Code::DataElsewhere.error( what, why)
+            Code::DataElsewhere.error(what, why)
                 .next(format!(
                     "if the data of {node} is good, and that of {peer} may be lost: {primary} --force"
                 ))
@@ -213,7 +211,7 @@ fn first_promotion_error(
                 size_text(there.volume_bytes)
             );
             let (bytes, disk) = (here.volume_bytes, quoted(&there.disk));
-            Code::DataElsewhere.error( what, why)
+            Code::DataElsewhere.error(what, why)
                 .next(format!(
                     "on {peer}: lvextend -L {bytes}b {disk} (a file: truncate -s {bytes} {disk})"
                 ))

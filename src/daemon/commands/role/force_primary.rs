@@ -8,14 +8,14 @@
 use std::time::Duration;
 
 use replicator::types::{NodeId, ViewNumber};
-use twinblk_api::{Code, ErrorReport};
+use twinblk_api::{Code, ErrorReport, rfc3339_seconds};
 
 use crate::commands::Outcome;
-use crate::commands::checks::{check_running, steps_without_vote};
+use crate::commands::checks::{ask_controller, check_running, steps_without_vote};
 use crate::commands::local::Local;
 use crate::commands::query::why::{self, controller_silent};
 use crate::commands::role::change_role::promote;
-use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::quorum::handle::QuorumHandle;
 use crate::state::board::ResourceBoard;
 use crate::state::daemon::{Daemon, timing};
 use crate::state::guest_state::is_heard;
@@ -37,9 +37,10 @@ fn is_stuck(why: &Why) -> bool {
 /// Whether the order without force would fail, or wait for voters that may never come.
 fn needs_force(why: &Why) -> bool {
     let is_lasting = |blocker: &Blocker| {
-        let in_vain = blocker.may_need_force() || matches!(blocker, Blocker::NoQuorum { .. });
+        let needs_operator =
+            blocker.may_need_force() || matches!(blocker, Blocker::NoQuorum { .. });
         // With `--force` the hook is not asked, and no data need to be given up for that.
-        in_vain || (!blocker.may_clear_by_waiting() && *blocker != Blocker::HookRefused)
+        needs_operator || (!blocker.may_clear_by_waiting() && *blocker != Blocker::HookRefused)
     };
     why.view.is_some() && (is_stuck(why) || why.order_blockers.iter().any(is_lasting))
 }
@@ -86,26 +87,24 @@ pub(crate) fn force_primary(
     // A node that has just died still seems alive, and then there may be no majority. The order would wait in
     // vain, so it waits only until that is clear, and then says what force would lose.
     let grant = timing(local.daemon.config().quorum.timing).grant;
-    let time_limit = match quorum.ask(Question::Why(local.id())) {
-        Some(Answer::Why(Some(why))) if why.view.is_some() => silence_timeout(
+    let ask = || {
+        ask_controller(local.daemon, quorum, local.id())
+            .ok()
+            .flatten()
+    };
+    let time_limit = match ask() {
+        Some(why) if why.view.is_some() => silence_timeout(
             &why.order_blockers,
             grant.max(why.grant.remaining.unwrap_or_default()),
         ),
         _ => None,
     };
-    let timeout = match (timeout, time_limit) {
-        (Some(wanted), Some(time_limit)) => Some(wanted.min(time_limit)),
-        (wanted, time_limit) => wanted.or(time_limit),
-    };
-    promote(local, quorum, order, true, timeout, answers).map_err(|refusal| {
-        match quorum.ask(Question::Why(local.id())) {
-            Some(Answer::Why(Some(why)))
-                if needs_force(&why) && !is_refused_despite_force(&why) =>
-            {
-                would_lose(local, history, &why)
-            }
-            _ => without_own_command(refusal, local.name()),
+    let timeout = timeout.into_iter().chain(time_limit).min();
+    promote(local, quorum, order, true, timeout, answers).map_err(|refusal| match ask() {
+        Some(why) if needs_force(&why) && !is_refused_despite_force(&why) => {
+            would_lose(local, history, &why)
         }
+        _ => without_own_command(refusal, local.name()),
     })
 }
 
@@ -130,7 +129,7 @@ pub(crate) fn forced_order(
             "to see what to do with it: twinadm status {name} --node {node}"
         )));
     }
-    let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(local.id())) else {
+    let Some(why) = ask_controller(local.daemon, quorum, local.id())? else {
         return Err(controller_silent(local.daemon));
     };
     // Whether the order can do without force is decided by the controller.
@@ -152,9 +151,12 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
     let peer = local.peer_name();
     let engine = local.snapshot();
     let resync_snapshot = local.read(|known| known.snapshot.clone());
-    let told = why::told(local, why, engine.as_ref());
-    let mut reasons = vec![format!("this would lose {}", told.force_loses().0)];
-    reasons.push(peer_words(daemon, why));
+    let explanation = why::Explanation::of(local, why, engine.as_ref());
+    let mut reasons = vec![format!(
+        "this would lose {}",
+        explanation.force_loses().text
+    )];
+    reasons.push(describe_peer(daemon, why));
     if let Some(view) = &why.view {
         let is_in_sync = view.in_sync.contains(daemon.node());
         let state = if is_in_sync { "in sync" } else { "outdated" };
@@ -167,7 +169,7 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
     if why
         .order_blockers
         .iter()
-        .any(|it| matches!(it, Blocker::NoQuorum { .. }))
+        .any(|blocker| matches!(blocker, Blocker::NoQuorum { .. }))
         || is_stuck(why)
     {
         reasons.push(format!(
@@ -213,7 +215,9 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
     };
     // An interrupted resync has left this replica inconsistent, and the snapshot from before that resync can still
     // restore a consistent copy.
-    if told.is_outdated_and_inconsistent() && resync_snapshot.is_some_and(|it| it.is_way_back()) {
+    if explanation.is_outdated_and_inconsistent()
+        && resync_snapshot.is_some_and(|it| it.is_way_back())
+    {
         report = report.next(format!(
             "if {peer} is lost permanently, first go back to the complete copy from before the resync, on {node}: \
              twinadm undo-resync {name}"
@@ -228,13 +232,10 @@ fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
 }
 
 /// Whether the peer may be serving, as far as this node can tell.
-fn peer_words(daemon: &Daemon, why: &Why) -> String {
+fn describe_peer(daemon: &Daemon, why: &Why) -> String {
     let peer = daemon.peer();
     let name = daemon.node_name(peer);
-    let seen = daemon.read(|board| {
-        let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
-        voter.map(|voter| (voter.seen, voter.last_seen))
-    });
+    let voter = daemon.read(|board| Some(board.node.as_ref()?.voters[peer.index()]));
     let alone = why.view.is_some_and(|view| {
         view.primary == peer && !view.in_sync.contains(daemon.node()) && peer != NodeId::ARBITRATOR
     });
@@ -243,10 +244,13 @@ fn peer_words(daemon: &Daemon, why: &Why) -> String {
     } else {
         "it may be serving"
     };
-    match seen {
+    match voter.map(|voter| (voter.seen, voter.last_seen)) {
         Some((true, _)) => format!("{name} answers, and reports that it does not serve"),
         Some((false, Some(ago))) => {
-            format!("{name} was last seen {} ago: {serves}", seconds(ago))
+            format!(
+                "{name} was last seen {:.1} s ago: {serves}",
+                ago.as_secs_f64()
+            )
         }
         _ => format!("{name} has not been seen since the daemon here started: {serves}"),
     }
@@ -260,15 +264,8 @@ fn view_time_text(history: &History, resource: &ResourceConfig, view: u64) -> St
         .rev()
         .find(|entry| entry.view == Some(view));
     entry.map_or_else(String::new, |entry| {
-        format!(
-            ", recorded at {}",
-            twinblk_api::rfc3339_seconds(entry.unix_millis)
-        )
+        format!(", recorded at {}", rfc3339_seconds(entry.unix_millis))
     })
-}
-
-fn seconds(span: Duration) -> String {
-    format!("{:.1} s", span.as_secs_f64())
 }
 
 #[cfg(test)]

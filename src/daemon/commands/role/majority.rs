@@ -15,7 +15,7 @@ use twinblk_quorum::controller::{Blocker, Command, OrderRefusal};
 /// Number of reachable voters that have a vote: the same count by which the controller decides the order.
 pub(crate) fn votes_seen(board: &BoardState, resource: &ResourceConfig) -> usize {
     let controller = board.controller_state(resource.id());
-    controller.map_or(1, |it| it.votes_seen)
+    controller.map_or(1, |controller| controller.votes_seen)
 }
 
 /// Refuses an order that would be refused anyway after its guest was stopped: without a majority nobody can
@@ -26,10 +26,10 @@ pub(crate) fn check_majority(local: Local<'_>, order: Command) -> Result<(), Err
     }
     let may_begin = local.daemon.wait(Timeout::Peer, |board| {
         let controller = board.controller_state(local.id());
-        let serves = controller.is_some_and(|it| it.activated);
+        let serves = controller.is_some_and(|controller| controller.activated);
         let seen = votes_seen(board, local.resource);
         // A view that was forced without the other voters needs no vote but this node's.
-        let view = controller.and_then(|it| it.view.as_ref());
+        let view = controller.and_then(|controller| controller.view.as_ref());
         let needed = view.map_or(VoterSet::MAJORITY, |it| it.voters.needed());
         (seen >= needed || !serves).then_some(())
     });

@@ -6,7 +6,8 @@
 //! the placement file, and suspends failback until `twinadm up`. That file also has each resource's `Trial`, which
 //! records whether its guest has failed to start here.
 //!
-//! The file ends with this node's ping results, by which placement compares the two hosts' networks.
+//! [`reached`] and [`lost_addresses`] return this node's ping results, by which placement compares the two hosts'
+//! networks.
 //!
 //! An *order by hand* is such a `move` or `primary`. `Chosen` says where it puts the resource: on this node (`Here`) or
 //! on the peer (`Away`).
@@ -15,7 +16,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use replicator::io::clock;
-use replicator::types::{Failback, Failover};
+use replicator::types::{Failback, Failover, NodeId};
 use twinblk_api::{PlacementStatus, Reply, Verb};
 
 use crate::commands::checks::describe_asker;
@@ -44,22 +45,18 @@ pub(crate) fn begin_choice(
     verb: &Verb,
     asker: Asker,
 ) -> Option<Choice> {
-    let (name, chosen) = match verb {
-        Verb::Move { resource, to, .. } => {
-            let to = daemon.config().node_id(to)?;
-            let chosen = match to == daemon.node() {
-                true => Chosen::Here,
-                false => Chosen::Away,
-            };
-            (resource, (to.is_data()).then_some(chosen)?)
-        }
-        Verb::Primary { resource, .. } => (resource, Chosen::Here),
+    let (name, target) = match verb {
+        Verb::Move { resource, to, .. } => (resource, daemon.config().node_id(to)?),
+        Verb::Primary { resource, .. } => (resource, daemon.node()),
         _ => return None,
     };
-    let resource = daemon.resources().named(name)?;
-    let bypassed_node = match chosen {
-        Chosen::Away => daemon.node(),
-        Chosen::Here | Chosen::Unknown => daemon.peer(),
+    let resource = daemon
+        .resources()
+        .named(name)
+        .filter(|_| target.is_data())?;
+    let (chosen, bypassed_node) = match target == daemon.node() {
+        true => (Chosen::Here, daemon.peer()),
+        false => (Chosen::Away, daemon.node()),
     };
     if resource.prefer != Some(bypassed_node) {
         return None;
@@ -76,7 +73,7 @@ pub(crate) fn begin_choice(
     Some(Choice {
         is_dry_run: asker.is_dry_run,
         resource: name.clone(),
-        chosen,
+        preferred: bypassed_node,
         is_new: before.is_none_or(|before| before.chosen != chosen),
     })
 }
@@ -119,11 +116,7 @@ pub(crate) fn end_choice(
     {
         // Suspending failback is a change, even if the resource was already on that node.
         *changed = true;
-        let preferred = match choice.chosen {
-            Chosen::Away => daemon.node(),
-            Chosen::Here | Chosen::Unknown => daemon.peer(),
-        };
-        let preferred = daemon.node_name(preferred);
+        let preferred = daemon.node_name(choice.preferred);
         let node = daemon.name();
         *message += &format!(
             "; it goes back to {preferred} automatically only after: twinadm up {name} --node {node}"
@@ -220,7 +213,7 @@ pub(crate) fn place_of(
     let blockers = migration_blockers(&local.daemon.board, name);
     let mark = placement_file.mark(local.name());
     // The times of the latest automatic moves away from this node. Too many of them pause failback.
-    let went = placement_file.went(name);
+    let departures = placement_file.went(name);
     Some(placement::tell(&placement::PlacementDescription {
         names: local.names(),
         is_preferred: prefer == local.daemon.node(),
@@ -232,7 +225,7 @@ pub(crate) fn place_of(
             false => obstacle.as_deref().or(failed.as_deref()),
         },
         migration_blocker: blockers.first().map(|it| it.what.as_str()),
-        went: &went,
+        went: &departures,
         is_verify_lost: is_result_lost(&local.daemon.board, local.id()),
         failback: &placement::policy_text(&placement_policy(local.daemon, local.resource)),
         shown,
@@ -244,7 +237,8 @@ pub(crate) fn place_of(
 /// An order by hand against a preference, while it is carried out.
 pub(crate) struct Choice {
     resource: String,
-    chosen: Chosen,
+    /// The preferred node, which the order bypasses.
+    preferred: NodeId,
     /// Whether no earlier order had chosen the same.
     is_new: bool,
     /// Nothing is recorded.

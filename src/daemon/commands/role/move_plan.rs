@@ -5,11 +5,12 @@
 //! guest. A dry run returns that plan. A drain makes it before it changes anything, and begins only if nothing in it is
 //! refused.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use twinblk_api::{Code, CommandPlan, ErrorReport, GuestFate, GuestPlan, Reply};
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::libvirt::Listed;
+use twinblk_host::libvirt::{Libvirt, LibvirtError, Listed};
 use twinblk_policy::guests::Stop;
 use twinblk_policy::reception::Reason;
 
@@ -199,9 +200,7 @@ pub(crate) fn guest_plan(local: Local<'_>, stop: Stop) -> Option<GuestPlan> {
     use GuestFate::{MigratesLive, Reboots, StaysOff};
 
     let guest = local.guest()?;
-    let is_stopped = local
-        .daemon
-        .read(|board| board.power.stays_off(local.name()))
+    let is_stopped = local.stays_off()
         || local
             .guest_shown()
             .is_some_and(|shown| shown.is_switched_off);
@@ -238,19 +237,14 @@ pub(crate) fn guests_left(daemon: &Daemon, planned: &[GuestPlan]) -> Vec<GuestPl
         .iter()
         .filter(|resource| Local::new(daemon, resource).has_guest() && !is_planned(&resource.name))
         .map(|resource| plan_of(resource, GuestFate::GoesDown, Some("it is not moved")));
-    let protected = Vec::from_iter(all.iter().filter_map(|resource| libvirt_domain(resource)));
-    let active = match protected.is_empty() {
-        true => Vec::new(),
-        false => daemon
-            .libvirt()
-            .best_effort()
-            .names(Listed::Active)
-            .unwrap_or_default(),
+    let others = match all
+        .iter()
+        .any(|resource| libvirt_domain(resource).is_some())
+    {
+        true => unprotected_guests(&daemon.libvirt().best_effort(), &all).unwrap_or_default(),
+        false => Vec::new(),
     };
-    let others = active
-        .into_iter()
-        .filter(|domain| !protected.contains(&domain.as_str()));
-    let others = others.map(|domain| GuestPlan {
+    let others = others.into_iter().map(|domain| GuestPlan {
         guest: Some(domain),
         resource: None,
         fate: GuestFate::GoesDown,
@@ -259,6 +253,20 @@ pub(crate) fn guests_left(daemon: &Daemon, planned: &[GuestPlan]) -> Vec<GuestPl
         interrupted: true,
     });
     managed.chain(others).collect()
+}
+
+/// The running libvirt domains that none of `resources` has as its guest.
+fn unprotected_guests(
+    libvirt: &Libvirt,
+    resources: &[Arc<ResourceConfig>],
+) -> Result<Vec<String>, LibvirtError> {
+    let mut active = libvirt.names(Listed::Active)?;
+    active.retain(|domain| {
+        resources
+            .iter()
+            .all(|resource| libvirt_domain(resource) != Some(domain))
+    });
+    Ok(active)
 }
 
 /// For `--live-only`: refuses unless it is certain that the host has no client or guest which twinblk does not move.
@@ -270,18 +278,17 @@ pub(crate) fn check_all_managed(daemon: &Daemon) -> Result<(), ErrorReport> {
             return Err(refusal(format!("{clients} would lose {}", resource.name)));
         }
     }
-    let protected = Vec::from_iter(all.iter().filter_map(|resource| libvirt_domain(resource)));
     let libvirt = daemon.libvirt();
-    if protected.is_empty() && lacks_libvirt(libvirt.uri()) {
+    if all
+        .iter()
+        .all(|resource| libvirt_domain(resource).is_none())
+        && lacks_libvirt(libvirt.uri())
+    {
         return Ok(());
     }
-    let active = libvirt
-        .names(Listed::Active)
+    let unprotected = unprotected_guests(&libvirt, &all)
         .map_err(|error| refusal(format!("it is not known which guests run: {error}")))?;
-    match active
-        .iter()
-        .find(|domain| !protected.contains(&domain.as_str()))
-    {
+    match unprotected.first() {
         Some(domain) => Err(refusal(format!("{domain} goes down: it is not protected"))),
         None => Ok(()),
     }

@@ -25,10 +25,12 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, Reply, Request, Verb};
 
 use super::assumed_clean::check_compared;
-use super::catch_up::{Hurried, let_peer_catch_up};
+use super::catch_up::{Throttle, let_peer_catch_up};
 use super::change_role::client_names;
 use super::move_plan::guest_plan;
-use crate::commands::checks::{check_running, find_node, find_resource, foresee, order_result};
+use crate::commands::checks::{
+    ask_controller, check_running, find_node, find_resource, foresee, order_result,
+};
 use crate::commands::guest::arrival::{await_guest, await_guests_on_peer};
 use crate::commands::guest::halted::check_not_halted;
 use crate::commands::guest::kills::{KillWatch, name_kill};
@@ -36,7 +38,7 @@ use crate::commands::guest::migrate::{await_old_process, migrate, migrate_or_sto
 use crate::commands::guest::probe::notice_start;
 use crate::commands::guest::readiness::check_nothing_stays_behind;
 use crate::commands::guest::state::Transfer;
-use crate::commands::guest::stop::{had_guest, has_guest, stop_guest};
+use crate::commands::guest::stop::{had_guest, stop_guest};
 use crate::commands::guest::stranded::check_stranded_guests;
 use crate::commands::local::Local;
 use crate::commands::power::Power;
@@ -49,7 +51,7 @@ use crate::commands::role::destination::Destination;
 use crate::commands::volume::map::check_not_mapped;
 use crate::commands::{Outcome, done};
 use crate::peer::relay::PeerClient;
-use crate::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::quorum::handle::QuorumHandle;
 use crate::report::errors;
 use crate::report::errors::guest_fault;
 use crate::report::progress::Progress;
@@ -71,8 +73,8 @@ use twinblk_policy::guests::Stop;
 use twinblk_policy::reception::{Load, Reason};
 use twinblk_quorum::controller::{Blocker, Command, Done, Input, OrderRefusal, PeerClaim};
 
-/// Divisor of the order's timeout: at least half of it is for the time until the Primary steps down. What follows
-/// is bounded by the deadlines of the cluster.
+/// The steps before the Primary steps down get at least the command's timeout divided by this. The later steps are
+/// bounded by the cluster's own deadlines.
 const LEAVE_SHARE: u32 = 2;
 
 /// The result of a handover that the voters have committed. `ended` has the number of the new view.
@@ -94,7 +96,8 @@ pub(crate) struct Mover {
 }
 
 /// A move that has passed its checks, and has not touched the workload yet. `transfer` sends the guest's definition and
-/// firmware state. While it lives, `_hurried` makes a lagging peer catch up, and `_passing` blocks `suspend-io`.
+/// firmware state. While it lives, `_throttle` makes a lagging peer catch up, and `_suspension_guard` blocks
+/// `suspend-io`.
 pub(crate) struct Prepared<'a> {
     destination: Destination<'a>,
     transfer: Option<Transfer<'a>>,
@@ -103,8 +106,8 @@ pub(crate) struct Prepared<'a> {
     timeout: Duration,
     /// The guest was off and not about to start, so nothing was checked for it.
     was_off: bool,
-    _hurried: Option<Hurried<'a>>,
-    _passing: SuspensionGuard<'a>,
+    _throttle: Option<Throttle<'a>>,
+    _suspension_guard: SuspensionGuard<'a>,
 }
 
 impl Mover {
@@ -218,7 +221,7 @@ impl Mover {
             }
         }
         if let (Err(report), Some(guest)) = (&mut outcome, &guest)
-            && !self.daemon.read(|board| has_guest(board, resource.id()))
+            && !local.has_guest()
         {
             // It was shut down for the move, and is not started here again either.
             let node = match current_primary(local) == Some(self.daemon.node()) {
@@ -243,13 +246,13 @@ impl Mover {
         let mut checked = self.check(local, reason, stop, timeout, progress)?;
         let command = format!("twinadm move {} {}", resource.name, local.peer_name());
         let begun = clock::now();
-        let hurried = let_peer_catch_up(local, &self.shards, &command, checked.timeout)?;
+        let throttle = let_peer_catch_up(local, &self.shards, &command, checked.timeout)?;
         checked.timeout = checked.timeout.saturating_sub(clock::now().since(begun));
         checked.destination.ask_hook(checked.load, progress)?;
         send_state(checked.transfer.as_ref(), stop, progress)?;
         checked.destination.assess(checked.load, progress)?;
         Ok(Prepared {
-            _hurried: hurried,
+            _throttle: throttle,
             ..checked
         })
     }
@@ -307,7 +310,7 @@ impl Mover {
         let mut destination = Destination::new(self, reason, resource);
         // Before the waits, so that a drain of the peer during them is noticed.
         destination.check(Load::Volume)?;
-        let passing = check_not_suspended_after_snapshot(local, &self.claims, progress)?;
+        let suspension_guard = check_not_suspended_after_snapshot(local, &self.claims, progress)?;
         wait_until_thawed(daemon, name)?;
         await_old_process(local, peers, progress);
         let timeout = timeout.unwrap_or(Timeout::Commit.get());
@@ -331,7 +334,7 @@ impl Mover {
         // The guest is off here because its newest data is in a file on the peer, such as an overlay. Send no
         // definition then: the peer's own names that file, and must not be overwritten.
         let is_newer_there = self.placement_file.newer_there().place(name).is_some()
-            && local.guest_shown().is_none_or(|it| !it.here);
+            && local.guest_shown().is_none_or(|shown| !shown.here);
         let transfer = Transfer::of(daemon, peers, resource).filter(|_| !is_newer_there);
         Ok(Prepared {
             destination,
@@ -339,8 +342,8 @@ impl Mover {
             load,
             timeout,
             was_off,
-            _hurried: None,
-            _passing: passing,
+            _throttle: None,
+            _suspension_guard: suspension_guard,
         })
     }
 
@@ -519,7 +522,7 @@ fn check_movable(
     quorum: &QuorumHandle,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
-    local.check_peer_disk(&format!("{} stays on {}", local.name(), local.node_name()))?;
+    local.check_peer_disk(&local.stays_here_text())?;
     if local.resource.guest.is_none() {
         return Ok(());
     }
@@ -530,11 +533,11 @@ fn check_movable(
     let time_limit = (Timeout::Peer + Timeout::Peer).min(timeout / LEAVE_SHARE);
     local.daemon.wait(time_limit, |board| {
         let controller = board.controller_state(local.id());
-        let blocker = controller.and_then(|it| it.move_blocker);
+        let blocker = controller.and_then(|controller| controller.move_blocker);
         let returns = matches!(blocker, Some(Blocker::PeerNotInSync { returns: true, .. }));
         (!returns).then_some(())
     });
-    let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(local.id())) else {
+    let Some(why) = ask_controller(local.daemon, quorum, local.id())? else {
         return Err(controller_silent(local.daemon));
     };
     let is_lasting = |blocker: &Blocker| !blocker.may_clear_by_waiting();
@@ -558,36 +561,30 @@ fn check_movable(
 /// Refuses to move a guest if the other host lacks data that it wrote last.
 fn check_all_mirrored(local: Local<'_>) -> Result<(), ErrorReport> {
     let (runs, left_out) = local.daemon.read(|board| {
-        let known = board.resources.get(&local.id());
-        let left_out = known.and_then(|it| it.guest.left_out());
+        let left_out = board.known(local.id()).guest.left_out();
         (had_guest(board, local.id()), left_out.cloned())
     });
-    let Some(guest) = local.guest() else {
+    let (Some(guest), Some(fault)) = (local.guest(), left_out) else {
         return Ok(());
     };
     let (name, domain) = (local.name(), &guest.domain);
     let (here, there) = (local.node_name(), local.peer_name());
-    if let Some(fault) = left_out {
-        let what =
-            format!("{name} stays on {here}: {there} does not have everything that {domain} wrote");
-        let (domain, disk) = (
-            quoted(domain),
-            quoted(fault.bypassing_disk().unwrap_or("DISK")),
-        );
-        let merge = match runs {
-            true => format!("virsh blockcommit {domain} {disk} --active --pivot"),
-            false => format!(
-                "start {domain} by `virsh start`, then: virsh blockcommit {domain} {disk} --active --pivot"
-            ),
-        };
-        return Err(Code::GuestStays.error(what, guest_fault(&fault))
-            .next(format!("bring its data back into the volume: {merge}"))
-            .next(format!(
-                "or give that data up: twinadm stop {name}, then: twinadm guest bind {domain} {disk} --into {name}; \
-                 then: twinadm start {name}"
-            )));
+    let what =
+        format!("{name} stays on {here}: {there} does not have everything that {domain} wrote");
+    let domain = quoted(domain);
+    let disk = quoted(fault.bypassing_disk().unwrap_or("DISK"));
+    let mut merge = format!("virsh blockcommit {domain} {disk} --active --pivot");
+    if !runs {
+        merge = format!("start {domain} by `virsh start`, then: {merge}");
     }
-    Ok(())
+    let give_up = format!(
+        "or give that data up: twinadm stop {name}, then: twinadm guest bind {domain} {disk} --into {name}; \
+    then: twinadm start {name}"
+    );
+    Err(Code::GuestStays
+        .error(what, guest_fault(&fault))
+        .next(format!("bring its data back into the volume: {merge}"))
+        .next(give_up))
 }
 
 /// Has a guest that could not be started here checked again, because the other node asks about its resource.
@@ -597,7 +594,7 @@ pub(crate) fn recheck_guest(daemon: &Daemon, name: &str) {
     };
     let cannot_start = daemon.read(|board| {
         let shown = board.known(id).guest.shown.as_ref();
-        shown.is_some_and(|it| !it.can_start && !it.here && it.shortage.is_none())
+        shown.is_some_and(|shown| !shown.can_start && !shown.here && shown.shortage.is_none())
     });
     if cannot_start {
         daemon.workloads().send(id, WorkloadRequest::Recheck);
@@ -607,18 +604,17 @@ pub(crate) fn recheck_guest(daemon: &Daemon, name: &str) {
 /// The guest that runs here and is stopped for a move, if nothing starts it on the other node (`on-failover =
 /// "leave"`).
 pub(crate) fn guest_left_off(local: Local<'_>, stop: Stop) -> Option<GuestConfig> {
-    let guest = local.guest();
-    let guest = guest.filter(|it| !it.start_on_failover && stop != Stop::Migrates)?;
-    let runs = local.has_guest();
-    runs.then(|| guest.clone())
+    let is_left_off = |guest: &&GuestConfig| {
+        !guest.start_on_failover && stop != Stop::Migrates && local.has_guest()
+    };
+    local.guest().filter(is_left_off).cloned()
 }
 
 /// Names the NBD clients that lose the volume by a move, connected or not. Not among them are clients that the
 /// peer forwards, and the guest of `[guest]`, which is started on the other node.
 pub(crate) fn clients_left_behind(local: Local<'_>) -> Option<String> {
-    let (mut clients, guest) = local.daemon.read(|board| {
-        let known = board.resources.get(&local.id())?;
-        let guest = known.guest.shown.as_ref().and_then(|it| it.pid);
+    let (mut clients, guest) = local.read(|known| {
+        let guest = known.guest.shown.as_ref().and_then(|shown| shown.pid);
         Some((known.shard.as_ref()?.nbd_clients.to_vec(), guest))
     })?;
     clients.extend(idle_clients(local));
@@ -636,10 +632,7 @@ pub(crate) fn hand_over(
 ) -> Result<HandedOver, ErrorReport> {
     let (name, to) = (local.name(), local.peer_name());
     // Read these while still Primary: whether a verify found differences, and whether the guest has run here.
-    let (differs, ran) = local.daemon.read(|board| {
-        let known = board.resources.get(&local.id());
-        known.map_or((false, false), |it| (replicas::differs(it), it.guest.ran))
-    });
+    let (differs, ran) = local.read(|known| (replicas::differs(known), known.guest.ran));
     // Once the Primary has stepped down, it waits for its successor or for its own return. That time is added
     // to the order's.
     let after = timing(local.daemon.config().quorum.timing).grant * 3;

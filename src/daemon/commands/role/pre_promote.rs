@@ -115,15 +115,15 @@ impl PrePromoteRunner {
     pub(crate) fn ask_pre_promote(self: &Arc<Self>, status: &Arc<Status>) {
         for (id, question) in self.daemon.read(BoardState::due_questions) {
             self.calls.begin(id, question);
-            let answer = move |node: &Self, agrees| {
+            let answer = move |runner: &Self, agrees| {
                 let question = question.number;
-                reply(&node.quorum, id, Reply::Answer { question, agrees });
-                node.calls.end(id);
+                reply(&runner.quorum, id, Reply::Answer { question, agrees });
+                runner.calls.end(id);
             };
-            let (node, status) = (Arc::clone(self), Arc::clone(status));
+            let (runner, status) = (Arc::clone(self), Arc::clone(status));
             let run = move || {
-                let refusal = node.refusal(id, question.occasion, &status);
-                answer(&node, refusal.is_none());
+                let refusal = runner.refusal(id, question.occasion, &status);
+                answer(&runner, refusal.is_none());
             };
             if let Err(error) = spawn_named("hooks-ask", STACK_LEN, run) {
                 self.log_no_answer(id, &format!("no thread can be started for it: {error}"));
@@ -159,7 +159,7 @@ impl PrePromoteRunner {
         Err(Code::HookRefused.error(what, why).steps([fix, bypass]))
     }
 
-    /// Runs the hook. Returns its words if it refuses.
+    /// Runs the hook. If it refuses, returns the last line of its output.
     fn refusal(&self, id: ResourceId, occasion: Occasion, status: &Status) -> Option<String> {
         let (resource, reason) = (self.daemon.resource_name(id), occasion.word());
         // Hooks are not called for the temporary resource of `twinadm qualify`.
@@ -205,8 +205,8 @@ pub(super) fn ask_peer_hook(
     progress: &mut Progress<'_>,
 ) -> Result<(), RpcError> {
     // Sites without the hook send no message for this.
-    let peer_may_have_pre_promote = |board: &BoardState| board.hooks.peer_may_have_pre_promote();
-    if !local.daemon.read(peer_may_have_pre_promote) || !local.is_primary() {
+    let may_have_hook = |board: &BoardState| board.hooks.peer_may_have_pre_promote();
+    if !local.daemon.read(may_have_hook) || !local.is_primary() {
         return Ok(());
     }
     let (name, to) = (local.name(), local.peer_name());

@@ -85,19 +85,19 @@ pub(crate) fn answer(
 /// Digests of a volume as the Primary serves it. A volume that is mapped as a block device admits no second NBD client,
 /// so it is read through that device.
 fn served_digests(
-    subject: Subject<'_>,
+    context: Subject<'_>,
     volume: u16,
     mut offsets: Vec<u64>,
 ) -> Result<ContentReport, ErrorReport> {
-    let (resource, report) = (subject.resource, subject.report());
+    let (resource, report) = (context.resource, context.report());
     let name = format!("{}/{volume}", resource.name);
     let size = report.sizes.iter().find(|(number, _)| *number == volume);
-    let Some(&(_, size_bytes)) = size.filter(|_| subject.local().is_primary()) else {
-        let what = format!("{} cannot read {name}", subject.daemon.name());
+    let Some(&(_, size_bytes)) = size.filter(|_| context.local().is_primary()) else {
+        let what = format!("{} cannot read {name}", context.daemon.name());
         let why = "it does not serve that volume";
         return Err(Code::NoPrimary.error(what, why));
     };
-    let device = subject.daemon.read(|board| {
+    let device = context.daemon.read(|board| {
         let mapped = board.known(resource.id()).mapped.get(&VolumeId(volume))?;
         Some(PathBuf::from(&mapped.device))
     });
@@ -111,34 +111,34 @@ fn served_digests(
         size_bytes,
         offsets,
     };
-    local::ask_worker(subject.daemon, &job, Timeout::Storage.get())
+    local::ask_worker(context.daemon, &job, Timeout::Storage.get())
 }
 
 /// Marks the snapshot as verified, with one digest for each volume.
 fn record_check(
-    subject: Subject<'_>,
+    context: Subject<'_>,
     name: &str,
     id: &str,
     digests: Vec<String>,
 ) -> Result<(), ErrorReport> {
     let _lock = records::lock();
-    let mut info = usable_snapshot(subject, name, |info| {
+    let mut info = usable_snapshot(context, name, |info| {
         info.id == id && info.volumes.len() == digests.len()
     })?;
     for (volume, digest) in info.volumes.iter_mut().zip(digests) {
         volume.check = Some(ContentCheck::Passed(digest));
     }
-    subject.records().set_snapshot(&info)
+    context.records().set_snapshot(&info)
 }
 
 /// Enlarges the snapshot's copy-on-write space ahead of `announced_bytes` of writes to the volume.
 fn grow_snapshot(
-    subject: Subject<'_>,
+    context: Subject<'_>,
     name: &str,
     volume: u16,
     announced_bytes: u64,
 ) -> Result<ContentReport, ErrorReport> {
-    let SnapshotInfo { id, volumes, .. } = usable_snapshot(subject, name, |_| true)?;
+    let SnapshotInfo { id, volumes, .. } = usable_snapshot(context, name, |_| true)?;
     let copies = volumes.into_iter().filter(|copy| copy.volume == volume);
     let requests = copies.map(|copy| GrowthRequest {
         path: copy.path.into(),
@@ -147,20 +147,20 @@ fn grow_snapshot(
         announced_bytes,
     });
     let job = Job::GrowSnapshots(requests.collect());
-    local::ask_worker(subject.daemon, &job, Timeout::Storage.get())
+    local::ask_worker(context.daemon, &job, Timeout::Storage.get())
 }
 
 /// The record of a usable snapshot.
 fn usable_snapshot(
-    subject: Subject<'_>,
+    context: Subject<'_>,
     name: &str,
     matches_request: impl Fn(&SnapshotInfo) -> bool,
 ) -> Result<SnapshotInfo, ErrorReport> {
-    check_name(subject, name)?;
-    let info = subject.records().snapshot(name)?;
+    check_name(context, name)?;
+    let info = context.records().snapshot(name)?;
     let info = info.filter(|info| info.state.is_usable() && matches_request(info));
     info.ok_or_else(|| {
-        let what = format!("{} has no such snapshot {name}", subject.daemon.name());
+        let what = format!("{} has no such snapshot {name}", context.daemon.name());
         Code::NoSuchSnapshot.error(what, "it was removed meanwhile")
     })
 }
@@ -174,20 +174,17 @@ fn open(
     let found = match snapshot {
         Some(name) => {
             check_name(context, &name)?;
-            let copy = context
-                .records()
-                .snapshot(&name)?
-                .filter(|it| it.state.is_usable());
-            let own = copy
-                .into_iter()
-                .flat_map(|it| it.volumes)
-                .find(|it| it.volume == volume);
-            own.map(|it| (PathBuf::from(it.path), it.size_bytes))
+            let info = context.records().snapshot(&name)?;
+            let usable = info.into_iter().filter(|info| info.state.is_usable());
+            let copy = usable
+                .flat_map(|info| info.volumes)
+                .find(|copy| copy.volume == volume);
+            copy.map(|copy| (PathBuf::from(copy.path), copy.size_bytes))
         }
         None => {
-            let is_current = context.daemon.board.engine(context.resource, |it| {
-                it.disk == DiskState::UpToDate && !is_target(it)
-            });
+            let is_current = context
+                .local()
+                .engine(|engine| engine.disk == DiskState::UpToDate && !is_target(engine));
             is_current
                 .then(|| attached_disk(context, volume))
                 .transpose()?
@@ -209,28 +206,18 @@ pub(super) fn attached_disk(
     context: Subject<'_>,
     volume: u16,
 ) -> Result<(PathBuf, u64), ErrorReport> {
-    let (name, node) = (&context.resource.name, context.daemon.name());
-    let place = context
-        .resource
-        .volumes
-        .iter()
-        .position(|it| it.id.0 == volume);
-    let Some((place, (_, size))) = place.zip(context.sizes().into_iter().find(|it| it.0 == volume))
-    else {
+    let local = context.local();
+    let (name, node, volumes) = (local.name(), local.node_name(), &local.resource.volumes);
+    let index = volumes.iter().position(|it| it.id.0 == volume);
+    let size = context.sizes().into_iter().find(|it| it.0 == volume);
+    let (Some(index), Some((_, size))) = (index, size) else {
         let what = format!("{name} has no volume {volume} on {node}");
         return Err(Code::NoSuchPart.error(what, "the files of the nodes differ"));
     };
-    let path = &context.resource.volumes[place]
-        .replica(context.daemon.node())
-        .disk;
-    let open = context.daemon.read(|board| {
-        board
-            .shard_state(context.resource.id())?
-            .devices
-            .as_ref()?
-            .disks
-            .get(place)
-            .copied()
+    let path = &volumes[index].replica(context.daemon.node()).disk;
+    let open = local.read(|known| {
+        let devices = known.shard.as_ref()?.devices.as_ref()?;
+        devices.disks.get(index).copied()
     });
     let why = match fs::metadata(path) {
         Err(error) => error.to_string(),

@@ -10,31 +10,30 @@
 //! stores an incomplete record on each host, and commit marks it ready once the engine's status proves that no write
 //! happened in between. The Rust type `Snapshot` is a copy of that status; the storage snapshot is `SnapshotInfo`.
 
-use std::thread;
 use std::time::Duration;
 
 use replicator::engine::Snapshot;
 use replicator::io::clock;
 use replicator::types::{NodeId, Role};
 use twinblk_api::{
-    Code, Consistency, ContentCheck, ContentQuery, ErrorReport, GuestStateReport, NewSnapshot,
-    Reply, SnapshotHosts, SnapshotInfo, SnapshotState, SnapshotStep, SnapshotVolume, snapshot_id,
+    Code, Consistency, ContentCheck, ContentQuery, ErrorReport, NewSnapshot, Reply, SnapshotHosts,
+    SnapshotInfo, SnapshotState, SnapshotStep, SnapshotVolume, snapshot_id,
 };
 
 use super::{Subject, freeze, generations, up_to_date};
 use crate::commands::guest::probe::probe;
 use crate::commands::guest::settle::settle;
-use crate::commands::guest::stop::has_guest;
-use crate::commands::resource::suspend_io::{pass, resume_io, suspend_io, withdraw_suspension};
+use crate::commands::resource::suspend_io::{
+    register_command, resume_io, suspend_io, withdraw_suspension,
+};
 use crate::commands::{Outcome, done};
 use crate::report::progress::Progress;
 use crate::state::passage::Way;
 use crate::state::replicas::{differs, is_result_lost};
 use crate::tasks;
-use crate::workloads::hypervisor::guest_state::GuestState;
-use twinblk_host::config::vhost_path;
 use twinblk_host::wait::{Timeout, fixed};
 use twinblk_net::request::{Answers, Asker};
+use twinblk_os::threads::in_parallel;
 use twinblk_policy::guests::condition::Action;
 
 /// Takes a snapshot, and removes its parts if a step fails. `timeout` applies to each step that the guest waits for.
@@ -75,7 +74,7 @@ fn next_id(context: Subject<'_>) -> Result<String, ErrorReport> {
     let last = context
         .records()
         .last_number()?
-        .max(theirs.map_or(0, |it| it.snapshot_number));
+        .max(theirs.map_or(0, |report| report.snapshot_number));
     let random = clock::random_id()
         .map_err(|error| Code::SystemRefused.error("no random id", error.to_string()))?;
     Ok(snapshot_id(last.saturating_add(1), random))
@@ -93,9 +92,9 @@ struct Creation<'a> {
 
 impl Creation<'_> {
     fn run(&mut self, id: &str, progress: &mut Progress<'_>) -> Outcome {
-        let it = self.context;
+        let context = self.context;
         let before = self.check()?;
-        let volumes = it.sizes().into_iter();
+        let volumes = context.sizes().into_iter();
         let volumes = volumes.map(|(volume, size_bytes)| SnapshotVolume {
             volume,
             size_bytes,
@@ -111,51 +110,55 @@ impl Creation<'_> {
             state: SnapshotState::Incomplete,
             volumes: volumes.collect(),
         };
-        let last_removal = generations::current(it)?.newest();
+        let last_removal = generations::current(context)?.newest();
         self.prepare(&info, &before)?;
         info.has_guest_state = self.keep_guest_state(&before, progress);
 
         // Register as a command that suspends writes (without force). That excludes a move: a frozen guest must not be
         // migrated.
-        let passing = pass(it.claims, it.resource, Way::Suspending, false)
-            .ok_or_else(|| refusal(it, Code::OrderUnderWay, "it is changing hosts"))?;
+        let suspension_guard =
+            register_command(context.claims, context.resource, Way::Suspending, false)
+                .ok_or_else(|| refusal(context, Code::OrderUnderWay, "it is changing hosts"))?;
         let began = clock::now();
         // Never date the snapshot before the last removal of a volume, or it would seem to hold an earlier volume with
         // the same number.
         info.unix_millis = clock::unix_millis().max(last_removal);
         let take = || self.take(&info, &before);
         let consistency = match self.new.freeze {
-            true => freeze::while_frozen(it, self.freeze_timeout, progress, take)?,
+            true => freeze::while_frozen(context, self.freeze_timeout, progress, take)?,
             false => take().map(|()| Consistency::Crash)?,
         };
         let pause = clock::now().since(began).as_millis();
-        drop(passing);
+        drop(suspension_guard);
         info.consistency = consistency;
 
         for node in &self.prepared {
-            it.ask(*node, SnapshotStep::Commit(info.clone()), None)?;
+            context.ask(*node, SnapshotStep::Commit(info.clone()), None)?;
         }
         done(true, format!("writes paused for {pause} ms"))
     }
 
     /// The state of the engine, if it allows a snapshot.
     fn check(&self) -> Result<Snapshot, ErrorReport> {
-        let (it, name) = (self.context, &self.context.resource.name);
-        let engine = it.local().snapshot().filter(|it| it.role == Role::Primary);
+        let (context, name) = (self.context, &self.context.resource.name);
+        let engine = context
+            .local()
+            .snapshot()
+            .filter(|engine| engine.role == Role::Primary);
         let Some(engine) = engine else {
-            let why = format!("{} is not Primary", it.daemon.name());
+            let why = format!("{} is not Primary", context.daemon.name());
             let next = format!("if no node is: twinadm primary {name}");
-            return Err(refusal(it, Code::NoPrimary, why).next(next));
+            return Err(refusal(context, Code::NoPrimary, why).next(next));
         };
-        it.check_no_overlay(format!("no snapshot of {name} is taken"))?;
-        if tasks::incomplete(&it.daemon.board, name).is_some() {
+        context.check_no_overlay(format!("no snapshot of {name} is taken"))?;
+        if tasks::incomplete(&context.daemon.board, name).is_some() {
             let why = "its content is being replaced";
             return Err(
-                refusal(it, Code::SnapshotFailed, why).next(format!("twinadm status {name}"))
+                refusal(context, Code::SnapshotFailed, why).next(format!("twinadm status {name}"))
             );
         }
         match engine.suspension {
-            Some(_) => Err(suspended_by_other(it)),
+            Some(_) => Err(suspended_by_other(context)),
             None => Ok(engine),
         }
     }
@@ -163,28 +166,27 @@ impl Creation<'_> {
     /// Has each selected host store an incomplete record. With `SnapshotHosts::UpToDate` a host that cannot is skipped,
     /// as long as one remains.
     fn prepare(&mut self, info: &SnapshotInfo, engine: &Snapshot) -> Result<(), ErrorReport> {
-        let (it, hosts) = (self.context, &self.new.hosts);
+        let (context, hosts) = (self.context, &self.new.hosts);
         let mut left_out = None;
         // `up_to_date` returns `[this node, peer]`. If a verify found differences, the peer's replica is the suspect
         // one, since the guest reads the local replica while that is up to date.
-        let is_peer_suspect = up_to_date(engine)[0]
-            && it
-                .daemon
-                .read(|board| board.resources.get(&it.resource.id()).is_some_and(differs));
-        let nodes = [it.daemon.node(), it.daemon.peer()].into_iter();
+        let is_peer_suspect = up_to_date(engine)[0] && context.local().read(differs);
+        let nodes = [context.daemon.node(), context.daemon.peer()].into_iter();
         for (node, is_up_to_date) in nodes.zip(up_to_date(engine)) {
-            let name = it.daemon.node_name(node);
+            let name = context.daemon.node_name(node);
             if matches!(hosts, SnapshotHosts::Only(only) if only != name) {
                 continue;
             }
             let step = SnapshotStep::Prepare(info.clone(), self.new.room);
             let prepared = match is_up_to_date {
-                true if is_peer_suspect && node != it.daemon.node() => Err(replicas_differ(it)),
-                true => it.ask(node, step, None),
+                true if is_peer_suspect && node != context.daemon.node() => {
+                    Err(replicas_differ(context))
+                }
+                true => context.ask(node, step, None),
                 false => {
                     let why = format!("{name} is away, or its replica is not in sync");
-                    let next = format!("twinadm wait-sync {}", it.resource.name);
-                    Err(refusal(it, Code::SnapshotFailed, why).next(next))
+                    let next = format!("twinadm wait-sync {}", context.resource.name);
+                    Err(refusal(context, Code::SnapshotFailed, why).next(next))
                 }
             };
             match prepared {
@@ -197,28 +199,28 @@ impl Creation<'_> {
         }
         match self.prepared.is_empty() {
             true => Err(left_out
-                .unwrap_or_else(|| refusal(it, Code::NoSuchNode, "that node holds no data"))),
+                .unwrap_or_else(|| refusal(context, Code::NoSuchNode, "that node holds no data"))),
             false => Ok(()),
         }
     }
 
     /// Reads the guest's state for the hosts to fetch. Returns whether there is one.
     fn keep_guest_state(&self, engine: &Snapshot, progress: &mut Progress<'_>) -> bool {
-        let it = self.context;
-        let Some(guest) = it.domain() else {
+        let context = self.context;
+        let Some(guest) = context.guest_state() else {
             return false;
         };
         let lacks = format!(
             "the snapshot lacks the UEFI variables and TPM state of {}",
             guest.domain
         );
-        if it.resource.forward && !it.daemon.read(|board| has_guest(board, it.resource.id())) {
+        if context.resource.forward && !context.local().has_guest() {
             progress.tell(format!(
                 "{lacks}: it does not run on the Primary, so those may be outdated"
             ));
             return false;
         }
-        let local = GuestState::new(it.daemon, &it.resource.name, &guest.domain);
+        let local = guest.local();
         let parts = match local.settle().and_then(|()| local.capture()) {
             Ok(parts) => parts,
             Err(error) => {
@@ -226,60 +228,44 @@ impl Creation<'_> {
                 return false;
             }
         };
-        let vhost_socket = vhost_path(it.resource, it.daemon.run_dir());
-        let state = GuestStateReport {
-            view: engine.view.0,
-            definition: parts.definition.unwrap_or_default(),
-            nvram: parts.nvram,
-            tpm: parts.tpm,
-            is_unused: false,
-            nbd_socket: it.report().nbd_socket,
-            vhost_socket: vhost_socket.display().to_string(),
-            local_stores: None,
-            received_definition: None,
-        };
-        it.snapshots
-            .keep_guest_state(it.resource.id(), self.new.name.clone(), Box::new(state));
+        let state = guest.report(engine.view, parts);
+        context.snapshots.keep_guest_state(
+            context.resource.id(),
+            self.new.name.clone(),
+            Box::new(state),
+        );
         true
     }
 
     /// Takes the copies while writes are suspended. Succeeds only if they were suspended all the time.
     fn take(&self, info: &SnapshotInfo, before: &Snapshot) -> Result<(), ErrorReport> {
-        let (it, timeout) = (self.context, Some(self.timeout));
+        let (context, timeout) = (self.context, Some(self.timeout));
         // `run` has registered this command as a suspender already. If `suspend_io` fails, it therefore believes that another
         // command still wants the suspension, and leaves it in place. So the suspension is withdrawn here.
-        let suspended =
-            suspend_io(it.local(), it.claims, it.shards, timeout).map_err(|report| {
-                withdraw_suspension(it.local(), it.shards);
-                let what = format!("no snapshot of {} is taken", it.resource.name);
+        let suspended = suspend_io(context.local(), context.claims, context.shards, timeout)
+            .map_err(|report| {
+                withdraw_suspension(context.local(), context.shards);
+                let what = format!("no snapshot of {} is taken", context.resource.name);
                 ErrorReport { what, ..report }
             })?;
         if matches!(suspended, Reply::Done { changed: false, .. }) {
-            return Err(suspended_by_other(it));
+            return Err(suspended_by_other(context));
         }
-        let settled = it.local().snapshot();
-        let (step, time_limit) = (
-            SnapshotStep::Take(info.clone(), self.new.room),
-            self.timeout,
+        let settled = context.local().snapshot();
+        let step = SnapshotStep::Take(info.clone(), self.new.room);
+        let take_on = |node: &NodeId| context.ask(*node, step.clone(), timeout);
+        let taken = in_parallel("snapshot", &self.prepared, take_on);
+        let resumed = resume_io(
+            context.local(),
+            context.claims,
+            context.shards,
+            None,
+            Asker::DAEMON,
         );
-        let taken = thread::scope(|scope| {
-            let start = |node: &NodeId| {
-                let (node, step) = (*node, step.clone());
-                thread::Builder::new()
-                    .spawn_scoped(scope, move || it.ask(node, step, Some(time_limit)))
-            };
-            let threads: Vec<_> = self.prepared.iter().map(start).collect();
-            threads.into_iter().try_for_each(|thread| {
-                match thread.ok().and_then(|it| it.join().ok()) {
-                    Some(outcome) => outcome.map(drop),
-                    None => Err(refusal(it, Code::SystemRefused, "a thread has failed")),
-                }
-            })
-        });
-        let asker = Asker::DAEMON;
-        let resumed = resume_io(it.local(), it.claims, it.shards, None, asker);
-        taken?;
-        let after = it.local().snapshot();
+        for result in taken {
+            result.map_err(|_| refusal(context, Code::SystemRefused, "a thread has failed"))??;
+        }
+        let after = context.local().snapshot();
         // No write has slipped in if the replicas' states and the view are unchanged, and this command's resume was the
         // only one.
         let is_proven = settled.zip(after).is_some_and(|(settled, after)| {
@@ -289,7 +275,7 @@ impl Creation<'_> {
         if resumed.is_err() || !is_proven {
             let why =
                 "writes may have continued while it was taken, or a replica has changed its state";
-            return Err(refusal(it, Code::SnapshotFailed, why).next("run the command again"));
+            return Err(refusal(context, Code::SnapshotFailed, why).next("run the command again"));
         }
         Ok(())
     }
@@ -321,16 +307,10 @@ fn replicas_differ(context: Subject<'_>) -> ErrorReport {
 }
 
 fn suspended_by_other(context: Subject<'_>) -> ErrorReport {
-    let next = format!(
-        "twinadm resume-io {}, then try again",
-        context.resource.name
-    );
-    refusal(
-        context,
-        Code::IoSuspended,
-        "its writes are suspended (suspend-io)",
-    )
-    .next(next)
+    let name = &context.resource.name;
+    let why = "its writes are suspended (suspend-io)";
+    refusal(context, Code::IoSuspended, why)
+        .next(format!("twinadm resume-io {name}, then try again"))
 }
 
 fn refusal(context: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {

@@ -1,15 +1,14 @@
 //! Freezes the guest's filesystems through the QEMU guest agent while a snapshot is taken.
 //!
-//! A guest must never stay frozen. So the duty to thaw it (the debt) is stored on disk before the freeze, and settled
-//! after the thaw. If the agent answers late, or the daemon is killed in between, a background monitor finds the debt
-//! and thaws the guest.
+//! A guest must never stay frozen. So the pending thaw is recorded on disk before the freeze, and settled after the
+//! thaw. If the agent answers late, or the daemon is killed in between, a background monitor finds the record and thaws
+//! the guest.
 
 use std::time::Duration;
 
 use twinblk_api::{Code, Consistency, ErrorCause, ErrorReport, Undo, UndoAction};
 
 use super::Subject;
-use crate::commands::guest::stop::has_guest;
 use crate::report::errors::guest_fault;
 use crate::report::progress::Progress;
 use crate::tasks;
@@ -24,9 +23,7 @@ pub(super) fn while_frozen(
     progress: &mut Progress<'_>,
     take: impl FnOnce() -> Result<(), ErrorReport>,
 ) -> Result<Consistency, ErrorReport> {
-    let is_here = context
-        .daemon
-        .read(|board| has_guest(board, context.resource.id()));
+    let is_here = context.local().has_guest();
     let Some(domain) = context.domain().filter(|_| is_here).map(|it| &it.domain) else {
         return take().map(|()| Consistency::Crash);
     };
@@ -45,13 +42,13 @@ pub(super) fn while_frozen(
         return take().map(|()| Consistency::Crash);
     }
     let thaw = Undo::new(UndoAction::Thaw, domain);
-    let debt =
+    let pending_thaw =
         tasks::owe(context.daemon, &context.resource.name, thaw).map_err(|it| refusal(it.why))?;
     let taken = match guest.freeze(timeout) {
         Ok(()) => take(),
         // A thaw could spoil the snapshot of whoever has frozen it.
-        Err(FreezeError::Refused(error)) if !debt.was_already_pending() => {
-            debt.settle();
+        Err(FreezeError::Refused(error)) if !pending_thaw.was_already_pending() => {
+            pending_thaw.settle();
             return Err(refusal(cause(&error.into())));
         }
         // A thaw would wait behind the freeze, so it is left to the monitor.
@@ -60,7 +57,7 @@ pub(super) fn while_frozen(
         }
         // It was shutting down by itself, or has crashed.
         Err(_) if guest.has_ended() => {
-            debt.settle();
+            pending_thaw.settle();
             return take().map(|()| Consistency::Crash);
         }
         Err(FreezeError::Refused(error) | FreezeError::Failed(error)) => {
@@ -69,7 +66,7 @@ pub(super) fn while_frozen(
     };
     let consistency = match guest.thaw().err().filter(|_| !guest.has_ended()) {
         None => {
-            debt.settle();
+            pending_thaw.settle();
             Consistency::Filesystem
         }
         // Windows thaws itself after ten seconds, and then its agent reports an error.

@@ -12,40 +12,40 @@ use crate::state::daemon::Daemon;
 
 /// Records that `volume` was removed, at a time no earlier than any existing snapshot. Call it once the voters have
 /// committed the removal, and before the number can be reused. Repeating it does no harm.
-pub(crate) fn note_removal(subject: Subject<'_>, volume: u16) -> Result<(), ErrorReport> {
-    let times = subject
+pub(crate) fn note_removal(context: Subject<'_>, volume: u16) -> Result<(), ErrorReport> {
+    let times = context
         .records()
         .snapshots()?
         .into_iter()
         .map(|snapshot| snapshot.unix_millis);
-    let mut generations = current(subject)?;
+    let mut generations = current(context)?;
     generations.note_removal(volume, times.fold(clock::unix_millis(), u64::max));
-    merge(subject, &generations)?;
+    merge(context, &generations)?;
     // A monitor repeats this when the peer returns.
-    exchange(subject).ok();
+    exchange(context).ok();
     Ok(())
 }
 
 /// What this node knows, and its peer if that answers.
-pub(super) fn current(subject: Subject<'_>) -> Result<Generations, ErrorReport> {
-    let merged = subject.is_connected().then(|| exchange(subject).ok());
+pub(super) fn current(context: Subject<'_>) -> Result<Generations, ErrorReport> {
+    let merged = context.is_connected().then(|| exchange(context).ok());
     merged
         .flatten()
-        .map_or_else(|| subject.records().generations(), Ok)
+        .map_or_else(|| context.records().generations(), Ok)
 }
 
-pub(crate) fn exchange(subject: Subject<'_>) -> Result<Generations, ErrorReport> {
-    let query = ContentQuery::Generations(Some(subject.records().generations_to_merge()?));
-    merge(subject, &subject.query_peer(query)?.generations)
+pub(crate) fn exchange(context: Subject<'_>) -> Result<Generations, ErrorReport> {
+    let query = ContentQuery::Generations(Some(context.records().generations_to_merge()?));
+    merge(context, &context.query_peer(query)?.generations)
 }
 
-pub(super) fn merge(subject: Subject<'_>, other: &Generations) -> Result<Generations, ErrorReport> {
-    let (_lock, records) = (records::lock(), subject.records());
+pub(super) fn merge(context: Subject<'_>, other: &Generations) -> Result<Generations, ErrorReport> {
+    let (_lock, records) = (records::lock(), context.records());
     let mut new = records.generations_to_merge()?;
     new.merge(other);
     if !records.generations().is_ok_and(|old| old == new) {
         records.set_generations(Some(&new))?;
-        subject.note_records_changed();
+        context.note_records_changed();
     }
     Ok(new)
 }

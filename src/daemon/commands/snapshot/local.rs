@@ -74,10 +74,8 @@ pub(super) fn prepare(
     };
     check_free()?;
     for volume in &mut info.volumes {
-        volume.disk = attached_disk(context, volume.volume)?
-            .0
-            .display()
-            .to_string();
+        let (disk, _size) = attached_disk(context, volume.volume)?;
+        volume.disk = disk.display().to_string();
     }
     info.state = SnapshotState::Incomplete;
     let step = StorageStep::Plan;
@@ -90,16 +88,10 @@ pub(super) fn prepare(
     drop(lock);
     context.note_records_changed();
     let mut volumes = planned.iter().flat_map(|it| &it.volumes);
-    if volumes.any(|it| it.kind == SnapshotKind::Reflink) {
+    if volumes.any(|volume| volume.kind == SnapshotKind::Reflink) {
         let step = StorageStep::Stage;
-        let staged = run(
-            context.daemon,
-            resource,
-            step,
-            planned,
-            None,
-            Timeout::Storage + Timeout::Change,
-        );
+        let stage_timeout = Timeout::Storage + Timeout::Change;
+        let staged = run(context.daemon, resource, step, planned, None, stage_timeout);
         staged.inspect_err(|_| drop(remove(context, &name, Some(&id), timeout)))?;
     }
     step_done()
@@ -113,14 +105,8 @@ pub(super) fn take(
     timeout: Duration,
 ) -> Outcome {
     let (own, step) = (vec![prepared(context, info)?], StorageStep::Take);
-    run(
-        context.daemon,
-        &context.resource.name,
-        step,
-        own,
-        room,
-        timeout,
-    )?;
+    let resource = &context.resource.name;
+    run(context.daemon, resource, step, own, room, timeout)?;
     // A disk may have been exchanged since the snapshot was prepared.
     for volume in &info.volumes {
         attached_disk(context, volume.volume)?;
@@ -174,11 +160,11 @@ pub(super) fn remove(
     timeout: Duration,
 ) -> Outcome {
     let (records, resource) = (context.records(), &context.resource.name);
-    let is_reader = |it: &TaskRecord| {
-        it.is_running()
-            && it.kind == TaskKind::Clone
-            && it.resource == *resource
-            && it.subject == name
+    let is_reader = |record: &TaskRecord| {
+        record.is_running()
+            && record.kind == TaskKind::Clone
+            && record.resource == *resource
+            && record.subject == name
     };
     if store::records(&context.daemon.board).iter().any(is_reader) {
         let what = format!("the snapshot {name} is not removed");
@@ -302,17 +288,13 @@ fn run(
     };
     let mut running = worker::start(daemon, &Job::Storage(order))
         .map_err(|error| failed(format!("it cannot be run: {error}")))?;
-    let ended = running
-        .ends_within(timeout)
-        .then_some(running)
-        .ok_or_else(|| {
-            let what = format!("{node}: the storage of {resource} does not answer");
-            let why = format!("it has taken longer than {}", duration_text(timeout));
-            Code::TimedOut.error(what, why).next(format!(
-                "check LVM and the disks on {node}, or give a longer --timeout"
-            ))
-        })?;
-    match worker::answer_of(ended) {
+    if !running.ends_within(timeout) {
+        let what = format!("{node}: the storage of {resource} does not answer");
+        let why = format!("it has taken longer than {}", duration_text(timeout));
+        let next = format!("check LVM and the disks on {node}, or give a longer --timeout");
+        return Err(Code::TimedOut.error(what, why).next(next));
+    }
+    match worker::answer_of(running) {
         Ok(Reply::Snapshots(report)) => Ok(report.snapshots),
         Ok(Reply::Error(report)) => Err(report),
         Ok(_) => Err(failed("its answer is not understood".to_owned())),

@@ -17,7 +17,7 @@ use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc;
 use twinblk_host::wait::{self, Timeout};
 
-/// The operation that locks the resource here.
+/// The rollback or restore that locks the resource here.
 pub(super) fn replacement(context: Subject<'_>) -> Option<Replacement> {
     let lock = tasks::incomplete(&context.daemon.board, &context.resource.name)?;
     let origin = match lock.kind {
@@ -34,9 +34,9 @@ pub(super) fn replacement(context: Subject<'_>) -> Option<Replacement> {
 
 /// The task record for a lock file of version 0.2.0. That file does not say which volumes are written, so all count as
 /// incomplete. `origin` is `None` if the file cannot be read.
-fn operation(resource: &ResourceConfig, origin: Option<&ContentOrigin>) -> TaskRecord {
+fn task_for_lock_file(resource: &ResourceConfig, origin: Option<&ContentOrigin>) -> TaskRecord {
     let mut operation = TaskRecord::new(TaskKind::Restore, &resource.name);
-    operation.incomplete = resource.volumes.iter().map(|it| it.id.0).collect();
+    operation.incomplete = resource.volumes.iter().map(|volume| volume.id.0).collect();
     match origin {
         Some(ContentOrigin::Snapshot { name }) => {
             operation.kind = TaskKind::Rollback;
@@ -72,9 +72,11 @@ pub(crate) fn import_file(local: Local<'_>, shards: &Shards) {
     let Some(found) = records.legacy_replacement().transpose() else {
         return;
     };
-    let operation = operation(local.resource, found.as_ref().ok().map(|it| &it.origin));
+    let operation =
+        task_for_lock_file(local.resource, found.as_ref().ok().map(|lock| &lock.origin));
     match tasks::import(local.daemon, shards, operation) {
-        // If it stays, the next start finds no marker, and unlocks the resource.
+        // A file that cannot be removed is imported again at the next start. Recovery then unlocks the resource, unless
+        // its first block has the marker of a half-written volume.
         Ok(()) => drop(records.remove_legacy_replacement()),
         Err(report) => {
             tracing::error!(
@@ -92,15 +94,15 @@ pub(crate) fn import_file(local: Local<'_>, shards: &Shards) {
 }
 
 /// On a Secondary: unlocks the resource once the Primary has, and this replica has all of the Primary's data.
-pub(super) fn follow_primary(it: Subject<'_>) -> Outcome {
-    let Some(own) = replacement(it) else {
+pub(super) fn follow_primary(context: Subject<'_>) -> Outcome {
+    let Some(own) = replacement(context) else {
         return step_done();
     };
-    let request = rpc::snapshot_state(&it.resource.name);
-    let theirs = wait::within(Timeout::Peer, || it.ask_peer(request))?;
+    let request = rpc::snapshot_state(&context.resource.name);
+    let theirs = wait::within(Timeout::Peer, || context.ask_peer(request))?;
     let _lock = records::lock();
-    if theirs.replacement.is_none() && theirs.is_in_sync && replacement(it) == Some(own) {
-        tasks::complete(it.daemon, it.shards, &it.resource.name)?;
+    if theirs.replacement.is_none() && theirs.is_in_sync && replacement(context) == Some(own) {
+        tasks::complete(context.daemon, context.shards, &context.resource.name)?;
     }
     step_done()
 }

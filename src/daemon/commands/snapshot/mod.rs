@@ -38,6 +38,7 @@ use twinblk_api::{
 
 use self::records::Records;
 use super::{Outcome, done};
+use crate::commands::guest::state::Transfer;
 use crate::commands::local::Local;
 use crate::peer::relay::PeerClient;
 use crate::report::current::brief_status;
@@ -115,25 +116,19 @@ fn check(context: Subject<'_>, step: &SnapshotStep, asker: Asker) -> Result<(), 
             check_name(context, &info.name).and(check_name(context, &info.id))
         }
         Step::Begin { .. } | Step::Sync | Step::RestoreGuest { .. } | Step::End if !is_writer => {
-            refuse(
-                context,
-                Code::NotReplaced,
-                "the resource is not reserved for this process any more",
-            )
+            let why = "the resource is not reserved for this process any more";
+            refuse(context, Code::NotReplaced, why)
         }
         _ => Ok(()),
     }
 }
 
 fn check_name(context: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
-    match is_snapshot_name(name) {
-        true => Ok(()),
-        false => refuse(
-            context,
-            Code::BadValue,
-            "that is not the name of a snapshot",
-        ),
+    if is_snapshot_name(name) {
+        return Ok(());
     }
+    let why = "that is not the name of a snapshot";
+    refuse(context, Code::BadValue, why)
 }
 
 fn refuse(context: Subject<'_>, id: Code, why: &str) -> Result<(), ErrorReport> {
@@ -165,6 +160,16 @@ impl<'a> Subject<'a> {
         crate::readiness::libvirt_guest(self.resource)
     }
 
+    /// The handle for the state of the resource's libvirt guest, whether or not that state is replicated.
+    fn guest_state(self) -> Option<Transfer<'a>> {
+        Some(Transfer {
+            daemon: self.daemon,
+            peers: self.peers,
+            resource: self.resource,
+            domain: &self.domain()?.domain,
+        })
+    }
+
     /// Refuses if an external snapshot of libvirt lies on top of the volume. The volume then lacks the newest data, and
     /// other content would not fit that file.
     fn check_no_overlay(self, what: String) -> Result<(), ErrorReport> {
@@ -181,15 +186,13 @@ impl<'a> Subject<'a> {
     }
 
     fn is_in_sync(self) -> bool {
-        self.daemon
-            .board
-            .engine(self.resource, |it| up_to_date(it) == [true, true])
+        self.local()
+            .engine(|engine| up_to_date(engine) == [true, true])
     }
 
     pub(crate) fn is_connected(self) -> bool {
-        self.daemon.board.engine(self.resource, |it| {
-            it.connection == ConnectionState::Connected
-        })
+        self.local()
+            .engine(|engine| engine.connection == ConnectionState::Connected)
     }
 
     fn query_peer(self, query: ContentQuery) -> Result<ContentReport, ErrorReport> {
@@ -197,9 +200,8 @@ impl<'a> Subject<'a> {
     }
 
     fn report(self) -> SnapshotReport {
-        let (daemon, name) = (self.daemon, &self.resource.name);
         let replacement = lock::replacement(self);
-        let socket = (daemon.config()).nbd_socket(daemon.node(), daemon.run_dir(), name);
+        let socket = self.local().nbd_socket();
         let socket = std::path::absolute(&socket).unwrap_or(socket);
         SnapshotReport {
             snapshots: Vec::new(),
@@ -215,7 +217,7 @@ impl<'a> Subject<'a> {
     fn sizes(self) -> Vec<(u16, u64)> {
         let status = brief_status(self.daemon, &self.resource.name);
         let volumes = status.resources.iter().flat_map(|it| &it.volumes);
-        let sizes = volumes.filter_map(|it| Some((it.volume, it.size_bytes?)));
+        let sizes = volumes.filter_map(|volume| Some((volume.volume, volume.size_bytes?)));
         sizes.filter(|(_, size)| *size > 0).collect()
     }
 

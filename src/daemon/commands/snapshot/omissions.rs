@@ -1,7 +1,8 @@
-//! Asks libvirt what a guest writes to outside its resource, which a snapshot or backup therefore lacks.
+//! Finds a guest's *omissions*: the disks, devices and directories that it writes to outside its resource, which a
+//! snapshot or backup therefore lacks.
 //!
-//! The findings of `status` are seconds old: they miss a disk that was just plugged in, and name one that was just
-//! protected.
+//! libvirt is asked each time. The findings of `status` are seconds old: they miss a disk that was just plugged in, and
+//! name one that has just become a volume.
 
 use std::collections::BTreeSet;
 use std::slice::from_ref;
@@ -9,7 +10,6 @@ use std::slice::from_ref;
 use twinblk_api::{ContentQuery, ErrorReport, OmittedStorage};
 
 use super::Subject;
-use crate::commands::guest::stop::has_guest;
 use crate::readiness::{HostCheck, libvirt_failed};
 use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::Fault;
@@ -17,28 +17,29 @@ use twinblk_policy::guests::definition::needs::{Footprint, StoreKind};
 use twinblk_policy::guests::definition::{Inventory, Source, XmlError};
 use twinblk_policy::readiness::guest::{GuestFinding, assess};
 
-pub(super) fn find(subject: Subject<'_>) -> Result<Vec<OmittedStorage>, ErrorReport> {
-    let (daemon, resource) = (subject.daemon, subject.resource);
-    let Some(guest) = subject.domain() else {
+pub(super) fn find(context: Subject<'_>) -> Result<Vec<OmittedStorage>, ErrorReport> {
+    let (daemon, resource) = (context.daemon, context.resource);
+    let Some(guest) = context.domain() else {
         return Ok(Vec::new());
     };
-    let found = find_here(subject, &guest.domain);
+    let found = find_here(context, &guest.domain);
     let mut found = found.map_err(|fault| libvirt_failed(daemon, &fault))?;
-    let runs_here = subject.daemon.read(|board| has_guest(board, resource.id()));
-    if resource.forward && !runs_here && subject.local().is_primary() && subject.is_connected() {
-        found.extend(subject.query_peer(ContentQuery::Omissions)?.omissions);
+    // With `forward`, the guest may run on the peer, whose libvirt then knows its disks.
+    let runs_here = context.local().has_guest();
+    if resource.forward && !runs_here && context.local().is_primary() && context.is_connected() {
+        found.extend(context.query_peer(ContentQuery::Omissions)?.omissions);
     }
     Ok(Vec::from_iter(found))
 }
 
-fn find_here(subject: Subject<'_>, domain: &str) -> Result<BTreeSet<OmittedStorage>, Fault> {
-    let daemon = subject.daemon;
+fn find_here(context: Subject<'_>, domain: &str) -> Result<BTreeSet<OmittedStorage>, Fault> {
+    let daemon = context.daemon;
     let libvirt = daemon.libvirt().patient();
     let mut definitions = libvirt.definitions(&[domain], [Xml::Next, Xml::Live])?;
     let unreadable = |error| Fault::Said(format!("its definition cannot be read: {error}"));
     let (mut found, mut has_directory) = (BTreeSet::new(), false);
     for definition in definitions.remove(domain).ok_or(Fault::NoDomain)? {
-        found.extend(outside(&definition, &subject.resource.name).map_err(unreadable)?);
+        found.extend(outside(&definition, &context.resource.name).map_err(unreadable)?);
         let stores = Footprint::of(&definition).map_err(unreadable)?.stores;
         has_directory |= stores
             .iter()

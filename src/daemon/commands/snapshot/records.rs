@@ -8,7 +8,7 @@
 //! | `generations` | the [`Generations`] of its volumes, once one was removed |
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::{fs, io};
 
 use serde::Serialize;
@@ -19,6 +19,7 @@ use twinblk_api::{
 };
 
 use crate::state::daemon::Daemon;
+use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, StateFile};
 
 /// The file that tells a volume from removed ones that had the same number.
@@ -28,8 +29,8 @@ const REPLACEMENT: &str = "replacement";
 
 /// Held while a record is read in order to change it. Nobody waits for another process or node meanwhile.
 pub(super) fn lock() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+    static LOCK: Guarded<()> = Guarded::new(());
+    LOCK.lock()
 }
 
 /// Access to the record files of one resource.
@@ -90,7 +91,7 @@ impl Records {
             state: SnapshotState::Invalid,
             volumes: Vec::new(),
         };
-        let is_whole = |it: &SnapshotInfo| it.name == name && !it.volumes.is_empty();
+        let is_whole = |info: &SnapshotInfo| info.name == name && !info.volumes.is_empty();
         let info = file.read_or(damaged).map_err(failed(&file.path()))?;
         Ok(info.map(|info| if is_whole(&info) { info } else { damaged() }))
     }

@@ -15,17 +15,15 @@ use crate::commands::guest::state::Transfer;
 use crate::commands::resource::suspend_io::{resume_io, suspend_io};
 use crate::commands::{Outcome, done};
 use crate::tasks;
-use crate::workloads::hypervisor::guest_state::GuestState;
 use twinblk_net::request::Asker;
 use twinblk_os::state_file;
 
 /// Refuses if the guest's files could not be restored at the end.
 pub(super) fn check_guest(context: Subject<'_>, has_guest_files: bool) -> Result<(), ErrorReport> {
-    let Some(guest) = context.domain().filter(|_| has_guest_files) else {
+    let Some(guest) = context.guest_state().filter(|_| has_guest_files) else {
         return Ok(());
     };
-    let present = GuestState::new(context.daemon, &context.resource.name, &guest.domain).capture();
-    present.map(drop).map_err(|error| {
+    guest.local().capture().map(drop).map_err(|error| {
         let why = format!(
             "the UEFI variables and TPM state of {} cannot be restored: {error}",
             guest.domain
@@ -38,11 +36,8 @@ pub(super) fn check_guest(context: Subject<'_>, has_guest_files: bool) -> Result
 /// interrupted one: the resource is half written then, so the task has to go on.
 pub(super) fn begin(context: Subject<'_>, resumes: bool, asker: Asker) -> Outcome {
     if !is_replacing(context, asker) {
-        return Err(refusal(
-            context,
-            Code::NotReplaced,
-            "the process has no task that replaces its content",
-        ));
+        let why = "the process has no task that replaces its content";
+        return Err(refusal(context, Code::NotReplaced, why));
     }
     match context.is_connected().then(|| prepare_peer(context)) {
         Some(Err(report)) if !resumes => end(context).and(Err(report)),
@@ -59,26 +54,18 @@ fn prepare_peer(context: Subject<'_>) -> Outcome {
 /// Makes all writes durable on both replicas, by suspending and resuming I/O. An NBD FLUSH is not enough: with
 /// `flush-sync = false` it does not wait for the peer. A suspension by an operator's `suspend-io` stays in effect.
 pub(super) fn sync(context: Subject<'_>) -> Outcome {
-    let timeout = Some(Timeout::Change.get());
-    let is_operators = context
-        .daemon
-        .board
-        .engine(context.resource, |it| it.suspension.is_some());
-    suspend_io(context.local(), context.claims, context.shards, timeout)?;
-    if is_operators {
+    let (local, claims, shards) = (context.local(), context.claims, context.shards);
+    let is_suspended_by_operator = local.engine(|engine| engine.suspension.is_some());
+    suspend_io(local, claims, shards, Some(Timeout::Change.get()))?;
+    if is_suspended_by_operator {
         return step_done();
     }
-    resume_io(
-        context.local(),
-        context.claims,
-        context.shards,
-        None,
-        Asker::DAEMON,
-    )
+    resume_io(local, claims, shards, None, Asker::DAEMON)
 }
 
+/// Restores the guest's UEFI variables and TPM state from `file`, a `GuestStateReport` in JSON.
 pub(super) fn restore_guest(context: Subject<'_>, file: Option<&str>) -> Outcome {
-    let Some(guest) = context.domain() else {
+    let Some((guest, transfer)) = context.domain().zip(context.guest_state()) else {
         return step_done();
     };
     let failed = |why: String| {
@@ -91,18 +78,11 @@ pub(super) fn restore_guest(context: Subject<'_>, file: Option<&str>) -> Outcome
     let read = |file| Ok(serde_json::from_str(&state_file::read(Path::new(file))?)?);
     let state: std::io::Result<Option<GuestStateReport>> = file.map(read).transpose();
     let state = state.map_err(|error| failed(error.to_string()))?;
-    let transfer = Transfer {
-        daemon: context.daemon,
-        peers: context.peers,
-        resource: context.resource,
-        domain: &guest.domain,
-    };
-    let saved = state.map(|state| transfer.parts_of(state));
-    let restored = (transfer.local()).restore(
-        context.daemon,
-        saved.unwrap_or_default(),
-        guest.replicate_state,
-    );
+    let saved = state
+        .map(|state| transfer.parts_of(state))
+        .unwrap_or_default();
+    let local = transfer.local();
+    let restored = local.restore(context.daemon, saved, guest.replicate_state);
     let left_out = restored.map_err(|error| failed(error.to_string()))?;
     // The peer's libvirt must not keep the guest down. A monitor repeats the transfer, and reports a failure.
     send_guest_state(context).ok();
@@ -116,6 +96,7 @@ fn send_guest_state(context: Subject<'_>) -> Outcome {
     transfer.map_or_else(step_done, |it| it.send())
 }
 
+/// Unlocks the resource, here and on the peer.
 pub(super) fn end(context: Subject<'_>) -> Outcome {
     tasks::complete(context.daemon, context.shards, &context.resource.name)?;
     // The peer's monitor would do that a moment later, but the next command may need it already.

@@ -4,8 +4,6 @@
 //! state (the board), and enforced by the shard, the event loop thread that accepts the resource's NBD clients. It
 //! lasts as long as the process's control connection.
 
-use std::sync::mpsc::sync_channel;
-
 use replicator::types::Role;
 use twinblk_api::{Code, ErrorReport, Reply};
 
@@ -13,6 +11,7 @@ use super::{Subject, step_done};
 use crate::commands::Outcome;
 use crate::commands::guest::stop::{has_guest, request_guest_stop, stop_guest};
 use crate::commands::resource::idle_clients::check_none_idle;
+use crate::commands::resource::reserve::reserve_on_shard;
 use crate::report::progress::{Nobody, Progress};
 use crate::state::board::BoardState;
 use crate::tasks::{incomplete, store};
@@ -25,19 +24,16 @@ use twinblk_policy::guests::Stop;
 
 /// Reserves the resource for the asking process, until that closes its connection or is killed.
 pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answers) -> Outcome {
-    let (board, id, name) = (
-        &context.daemon.board,
-        context.resource.id(),
-        &context.resource.name,
-    );
-    let is_primary = board.engine(context.resource, |it| it.role == Role::Primary);
+    let local = context.local();
+    let (board, id, name) = (&context.daemon.board, local.id(), local.name());
+    let is_primary = local.is_primary();
     if is_primary && asker.relayed_by.is_some() {
         let why = "the command runs on another host than its Primary";
         let next = format!("run the command on {}", context.daemon.name());
         return Err(refusal(context, Code::NoPrimary, why).next(next));
     }
     let Some(pid) = asker.pid.filter(|_| is_primary) else {
-        let next = match board.engine(context.resource, |it| it.peer_role == Role::Primary) {
+        let next = match local.engine(|engine| engine.peer_role == Role::Primary) {
             true if asker.relayed_by == Some(context.daemon.peer()) => {
                 "run the command without --node".to_owned()
             }
@@ -51,30 +47,17 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
     };
     // A snapshot may be in progress without a client, since it continues when its command is killed.
     if context.read(|known| known.is_taking) {
-        return Err(refusal(
-            context,
-            Code::OrderUnderWay,
-            "a snapshot of it is being taken",
-        )
-        .next("run the command again"));
+        let why = "a snapshot of it is being taken";
+        return Err(refusal(context, Code::OrderUnderWay, why).next("run the command again"));
     }
     // For a rollback or restore, a service is stopped here and kept off until the end. A guest must be off already.
     let service = (service_of(context.resource).is_some() && is_replacing(context, asker))
-        .then(|| {
-            stop_guest(
-                context.local(),
-                Stop::Asked,
-                &mut Progress::new(&mut Nobody),
-            )
-        })
+        .then(|| stop_guest(local, Stop::Asked, &mut Progress::new(&mut Nobody)))
         .transpose()
         .map_err(|report| {
-            refusal(
-                context,
-                Code::NotReplaced,
-                format!("its service has not stopped: {}", report.why),
-            )
-            .next("systemctl list-jobs; journalctl -u twinblkd")
+            let why = format!("its service has not stopped: {}", report.why);
+            let next = "systemctl list-jobs; journalctl -u twinblkd";
+            refusal(context, Code::NotReplaced, why).next(next)
         })?;
     check_unused(context)?;
     // A backup must not keep a guest from starting after a failover.
@@ -84,7 +67,7 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
         return Err(refusal(context, Code::NotReplaced, "its guest is starting")
             .next("run the command again"));
     }
-    let guest = request_guest_stop(context.local(), Stop::KeptOff);
+    let guest = request_guest_stop(local, Stop::KeptOff);
     if !guest.is_off_within(Timeout::Commit.get()) {
         let why = "its guest is starting, or the hypervisor does not answer";
         return Err(refusal(context, Code::NotReplaced, why));
@@ -108,15 +91,12 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
         .send(ShardCommand::Free { resource: id, pid });
     drop((guest, service));
     context.snapshots.end_reservation(id);
-    match is_reserved {
-        true => step_done(),
-        false => Err(refusal(
-            context,
-            Code::ClientsAttached,
-            "clients are attached to it, or it is mapped",
-        )
-        .next(format!("stop them: twinadm status {name} counts them"))),
+    if is_reserved {
+        return step_done();
     }
+    let why = "clients are attached to it, or it is mapped";
+    let next = format!("stop them: twinadm status {name} counts them");
+    Err(refusal(context, Code::ClientsAttached, why).next(next))
 }
 
 /// Closes the NBD connections of the process `pid` to every volume of the resource.
@@ -136,13 +116,7 @@ fn disconnect(context: Subject<'_>, pid: i32) {
 fn reserve_shard(context: Subject<'_>, pid: i32) -> bool {
     let mut wait = Wait::new(Timeout::Peer);
     loop {
-        let (resource, (answer, answered)) = (context.resource.id(), sync_channel(1));
-        context.shards.send(ShardCommand::Reserve {
-            resource,
-            pid,
-            answer,
-        });
-        match Wait::new(Timeout::Thread).recv(&answered) {
+        match reserve_on_shard(context.shards, context.resource.id(), pid) {
             Answer::Known(false) if wait.pause().is_ok() => {}
             answer => return answer == Answer::Known(true),
         }
@@ -151,7 +125,8 @@ fn reserve_shard(context: Subject<'_>, pid: i32) -> bool {
 
 /// Refuses if the guest runs here, has an overlay file on the volume, or an idle client will reconnect to it.
 pub(super) fn check_unused(context: Subject<'_>) -> Result<(), ErrorReport> {
-    let (id, node) = (context.resource.id(), context.daemon.name());
+    let local = context.local();
+    let (id, name, node) = (local.id(), local.name(), local.node_name());
     let is_off = |board: &BoardState| (!has_guest(board, id)).then_some(());
     if let Some(guest) = &context.resource.guest
         && context.daemon.wait(Timeout::Peer, is_off).is_none()
@@ -160,21 +135,11 @@ pub(super) fn check_unused(context: Subject<'_>) -> Result<(), ErrorReport> {
             Some(_) => format!("its service runs on {node}"),
             None => format!("its guest {} runs on {node}", guest.domain),
         };
-        let next = format!(
-            "twinadm stop {}, then run the command again",
-            context.resource.name
-        );
+        let next = format!("twinadm stop {name}, then run the command again");
         return Err(refusal(context, Code::NotReplaced, why).next(next));
     }
-    context.check_no_overlay(format!(
-        "{} is not available on {node}",
-        context.resource.name
-    ))?;
-    let what = format!(
-        "{} is not available for this command",
-        context.resource.name
-    );
-    check_none_idle(context.local(), what)
+    context.check_no_overlay(format!("{name} is not available on {node}"))?;
+    check_none_idle(local, format!("{name} is not available for this command"))
 }
 
 /// Whether the asker runs a recorded rollback or restore of the resource.
@@ -189,9 +154,6 @@ pub(super) fn is_replacing(context: Subject<'_>, asker: Asker) -> bool {
 }
 
 pub(super) fn refusal(context: Subject<'_>, id: Code, why: impl Into<String>) -> ErrorReport {
-    let what = format!(
-        "{} is not available for this command",
-        context.resource.name
-    );
-    id.error(what, why)
+    let name = &context.resource.name;
+    id.error(format!("{name} is not available for this command"), why)
 }

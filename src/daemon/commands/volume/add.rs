@@ -14,14 +14,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
-use replicator::engine::AdminRequest;
+use replicator::engine::{AdminRequest, GrowEnd};
 use replicator::io::{Disk, OpenError};
 use replicator::types::{BlockCount, ByteLen, NodeId, Segment, VolumeId};
 use twinblk_api::text::quoted;
 use twinblk_api::{ChangeEffect, Code, ErrorReport, RoomReport};
 use twinblk_policy::evidence::Fact;
 
-use super::resize::{Growing, Replicas, await_growth, growing, growth_outcome, snapshot_of};
+use super::resize::{
+    GrowingVolume, Replicas, TargetSize, await_growth, growing, growth_outcome, snapshot_of,
+};
 use crate::commands::checks::{check_mirrored, check_running, find_resource};
 use crate::commands::local::Local;
 use crate::commands::node::adjust::{Adjuster, adjust, resource_in_files};
@@ -51,11 +53,8 @@ pub(crate) fn add_volume(
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    let (daemon, board, name) = (
-        adjuster.daemon,
-        &adjuster.daemon.board,
-        replicas.local.name(),
-    );
+    let (daemon, name) = (adjuster.daemon, replicas.local.name());
+    let board = &daemon.board;
     let label = format!("{name}/{volume}");
     let has = |it: &ResourceConfig| it.volumes.iter().any(|it| it.id == VolumeId(volume));
     // The files may have other disks or fewer volumes than are in force. Other differences that cannot be applied
@@ -86,7 +85,7 @@ pub(crate) fn add_volume(
     let what = format!("{label} cannot be added");
     // A waiting segment that is not the start of a volume belongs to an unfinished resize or removal. So does a
     // tombstone, the marker of a removed volume.
-    let is_change = |it: Segment| !row.starts().contains(&(it.volume, it.start));
+    let is_change = |segment: Segment| !row.starts().contains(&(segment.volume, segment.start));
     if row.tombstone(place).is_some() || row.waiting(total).any(is_change) {
         let why = "a volume is being enlarged or removed, and that command has not finished";
         let report = Code::OrderUnderWay.error(what, why);
@@ -113,7 +112,7 @@ pub(crate) fn add_volume(
             return plan();
         }
         let listed = growing.volume.size.map(|it| it.0);
-        let Ok(wanted) = replicas.checked_target_size(&growing, listed, 0)? else {
+        let TargetSize::Larger(wanted) = replicas.checked_target_size(&growing, listed, 0)? else {
             return done(false, format!("{label} already belongs to {name}"));
         };
         if is_dry_run {
@@ -128,10 +127,7 @@ pub(crate) fn add_volume(
         before
     };
     let report = await_growth(board, &growing, since, timeout, answers)?;
-    if report
-        .end
-        .is_some_and(|end| end != replicator::engine::GrowEnd::Done)
-    {
+    if report.end.is_some_and(|end| end != GrowEnd::Done) {
         return growth_outcome(daemon, &growing, &report, 0);
     }
     let joined: Vec<_> = row
@@ -155,7 +151,7 @@ pub(crate) fn open_added_disks(
     new: &ResourceConfig,
 ) -> Result<Vec<Disk>, ErrorReport> {
     check_volume_boundaries(&daemon.board, old, new)?;
-    let is_further = |it: &&VolumeConfig| old.volumes.iter().all(|known| known.id != it.id);
+    let is_further = |volume: &&VolumeConfig| old.volumes.iter().all(|known| known.id != volume.id);
     (new.volumes.iter().filter(is_further))
         .map(|volume| open_volume(daemon, new, volume))
         .collect()
@@ -323,7 +319,7 @@ fn unknown_volume_error(daemon: &Daemon, resource: &ResourceConfig, volume: u16)
 /// Returns whether both nodes have opened these disks. A dry run opens none, and then examines only those of this node.
 fn check_both_nodes_ready(
     replicas: Replicas<'_>,
-    growing: &Growing<'_>,
+    growing: &GrowingVolume<'_>,
     forced: Option<u16>,
 ) -> Result<bool, ErrorReport> {
     let (local, daemon) = (replicas.local, replicas.local.daemon);
@@ -342,7 +338,7 @@ fn check_both_nodes_ready(
         (occupied(local)?, Vec::new())
     };
     let mut volumes = growing.resource.volumes.iter();
-    let forced = volumes.find(|it| forced == Some(it.id.0));
+    let forced = volumes.find(|volume| forced == Some(volume.id.0));
     let in_the_way = |node, mut disks: Vec<String>| {
         let given = forced.map(|it| it.replica(node).disk.display().to_string());
         disks.retain(|disk| Some(disk) != given.as_ref());
@@ -361,7 +357,7 @@ fn check_both_nodes_ready(
 
 pub(super) fn check_same_volumes(
     daemon: &Daemon,
-    growing: &Growing<'_>,
+    growing: &GrowingVolume<'_>,
     here: &RoomReport,
     there: &RoomReport,
 ) -> Result<(), ErrorReport> {
@@ -381,7 +377,7 @@ pub(super) fn check_same_volumes(
 /// given up already.
 fn not_empty(
     daemon: &Daemon,
-    growing: &Growing<'_>,
+    growing: &GrowingVolume<'_>,
     forced: Option<&VolumeConfig>,
     occupied: &[(NodeId, Vec<String>)],
 ) -> ErrorReport {
@@ -402,8 +398,8 @@ fn not_empty(
         let (node, disks) = (node_name(node), disks.join(" "));
         report = report.next(format!("to see what is on it, on {node}: blkid -p {disks}"));
     }
-    let is_full = |it: &&VolumeConfig| {
-        let disk = |node: &NodeId| it.replica(*node).disk.display().to_string();
+    let is_full = |volume: &&VolumeConfig| {
+        let disk = |node: &NodeId| volume.replica(*node).disk.display().to_string();
         let mut all = occupied.iter();
         all.any(|(node, disks)| disks.contains(&disk(node)))
     };

@@ -50,7 +50,7 @@ struct VolumeRemoval<'a> {
     volume: u16,
     /// `RESOURCE/VOLUME`, for messages.
     label: String,
-    way: RemovalMethod,
+    method: RemovalMethod,
 }
 
 /// How the view comes to lack a volume.
@@ -65,7 +65,7 @@ enum RemovalMethod {
 impl VolumeRemoval<'_> {
     /// Whether the volume is still part of a resource whose row has `blocks` blocks. An unknown size counts as yes.
     fn is_in_resource(&self, blocks: Option<u64>) -> bool {
-        blocks.is_none_or(|blocks| match self.way {
+        blocks.is_none_or(|blocks| match self.method {
             RemovalMethod::Shorter(end) => blocks > end.0,
             RemovalMethod::Tombstone(block) => blocks <= block.0,
         })
@@ -92,16 +92,16 @@ pub(crate) fn delete_volume(
 ) -> Outcome {
     let (local, claims, quorum) = (replicas.local, adjuster.claims, adjuster.quorum);
     let (daemon, resource, name) = (local.daemon, local.resource, local.name());
-    let leaving = leaving(daemon, resource, volume)?;
+    let removal = plan_removal(daemon, resource, volume)?;
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let claim = Claim::take(daemon, claims, resource, timeout)?;
     check_attached(local)?;
     // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
     // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
     let view = view_known(local)?;
-    let is_in_resource = leaving.is_in_resource(Some(view.size_blocks));
+    let is_in_resource = removal.is_in_resource(Some(view.size_blocks));
     if is_in_resource {
-        check_may_leave(replicas, &leaving, &view)?;
+        check_may_leave(replicas, &removal, &view)?;
     }
     if local.is_dry_run {
         let is_undefined = check_in_files(daemon, name, volume).is_err();
@@ -113,31 +113,31 @@ pub(crate) fn delete_volume(
         ]);
     }
     if is_in_resource {
-        match leaving.way {
+        match removal.method {
             RemovalMethod::Shorter(end) if view.held => {
-                shorten(daemon, quorum, &leaving, (end, &view), timeout, answers)?;
+                shorten(daemon, quorum, &removal, (end, &view), timeout, answers)?;
             }
             RemovalMethod::Shorter(to) => {
                 let request = AdminRequest::Shorten {
                     to,
                     view: view.number,
                 };
-                remove_while_served(replicas, &leaving, request, timeout)?;
+                remove_while_served(replicas, &removal, request, timeout)?;
             }
             RemovalMethod::Tombstone(block) => {
-                let request = tombstone_request(replicas, &leaving, block)?;
-                remove_while_served(replicas, &leaving, request, timeout)?;
+                let request = tombstone_request(replicas, &removal, block)?;
+                remove_while_served(replicas, &removal, request, timeout)?;
             }
         }
     }
     generations::note_removal(snapshots, volume)?;
-    let was_named = await_records(replicas, &leaving)?;
+    let was_named = await_records(replicas, &removal)?;
     // Release the lock against `up` and `down`, since `adjust` takes it itself.
     drop(claim);
     let adjusted = adjust(adjuster, Some(name), false)
         .and_then(|_| Ok(replicas.ask_peer(rpc::adjust(Some(name), false))?));
-    let named = nodes_defining(daemon, &uses(replicas, &leaving, false)?);
-    let label = &leaving.label;
+    let named = nodes_defining(daemon, &uses(replicas, &removal, false)?);
+    let label = &removal.label;
     if named.is_empty() {
         let message = format!("{label} is gone: both nodes have released its disks");
         return done(true, message);
@@ -159,15 +159,15 @@ pub(crate) fn delete_volume(
 /// The growth by the volume's tombstone, once both nodes have made room for it in their metadata.
 fn tombstone_request(
     replicas: Replicas<'_>,
-    leaving: &VolumeRemoval<'_>,
+    removal: &VolumeRemoval<'_>,
     block: BlockIndex,
 ) -> Result<AdminRequest, ErrorReport> {
-    let (resource, row) = (leaving.resource, leaving.resource.row());
+    let (resource, row) = (removal.resource, removal.resource.row());
     let engine = snapshot_of(replicas.local)?;
-    check_mirrored(replicas.local, &engine, &leaving.not_removed_text())?;
+    check_mirrored(replicas.local, &engine, &removal.not_removed_text())?;
     if engine.size_blocks != Some(block.0) || row.last_start() != block {
         let why = "its files have other changes of its volumes that are not finished";
-        return Err(Code::VolumesDiffer.error(leaving.not_removed_text(), why));
+        return Err(Code::VolumesDiffer.error(removal.not_removed_text(), why));
     }
     let size = Some(VolumeRow::TOMBSTONE.bytes().0);
     replicas.measure_both_nodes(size)?;
@@ -180,16 +180,13 @@ fn tombstone_request(
 /// Whether the volume is in the files here, but in no view any more. What remains to be done needs no Primary, whose
 /// files may have forgotten the volume already.
 pub(crate) fn has_left(daemon: &Daemon, resource: &ResourceConfig, volume: u16) -> bool {
-    let leaving = leaving(daemon, resource, volume);
-    leaving.is_ok_and(|leaving| {
-        daemon
-            .board
-            .engine(resource, |it| !leaving.is_in_resource(it.size_blocks))
-    })
+    let local = Local::new(daemon, resource);
+    plan_removal(daemon, resource, volume)
+        .is_ok_and(|removal| local.engine(|engine| !removal.is_in_resource(engine.size_blocks)))
 }
 
 /// Plans the removal of `volume`. Refuses the first volume, and one that needs a tombstone but has none.
-fn leaving<'a>(
+fn plan_removal<'a>(
     daemon: &Daemon,
     resource: &'a ResourceConfig,
     volume: u16,
@@ -206,38 +203,28 @@ fn leaving<'a>(
             "if {peer} still has it: twinadm adjust {name} --node {peer}"
         )));
     };
-    let leaving = VolumeRemoval {
+    let removal = VolumeRemoval {
         resource,
         volume,
         label: format!("{name}/{volume}"),
-        way: (row.tombstone(place)).map_or(
+        method: (row.tombstone(place)).map_or(
             RemovalMethod::Shorter(BlockCount(row.start(place).0)),
             RemovalMethod::Tombstone,
         ),
     };
-    let refused = |why: String, next: String| {
-        Err(Code::NotTheLast
-            .error(leaving.not_removed_text(), why)
-            .next(next))
-    };
+    let refused = |why| Code::NotTheLast.error(removal.not_removed_text(), why);
     let last = volumes.last().map_or(volume, |it| it.id.0);
     if place == 0 {
-        let why = "a resource cannot exist without its first volume".to_owned();
-        return refused(
-            why,
-            format!("to remove the whole resource: twinadm remove {name}"),
-        );
+        let next = format!("to remove the whole resource: twinadm remove {name}");
+        return Err(refused("a resource cannot exist without its first volume").next(next));
     }
     if row.tombstone(place).is_none() && (last != volume || resource.layout.is_some()) {
         let why =
-            "that needs a change of its `layout`, which twinadm makes if it can read the files"
-                .to_owned();
-        return refused(
-            why,
-            format!("on a data node: twinadm volume del {name}/{volume}"),
-        );
+            "that needs a change of its `layout`, which twinadm makes if it can read the files";
+        let next = format!("on a data node: twinadm volume del {name}/{volume}");
+        return Err(refused(why).next(next));
     }
-    Ok(leaving)
+    Ok(removal)
 }
 
 /// The engine's state, if the replica here is attached. Only then do the sizes in the files, which say where each
@@ -273,29 +260,29 @@ fn view_known(local: Local<'_>) -> Result<View, ErrorReport> {
 /// Refuses unless this node serves the resource or none may, both replicas are up to date, and no known guest has the volume.
 fn check_may_leave(
     replicas: Replicas<'_>,
-    leaving: &VolumeRemoval<'_>,
+    removal: &VolumeRemoval<'_>,
     view: &View,
 ) -> Result<(), ErrorReport> {
     let local = replicas.local;
-    let (resource, name) = (leaving.resource, &leaving.resource.name);
+    let name = local.name();
     let node = local.daemon.node_name(view.primary);
     let peer = local.peer_name();
     if !view.held && snapshot_of(local)?.role != Role::Primary {
         let why = format!("{node} may serve {name}, and does not answer for it now");
-        let report = Code::StillServed.error(leaving.not_removed_text(), why);
+        let report = Code::StillServed.error(removal.not_removed_text(), why);
         return Err(report
             .next(format!("twinadm status {name}"))
-            .next(leaving.retry_step()));
+            .next(removal.retry_step()));
     }
-    let is_connected = |it: &Snapshot| {
-        it.connection == ConnectionState::Connected && it.peer_disk != DiskState::DUnknown
+    let is_connected = |engine: &Snapshot| {
+        engine.connection == ConnectionState::Connected && engine.peer_disk != DiskState::DUnknown
     };
     if !local.wait_engine(Timeout::Thread, is_connected) {
         let why = format!("{peer} is not connected, and both nodes must agree");
-        let report = Code::NodeUnreachable.error(leaving.not_removed_text(), why);
+        let report = Code::NodeUnreachable.error(removal.not_removed_text(), why);
         return Err(report
             .next(format!("twinadm wait-connect {name}"))
-            .next(leaving.retry_step()));
+            .next(removal.retry_step()));
     }
     let engine = snapshot_of(local)?;
     if [engine.disk, engine.peer_disk] != [DiskState::UpToDate; 2] {
@@ -303,21 +290,21 @@ fn check_may_leave(
             "both replicas must be up to date: here {}, on {peer} {}",
             engine.disk, engine.peer_disk
         );
-        let report = Code::NotUpToDate.error(leaving.not_removed_text(), why);
+        let report = Code::NotUpToDate.error(removal.not_removed_text(), why);
         if !view.held {
-            return Err(with_steps_to_sync(local.daemon, report, resource, &engine));
+            return Err(with_steps_to_sync(local, report, &engine));
         }
         let node = local.daemon.node_name(source_of(view));
         return Err(report
             .next(format!(
                 "twinadm primary {name} --node {node}, twinadm wait-sync {name}, twinadm secondary {name} --node {node}"
             ))
-            .next(leaving.retry_step()));
+            .next(removal.retry_step()));
     }
-    let [here, there] = uses(replicas, leaving, true)?;
+    let [here, there] = uses(replicas, removal, true)?;
     if here.volumes != there.volumes {
         let why = format!("{peer} does not have the same volumes in its files");
-        let report = Code::VolumesDiffer.error(leaving.not_removed_text(), why);
+        let report = Code::VolumesDiffer.error(removal.not_removed_text(), why);
         return Err(report.next(format!(
             "compare the files of {name}: twinadm dump on both nodes"
         )));
@@ -329,7 +316,7 @@ fn check_may_leave(
     if users.is_empty() {
         return Ok(());
     }
-    let report = Code::StillServed.error(leaving.not_removed_text(), users.join("; "));
+    let report = Code::StillServed.error(removal.not_removed_text(), users.join("; "));
     Err(report
         .next("if a guest runs with it: virsh detach-disk GUEST TARGET --persistent, or shut it down")
         .next(format!(
@@ -339,17 +326,17 @@ fn check_may_leave(
         .next(
             "if a guest was saved with it, discard its memory: virsh managedsave-remove GUEST",
         )
-        .next(leaving.retry_step()))
+        .next(removal.retry_step()))
 }
 
 /// What this node and its peer know about the volume.
 fn uses(
     replicas: Replicas<'_>,
-    leaving: &VolumeRemoval<'_>,
+    removal: &VolumeRemoval<'_>,
     with_users: bool,
 ) -> Result<[VolumeUse; 2], ErrorReport> {
     let daemon = replicas.local.daemon;
-    let (name, volume) = (&leaving.resource.name, leaving.volume);
+    let (name, volume) = (&removal.resource.name, removal.volume);
     let there = replicas.ask_peer(rpc::volume_use(name, volume, with_users))?;
     Ok([volume_use(daemon, name, volume, with_users)?, there])
 }
@@ -381,7 +368,7 @@ pub(crate) fn volume_use(
         recorded_blocks,
         volumes: resource.row().check(resource.id()),
         is_named: index.is_some(),
-        is_resizing: engine.grow.is_some_and(|it| it.end.is_none()),
+        is_resizing: engine.grow.is_some_and(|growth| growth.end.is_none()),
         users: asked.map_or_else(Vec::new, |index| users_of(local, index)),
     })
 }
@@ -458,12 +445,12 @@ fn guests_with(defined: Result<Vec<Defined>, LibvirtError>, export: &str) -> Vec
 fn shorten(
     daemon: &Daemon,
     quorum: &QuorumHandle,
-    leaving: &VolumeRemoval<'_>,
+    removal: &VolumeRemoval<'_>,
     (end, view): (BlockCount, &View),
     timeout: Duration,
     answers: &dyn Answers,
 ) -> Result<(), ErrorReport> {
-    let resource = leaving.resource;
+    let resource = removal.resource;
     let order = Command::Shorten {
         blocks: end.0,
         about: view.number,
@@ -474,12 +461,12 @@ fn shorten(
         return Ok(());
     };
     let what = match report.is_undecided() {
-        true => format!("{} may still be removed", leaving.label),
-        false => leaving.not_removed_text(),
+        true => format!("{} may still be removed", removal.label),
+        false => removal.not_removed_text(),
     };
     let next = vec![
         format!("twinadm status {}", resource.name),
-        leaving.retry_step(),
+        removal.retry_step(),
     ];
     Err(ErrorReport {
         what,
@@ -491,53 +478,53 @@ fn shorten(
 /// Has the engine close the volume, and propose the view without it.
 fn remove_while_served(
     replicas: Replicas<'_>,
-    leaving: &VolumeRemoval<'_>,
+    removal: &VolumeRemoval<'_>,
     request: AdminRequest,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
     let local = replicas.local;
-    let resource = leaving.resource;
+    let resource = removal.resource;
     // Counts the size changes that the engine has finished, with or without success.
-    let ended = |it: &Snapshot| {
-        let growths = it
+    let ended = |engine: &Snapshot| {
+        let growths = engine
             .grow
-            .map_or(0, |it| it.number - u64::from(it.end.is_none()));
-        it.shortenings + growths
+            .map_or(0, |growth| growth.number - u64::from(growth.end.is_none()));
+        engine.shortenings + growths
     };
     let before = ended(&snapshot_of(local)?);
     replicas.shards.admin(resource, request);
-    let has_ended = local.wait_engine(timeout, |it| ended(it) > before);
+    let has_ended = local.wait_engine(timeout, |engine| ended(engine) > before);
     let engine = snapshot_of(local)?;
-    if !leaving.is_in_resource(engine.size_blocks) {
+    if !removal.is_in_resource(engine.size_blocks) {
         return Ok(());
     }
     let report = match has_ended && engine.role == Role::Primary {
         true => {
             let why =
                 "meanwhile a client has opened it, the view has changed, or the peer was lost";
-            Code::NotUpToDate.error(leaving.not_removed_text(), why)
+            Code::NotUpToDate.error(removal.not_removed_text(), why)
         }
         false => {
-            let what = format!("{} may still be removed", leaving.label);
+            let what = format!("{} may still be removed", removal.label);
             let why = "its last requests have not ended, or the voters have not decided yet";
             Code::Unconfirmed.error(what, why)
         }
     };
     Err(report
         .next(format!("twinadm status {}", resource.name))
-        .next(leaving.retry_step()))
+        .next(removal.retry_step()))
 }
 
 /// Waits until both nodes have recorded a view without the volume. Returns the names of the nodes whose
 /// configuration in force still defines it.
 fn await_records<'a>(
     replicas: Replicas<'a>,
-    leaving: &VolumeRemoval<'_>,
+    removal: &VolumeRemoval<'_>,
 ) -> Result<Vec<&'a str>, ErrorReport> {
     let mut wait = Wait::new(Timeout::Disk).slow();
     loop {
-        let has_it = |it: &VolumeUse| leaving.is_in_resource(it.recorded_blocks);
-        let why = match uses(replicas, leaving, false) {
+        let has_it = |usage: &VolumeUse| removal.is_in_resource(usage.recorded_blocks);
+        let why = match uses(replicas, removal, false) {
             Ok(uses) if !uses.iter().any(has_it) => {
                 return Ok(nodes_defining(replicas.local.daemon, &uses));
             }
@@ -547,12 +534,12 @@ fn await_records<'a>(
         if wait.pause().is_err() {
             let what = format!(
                 "{} was removed, but its disks are not free yet",
-                leaving.label
+                removal.label
             );
             return Err(Code::TimedOut
                 .error(what, why)
                 .next("do not change the files until both nodes are up and connected")
-                .next(leaving.retry_step()));
+                .next(removal.retry_step()));
         }
     }
 }

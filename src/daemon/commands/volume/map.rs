@@ -132,7 +132,7 @@ pub(crate) fn check_not_mapped(local: Local<'_>) -> Result<(), ErrorReport> {
         let mounts = service.map_or(&[][..], |it| &it.mounts);
         let claims = board.shard_state(local.id())?.device_claims.iter();
         let mut volumes = claims.map(|it| it.volume);
-        volumes.find(|volume| !mounts.iter().any(|it| it.volume == volume.0))
+        volumes.find(|volume| !mounts.iter().any(|mount| mount.volume == volume.0))
     });
     let Some(volume) = claimed else {
         return Ok(());
@@ -155,10 +155,8 @@ fn check_none_forwarded(
     peers: &PeerClient,
     name: &str,
 ) -> Result<(), ErrorReport> {
-    let (what, peer) = (
-        format!("{name} is not mapped on {}", daemon.name()),
-        daemon.peer_name(),
-    );
+    let what = format!("{name} is not mapped on {}", daemon.name());
+    let peer = daemon.peer_name();
     let view = peers.view(Some(name));
     let Ok(status) = view.status() else {
         let why =
@@ -166,11 +164,8 @@ fn check_none_forwarded(
         let next = format!("bring {peer} back, or set forward = false once nothing there uses it");
         return Err(Code::VolumeTaken.error(what, why).next(next));
     };
-    match status
-        .resources
-        .iter()
-        .find_map(|it| it.idle_clients.first())
-    {
+    let mut resources = status.resources.iter();
+    match resources.find_map(|resource| resource.idle_clients.first()) {
         Some(client) => {
             let why = format!("{client} on {peer} has it, and will connect again");
             Err(Code::VolumeTaken.error(what, why))
@@ -180,7 +175,7 @@ fn check_none_forwarded(
 }
 
 fn selected(resource: &ResourceConfig, volume: Option<u16>) -> impl Iterator<Item = VolumeId> {
-    let ids = resource.volumes.iter().map(|it| it.id);
+    let ids = resource.volumes.iter().map(|volume| volume.id);
     ids.filter(move |id| volume.is_none_or(|wanted| wanted == id.0))
 }
 

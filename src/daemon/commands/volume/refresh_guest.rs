@@ -1,9 +1,9 @@
 //! Tells the guest that runs here the new size of one of its volumes, after a resize.
 //!
 //! NBD reports the size only in the handshake, so the guest's connection is closed, and QEMU makes a new one. A QEMU
-//! without `reconnect-delay` fails the requests that are in flight then, so the guest is paused meanwhile. The duty to
-//! resume it (the debt) is stored on disk first. If this command fails or the daemon dies, a background monitor finds
-//! the debt and resumes the guest.
+//! without `reconnect-delay` fails the requests that are in flight then, so the guest is paused meanwhile. The pending
+//! resume is recorded on disk first. If this command fails or the daemon dies, a background monitor finds the record
+//! and resumes the guest.
 
 use replicator::types::{BlockCount, VolumeId};
 use twinblk_api::{Code, Undo, UndoAction};
@@ -46,7 +46,7 @@ pub(crate) fn refresh_guest(
     };
     let pid = process();
     // The block device of a service follows by itself.
-    let guest = local.guest().filter(|it| it.service.is_none());
+    let guest = local.guest().filter(|guest| guest.service.is_none());
     let (Some(guest), Some(pid), Some(place)) = (guest, pid, row.place(VolumeId(volume))) else {
         return done(false, format!("no guest with {name}/{volume} runs here"));
     };
@@ -59,15 +59,12 @@ pub(crate) fn refresh_guest(
         let what = format!("{name}/{volume} has its new size, but {domain} does not see that yet");
         Code::LibvirtFailed
             .error(what, guest_fault(&fault))
-            .next(format!(
-                "run the command again, or: twinadm restart {}",
-                local.name()
-            ))
+            .next(format!("run the command again, or: twinadm restart {name}"))
     };
-    let monitor = Control::of(guest, &local.daemon.libvirt());
+    let qemu = Control::of(guest, &local.daemon.libvirt());
     // A guest that shuts down by itself meanwhile has the new size at its next start.
     let has_ended = || process() != Some(pid);
-    let nodes = smaller_nodes(&monitor, &exports, size).map_err(failed)?;
+    let nodes = smaller_nodes(&qemu, &exports, size).map_err(failed)?;
     if nodes.is_empty() {
         return done(
             false,
@@ -75,17 +72,17 @@ pub(crate) fn refresh_guest(
         );
     }
     // A pause that an operator has made stays.
-    let debt = match monitor.is_executing().map_err(failed)? {
-        true => Some(owe(
-            local.daemon,
-            name,
-            Undo::new(UndoAction::Resume, &pid.to_string()),
-        )?),
+    let resume = Undo::new(UndoAction::Resume, &pid.to_string());
+    let pending_resume = match qemu.is_executing().map_err(failed)? {
+        true => Some(owe(local.daemon, name, resume)?),
         false => None,
     };
-    let paused = debt.as_ref().map(|_| monitor.command("stop")).transpose();
+    let paused = pending_resume
+        .as_ref()
+        .map(|_| qemu.command("stop"))
+        .transpose();
     if matches!(paused, Err(Fault::TimedOut)) {
-        // The pause may still take effect, so a monitor takes the debt over.
+        // The pause may still take effect, so the resume is left to the background monitor.
         return Err(failed(Fault::TimedOut));
     }
     let show_size = || {
@@ -95,24 +92,25 @@ pub(crate) fn refresh_guest(
             place,
             pid,
         });
-        (nodes.iter()).try_for_each(|node| resize_node(&monitor, node, size, has_ended))
+        (nodes.iter()).try_for_each(|node| resize_node(&qemu, node, size, has_ended))
     };
     let shown = show_size();
-    // A guest without its connection stays paused, and a monitor takes the debt over.
-    if let Some(debt) = debt.filter(|_| {
-        shown.is_ok()
-            || has_ended()
-            || !local
-                .daemon
-                .read(|board| is_disconnected(board, local.id()))
-    }) {
-        retry(has_ended, || monitor.command("cont").map(drop)).map_err(|fault| {
+    let is_connected = || {
+        !local
+            .daemon
+            .read(|board| is_disconnected(board, local.id()))
+    };
+    // A guest without its connection stays paused, and the resume is left to the background monitor.
+    if let Some(pending_resume) = pending_resume
+        && (shown.is_ok() || has_ended() || is_connected())
+    {
+        retry(has_ended, || qemu.command("cont").map(drop)).map_err(|fault| {
             let what = format!("{domain} was paused to see its larger disk, and is not resumed");
             Code::LibvirtFailed
                 .error(what, guest_fault(&fault))
                 .next(format!("the daemon keeps trying: twinadm status {name}"))
         })?;
-        debt.settle();
+        pending_resume.settle();
     }
     if has_ended() {
         return done(false, format!("{domain} has ended"));

@@ -18,7 +18,7 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, Reply, RoomReport, text};
 
 use super::add;
-use crate::commands::checks::{check_mirrored, check_running};
+use crate::commands::checks::{check_mirrored, check_running, find_volume};
 use crate::commands::local::Local;
 use crate::commands::role::first_primary::{self, allow_overwrite_by_peer};
 use crate::commands::{Outcome, done};
@@ -37,25 +37,25 @@ use twinblk_net::request::{Answers, Asker};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The volume that can grow: that of the last segment of its resource.
-pub(crate) struct Growing<'a> {
+pub(crate) struct GrowingVolume<'a> {
     pub(crate) resource: &'a ResourceConfig,
     pub(crate) volume: &'a VolumeConfig,
     /// Name for people: `RESOURCE/VOLUME`, or only the resource if it has one volume.
     pub(crate) name: String,
     /// The bytes of the row that belong to other volumes.
-    before: u64,
+    other_bytes: u64,
 }
 
-impl Growing<'_> {
+impl GrowingVolume<'_> {
     /// Size of this volume in bytes, if all volumes together have `blocks` blocks.
-    fn own(&self, blocks: u64) -> u64 {
+    fn own_bytes(&self, blocks: u64) -> u64 {
         let total = blocks.saturating_mul(BLOCK_LEN);
-        total.saturating_sub(self.before)
+        total.saturating_sub(self.other_bytes)
     }
 
     /// Blocks of all volumes together, if this one has `own` bytes.
     pub(crate) fn total(&self, own: u64) -> BlockCount {
-        BlockCount::whole_blocks_in(ByteLen(self.before.saturating_add(own)))
+        BlockCount::whole_blocks_in(ByteLen(self.other_bytes.saturating_add(own)))
     }
 }
 
@@ -63,7 +63,7 @@ impl Growing<'_> {
 pub(crate) fn growing(
     resource: &ResourceConfig,
     volume: Option<u16>,
-) -> Result<Growing<'_>, ErrorReport> {
+) -> Result<GrowingVolume<'_>, ErrorReport> {
     let name = &resource.name;
     let row = resource.row();
     let not_last_error = |what: String, volume: &str| {
@@ -79,10 +79,7 @@ pub(crate) fn growing(
         }
         wanted => wanted.unwrap_or(0),
     };
-    let Some(last) = resource.volumes.iter().find(|it| it.id.0 == wanted) else {
-        let what = format!("{name} has no volume {wanted}");
-        return Err(Code::NoSuchPart.error(what, "it is not configured"));
-    };
+    let last = find_volume(resource, wanted)?;
     // Only the volume that owns the row's last segment can grow in place.
     if row.growing() != row.place(last.id) {
         let what = format!("{name}/{wanted} stays as large as it is");
@@ -95,15 +92,23 @@ pub(crate) fn growing(
          metadata\"";
         return Err(Code::NotTheLast.error(what, why).next(next));
     }
-    Ok(Growing {
+    Ok(GrowingVolume {
         resource,
         volume: last,
         name: match row.is_several() {
             true => format!("{name}/{}", last.id.0),
             false => name.clone(),
         },
-        before: row.blocks_beside_growing_volume().bytes().0,
+        other_bytes: row.blocks_beside_growing_volume().bytes().0,
     })
+}
+
+/// The size that a volume is to get.
+pub(super) enum TargetSize {
+    /// In bytes.
+    Larger(u64),
+    /// It has that size already. The text is the answer for the client.
+    Unchanged(String),
 }
 
 /// Both replicas of a resource, for a command that changes its volumes.
@@ -146,10 +151,10 @@ impl Replicas<'_> {
         let running = engine.grow.filter(|report| report.end.is_none());
         let before = engine.grow.map_or(0, |report| report.number);
         let wanted = match running {
-            Some(report) => growing.own(report.to_blocks),
+            Some(report) => growing.own_bytes(report.to_blocks),
             None => match self.checked_target_size(&growing, size, current_bytes)? {
-                Ok(wanted) => wanted,
-                Err(already) => return done(false, already),
+                TargetSize::Larger(wanted) => wanted,
+                TargetSize::Unchanged(message) => return done(false, message),
             },
         };
         if running.is_some() && size.is_some_and(|size| size != wanted) {
@@ -172,7 +177,7 @@ impl Replicas<'_> {
             before
         };
         let report = await_growth(&self.local.daemon.board, &growing, since, timeout, answers)?;
-        let to = growing.own(report.to_blocks);
+        let to = growing.own_bytes(report.to_blocks);
         if to != wanted {
             // Of two orders at the same time the engine takes one.
             let why = format!("another command enlarged it to {}", size_text(to));
@@ -206,7 +211,7 @@ impl Replicas<'_> {
     /// The field `joins` of the `Grow` request: a checksum of the row if the growth takes in a new segment, and 0
     /// otherwise. A volume that is not the last one continues in such a segment, which both nodes must have configured
     /// alike.
-    fn joining(&self, growing: &Growing<'_>, total: BlockCount) -> Result<u32, ErrorReport> {
+    fn joining(&self, growing: &GrowingVolume<'_>, total: BlockCount) -> Result<u32, ErrorReport> {
         let (resource, row) = (growing.resource, growing.resource.row());
         match row.waiting(total).count() {
             0 => return Ok(0),
@@ -222,15 +227,15 @@ impl Replicas<'_> {
         Ok(here.volumes)
     }
 
-    /// The size in bytes that the volume will get, after a check that both nodes have room for it. If it has that size
-    /// already: an answer that says so.
-    pub(crate) fn checked_target_size(
+    /// The size that the volume will get, after a check that both nodes have room for it. `size` is the requested one.
+    pub(super) fn checked_target_size(
         &self,
-        growing: &Growing<'_>,
+        growing: &GrowingVolume<'_>,
         size: Option<u64>,
         current_bytes: u64,
-    ) -> Result<Result<u64, String>, ErrorReport> {
+    ) -> Result<TargetSize, ErrorReport> {
         let name = &growing.name;
+        let what = &unchanged_text(name, current_bytes);
         let peer = self.local.peer_name();
         let [here, there] = self.measure_both_nodes(None)?;
         let both = here.disk_bytes.min(there.disk_bytes);
@@ -240,7 +245,7 @@ impl Replicas<'_> {
             let (listed, both) = (size_text(listed.0), size_text(both - both % BLOCK_LEN));
             let why =
                 format!("size = \"{listed}\" in its file is less than the space on both disks");
-            let report = Code::BadRequest.error(unchanged_text(name, current_bytes), why);
+            let report = Code::BadRequest.error(what, why);
             let next =
                 format!("to use all space on both disks: twinadm resize {name} --size {both}");
             return Err(report.next(next));
@@ -248,18 +253,15 @@ impl Replicas<'_> {
         let wanted = size.unwrap_or(both - both % BLOCK_LEN);
         if !wanted.is_multiple_of(BLOCK_LEN) {
             let why = format!("a size must be a multiple of {BLOCK_LEN} bytes");
-            let report = Code::BadRequest.error(unchanged_text(name, current_bytes), why);
-            return Err(report.next("round it up"));
+            return Err(Code::BadRequest.error(what, why).next("round it up"));
         }
         if wanted == current_bytes {
             let disks = [(self.local.node_name(), &here), (peer, &there)];
             let disks = disks.map(|(node, room)| (node, room.disk.as_str(), room.disk_bytes));
             let hint = smaller_disk(disks, current_bytes).filter(|_| size.is_none());
             let hint = hint.unwrap_or_default();
-            return Ok(Err(format!(
-                "{name} is {} already{hint}",
-                size_text(current_bytes)
-            )));
+            let message = format!("{name} is {} already{hint}", size_text(current_bytes));
+            return Ok(TargetSize::Unchanged(message));
         }
         if wanted < current_bytes {
             let why = match size {
@@ -269,18 +271,11 @@ impl Replicas<'_> {
                 ),
                 None => "a disk is shorter than the volume".to_owned(),
             };
-            return Err(Code::WouldShrink.error(unchanged_text(name, current_bytes), why));
+            return Err(Code::WouldShrink.error(what, why));
         }
         for (node, room) in [(self.local.node_name(), &here), (peer, &there)] {
             if room.disk_bytes < wanted {
-                let device = (room.disk.as_str(), room.disk_bytes);
-                let mut report = no_room(
-                    unchanged_text(name, current_bytes),
-                    node,
-                    device,
-                    wanted,
-                    false,
-                );
+                let mut report = too_short(what, node, &room.disk, room.disk_bytes, wanted);
                 if can_extend(&here.disk) && can_extend(&there.disk) {
                     let size = size_text(wanted);
                     let extend = format!(
@@ -299,17 +294,13 @@ impl Replicas<'_> {
         for (node, room) in [(self.local.node_name(), &here), (peer, &there)] {
             let needed = room.meta_needed_bytes.unwrap_or(u64::MAX);
             if room.meta_bytes < needed {
-                let device = (room.meta.as_str(), room.meta_bytes);
-                return Err(no_room(
-                    unchanged_text(name, current_bytes),
-                    node,
-                    device,
-                    needed,
-                    true,
-                ));
+                return Err(match is_device(Path::new(&room.meta)) {
+                    true => too_short(what, node, &room.meta, room.meta_bytes, needed),
+                    false => filesystem_full(what, node, &room.meta, needed),
+                });
             }
         }
-        Ok(Ok(wanted))
+        Ok(TargetSize::Larger(wanted))
     }
 }
 
@@ -339,14 +330,14 @@ pub(crate) fn report_room(
         return allow_overwrite_by_peer(local, shards);
     }
     if size.is_none() && local.presence() == Presence::Away {
-        return Ok(Reply::Room(room_while_down(local)?));
+        return report_without_room(local).map(Reply::Room);
     }
     room_here(local, shards, size).map(Reply::Room)
 }
 
-/// The report for a resource that is not up: it has no room. The other node asks for it before it becomes the
-/// first Primary, to learn what is on the new disks here.
-fn room_while_down(local: Local<'_>) -> Result<RoomReport, ErrorReport> {
+/// The part of the report that needs no attached replica: what is on the disks. The peer asks for that before it
+/// becomes the first Primary, even if the resource is down here.
+fn report_without_room(local: Local<'_>) -> Result<RoomReport, ErrorReport> {
     let new_disks = first_primary::new_disks(local.daemon, local.resource);
     Ok(RoomReport {
         disk: String::new(),
@@ -385,22 +376,17 @@ pub(crate) fn room_here(
             room.meta = room.meta.min(ByteLen(needed.saturating_sub(BLOCK_LEN)));
         }
     }
-    let path = |path: &Path| path.display().to_string();
     let paths = (row
         .growing()
         .and_then(|place| local.resource.volumes.get(row.disk_index(place)?)))
     .map(|it| it.replica(local.daemon.node()));
-    let new_disks = first_primary::new_disks(local.daemon, local.resource);
     Ok(RoomReport {
-        disk: paths.map_or_else(String::new, |it| path(&it.disk)),
+        disk: paths.map_or_else(String::new, |paths| paths.disk.display().to_string()),
         disk_bytes: room.device.0.saturating_sub(before),
         meta: local.resource.meta(local.daemon.node()).to_string(),
         meta_bytes: room.meta.0,
         meta_needed_bytes: needed,
-        volumes: row.check(local.id()),
-        occupied: add::occupied(local)?,
-        disks_silent: new_disks.is_none(),
-        new_disks: new_disks.unwrap_or_default(),
+        ..report_without_room(local)?
     })
 }
 
@@ -441,9 +427,9 @@ fn measure(local: Local<'_>, shards: &Shards) -> Result<Room, ErrorReport> {
         meta: None,
     });
     let measured = local.daemon.wait(Timeout::Commit, |board| {
-        let engine = board.shard_state(id).map(|it| &it.engine);
+        let engine = board.shard_state(id).map(|shard| &shard.engine);
         let room = engine.and_then(|it| it.room.filter(|it| it.number > before));
-        let is_attached = engine.is_some_and(|it| it.disk != DiskState::Diskless);
+        let is_attached = engine.is_some_and(|engine| engine.disk != DiskState::Diskless);
         (room.is_some() || !is_attached).then_some(room)
     });
     measured.flatten().ok_or_else(|| {
@@ -458,31 +444,31 @@ fn measure(local: Local<'_>, shards: &Shards) -> Result<Room, ErrorReport> {
 /// Waits for the end of the first growth whose number is above `since`.
 pub(crate) fn await_growth(
     board: &Board,
-    growing: &Growing<'_>,
+    growing: &GrowingVolume<'_>,
     since: u64,
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Result<GrowReport, ErrorReport> {
     let (id, name) = (growing.resource.id(), &growing.name);
     let deadline = Deadline::after(timeout.unwrap_or(Timeout::Cluster.get()));
-    let mut told = None;
+    let mut reported_percent = None;
     let mut first = None;
     loop {
         let left = deadline.left();
         let mut newest = None;
         let ended = board.wait(left.min(PROGRESS_INTERVAL), |board| {
             let shard = board.shard_state(id)?;
-            newest = shard.engine.grow.filter(|it| it.number > since);
+            newest = shard.engine.grow.filter(|growth| growth.number > since);
             newest.filter(|it| it.end.is_some())
         });
         if let Some(report) = ended {
             return Ok(report);
         }
-        let percent = newest.map(|it| it.zeroed_blocks * 100 / it.new_blocks.max(1));
-        if percent.is_some() && percent != told {
-            told = percent;
-            let percent = percent.unwrap_or(0);
-            let (zeroed, all) = newest.map_or((0, 0), |it| (it.zeroed_blocks, it.new_blocks));
+        if let Some(report) = newest
+            && let (zeroed, all) = (report.zeroed_blocks, report.new_blocks)
+            && let percent = zeroed * 100 / all.max(1)
+            && reported_percent.replace(percent) != Some(percent)
+        {
             let (since, before) = *first.get_or_insert((clock::now(), zeroed));
             let pace = pace(
                 zeroed.saturating_sub(before),
@@ -520,13 +506,13 @@ fn pace(done: u64, time: Duration, left: u64) -> String {
 /// added.
 pub(crate) fn growth_outcome(
     daemon: &Daemon,
-    growing: &Growing<'_>,
+    growing: &GrowingVolume<'_>,
     report: &GrowReport,
     current_bytes: u64,
 ) -> Outcome {
     let name = &growing.name;
     let peer = daemon.peer_name();
-    let size = size_text(growing.own(report.to_blocks));
+    let size = size_text(growing.own_bytes(report.to_blocks));
     let why = match report.end {
         Some(GrowEnd::Undecided) => {
             let what = format!("it is not known yet whether {name} is {size}");
@@ -583,28 +569,23 @@ fn can_extend(path: &str) -> bool {
     !is_device(Path::new(path)) || twinblk_host::lvm::Volume::of(Path::new(path)).is_some()
 }
 
-/// The refusal if a device of `node`, given by path and length, is shorter than `needed`.
-fn no_room(
-    what: String,
-    node: &str,
-    device: (&str, u64),
-    needed: u64,
-    is_meta: bool,
-) -> ErrorReport {
-    let (path, len) = device;
+/// The refusal if a metadata file of `node` could not be lengthened to `needed` bytes.
+fn filesystem_full(what: &str, node: &str, path: &str, needed: u64) -> ErrorReport {
+    let needed = size_text(needed);
+    let why = format!("{path} on {node} cannot grow to {needed}: its filesystem is too full");
+    Code::NoRoom
+        .error(what, why)
+        .next(format!("free space on the filesystem of {path} on {node}"))
+        .next("then run the command again")
+}
+
+/// The refusal if a device of `node` has `len` bytes instead of `needed`.
+fn too_short(what: &str, node: &str, path: &str, len: u64, needed: u64) -> ErrorReport {
     let why = format!(
         "{path} is {} on {node}, but {} are needed",
         size_text(len),
         size_text(needed)
     );
-    if is_meta && !is_device(Path::new(path)) {
-        let needed = size_text(needed);
-        let why = format!("{path} on {node} cannot grow to {needed}: its filesystem is too full");
-        let report = Code::NoRoom.error(what, why);
-        return report
-            .next(format!("free space on the filesystem of {path} on {node}"))
-            .next("then run the command again");
-    }
     let word = quoted(path);
     let extend = match (is_device(Path::new(path)), can_extend(path)) {
         (true, true) => format!("on {node}: lvextend -L {needed}b {word}"),

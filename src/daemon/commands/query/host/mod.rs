@@ -8,11 +8,11 @@ mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::sys::statvfs::statvfs;
 use replicator::io::{Unmapping, clock, unmapping};
 use twinblk_api::{
     AddressReport, Code, ErrorReport, GuestReport, HOST_SCHEMA, HostReport, Reply, VotesReport,
@@ -24,10 +24,13 @@ use crate::commands::Outcome;
 use crate::commands::guest::libvirt_hook::libvirt_domain;
 use crate::commands::guest::libvirt_setup::{libvirt_findings, unmarked_disks};
 use crate::hooks::findings::hook_findings;
+use crate::preflight::prepare::own_addresses;
 use crate::state::daemon::{Daemon, timing};
 use crate::workloads::memory::guest_memory;
+use twinblk_host::config::ReplicaPaths;
 use twinblk_host::disk_cache::{disks_of, driver_has_cache};
 use twinblk_host::disk_users::Holders;
+use twinblk_host::files::free_bytes;
 use twinblk_host::interfaces::interface_with;
 use twinblk_host::libvirt::Xml;
 use twinblk_host::lvm::space::thin_pools_below;
@@ -40,20 +43,11 @@ const SYS: &str = "/sys";
 
 /// Answers `host`.
 pub(crate) fn describe_host(daemon: &Daemon, reporter: &Reporter) -> Outcome {
-    let addresses = daemon.config().node(daemon.node()).map(|it| &it.addresses);
-    let addresses = addresses.into_iter().flatten();
+    let addresses = own_addresses(daemon.config(), daemon.node());
     // The state directory's disk matters, too: a vote counts only once it is written there.
     let mut disks: BTreeSet<_> = disks_of(daemon.state_dir()).into_iter().collect();
-    for resource in daemon
-        .resources()
-        .all()
-        .iter()
-        .filter(|_| daemon.node().is_data())
-    {
-        for volume in &resource.volumes {
-            let replica = volume.replica(daemon.node());
-            disks.extend(replica.all().flat_map(|it| disks_of(it)));
-        }
+    for replica in own_replicas(daemon) {
+        disks.extend(replica.all().flat_map(|path| disks_of(path)));
     }
     let unflushed = disks
         .iter()
@@ -70,22 +64,8 @@ pub(crate) fn describe_host(daemon: &Daemon, reporter: &Reporter) -> Outcome {
         io_uring_disabled: read_trimmed("/proc/sys/kernel/io_uring_disabled")
             .and_then(|it| it.parse().ok()),
         state_dir: daemon.state_dir().display().to_string(),
-        state_free_bytes: statvfs(daemon.state_dir())
-            .ok()
-            .map(|it| it.blocks_available().saturating_mul(it.fragment_size())),
-        addresses: addresses
-            .map(|it| {
-                let interface = interface_with(it.ip());
-                AddressReport {
-                    address: it.to_string(),
-                    mtu: interface
-                        .as_ref()
-                        .and_then(|it| read_trimmed(format!("{SYS}/class/net/{it}/mtu")))
-                        .and_then(|it| it.parse().ok()),
-                    interface,
-                }
-            })
-            .collect(),
+        state_free_bytes: free_bytes(daemon.state_dir()).ok(),
+        addresses: addresses.iter().map(address_report).collect(),
         unflushed_disks: unflushed.cloned().collect(),
         store: store::report(daemon.state_dir()),
         thin_disks: thin_disks(daemon),
@@ -117,16 +97,35 @@ pub(crate) fn describe_host(daemon: &Daemon, reporter: &Reporter) -> Outcome {
     })))
 }
 
+fn address_report(address: &SocketAddr) -> AddressReport {
+    let interface = interface_with(address.ip());
+    let mtu = |name| {
+        read_trimmed(format!("{SYS}/class/net/{name}/mtu"))?
+            .parse()
+            .ok()
+    };
+    AddressReport {
+        address: address.to_string(),
+        mtu: interface.as_ref().and_then(mtu),
+        interface,
+    }
+}
+
+/// This node's paths for each volume of each resource. The arbitrator has none.
+fn own_replicas(daemon: &Daemon) -> Vec<ReplicaPaths> {
+    let (node, resources) = (daemon.node(), daemon.resources().all());
+    let held = resources.iter().filter(|_| node.is_data());
+    let volumes = held.flat_map(|resource| &resource.volumes);
+    volumes.map(|volume| volume.replica(node).clone()).collect()
+}
+
 /// Disks of this node's replicas in thin pools that a full resync may fill.
 fn thin_disks(daemon: &Daemon) -> Vec<String> {
-    if !daemon.node().is_data() {
-        return Vec::new();
-    }
     let pools = daemon.read(|board| board.pools.clone());
     let is_overcommitted = |thin: &twinblk_host::lvm::Volume| {
         (pools.iter()).any(|pool| pool.name == thin.to_string() && pool.is_overcommitted())
     };
-    let may_fill_pool = |disk: &&PathBuf| {
+    let may_fill_pool = |disk: &PathBuf| {
         let found = fs::metadata(disk).ok();
         let device = found.filter(|it| it.file_type().is_block_device());
         // Only a thin volume that cannot unmap is at risk: a resync allocates none of the zero ranges of the others.
@@ -135,22 +134,15 @@ fn thin_disks(daemon: &Daemon) -> Vec<String> {
                 && unmapping::of_device(it) == Unmapping::Nothing
         })
     };
-    let resources = daemon.resources().all();
-    let volumes = resources.iter().flat_map(|it| &it.volumes);
-    let disks = volumes.map(|it| &it.replica(daemon.node()).disk);
-    let crowded = disks.filter(may_fill_pool);
-    crowded.map(|it| it.display().to_string()).collect()
+    let disks = own_replicas(daemon).into_iter().map(|replica| replica.disk);
+    let at_risk = disks.filter(may_fill_pool);
+    at_risk.map(|disk| disk.display().to_string()).collect()
 }
 
 /// Disks of this node's replicas on which the host has activated a volume group.
 fn lvm_findings(daemon: &Daemon) -> Vec<ErrorReport> {
-    let resources = daemon.resources().all();
-    let volumes = resources
-        .iter()
-        .filter(|_| daemon.node().is_data())
-        .flat_map(|it| &it.volumes);
-    let findings = volumes.filter_map(|volume| {
-        let disk = &volume.replica(daemon.node()).disk;
+    let findings = own_replicas(daemon).into_iter().filter_map(|replica| {
+        let disk = &replica.disk;
         let holders = Some(Holders::of(disk)).filter(Holders::has_volume_group)?;
         let (why, steps) = holders.explain(disk)?;
         let what = format!("{} on {} cannot be attached", disk.display(), daemon.name());
@@ -183,7 +175,7 @@ fn guests_to_start(daemon: &Daemon, definitions: &BTreeMap<String, String>) -> V
             let guest = resource
                 .guest
                 .as_ref()
-                .filter(|it| it.start_on_failover && it.service.is_none())?;
+                .filter(|guest| guest.start_on_failover && guest.service.is_none())?;
             let shown = board.known(resource.id()).guest.shown.as_ref()?;
             let build = builds.get(&guest.domain).unwrap_or(&shown.build).clone();
             Some(GuestReport {

@@ -9,7 +9,7 @@ use twinblk_host::wait::Timeout;
 
 use crate::state::board::{Board, BoardState};
 
-pub(super) fn await_first_look(board: &Board, verb: &Verb) -> Result<(), ErrorReport> {
+pub(super) fn await_first_probe(board: &Board, verb: &Verb) -> Result<(), ErrorReport> {
     use twinblk_api::SnapshotStep::{Begin, Create, Reserve, RestoreGuest};
     let depends_on_guests = matches!(
         verb,
@@ -27,27 +27,22 @@ pub(super) fn await_first_look(board: &Board, verb: &Verb) -> Result<(), ErrorRe
     if !depends_on_guests {
         return Ok(());
     }
-    match await_guests(board, verb.resource().map(ResourceId::of_name)) {
-        // The host shuts down anyway, which would kill the guests.
-        Err(_) if matches!(verb, Verb::NodeEvacuate) => Ok(()),
-        result => result,
-    }
-}
-
-/// Waits until the guest of this resource is known, or else every guest.
-fn await_guests(board: &Board, resource: Option<ResourceId>) -> Result<(), ErrorReport> {
-    let looked = board.wait(Timeout::Cluster, |board| {
-        has_looked(board, resource).then_some(())
+    let resource = verb.resource().map(ResourceId::of_name);
+    let is_known = board.wait(Timeout::Cluster, |board| {
+        is_probed(board, resource).then_some(())
     });
-    looked.ok_or_else(|| {
-        let why = "the hypervisor has not answered since the daemon started";
-        Code::TimedOut
-            .error("it is not known yet which guests run", why)
-            .next("check libvirt, then run the command again")
-    })
+    // An evacuation goes on without the probe: the host shuts down anyway, which would kill the guests.
+    if is_known.is_some() || matches!(verb, Verb::NodeEvacuate) {
+        return Ok(());
+    }
+    let why = "the hypervisor has not answered since the daemon started";
+    Err(Code::TimedOut
+        .error("it is not known yet which guests run", why)
+        .next("check libvirt, then run the command again"))
 }
 
-fn has_looked(board: &BoardState, resource: Option<ResourceId>) -> bool {
+/// Whether the hypervisor was probed for the guest of `resource`, or with `None` for every guest.
+fn is_probed(board: &BoardState, resource: Option<ResourceId>) -> bool {
     let mut all = board.resources.iter();
     all.all(|(&id, known)| {
         resource.is_some_and(|it| it != id) || known.guest.shown.as_ref().is_none_or(|it| it.looked)
@@ -74,11 +69,11 @@ mod tests {
             web.guest.shown = Some(GuestShown::default());
         });
         simulated(|| {
-            await_first_look(&board, &Verb::NodeDrain).unwrap_err();
-            await_first_look(&board, &Verb::NodeEvacuate).unwrap();
+            await_first_probe(&board, &Verb::NodeDrain).unwrap_err();
+            await_first_probe(&board, &Verb::NodeEvacuate).unwrap();
             let snapshot = |step| {
                 let resource = "web".to_owned();
-                await_first_look(&board, &Verb::Snapshot { resource, step })
+                await_first_probe(&board, &Verb::Snapshot { resource, step })
             };
             snapshot(SnapshotStep::Reserve).unwrap_err();
             snapshot(SnapshotStep::End).unwrap();
@@ -99,7 +94,7 @@ mod tests {
         board.resource(db).guest.shown = shown(true);
         board.resource(plain).guest.shown = None;
         let may_begin = |board: &BoardState| {
-            [None, Some(web), Some(db), Some(plain)].map(|it| has_looked(board, it))
+            [None, Some(web), Some(db), Some(plain)].map(|it| is_probed(board, it))
         };
         assert_eq!(may_begin(&board), [false, false, true, true]);
         board.resource(web).guest.shown = shown(true);
