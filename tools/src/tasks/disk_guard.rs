@@ -4,7 +4,8 @@
 //! Each host has to check for itself ([`twinblk_host::disk_guard`]): a guest on the peer may have the peer's copy of a
 //! snapshot as its backing file, which this host cannot see.
 
-use twinblk_api::{ErrorReport, SnapshotInfo};
+use replicator::types::ConnectionState;
+use twinblk_api::{ErrorReport, PeerStatus, ResourceStatus, SnapshotInfo};
 use twinblk_host::rpc::{self, RpcError};
 
 use crate::client;
@@ -27,7 +28,8 @@ pub(crate) fn check_snapshots<'a>(
     })
 }
 
-/// Refuses if somebody other than its own guest uses a replica of `resource` directly.
+/// Refuses if somebody other than its own guest uses a replica of `resource` directly. `nodes` are this host, and then
+/// its peer.
 pub(crate) fn check_replicas(
     context: &Context,
     resource: &str,
@@ -35,20 +37,25 @@ pub(crate) fn check_replicas(
 ) -> Result<(), ErrorReport> {
     let what = format!("the content of {resource} is not replaced");
     for node in nodes {
-        // The command does not write to a host that is away.
-        let Ok(status) = status_of(&context.at(node), resource) else {
-            continue;
+        // This host is asked only afterwards, since a peer that has just died shows as connected for a moment.
+        let is_away =
+            || *node != nodes[0] && is_peer_away(status_of(&context.here(), resource).ok());
+        let status = match status_of(&context.at(node), resource) {
+            Err(_) if is_away() => continue,
+            status => status?,
         };
-        let paths = Vec::from_iter(
-            status
-                .volumes
-                .into_iter()
-                .filter_map(|volume| volume.disk_path),
-        );
+        let volumes = status.volumes.into_iter();
+        let paths = Vec::from_iter(volumes.filter_map(|volume| volume.disk_path));
         let own = status.guest.map(|guest| guest.domain);
         check_on(context, node, &paths, own.as_deref(), &what)?;
     }
     Ok(())
+}
+
+/// Whether this host's status shows that its writes do not reach the peer, whose replica then needs no check.
+fn is_peer_away(own: Option<ResourceStatus>) -> bool {
+    let is_connected = |peer: &PeerStatus| peer.connection == ConnectionState::Connected;
+    own.is_some_and(|own| !own.peers.iter().any(is_connected))
 }
 
 /// Refuses with the sentence `what` if one of `paths` is in use on `node`. Use by the domain `own` is allowed.
@@ -71,4 +78,23 @@ fn check_on(
             Err(silence) => Err(silence.into()),
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::render::samples::healthy;
+
+    #[test]
+    fn unknown_never_permits_skipping_the_replica_of_a_silent_peer() {
+        test_common::assert_unknown_never_permits(|[is_disconnected]| {
+            is_peer_away(is_disconnected.map(|is_disconnected| {
+                let mut own = healthy().resources.remove(1);
+                if is_disconnected {
+                    own.peers[0].connection = ConnectionState::Connecting;
+                }
+                own
+            }))
+        });
+    }
 }
