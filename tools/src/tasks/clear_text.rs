@@ -4,7 +4,7 @@
 //! which refuses to copy encrypted data to unencrypted storage. The whole backing chain of an image is examined: an
 //! unencrypted overlay may have an encrypted backing file, and the copy contains the data of both.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 use twinblk_api::ErrorReport;
 use twinblk_host::{disk_encryption, rpc};
@@ -14,6 +14,7 @@ use super::exposure::{Cipher, Location, check_stays_encrypted};
 use super::guest::defined::{is_export_of, local_export};
 use super::hosts::Hosts;
 use super::provision::disks_of_volume;
+use super::resource::data_disks;
 use crate::cli::Pool;
 use crate::client;
 use crate::context::{Context, Failure};
@@ -42,32 +43,21 @@ pub(super) fn cipher_of_disk(
     let Some(disk) = disk_of(definition, target) else {
         return Ok(None);
     };
-    if disk.is_encrypted
-        || disks
-            .iter()
-            .any(|own| own.target == target && own.is_encrypted)
-    {
+    let mut own = disks.iter().filter(|own| own.target == target);
+    if disk.is_encrypted || own.any(|own| own.is_encrypted) {
         return Ok(Some(Cipher::Qemu));
     }
     let layers = std::iter::once(disk.top).chain(disk.beneath);
     let sources = Vec::from_iter(layers.filter_map(|layer| layer.source));
     let mut paths = hosts.libvirt.images_of(&sources)?;
-    let exports = || {
-        sources
-            .iter()
-            .filter(|source| local_export(source).is_some())
-    };
+    let exports = sources.iter().filter(|own| local_export(own).is_some());
     for resource in &hosts.config.resources {
-        if exports().any(|source| is_export_of(source, &resource.name)) {
-            let replicas = resource
-                .volumes
-                .iter()
-                .map(|volume| volume.replica(hosts.node));
-            paths.extend(replicas.map(|replica| replica.disk.clone()));
+        if exports.clone().any(|own| is_export_of(own, &resource.name)) {
+            paths.extend(data_disks(resource, hosts.node).cloned());
         }
     }
-    let cipher_of = |path: &Path| Cipher::if_seen(disk_encryption::of_disk(path));
-    Ok(paths.iter().find_map(|path| cipher_of(path)))
+    let cipher_of = |path: &PathBuf| Cipher::if_seen(disk_encryption::of_disk(path));
+    Ok(paths.iter().find_map(cipher_of))
 }
 
 /// dm-crypt, if `node` says that it lies below one of its replicas of `resource`.

@@ -11,7 +11,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use replicator::types::{DiskState, VolumeId};
-use twinblk_api::{ErrorReport, Reply, ResourceStatus, TaskRecord, exit};
+use twinblk_api::{Reply, ResourceStatus, TaskRecord, exit};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::{Xml, if_defined};
 use twinblk_host::qemu_disks::smaller_nodes;
@@ -26,7 +26,7 @@ use super::hosts::Hosts;
 use super::provision::known;
 use super::provision::mirrored::{Mirrored, VOLUME_KEY};
 use super::provision::relocation::NodePool;
-use super::resource::{is_in_sync, is_primary};
+use super::resource::{data_disks, is_in_sync, is_primary};
 use super::{old_disks, protect, resize, snapshot, task, transport};
 use crate::cli::selector::VolumeName;
 use crate::cli::{
@@ -98,7 +98,7 @@ impl Goal<'_> {
             Command::Snapshot(SnapshotVerb::Create(new)) => self.has_snapshot(&new.snapshot.name),
             Command::Snapshot(SnapshotVerb::Remove(old)) => {
                 let all = snapshot::list(context, self.name)?;
-                Ok(all.away.is_empty() && all.copies.iter().all(|(_, copy)| copy.name != old.name))
+                Ok(all.away.is_empty() && all.named(&old.name).next().is_none())
             }
             Command::Set(keys) => self.dry_run_finds_no_work(|dry| set::set(dry, keys)),
             Command::Apply(files) => self.dry_run_finds_no_work(|dry| apply::apply(dry, files)),
@@ -127,29 +127,26 @@ impl Goal<'_> {
                 }
                 let now = self.mirrored()?;
                 self.on_both(|node| {
-                    let is_unused = |id| {
-                        now.use_of(node, id, true)
-                            .is_ok_and(|it| it.users.is_empty())
-                    };
+                    let is_unused = |id| now.users_of(node, id).is_ok_and(|users| users.is_empty());
                     Ok(self.hosts.status_on(node, self.name)?.guest.is_none()
                         && now.resource.row().disk_ids().all(is_unused))
                 })
             }
             // The command deletes the peer's definition first, so it is enough to check this host's, and the resource.
             GuestSubcommand::Delete(old) => {
-                let defined = if_defined(self.hosts.libvirt.domain(&old.domain).xml(Xml::Next));
+                let defined = if_defined(self.hosts.domain(&old.domain).xml(Xml::Next));
                 Ok(matches!(defined, Ok(None)) && self.is_removed()?)
             }
             GuestSubcommand::Transport(new) => match self.protected_domain() {
-                Some(domain) => Ok(transport::transport(&self.dry(), new)? == exit::OK
-                    && self.sends_definition_to_peer(domain)?),
+                Some(domain) => Ok(
+                    transport::transport(&self.dry_run_context(), new)? == exit::OK
+                        && self.sends_definition_to_peer(domain)?,
+                ),
                 None => self.dry_run_finds_no_work(|dry| transport::transport(dry, new)),
             },
             GuestSubcommand::MigrateIn(copy) if self.runs_here(&copy.into.disk.domain) => {
-                let (old, number) = (
-                    &copy.into.disk,
-                    VolumeName::parse(&copy.into.resource)?.number,
-                );
+                let old = &copy.into.disk;
+                let number = VolumeName::parse(&copy.into.resource)?.number;
                 self.has_disk(&old.domain, |disk| {
                     disk.target == old.target
                         && has_twinblk_settings(disk)
@@ -157,10 +154,8 @@ impl Goal<'_> {
                 })
             }
             GuestSubcommand::MigrateOut(copy) if self.runs_here(&copy.to.disk.domain) => {
-                let (old, new) = (
-                    &copy.to.disk,
-                    Some(Source::Path(copy.to.path.display().to_string())),
-                );
+                let old = &copy.to.disk;
+                let new = Some(Source::Path(copy.to.path.display().to_string()));
                 self.has_disk(&old.domain, |disk| {
                     disk.target == old.target && disk.source == new
                 })
@@ -200,7 +195,7 @@ impl Goal<'_> {
     fn is_deleted(&self, number: u16) -> Holds {
         let (now, volume) = (self.mirrored()?, VolumeId(number));
         Ok(now.resource.row().index_of(volume).is_none()
-            && self.on_both(|node| Ok(!now.use_of(node, volume, false)?.is_named))?)
+            && self.on_both(|node| Ok(!now.use_of(node, volume)?.is_named))?)
     }
 
     /// Whether the volume has the new size and, with `--extend`, a running guest sees that size. Only the Primary can
@@ -217,7 +212,7 @@ impl Goal<'_> {
             None => !has_process,
             Some(table) => {
                 // Ask libvirt, since a daemon that has just started does not know the guest's process yet.
-                let domain = self.hosts.libvirt.domain(&table.domain);
+                let domain = self.hosts.domain(&table.domain);
                 matches!(domain.condition(), Ok(Condition::Off))
                     || smaller_nodes(&domain, &self.exports(number), size)
                         .is_ok_and(|all| all.is_empty())
@@ -228,26 +223,19 @@ impl Goal<'_> {
     /// Whether the configuration (`listed`) names the new disk, and the local daemon has attached exactly the
     /// configured disks.
     fn is_replaced(&self, listed: &ResourceConfig, new: &cli::ReplaceDiskArgs) -> Holds {
-        let Hosts {
-            config, node, here, ..
-        } = &self.hosts;
-        let disks = || {
-            listed
-                .volumes
-                .iter()
-                .map(|volume| &volume.replica(*node).disk)
-        };
+        let (config, node) = (&self.hosts.config, self.hosts.node);
+        let disks = || data_disks(listed, node);
         // With `--pool`, the record holds only the number of the attempt, from which the new disks' names are derived.
         let attempt = self.task.data.values().find_map(|text| text.parse().ok());
         let is_listed = match (&new.disk, new.pool.as_ref().zip(attempt)) {
             (Some(disk), _) => disks().any(|path| *path == disk.path),
             (None, Some((pool, attempt))) => {
                 let number = VolumeName::parse(&new.resource)?.number;
-                NodePool::new(config, *node, pool)?.relocated(listed, number, attempt) == *listed
+                NodePool::new(config, node, pool)?.relocated(listed, number, attempt) == *listed
             }
             (None, None) => false,
         };
-        let attached = self.hosts.status_on(here, self.name)?.volumes;
+        let attached = self.hosts.status_on(&self.hosts.here, self.name)?.volumes;
         let attached = attached.iter().map(|volume| volume.disk_path.as_deref());
         Ok(self.is_local_task() && is_listed && attached.eq(disks().map(|path| path.to_str())))
     }
@@ -255,10 +243,7 @@ impl Goal<'_> {
     /// Whether both hosts have a usable copy of the same snapshot.
     fn has_snapshot(&self, name: &str) -> Holds {
         let all = snapshot::list(self.hosts.context, self.name)?;
-        let usable = all
-            .copies
-            .iter()
-            .filter(|(_, copy)| copy.name == name && copy.state.is_usable());
+        let usable = all.named(name).filter(|(_, copy)| copy.state.is_usable());
         let is_whole =
             matches!(Vec::from_iter(usable)[..], [(_, one), (_, other)] if one.id == other.id);
         // If a volume has checksums, the command also verifies the copies, and nothing here shows that it did.
@@ -273,20 +258,14 @@ impl Goal<'_> {
         self.on_both(|node| {
             let status = client::orders::snapshot(&context.at(node), None)?;
             let is_whole = |own: &ResourceStatus| {
+                let mut state_copies = own.guest.iter().flat_map(|guest| &guest.state_copy);
                 is_in_sync(own)
                     && own.without_vote.is_empty()
-                    && own
-                        .guest
-                        .iter()
-                        .flat_map(|guest| &guest.state_copy)
-                        .all(|copy| copy.current || !is_primary(own))
+                    && state_copies.all(|copy| copy.current || !is_primary(own))
             };
+            let mut others = status.cluster.other_nodes.iter();
             Ok(status.resources.iter().all(is_whole)
-                && status
-                    .cluster
-                    .other_nodes
-                    .iter()
-                    .all(|other| other.takeover_blockers.is_empty()))
+                && others.all(|other| other.takeover_blockers.is_empty()))
         })
     }
 
@@ -296,18 +275,10 @@ impl Goal<'_> {
         let Some(domain) = self.protected_domain() else {
             return Ok(false);
         };
-        let guest = self
-            .hosts
-            .libvirt
-            .domain(domain)
-            .describe()
-            .map_err(ErrorReport::from)?;
+        let guest = self.hosts.domain(domain).describe()?;
         let is_replicated = |disk: &WritableDisk| {
-            disk.mirror.is_none()
-                && disk
-                    .source
-                    .iter()
-                    .any(|source| is_export_of(source, self.name))
+            let mut source = disk.source.iter();
+            disk.mirror.is_none() && source.any(|source| is_export_of(source, self.name))
         };
         let is_defined = |disk: &WritableDisk| {
             is_replicated(disk)
@@ -333,19 +304,14 @@ impl Goal<'_> {
     /// Checks the goal of a command whose `--dry-run` lists all remaining work: it is reached if the dry run finds
     /// none. Only the host that ran the task can tell.
     fn dry_run_finds_no_work(&self, verb: impl FnOnce(&Context) -> Result<u8, Failure>) -> Holds {
-        Ok(self.is_local_task() && verb(&self.dry())? == exit::OK)
+        Ok(self.is_local_task() && verb(&self.dry_run_context())? == exit::OK)
     }
 
     /// Whether the guest has such a disk now, and at its next start.
-    fn has_disk(&self, domain: &str, is_meant: impl Fn(&WritableDisk) -> bool) -> Holds {
+    fn has_disk(&self, domain: &str, matches: impl Fn(&WritableDisk) -> bool) -> Holds {
         let has = |which| -> Holds {
-            let xml = self
-                .hosts
-                .libvirt
-                .domain(domain)
-                .xml(which)
-                .map_err(ErrorReport::from)?;
-            Ok(Inventory::of(&xml).is_ok_and(|all| all.disks.iter().any(&is_meant)))
+            let xml = self.hosts.domain(domain).xml(which)?;
+            Ok(Inventory::of(&xml).is_ok_and(|all| all.disks.iter().any(&matches)))
         };
         Ok(has(Xml::Live)? && has(Xml::Next)?)
     }
@@ -363,10 +329,8 @@ impl Goal<'_> {
     /// The NBD export names of a volume. Volume 0 is also exported under the bare name of the resource.
     fn exports(&self, number: u16) -> Vec<String> {
         let short = (number == 0).then(|| self.name.to_owned());
-        short
-            .into_iter()
-            .chain([format!("{}/{number}", self.name)])
-            .collect()
+        let long = format!("{}/{number}", self.name);
+        short.into_iter().chain([long]).collect()
     }
 
     /// The resource's libvirt domain, if twinblk replicates its definition.
@@ -382,13 +346,8 @@ impl Goal<'_> {
     /// Whether the task is this host's, and the guest runs here. Only a running guest proves that a disk copy is
     /// complete; an edited definition does not.
     fn runs_here(&self, domain: &str) -> bool {
-        self.is_local_task()
-            && self
-                .hosts
-                .libvirt
-                .domain(domain)
-                .condition()
-                .is_ok_and(|now| now.runs())
+        let domain = self.hosts.domain(domain);
+        self.is_local_task() && domain.condition().is_ok_and(|now| now.runs())
     }
 
     fn is_local_task(&self) -> bool {
@@ -399,7 +358,7 @@ impl Goal<'_> {
         Mirrored::read(self.hosts.context, self.name, "the task is not finished")
     }
 
-    fn dry(&self) -> Context {
+    fn dry_run_context(&self) -> Context {
         Context {
             dry_run: true,
             ..self.hosts.context.clone()

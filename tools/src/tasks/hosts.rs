@@ -7,8 +7,8 @@
 use replicator::types::NodeId;
 use twinblk_api::{ErrorReport, GuestPart, GuestStateStep, ResourceStatus};
 use twinblk_host::config::Config;
-use twinblk_host::libvirt::Libvirt;
-use twinblk_host::rpc;
+use twinblk_host::libvirt::{Domain, Libvirt};
+use twinblk_host::rpc::{self, Rpc};
 
 use super::config::edit::first_error;
 use crate::client::{self, local};
@@ -35,6 +35,11 @@ pub(super) fn worker_config(context: &Context) -> Result<(Config, NodeId), Error
     Ok((usable.checked.config, node))
 }
 
+/// Sends a request to the daemon of `node`, through the local one, and prints its progress.
+pub(super) fn ask<R>(context: &Context, node: &str, request: Rpc<R>) -> Result<R, ErrorReport> {
+    Ok(client::send(context, Some(node), request)?)
+}
+
 impl<'a> Hosts<'a> {
     /// Refuses `verb` on the arbitrator, and for another `--node`.
     pub(super) fn find(context: &'a Context, verb: &str) -> Result<Self, Failure> {
@@ -56,6 +61,11 @@ impl<'a> Hosts<'a> {
         }
     }
 
+    /// The domain with this name or UUID in the libvirt of this host.
+    pub(super) fn domain(&self, name: &str) -> Domain {
+        self.libvirt.domain(name)
+    }
+
     pub(super) fn status_on(&self, node: &str, name: &str) -> Result<ResourceStatus, ErrorReport> {
         status_of(&self.context.at(node), name)
     }
@@ -67,14 +77,13 @@ impl<'a> Hosts<'a> {
         resource: &str,
         part: GuestPart,
     ) -> Result<Vec<String>, ErrorReport> {
-        let report = client::send(self.context, Some(node), rpc::guest_part(resource, part));
-        Ok(report?.steps)
+        Ok(ask(self.context, node, rpc::guest_part(resource, part))?.steps)
     }
 
     /// Returns once the peer has the guest's present definition, UEFI variables and TPM state.
     pub(super) fn send_state(&self, resource: &str, domain: &str) -> Result<(), ErrorReport> {
         let domain = domain.to_owned();
         let request = rpc::guest_state_step(resource, GuestStateStep::Send { domain });
-        Ok(client::send(self.context, Some(&self.here), request).map(drop)?)
+        ask(self.context, &self.here, request).map(drop)
     }
 }

@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, TaskRecord};
 use twinblk_host::disk_guard::{DiskUser, unknown_users, users_of};
 use twinblk_host::disk_users::is_device;
-use twinblk_host::rpc::{self};
+use twinblk_host::rpc;
 use twinblk_host::{files, lvm, mounts};
 use twinblk_policy::readiness::guest::Remedy;
 
+use super::advice::shell_path;
 use super::hosts::Hosts;
 use super::replica::create_md::failed;
 use super::resource::uses_path;
@@ -81,12 +81,10 @@ pub(super) fn forget(task: &Task) -> Result<(), ErrorReport> {
 
 /// Whether an interrupted command may have left a disk under its old name. `is_own` means that it ran on this host;
 /// another host cannot see the disks, and assumes that they are pending.
-pub(super) fn are_pending(operation: &TaskRecord, is_own: bool) -> Result<bool, ErrorReport> {
-    let disks: OldDisks = task::data_of(operation, KEY)?.unwrap_or_default();
-    Ok(disks
-        .values()
-        .flatten()
-        .any(|path| !is_own || path.exists()))
+pub(super) fn are_pending(record: &TaskRecord, is_own: bool) -> Result<bool, ErrorReport> {
+    let disks: OldDisks = task::data_of(record, KEY)?.unwrap_or_default();
+    let mut paths = disks.values().flatten();
+    Ok(paths.any(|path| !is_own || path.exists()))
 }
 
 /// The line for the rename in a dry run; `None` for a device that cannot be renamed.
@@ -171,7 +169,7 @@ fn rename(
         hosts.libvirt.apply(&Remedy::RefreshPool(pool)).ok();
     }
     renamed.map_err(|report| {
-        let path = quoted(&path.to_string_lossy()).to_string();
+        let path = shell_path(path);
         report.next(format!("or give {path} another name yourself"))
     })
 }
@@ -206,11 +204,8 @@ fn user_on_peer(
     path: &Path,
 ) -> Result<Option<String>, ErrorReport> {
     let (peer, paths) = (&hosts.peer, vec![path.display().to_string()]);
-    match client::send(
-        hosts.context,
-        Some(peer),
-        rpc::check_unused(paths, Some(domain)),
-    ) {
+    let request = rpc::check_unused(paths, Some(domain));
+    match client::send(hosts.context, Some(peer), request) {
         Ok(()) => Ok(None),
         Err(error) if error.is(Code::DiskOfOthers) || error.is(Code::DeviceInUse) => {
             Ok(Some(format!("a guest of {peer}")))

@@ -1,11 +1,13 @@
-//! Small questions about one resource that many commands share: its status on a node, a wait for a state, and the paths
-//! that the configuration gives to its replica.
+//! Small helpers for one resource that many commands share: its status on a node, a wait for a state, and the paths and
+//! the superblock of its replica.
 
 use std::path::{Path, PathBuf};
 
+use replicator::meta::Superblock;
 use replicator::types::{ConnectionState, NodeId, Role};
 use twinblk_api::{ResourceStatus, Status};
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::disk_users::is_same;
 
 use crate::cli::Selected;
@@ -39,6 +41,23 @@ pub(super) fn replica_paths(
 ) -> impl Iterator<Item = &PathBuf> {
     let volumes = resource.volumes.iter();
     volumes.flat_map(move |volume| volume.replica(node).all())
+}
+
+/// The data disks that `resource` has on `node`, in the order of its volumes.
+pub(super) fn data_disks(
+    resource: &ResourceConfig,
+    node: NodeId,
+) -> impl Iterator<Item = &PathBuf> {
+    let volumes = resource.volumes.iter();
+    volumes.map(move |volume| &volume.replica(node).disk)
+}
+
+/// The superblock in the metadata area of `resource` on this `node`, if it is readable and belongs to that replica. It
+/// may still name volumes that have left the resource.
+pub(super) fn own_superblock(resource: &ResourceConfig, node: NodeId) -> Option<Superblock> {
+    let meta = resource.meta(node);
+    let ids = replica_ids_in(resource, &meta);
+    superblock_in(&meta).filter(|found| found.node == node && ids.contains(&found.resource))
 }
 
 /// Whether `path` is one of the [`replica_paths`], under any name.

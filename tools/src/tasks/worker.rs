@@ -6,6 +6,7 @@
 
 use std::io;
 
+use serde::Serialize;
 use twinblk_api::{
     Code, ErrorReport, GuestPart, Job, PartReport, Reply, TaskKind, TaskRecord, exit,
 };
@@ -14,6 +15,7 @@ use crate::cli;
 use crate::client::read_job;
 use crate::context::{Context, Failure, Output};
 use crate::tasks::provision::new_replica::run_replica_part;
+use crate::tasks::snapshot::storage;
 use crate::tasks::task::background;
 use crate::tasks::{backup, protect, provision, qualify, remove, resync_snapshot, snapshot};
 
@@ -23,18 +25,24 @@ pub(crate) fn worker(context: &Context, arguments: &cli::Worker) -> Result<u8, F
         Some(text) => carry_out(context, read_job(text.as_bytes())?),
         None => match read_job(io::stdin().lock()) {
             Ok(job) => carry_out(context, job),
-            Err(report) => context
-                .put_json(&Reply::Error(report), true)
-                .map(|()| exit::OK),
+            Err(report) => put_reply(context, &Reply::Error(report)),
         },
     }
 }
 
 fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
+    // A node's part of a command prints no messages, since its steps are in its reply.
+    let quiet = &provision::quiet_substep_context(context);
+    let put_report = |report: Result<PartReport, ErrorReport>| {
+        put_reply(context, &report.map_or_else(Reply::Error, Reply::Part))
+    };
+    // The command talks to two nodes, so an error names this one.
+    let with_node = |report| provision::attribute_to_node(&context.local_node(), report);
+    let put_part = |report: Result<PartReport, ErrorReport>| put_report(report.map_err(with_node));
     match job {
         Job::Part(order) => {
             let _claim = qualify::delay_cleanup(context, &order.resource);
-            answer(context, |quiet| provision::run_part(quiet, &order))
+            put_part(provision::run_part(quiet, &order))
         }
         Job::Backup {
             plan,
@@ -43,22 +51,20 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
         } => backup::run_due(context, &plan, due_unix_seconds, is_fallback),
         Job::OffsiteCopy { copy, timeout } => backup::copy_off_site(context, &copy, timeout),
         Job::BackupQuery(query) => backup::answer(context, &query),
-        Job::Disks(order) => answer(context, |quiet| provision::run_disks_part(quiet, &order)),
-        Job::Replica(order) => answer(context, |quiet| run_replica_part(quiet, &order)),
-        Job::Guest {
-            resource,
-            part: GuestPart::CheckName { uuid, name },
-        } => answer(context, |quiet| {
-            protect::check_new_name(quiet, &resource, &uuid, &name)
+        Job::Disks(order) => put_part(provision::run_disks_part(quiet, &order)),
+        Job::Replica(order) => put_part(run_replica_part(quiet, &order)),
+        Job::Guest { resource, part } => put_part(match part {
+            GuestPart::CheckName { uuid, name } => {
+                protect::check_new_name(quiet, &resource, &uuid, &name)
+            }
+            GuestPart::Delete { domain, dry_run } => {
+                remove::delete_part(quiet, &resource, &domain, dry_run)
+            }
         }),
-        Job::Guest {
-            resource,
-            part: GuestPart::Delete { domain, dry_run },
-        } => answer(context, |quiet| {
-            remove::delete_part(quiet, &resource, &domain, dry_run)
-        }),
-        Job::Remove { resource, step } => remove::run_remove_part(context, &resource, step),
-        Job::ResyncSnapshot { step, disks } => resync_snapshot::run_step(context, step, &disks),
+        Job::Remove { resource, step } => put_report(remove::run_part(quiet, &resource, step)),
+        Job::ResyncSnapshot { step, disks } => {
+            put_reply(context, &resync_snapshot::run_step(step, &disks))
+        }
         Job::Command {
             words,
             is_query,
@@ -76,48 +82,50 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
             context.tell_error(&report);
             Ok(report.exit)
         }
-        Job::Storage(order) => snapshot::storage::run(context, order),
-        Job::GrowSnapshots(requests) => snapshot::storage::grow(context, &requests),
+        Job::Storage(order) => put_reply(
+            context,
+            &storage::run(order).unwrap_or_else(|error| Reply::Error(with_node(error))),
+        ),
+        Job::GrowSnapshots(requests) => {
+            put_reply(context, &Ok::<_, ErrorReport>(storage::grow(&requests)))
+        }
         Job::ServedDigests {
             volume,
             size_bytes,
             offsets,
-        } => snapshot::storage::read_served(context, &volume, size_bytes, &offsets),
-        Job::Recover(operation) => {
+        } => put_reply(
+            context,
+            &storage::read_served(&volume, size_bytes, &offsets),
+        ),
+        Job::Recover(record) => {
             let quiet = Context {
                 quiet: true,
                 ..context.clone()
             };
-            recover(&quiet, &operation)
+            recover(&quiet, &record)
         }
-        Job::CheckGoal(operation) => super::goal::check(context, &operation),
+        Job::CheckGoal(record) => super::goal::check(context, &record),
         Job::Handoff { resource, domain } => protect::run_handoff(context, &resource, &domain),
         Job::Probe { payload, state_dir } => qualify::serve(context, &payload, state_dir),
     }
 }
 
-/// The command talks to two nodes, so an error names this one.
-fn answer(
-    context: &Context,
-    part: impl FnOnce(&Context) -> Result<PartReport, ErrorReport>,
-) -> Result<u8, Failure> {
-    let with_node = |report| provision::attribute_to_node(&context.local_node(), report);
-    provision::answer(context, |quiet| part(quiet).map_err(with_node))
+/// Prints the reply for the daemon. The exit code is 0 even if the reply is an error.
+fn put_reply(context: &Context, reply: &impl Serialize) -> Result<u8, Failure> {
+    context.put_json(reply, true).map(|()| exit::OK)
 }
 
-fn recover(context: &Context, operation: &TaskRecord) -> Result<u8, Failure> {
-    match &operation.kind {
-        TaskKind::Protect | TaskKind::Release => protect::recover(context, operation),
-        twinblk_api::TaskKind::Backup => super::backup::recover(context, operation),
-        TaskKind::Qualify => qualify::recover(context, operation),
-        kind if kind.replaces_content() => snapshot::recover(context, operation),
-        kind => Err(unknown(kind.word())),
+/// Finishes or undoes an interrupted task that has left a guest paused, or volumes locked.
+fn recover(context: &Context, record: &TaskRecord) -> Result<u8, Failure> {
+    match &record.kind {
+        TaskKind::Protect | TaskKind::Release => protect::recover(context, record),
+        TaskKind::Backup => backup::recover(context, record),
+        TaskKind::Qualify => qualify::recover(context, record),
+        kind if kind.replaces_content() => snapshot::recover(context, record),
+        kind => {
+            let what = format!("this version of twinadm cannot finish that {}", kind.word());
+            let why = "a later version has begun it";
+            Err(Code::BadRequest.error(what, why).into())
+        }
     }
-}
-
-fn unknown(work: &str) -> Failure {
-    let what = format!("this version of twinadm cannot finish that {work}");
-    Code::BadRequest
-        .error(what, "a later version has begun it")
-        .into()
 }

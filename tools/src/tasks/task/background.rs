@@ -33,7 +33,7 @@ static IS_ID_TAKEN: AtomicBool = AtomicBool::new(false);
 /// `tasks --start`. The output of a command that only reads is printed at once.
 pub(crate) fn start(context: &Context, words: &[String]) -> Result<u8, Failure> {
     let mut words = words.to_vec();
-    if context.yes && !words.iter().any(|it| it == "-y" || it == "--yes") {
+    if context.yes && !words.iter().any(|word| word == "-y" || word == "--yes") {
         words.insert(0, "--yes".to_owned());
     }
     let delegation = Delegation::parse(&words).map_err(ErrorReport::from)?;
@@ -46,7 +46,7 @@ pub(crate) fn start(context: &Context, words: &[String]) -> Result<u8, Failure> 
         let output = output(context, node, BackgroundRequest::Query { words, json })?;
         io::stderr().write_all(output.stderr.as_bytes()).ok();
         context.put(&output.stdout)?;
-        return Ok(output.result.map_or(exit::FAILED, |it| it.exit));
+        return Ok(output.result.map_or(exit::FAILED, |result| result.exit));
     }
     let wanted = BackgroundRequest::Start(Box::new(delegation.record));
     let started = request(context, node, wanted)?.pop();
@@ -107,11 +107,11 @@ pub(crate) fn ask_backup_storage<T: DeserializeOwned>(
 pub(crate) fn merge(operations: &mut Vec<TaskRecord>, tasks: Vec<TaskRecord>) {
     use TaskState::{Done, Failed};
     for task in tasks {
-        match operations.iter_mut().find(|it| it.id == task.id) {
+        match operations.iter_mut().find(|entry| entry.id == task.id) {
             // The command may still run, or have failed, after its operation has ended. So the task's state wins.
-            Some(it) if matches!(it.state, Done | Failed) => {
-                it.ended_unix_millis = task.ended_unix_millis;
-                (it.state, it.error) = (task.state, task.error);
+            Some(entry) if matches!(entry.state, Done | Failed) => {
+                entry.ended_unix_millis = task.ended_unix_millis;
+                (entry.state, entry.error) = (task.state, task.error);
             }
             Some(_) => {}
             None => operations.push(task),
@@ -127,14 +127,15 @@ pub(crate) fn exec(
     is_query: bool,
     is_from_arbitrator: bool,
 ) -> ErrorReport {
-    let permitted = Delegation::parse(words).and_then(|it| it.permit(is_query, is_from_arbitrator));
+    let permitted =
+        Delegation::parse(words).and_then(|line| line.permit(is_query, is_from_arbitrator));
     if let Err(refusal) = permitted {
         return refusal.into();
     }
-    let error = own_command(context).map_or_else(
-        |error| error,
-        |mut it| it.args(words).stdin(Stdio::null()).exec(),
-    );
+    let error = match own_command(context) {
+        Ok(mut command) => command.args(words).stdin(Stdio::null()).exec(),
+        Err(error) => error,
+    };
     let what = "the command is not started";
     Code::SystemRefused.error(what, error.to_string())
 }
@@ -175,8 +176,11 @@ pub(crate) fn note_result(exit: u8, error: Option<ErrorReport>) {
     let Some(path) = result_path() else { return };
     // A verb for several resources prints each error itself, and goes on.
     let error = error.or_else(|| FIRST_ERROR.get().filter(|_| exit != exit::OK).cloned());
-    let mut result = TaskResult::default();
-    (result.unix_millis, result.exit, result.error) = (unix_millis(), exit, error);
+    let result = TaskResult {
+        unix_millis: unix_millis(),
+        exit,
+        error,
+    };
     // Without the file, the task counts as killed.
     files::replace_private(&path, json!(result).to_string()).ok();
 }

@@ -1,4 +1,7 @@
-//! Tests a pure plan against a model of the world, with crashes.
+//! A test helper for the plans of tasks, which must be resumable after a crash at any step.
+//!
+//! The test supplies a model `W` of the cluster, the pure function that plans the steps `S` from it, and the effect of
+//! each step on the model.
 
 use std::fmt::Debug;
 
@@ -14,7 +17,9 @@ pub(crate) fn after_every_step<W: Clone + PartialEq + Debug, S>(
     invariant: impl Fn(&W),
 ) -> W {
     let mut expected = world.clone();
-    plan(world).iter().for_each(|it| apply(&mut expected, it));
+    plan(world)
+        .iter()
+        .for_each(|step| apply(&mut expected, step));
     let mut runs = vec![(world.clone(), Vec::new())];
     while let Some((mut world, crashes)) = runs.pop() {
         for (nr, step) in plan(&world).iter().enumerate() {

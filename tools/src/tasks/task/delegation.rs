@@ -116,11 +116,11 @@ impl Delegation {
             return Err(DelegationRefusal::Reserved);
         }
         let paths = (own.ids()).filter_map(|id| own.try_get_many::<PathBuf>(id.as_str()).ok()?);
-        if let Some(relative) = paths.flatten().find(|it| it.is_relative()) {
+        if let Some(relative) = paths.flatten().find(|path| path.is_relative()) {
             return Err(DelegationRefusal::Relative(relative.clone()));
         }
         let subject = SUBJECTS.iter().find_map(|id| text_of(own, id));
-        let resource = subject.and_then(|it| it.split('/').next());
+        let resource = subject.and_then(|name| name.split('/').next());
         let mut record = TaskRecord::new(kind, resource.unwrap_or_default());
         record.command = words.to_vec();
         Ok(Self {
@@ -154,7 +154,7 @@ fn text_of<'a>(matches: &'a ArgMatches, id: &str) -> Option<&'a str> {
 /// The first paragraph of clap's message.
 fn usage(text: &str) -> DelegationRefusal {
     let lines = text.trim_start_matches("error: ").lines();
-    let first = lines.take_while(|it| !it.is_empty()).map(str::trim);
+    let first = lines.take_while(|line| !line.is_empty()).map(str::trim);
     DelegationRefusal::Usage(Vec::from_iter(first).join(" "))
 }
 

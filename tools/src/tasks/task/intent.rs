@@ -1,59 +1,58 @@
 //! Describes a long command before it begins as a task: its kind, its resource, and the command line that would resume
 //! it.
 //!
-//! The daemons store that in the task's durable record (also called an operation). They use it to hold conflicting
+//! The daemons store that in the task's durable record. They use it to hold conflicting
 //! commands back, and to recognize a later command as the resumption of an interrupted one.
 
 use twinblk_api::{TaskKind, TaskRecord};
 
 use crate::cli::guest_names::RESOLVED_LINE;
 
-/// An operation that has not begun.
+/// A task that has not begun.
 #[derive(Clone, Debug)]
 pub(crate) struct Intent {
-    pub(super) operation: TaskRecord,
+    pub(super) record: TaskRecord,
     /// Id of the record that the daemon wants recovered.
     pub(super) recovers: Option<String>,
 }
 
 impl Intent {
-    /// An operation that the command line of this process resumes.
+    /// A task that the command line of this process resumes.
     pub(crate) fn new(kind: TaskKind, resource: &str) -> Self {
-        let mut operation = TaskRecord::new(kind, resource);
+        let mut record = TaskRecord::new(kind, resource);
         let arguments = RESOLVED_LINE.get().into_iter().flatten().skip(1);
-        operation.command = portable(arguments.map(|it| it.to_string_lossy().into_owned()));
-        operation.directory = std::env::current_dir()
-            .ok()
-            .map(|it| it.display().to_string());
+        record.command = portable(arguments.map(|word| word.to_string_lossy().into_owned()));
+        let directory = std::env::current_dir().ok();
+        record.directory = directory.map(|path| path.display().to_string());
         Self {
-            operation,
+            record,
             recovers: None,
         }
     }
 
     /// The worker's continuation of `interrupted`. It leaves no record unless it changes something.
     pub(crate) fn recovery(interrupted: &TaskRecord) -> Self {
-        let mut operation = TaskRecord::new(interrupted.kind.clone(), &interrupted.resource);
-        operation.is_recovery = true;
-        operation.subject.clone_from(&interrupted.subject);
-        operation.command.clone_from(&interrupted.command);
-        operation.directory.clone_from(&interrupted.directory);
-        operation.started_unix_millis = interrupted.started_unix_millis;
+        let mut record = TaskRecord::new(interrupted.kind.clone(), &interrupted.resource);
+        record.is_recovery = true;
+        record.subject.clone_from(&interrupted.subject);
+        record.command.clone_from(&interrupted.command);
+        record.directory.clone_from(&interrupted.directory);
+        record.started_unix_millis = interrupted.started_unix_millis;
         Self {
-            operation,
+            record,
             recovers: Some(interrupted.id.clone()),
         }
     }
 
     /// See [`TaskRecord::subject`].
     pub(crate) fn subject(mut self, subject: impl ToString) -> Self {
-        self.operation.subject = subject.to_string();
+        self.record.subject = subject.to_string();
         self
     }
 
     /// Sets the arguments that resume it.
     pub(crate) fn command(mut self, words: impl IntoIterator<Item = impl ToString>) -> Self {
-        self.operation.command = words.into_iter().map(|it| it.to_string()).collect();
+        self.record.command = words.into_iter().map(|word| word.to_string()).collect();
         self
     }
 }
@@ -64,9 +63,10 @@ fn portable(mut arguments: impl Iterator<Item = String>) -> Vec<String> {
     while let Some(word) = arguments.next() {
         let (flag, value) = match word.split_at_checked(2) {
             Some((flag @ ("-C" | "-o"), value)) if !value.is_empty() => (flag, Some(value)),
-            _ => word
-                .split_once('=')
-                .map_or((word.as_str(), None), |it| (it.0, Some(it.1))),
+            _ => match word.split_once('=') {
+                Some((flag, value)) => (flag, Some(value)),
+                None => (word.as_str(), None),
+            },
         };
         let mut value = || value.map(str::to_owned).or_else(|| arguments.next());
         match flag {

@@ -1,4 +1,4 @@
-//! Runs a long command as a task, also called an operation. The daemons keep a durable record of it, hold conflicting
+//! Runs a long command as a task. The daemons keep a durable record of it, hold conflicting
 //! commands back on both hosts, and notice if its process dies.
 //!
 //! ```text
@@ -32,7 +32,7 @@ use twinblk_host::wait::Deadline;
 pub(crate) use self::intent::Intent;
 pub(crate) use self::preamble::with_preamble;
 use self::record::Record;
-pub(crate) use self::record::{of_both_hosts, request, unfinished};
+pub(crate) use self::record::{WRITING, of_both_hosts, request, unfinished};
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure, interrupt, progress};
 
@@ -41,12 +41,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest step or error in a record, in characters.
 const TEXT_LEN_MAX: usize = 400;
 
-/// The operations of this process, outermost first.
+/// The tasks of this process, outermost first.
 static RUNNING: Mutex<Vec<Task>> = Mutex::new(Vec::new());
 
 /// A step of a plan.
 pub(crate) trait Step {
-    /// Its lines for `-n`; there may be none.
+    /// Its lines for a dry run; there may be none.
     fn describe(&self) -> String;
 }
 
@@ -71,7 +71,7 @@ pub(crate) enum Executed {
     Done,
 }
 
-/// A running operation.
+/// A running task.
 #[derive(Clone)]
 pub(crate) struct Task {
     /// A nested verb may have other options than its parent.
@@ -99,14 +99,14 @@ struct State {
     is_copy_complete: bool,
 }
 
-/// Runs `work` while no conflicting operation runs on either host. Within another operation on the same resource, it
+/// Runs `work` while no conflicting task runs on either host. Within another task on the same resource, it
 /// becomes part of that one.
 pub(crate) fn run<T>(
     context: &Context,
     intent: Intent,
     work: impl FnOnce(&Task) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    if let Some(Task { shared, .. }) = current(&intent.operation.resource) {
+    if let Some(Task { shared, .. }) = current(&intent.record.resource) {
         let context = context.clone();
         return work(&Task { context, shared });
     }
@@ -114,7 +114,7 @@ pub(crate) fn run<T>(
     let task = Task::begin(context, &intent)?;
     locked(&RUNNING).push(task.clone());
     let result = work(&task);
-    locked(&RUNNING).retain(|it| !Arc::ptr_eq(&it.shared, &task.shared));
+    locked(&RUNNING).retain(|other| !Arc::ptr_eq(&other.shared, &task.shared));
     task.end(&intent, result.as_ref().err());
     result.map_err(|failure| task.with_abandon_advice(failure))
 }
@@ -125,7 +125,27 @@ fn is_superseded(report: &ErrorReport) -> bool {
     report.exit == exit::NOT_FOUND || ids.contains(&report.id)
 }
 
-/// Pairs each step of a plan with its text. `describe` may refuse a step.
+/// Turns the exit code of a step that has printed its own error into a failure, so that the task is recorded as failed.
+pub(crate) fn fail_unless_ok(code: u8) -> Result<u8, Failure> {
+    match code {
+        exit::OK | exit::PENDING => Ok(code),
+        _ => Err(Failure::Told(code)),
+    }
+}
+
+/// Pairs each step of a plan with its text, for [`Task::perform`].
+pub(crate) fn with_texts<A>(
+    steps: impl IntoIterator<Item = A>,
+    describe: impl Fn(&A) -> String,
+) -> Vec<(A, String)> {
+    let with_text = |step| {
+        let text = describe(&step);
+        (step, text)
+    };
+    steps.into_iter().map(with_text).collect()
+}
+
+/// Like [`with_texts`], but `describe` also checks a step, and may refuse it.
 pub(crate) fn described<A, E>(
     steps: impl IntoIterator<Item = A>,
     describe: impl Fn(&A) -> Result<String, E>,
@@ -134,35 +154,34 @@ pub(crate) fn described<A, E>(
     steps.into_iter().map(with_text).collect()
 }
 
-/// The operation of this process on `resource`.
+/// The task of this process on `resource`.
 pub(crate) fn current(resource: &str) -> Option<Task> {
-    locked(&RUNNING)
-        .iter()
-        .find(|it| it.shared.resource == resource)
-        .cloned()
+    let running = locked(&RUNNING);
+    let found = running.iter().find(|task| task.shared.resource == resource);
+    found.cloned()
 }
 
 /// What [`Task::set_data`] has stored in a record.
 pub(crate) fn data_of<T: DeserializeOwned>(
-    operation: &TaskRecord,
+    record: &TaskRecord,
     key: &str,
 ) -> Result<Option<T>, ErrorReport> {
-    parse(operation.data.get(key))
+    parse(record.data.get(key))
 }
 
 impl Task {
     /// Registers the task with the daemon, finds the interrupted task that it resumes, and inherits that one's data.
     fn begin(context: &Context, intent: &Intent) -> Result<Self, ErrorReport> {
-        let new = &intent.operation;
+        let new = &intent.record;
         let (record, others) = Record::begin(context, new)?;
+        let mut candidates = others.iter();
         let previous = match &intent.recovers {
-            Some(id) => others.iter().find(|it| it.id == *id && it.needs_recovery()),
+            Some(id) => candidates.find(|other| other.id == *id && other.needs_recovery()),
             // Several may match, since a repeat that was killed in its survey has not replaced its predecessor. Prefer
             // the one with an undo or with data.
-            None => (others
-                .iter()
-                .filter(|it| it.is_interrupted() && new.resumes(it)))
-            .max_by_key(|it| (it.needs_recovery(), !it.data.is_empty())),
+            None => candidates
+                .filter(|other| other.is_interrupted() && new.resumes(other))
+                .max_by_key(|other| (other.needs_recovery(), !other.data.is_empty())),
         };
         if let (Some(id), None) = (&intent.recovers, previous) {
             record.update(vec![TaskChange::Discard]).ok();
@@ -171,19 +190,13 @@ impl Task {
         }
         interrupt::survive_hangup();
         progress::OBSERVER.get_or_init(|| note_progress);
-        let incomplete: BTreeSet<_> = others
-            .iter()
-            .flat_map(|it| &it.incomplete)
-            .copied()
-            .collect();
-        // The daemon lists a finished operation only if this one repeats it.
-        let repeated = others.iter().find(|it| !it.is_unfinished());
+        let incomplete = BTreeSet::from_iter(others.iter().flat_map(|other| &other.incomplete));
+        // The daemon lists a finished task only if this one repeats it.
+        let repeated = others.iter().find(|other| !other.is_unfinished());
+        let inherited = previous.or(repeated).map(|earlier| earlier.data.clone());
         let state = State {
-            data: previous
-                .or(repeated)
-                .map(|it| it.data.clone())
-                .unwrap_or_default(),
-            incomplete: incomplete.into_iter().collect(),
+            data: inherited.unwrap_or_default(),
+            incomplete: incomplete.into_iter().copied().collect(),
             has_taken_over: false,
             next_progress: Deadline::after(Duration::ZERO),
             is_copy_complete: false,
@@ -191,7 +204,7 @@ impl Task {
         let shared = Arc::new(Shared {
             resource: new.resource.clone(),
             record,
-            previous: previous.cloned(),
+            previous: previous.cloned().map(record::upgraded),
             state: Mutex::new(state),
         });
         let context = context.clone();
@@ -203,7 +216,7 @@ impl Task {
     fn end(&self, intent: &Intent, failure: Option<&Failure>) {
         use TaskChange::{Discard, End, TakeOver};
         let error = failure.and_then(|failure| match failure {
-            Failure::Report(it) => Some(shortened(&format!("{}: {}", it.what, it.why))),
+            Failure::Report(report) => Some(shortened(&format!("{}: {}", report.what, report.why))),
             Failure::Told(exit::OK) => None,
             Failure::Told(code) => Some(format!("it ended with exit code {code}")),
             Failure::ReaderGone => Some("its output was closed".to_owned()),
@@ -231,7 +244,7 @@ impl Task {
                     .collect()
             }
         };
-        // A daemon that misses this finds the operation interrupted.
+        // A daemon that misses this finds the task interrupted.
         self.shared.record.update(changes).ok();
         interrupt::defer_stop(false);
     }
@@ -239,21 +252,23 @@ impl Task {
     /// Adds the advice to abandon the interrupted task, if it cannot be resumed because another command has removed,
     /// created or enlarged its resource. Otherwise `status` would go on advising to resume it.
     fn with_abandon_advice(&self, failure: Failure) -> Failure {
-        let still_interrupted = self.previous().filter(|it| {
-            !self.state().has_taken_over && !it.needs_recovery() && it.incomplete.is_empty()
+        let still_interrupted = self.previous().filter(|earlier| {
+            !self.state().has_taken_over
+                && !earlier.needs_recovery()
+                && earlier.incomplete.is_empty()
         });
         match (failure, still_interrupted) {
-            (Failure::Report(report), Some(it)) if is_superseded(&report) => report
+            (Failure::Report(report), Some(earlier)) if is_superseded(&report) => report
                 .next(format!(
                     "if the interrupted task cannot be finished any more: twinadm tasks --abandon {}",
-                    it.id
+                    earlier.id
                 ))
                 .into(),
             (failure, _) => failure,
         }
     }
 
-    /// Carries out a plan, or prints it for `-n`.
+    /// Carries out a plan, or prints it in a dry run.
     pub(crate) fn execute<S: Step>(
         &self,
         steps: &[S],
@@ -261,7 +276,10 @@ impl Task {
     ) -> Result<Executed, Failure> {
         if self.context.dry_run {
             let texts: Vec<_> = steps.iter().map(Step::describe).collect();
-            let lines = texts.iter().flat_map(|it| it.lines()).map(str::to_owned);
+            let lines = texts
+                .iter()
+                .flat_map(|text| text.lines())
+                .map(str::to_owned);
             return put_plan(&self.context, &lines.collect::<Vec<_>>()).map(Executed::DryRun);
         }
         for step in steps {
@@ -289,12 +307,12 @@ impl Task {
         }
     }
 
-    /// The interrupted operation that this one resumes.
+    /// The interrupted task that this one resumes.
     pub(crate) fn previous(&self) -> Option<&TaskRecord> {
         self.shared.previous.as_ref()
     }
 
-    /// What this operation, or the one that it resumes, has stored under `key`.
+    /// What this task, or the one that it resumes, has stored under `key`.
     pub(crate) fn data<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, ErrorReport> {
         parse(self.state().data.get(key))
     }
@@ -319,7 +337,7 @@ impl Task {
         self.change(TaskChange::Data(data))
     }
 
-    /// The volumes of the resource that may be half written, by whichever operation.
+    /// The volumes of the resource that may be half written, by whichever task.
     pub(crate) fn incomplete(&self) -> Vec<u16> {
         self.state().incomplete.clone()
     }
@@ -393,14 +411,13 @@ fn note_progress(progress: TaskProgress) {
 }
 
 fn parse<T: DeserializeOwned>(text: Option<&String>) -> Result<Option<T>, ErrorReport> {
-    text.map(|it| serde_json::from_str(it))
-        .transpose()
-        .map_err(|error| {
-            let what = "the record of an interrupted operation is not understood";
-            Code::BadValue
-                .error(what, error.to_string())
-                .next("finish it with the version that began it, or abandon it: twinadm tasks")
-        })
+    let parsed = text.map(|text| serde_json::from_str(text));
+    parsed.transpose().map_err(|error| {
+        let what = "the record of an interrupted operation is not understood";
+        Code::BadValue
+            .error(what, error.to_string())
+            .next("finish it with the version that began it, or abandon it: twinadm tasks")
+    })
 }
 
 fn shortened(text: &str) -> String {

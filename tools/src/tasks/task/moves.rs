@@ -77,7 +77,7 @@ pub(crate) fn between_moves<T, E: StepError>(
             Err(error) => error,
             done => return done,
         };
-        let Some(report) = error.report().filter(|it| may_be_due_to_move(it)) else {
+        let Some(report) = error.report().filter(|report| may_be_due_to_move(report)) else {
             return Err(error);
         };
         let after = Placement::read(context, resource);

@@ -17,13 +17,13 @@ use super::record::Record;
 use super::{Intent, background, locked};
 use crate::context::Context;
 
-/// A verb that has begun its operation by then, as nearly all do, leaves no trace of this.
+/// The time after which the provisional record is created. Nearly all commands have begun their task by then.
 const DELAY: Duration = Duration::from_secs(10);
 
-/// The thread ends when the sender is dropped.
+/// The thread that keeps the provisional record. It ends when the sender is dropped.
 static RECORDER: Mutex<Option<(Sender<()>, JoinHandle<()>)>> = Mutex::new(None);
 
-/// Runs `verb`, which may hang before it begins the operation of `intent`.
+/// Runs `verb`, which may hang before it begins the task of `intent`.
 pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnOnce() -> T) -> T {
     if context.dry_run {
         return verb();
@@ -31,17 +31,17 @@ pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnO
     let context = Context {
         node: None,
         quiet: true,
-        // The operation itself waits for conflicting ones.
+        // The task itself waits for conflicting ones.
         timeout: Some(Timeout::Brief.get()),
         ..context.clone()
     };
     let (sender, ended) = channel();
     let record = move || {
         while Wait::new(DELAY).recv(&ended).is_timeout() {
-            if let Ok((record, _)) = Record::begin(&context, &intent.operation) {
+            if let Ok((record, _)) = Record::begin(&context, &intent.record) {
                 ended.recv().ok();
                 if record.update(vec![TaskChange::Discard]).is_err() {
-                    // The daemon keeps this record, so the operation needs another id.
+                    // The daemon keeps this record, so the task needs another id.
                     return;
                 }
             }

@@ -1,5 +1,5 @@
-//! The client side of the record that the daemon keeps of a task (a long command, also called an operation): begins and
-//! updates it, and lists those of both hosts.
+//! The client side of the record that the daemon keeps of a task (a long command): begins and updates it, lists those
+//! of both hosts, and reads the record of an interrupted task. The API's field names say *operation* for a task.
 //!
 //! While the task runs, this process holds `flock` on a file in the run directory. If the daemon finds that lock free
 //! while the record has not ended, it knows that the task was interrupted.
@@ -20,11 +20,13 @@ use crate::context::{Context, liveness};
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::fixed;
 
+/// A key in the data of a rollback, restore or clone, from its first write until the volumes are unlocked.
+pub(crate) const WRITING: &str = "writing";
+
+/// This process's handle on the record of its task.
 pub(super) enum Record {
-    Kept {
-        context: Context,
-        lock: LockFile,
-    },
+    /// The daemon keeps the record.
+    Kept { context: Context, lock: LockFile },
     /// A dry run, or an arbitrator.
     Unsupported,
     /// No daemon could be asked. The verb still checks its input, but nothing can be recorded.
@@ -32,7 +34,7 @@ pub(super) enum Record {
 }
 
 impl Record {
-    /// Waits until `new` may run. Also returns the unfinished operations of its resource.
+    /// Waits until `new` may run. Also returns the unfinished tasks of its resource.
     pub(super) fn begin(
         context: &Context,
         new: &TaskRecord,
@@ -48,7 +50,9 @@ impl Record {
         let (mut operation, dry_run) = (Box::new(new.clone()), context.dry_run);
         let lock = (!dry_run).then(|| LockFile::create(&locks)).transpose();
         let lock = lock.map_err(|error| not_locked(&locks, &error))?;
-        operation.id.extend(lock.as_ref().map(|it| it.id.as_str()));
+        operation
+            .id
+            .extend(lock.as_ref().map(|lock| lock.id.as_str()));
         let context = context.clone();
         match request(&context, None, TaskRequest::Begin { operation, dry_run }) {
             Ok(list) => Ok((
@@ -68,25 +72,23 @@ impl Record {
 
     /// Does not wait for a daemon that is down.
     pub(super) fn note_progress(&self, progress: TaskProgress) {
-        self.send(
-            vec![TaskChange::Progress(progress)],
-            Duration::ZERO,
-            Some(Duration::ZERO),
-        )
-        .ok();
+        let (changes, no_wait) = (vec![TaskChange::Progress(progress)], Duration::ZERO);
+        self.send(changes, no_wait, Some(no_wait)).ok();
     }
 
+    /// `reply_timeout` is `None` for the request's default.
     fn send(
         &self,
         changes: Vec<TaskChange>,
-        timeout: Duration,
-        wait: Option<Duration>,
+        connect_timeout: Duration,
+        reply_timeout: Option<Duration>,
     ) -> Result<(), ErrorReport> {
         match self {
             Self::Kept { context, lock } => {
                 let id = lock.id.clone();
                 let request = rpc::operations(TaskRequest::Update { id, changes });
-                Pending::open(context, timeout, None, request.with_time(wait))?
+                let request = request.with_time(reply_timeout);
+                Pending::open(context, connect_timeout, None, request)?
                     .finish(|message| context.tell(message))?;
                 Ok(())
             }
@@ -103,6 +105,20 @@ impl Record {
     }
 }
 
+/// A stored record in its present form. Version 0.4.0 had no key [`WRITING`], so only the text of its last step shows
+/// that its copy had begun. Such a record outlasts any upgrade while its task is interrupted.
+pub(super) fn upgraded(mut stored: TaskRecord) -> TaskRecord {
+    const WRITE_STEP_OF_0_4_0: &str = "write what differs from the saved volume";
+    if stored
+        .step
+        .iter()
+        .any(|step| step.contains(WRITE_STEP_OF_0_4_0))
+    {
+        stored.data.insert(WRITING.to_owned(), true.to_string());
+    }
+    stored
+}
+
 /// Sends a request to `node`, or to the daemon of this host.
 pub(crate) fn request(
     context: &Context,
@@ -114,14 +130,14 @@ pub(crate) fn request(
     client::send(context, node, request.with_time(time))
 }
 
-/// The running and interrupted operations of both hosts.
+/// The running and interrupted tasks of both hosts.
 pub(crate) fn unfinished(context: &Context) -> Result<Vec<TaskRecord>, ErrorReport> {
     let mut operations = of_both_hosts(context)?.operations;
     operations.retain(TaskRecord::is_unfinished);
     Ok(operations)
 }
 
-/// Empty if the daemon records no operations.
+/// Empty if the daemon records no tasks.
 pub(crate) fn of_both_hosts(context: &Context) -> Result<TaskList, ErrorReport> {
     if !context.run_dir.join(OPERATION_LOCKS).is_dir() {
         return Ok(TaskList::default());
@@ -129,6 +145,7 @@ pub(crate) fn of_both_hosts(context: &Context) -> Result<TaskList, ErrorReport> 
     Ok(request(context, None, TaskRequest::Refresh)?)
 }
 
+/// The locked file that shows that the task runs. Its name is the task's id.
 pub(super) struct LockFile {
     id: String,
     path: PathBuf,
@@ -140,8 +157,8 @@ impl LockFile {
         let random = || format!("{:08x}", RandomState::new().hash_one(()) >> 32);
         let id = super::background::take_id().unwrap_or_else(random);
         let path = directory.join(&id);
-        let file =
-            Flock::lock(File::create_new(&path)?, FlockArg::LockExclusive).map_err(|it| it.1)?;
+        let file = Flock::lock(File::create_new(&path)?, FlockArg::LockExclusive)
+            .map_err(|(_, errno)| errno)?;
         liveness::register(&path);
         Ok(Self { id, path, file })
     }
@@ -163,4 +180,27 @@ fn not_locked(directory: &Path, error: &io::Error) -> ErrorReport {
         "the operation cannot begin",
         format!("{}: {error}", directory.display()),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use twinblk_api::TaskKind;
+
+    use super::*;
+
+    #[test]
+    fn a_record_of_0_4_0_has_begun_to_write_only_at_its_write_step() {
+        for (step, has_begun) in [
+            (None, false),
+            (Some("web: roll back to monday"), false),
+            (
+                Some("web/0: write what differs from the saved volume 0"),
+                true,
+            ),
+        ] {
+            let mut stored = TaskRecord::new(TaskKind::Rollback, "web");
+            stored.step = step.map(str::to_owned);
+            assert_eq!(upgraded(stored).data.contains_key(WRITING), has_begun);
+        }
+    }
 }
