@@ -12,23 +12,23 @@ use std::path::{Path, PathBuf};
 
 use replicator::types::{ConnectionState, DiskState, Role};
 use twinblk_api::{Code, ErrorReport, ResourceStatus, TaskKind, Verb, exit};
-use twinblk_host::config::Config;
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::resync::{SUFFIX, merge, volumes_of};
 use twinblk_host::wait::{Timeout, Wait};
 
-use super::disks;
 use super::plan::{Step, plan};
 use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::local;
-use crate::client::orders::{give, snapshot};
+use crate::client::orders::{give, status_of};
 use crate::context::progress::CopyProgress;
 use crate::context::{Context, Failure};
 use crate::tasks::receipt::Receipt;
 use crate::tasks::replica::create_md::check_no_writer;
-use crate::tasks::replica::metadata::{Undo, has_restore_begun};
-use crate::tasks::task::{self, Intent, Task};
+use crate::tasks::replica::metadata::report::Wanted;
+use crate::tasks::replica::metadata::{Undo, has_restore_begun, has_restore_ended};
+use crate::tasks::resource::data_disks;
+use crate::tasks::task::{self, Intent, Task, with_texts};
 
 /// Restores the replica.
 ///
@@ -45,16 +45,14 @@ pub(crate) fn undo_resync(context: &Context, arguments: &cli::UndoResync) -> Res
             return context.unchanged("that resync is undone already");
         }
         let mut replica = Replica::survey(&there, arguments, task)?;
-        let steps = plan(replica.since.is_none()).into_iter();
-        let steps: Vec<_> = steps.map(|it| (it, replica.describe(it))).collect();
+        let is_restored = replica.since.is_none();
+        let steps = with_texts(plan(is_restored), |step| replica.describe(*step));
         task.perform(&steps, |step| replica.carry_out(*step))?;
         if let Some(word) = confirmation {
             receipt.write(context, word);
         }
-        let Replica {
-            name, here, since, ..
-        } = replica;
-        let then = since.map_or("before the resync".to_owned(), |it| format!("at {it}"));
+        let (name, here, since) = (replica.name, replica.here, replica.since);
+        let then = since.map_or("before the resync".to_owned(), |time| format!("at {time}"));
         context.tell_result(&format!(
             "{name} on {here} is as it was {then}. To serve it from here: twinadm primary {name} --force"
         ));
@@ -65,7 +63,7 @@ pub(crate) fn undo_resync(context: &Context, arguments: &cli::UndoResync) -> Res
 /// This node's replica.
 struct Replica<'a> {
     context: &'a Context,
-    config: Config,
+    wanted: Wanted,
     name: &'a str,
     here: String,
     disks: Vec<PathBuf>,
@@ -86,25 +84,23 @@ impl<'a> Replica<'a> {
         let name = &arguments.resource;
         let config = context.load_config()?.config;
         let here = local::node_name(context, "undo-resync")?;
-        let disks = disks(&config, &here, name)?;
-        let status = snapshot(context, Some(name))?;
-        let known = status.resources.first();
-        let known = known.ok_or_else(|| local::no_such_resource(name))?;
-        let is_restored = task.previous().is_some() && Undo::has_ended(&config, name, &here)?;
+        let node = local::data_node(&config, &here)?;
+        let resource = local::resource(&config, name)?;
+        let wanted = Wanted::of(&config, resource, node);
+        let disks = Vec::from_iter(data_disks(resource, node).cloned());
+        let known = &status_of(context, name)?;
+        let is_restored = task.previous().is_some() && has_restore_ended(&wanted)?;
         let since = (!is_restored)
             .then(|| usable_snapshot_time(known, &here))
             .transpose()?;
         check_disks(known, &disks)?;
         let volumes = volumes_of(&disks).map_err(ErrorReport::from)?;
         if let Some(since) = &since {
-            let has_begun_restore = has_restore_begun(&config, name, &here)?;
+            let has_begun_restore = has_restore_begun(&wanted)?;
             for volume in &volumes {
                 if !merge::is_possible(volume, has_begun_restore).map_err(ErrorReport::from)? {
-                    return Err(not_restored_error(
-                        name,
-                        "LVM has no complete snapshot of it any more",
-                    )
-                    .into());
+                    let why = "LVM has no complete snapshot of it any more";
+                    return Err(not_restored_error(name, why).into());
                 }
             }
             let word = format!("{name}@{since}");
@@ -114,7 +110,7 @@ impl<'a> Replica<'a> {
         }
         Ok(Self {
             context,
-            config,
+            wanted,
             name,
             here,
             disks,
@@ -140,33 +136,38 @@ impl<'a> Replica<'a> {
         let metadata = || self.metadata.as_ref().expect("the plan prepares first");
         let result = match step {
             Step::Down => {
-                return self.command(|resource| Verb::Down {
-                    resource,
-                    force: false,
-                });
+                let force = false;
+                return self.command(|resource| Verb::Down { resource, force });
             }
             Step::Prepare => self.prepare(),
             Step::MarkInconsistent => metadata().begin(),
-            Step::BeginMerges => self.volumes.iter().try_for_each(|it| Ok(merge::begin(it)?)),
+            Step::BeginMerges => self
+                .volumes
+                .iter()
+                .try_for_each(|volume| Ok(merge::begin(volume)?)),
             Step::AwaitMerges => self.await_merges(),
             Step::MarkOutdated => metadata().end(),
             Step::Release => {
                 let _locked = self.metadata.take();
-                self.volumes.iter().try_for_each(|it| Ok(merge::end(it)?))
+                self.volumes
+                    .iter()
+                    .try_for_each(|volume| Ok(merge::end(volume)?))
             }
             Step::Up => return self.command(|resource| Verb::Up { resource }),
         };
         result.map_err(|report| {
             // Reactivate the logical volumes, without which the replica cannot come up. Errors of that are dropped.
             if self.metadata.is_some() {
-                self.volumes.iter().for_each(|it| drop(it.activate()));
+                self.volumes
+                    .iter()
+                    .for_each(|volume| drop(volume.activate()));
             }
-            let may_be_merging = |it| !matches!(merge::remaining(it), Ok(None));
+            let may_be_merging = |volume| !matches!(merge::remaining(volume), Ok(None));
             with_down_advice(report, self.name, self.volumes.iter().any(may_be_merging)).into()
         })
     }
 
-    fn command(&self, verb: fn(String) -> Verb) -> Result<(), Failure> {
+    fn command(&self, verb: impl Fn(String) -> Verb) -> Result<(), Failure> {
         let selector = Selector::of(self.name);
         match give(self.context, &[selector], |resource, _| verb(resource))? {
             exit::OK => Ok(()),
@@ -176,14 +177,13 @@ impl<'a> Replica<'a> {
 
     /// Locks the metadata, and prepares each logical volume for the merge of its snapshot.
     fn prepare(&mut self) -> Result<(), ErrorReport> {
-        self.disks
-            .iter()
-            .try_for_each(|it| check_no_writer(it, None))?;
-        let metadata = Undo::open(&self.config, self.name, &self.here)?;
-        let has_begun_restore = self.metadata.insert(metadata).look()?;
-        self.volumes
-            .iter()
-            .try_for_each(|it| Ok(merge::prepare(it, has_begun_restore)?))
+        for disk in &self.disks {
+            check_no_writer(disk, None)?;
+        }
+        let metadata = Undo::open(self.wanted.clone())?;
+        let has_begun_restore = self.metadata.insert(metadata).has_begun()?;
+        let mut volumes = self.volumes.iter();
+        volumes.try_for_each(|volume| Ok(merge::prepare(volume, has_begun_restore)?))
     }
 
     /// Waits until LVM has merged all snapshots. The timeout starts anew whenever the merges make progress.
@@ -192,7 +192,7 @@ impl<'a> Replica<'a> {
             let each: Result<Vec<_>, _> = self.volumes.iter().map(merge::remaining).collect();
             Ok(each?.into_iter().flatten().reduce(u64::saturating_add))
         };
-        let Some(total) = remaining()?.map(|it| it.max(1)) else {
+        let Some(total) = remaining()?.map(|bytes| bytes.max(1)) else {
             return Ok(());
         };
         self.context.tell(&format!(
@@ -230,7 +230,7 @@ fn with_down_advice(report: ErrorReport, name: &str, may_be_merging: bool) -> Er
 
 /// Refuses if the daemon uses other disks than the files name now, since its snapshots are of those. Pure.
 fn check_disks(known: &ResourceStatus, disks: &[PathBuf]) -> Result<(), ErrorReport> {
-    let in_use = known.volumes.iter().map(|it| it.disk_path.as_deref());
+    let in_use = known.volumes.iter().map(|own| own.disk_path.as_deref());
     let mut pairs = in_use.zip(disks);
     let other = pairs.find(|(used, listed)| used.is_some_and(|used| Path::new(used) != *listed));
     let Some((Some(used), listed)) = other else {
@@ -252,10 +252,8 @@ fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, Er
         )));
     }
     if known.role == Some(Role::Primary) {
-        return Err(not_restored_error(
-            name,
-            &format!("{here} serves it, so it is not the target of a resync"),
-        ));
+        let why = format!("{here} serves it, so it is not the target of a resync");
+        return Err(not_restored_error(name, &why));
     }
     if known.in_sync.iter().any(|node| node == here) {
         let why = format!("{here} is in sync in the newest view: its copy is complete");
@@ -267,9 +265,11 @@ fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, Er
             "run the command again once this shows a view: twinadm status {name}"
         )));
     }
-    let has_all = |disk: Option<DiskState>| disk == Some(DiskState::UpToDate);
     let source = known.peers.iter().find(|peer| {
-        let whole = peer.volumes.iter().all(|it| has_all(Some(it.disk)));
+        let whole = peer
+            .volumes
+            .iter()
+            .all(|own| own.disk == DiskState::UpToDate);
         peer.connection == ConnectionState::Connected && whole
     });
     if let Some(source) = source {
@@ -279,31 +279,27 @@ fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, Er
         );
         return Err(not_restored_error(name, &why).next(format!("twinadm wait-sync {name}")));
     }
-    match &known.resync_snapshot {
-        None => Err(not_restored_error(
-            name,
-            "no snapshot was taken before a resync",
-        )),
-        Some(kept) => match (&kept.taken, &kept.why) {
-            (Some(taken), None) => Ok(taken.clone()),
-            (_, why) => {
-                let why = why
-                    .as_deref()
-                    .unwrap_or("it is not known when it was taken");
-                Err(not_restored_error(
-                    name,
-                    &format!("the snapshot cannot be used: {why}"),
-                ))
-            }
-        },
-    }
+    let Some(kept) = &known.resync_snapshot else {
+        let why = "no snapshot was taken before a resync";
+        return Err(not_restored_error(name, why));
+    };
+    let fault = match (&kept.taken, &kept.why) {
+        (Some(taken), None) => return Ok(taken.clone()),
+        (_, Some(why)) => why.as_str(),
+        (None, None) => "it is not known when it was taken",
+    };
+    let why = format!("the snapshot cannot be used: {fault}");
+    Err(not_restored_error(name, &why))
 }
 
 /// The snapshots that are still there after `primary --force` of a replica whose resync had not ended. Pure.
 fn snapshots_after_forced_primary(known: &ResourceStatus, here: &str) -> Option<String> {
     let kept = known.resync_snapshot.as_ref()?;
     let counts = known.in_sync.iter().any(|node| node == here);
-    let disks = known.volumes.iter().filter_map(|it| it.disk_path.as_ref());
+    let disks = known
+        .volumes
+        .iter()
+        .filter_map(|own| own.disk_path.as_ref());
     let snapshots: Vec<_> = disks.map(|disk| format!("{disk}{SUFFIX}")).collect();
     (known.forced && counts && kept.taken.is_some() && kept.why.is_none())
         .then(|| snapshots.join(", "))
@@ -316,10 +312,7 @@ fn not_restored_error(name: &str, why: &str) -> ErrorReport {
 
 fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> ErrorReport {
     let name = &known.name;
-    let peer = known
-        .peers
-        .first()
-        .map_or("the peer", |peer| peer.node.as_str());
+    let peer = known.peers.first().map_or("the peer", |peer| &peer.node);
     let what = format!("{name} on {here} is not restored to {since} until you confirm it");
     let why = format!(
         "afterwards everything written since {since} is only on {peer}, also what was copied from there already"

@@ -23,6 +23,7 @@ use crate::cli::selector::Selector;
 use crate::cli::{self, Pool, SnapshotName};
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
+use crate::tasks::clear_text::check_clone;
 use crate::tasks::config::apply::apply_resource;
 use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::provision::{
@@ -33,7 +34,7 @@ use crate::tasks::receipt::Receipt;
 use crate::tasks::resource::await_goal;
 use crate::tasks::task::{self, Intent, Task};
 
-/// Key in the operation's record: the id of the snapshot for which the resource is being created.
+/// Key in the task's record: the id of the snapshot for which the resource is being created.
 const CREATED_FOR: &str = "clone";
 
 /// Keys of a resource or volume that say where its data lie, or who uses them. `prefer` could move it during the copy.
@@ -63,14 +64,13 @@ enum Action {
 /// The actions that are left. The guest is defined before the copy, since a command whose copy has finished cannot be
 /// resumed.
 fn plan(stage: Stage, has_options: bool, has_guest: bool) -> Vec<Action> {
-    let create = (stage == Stage::LacksVolumes).then_some(Action::Create);
-    let configure = (stage <= Stage::Blank && has_options).then_some(Action::Configure);
-    create
-        .into_iter()
-        .chain(configure)
-        .chain(has_guest.then_some(Action::DefineGuest))
-        .chain([Action::Copy])
-        .collect()
+    let actions = [
+        (stage == Stage::LacksVolumes).then_some(Action::Create),
+        (stage <= Stage::Blank && has_options).then_some(Action::Configure),
+        has_guest.then_some(Action::DefineGuest),
+        Some(Action::Copy),
+    ];
+    actions.into_iter().flatten().collect()
 }
 
 /// The cloning of the snapshot `info` of `resource`, whose hosts are `nodes`, into the resource `new`.
@@ -88,78 +88,60 @@ struct Cloning<'a> {
 /// Runs the command. The inner task records the whole command line, so that `tasks --resume` can repeat it.
 pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result<u8, Failure> {
     let (SnapshotName { resource, name }, new) = (&arguments.snapshot, &arguments.new);
-    task::run(
-        context,
-        Intent::new(TaskKind::Clone, resource).subject(name),
-        |_| {
-            let nodes = &ReplicaPair::of(context, resource)?;
-            let listing = list_on(context, resource, &nodes.names)?;
-            let info = listing.usable(resource, name)?;
-            context.note(json!({ "resource": new }));
-            let receipt = Receipt::of(context, &TaskKind::Clone, new)?;
-            if origin(context, info, arguments)?.is_some_and(|origin| receipt.names(&origin)) {
-                check_in_pools(
-                    context,
-                    &context.load_config()?.config,
-                    &arguments.pools,
-                    new,
-                    None,
-                )?;
-                return context.unchanged(&format!(
-                    "{new} is a clone of {name} already; nothing is copied again"
-                ));
-            }
-            if !arguments.decrypt.yes_decrypt {
-                crate::tasks::clear_text::check_clone(context, resource, new, &arguments.pools)?;
-            }
-            let command = format!("twinadm snapshot clone {resource} {name} {new}");
-            let pools = arguments.pools.iter().map(|it| match &it.node {
-                Some(node) => format!("--pool={node}:{}", it.place),
-                None => format!("--pool={}", it.place),
-            });
-            let decrypt = arguments
-                .decrypt
-                .yes_decrypt
-                .then(|| "--yes-decrypt".to_owned());
-            let words = command
-                .split(' ')
-                .skip(1)
-                .map(str::to_owned)
-                .chain(pools)
-                .chain(decrypt)
-                .chain(arguments.salvage.then(|| "--salvage".to_owned()))
-                .chain(
-                    arguments
-                        .guest
-                        .iter()
-                        .map(|domain| format!("--guest={domain}")),
-                );
-            let code = task::run(
+    let on_source = Intent::new(TaskKind::Clone, resource).subject(name);
+    task::run(context, on_source, |_| {
+        let nodes = &ReplicaPair::of(context, resource)?;
+        let listing = list_on(context, resource, &nodes.names)?;
+        let info = listing.usable(resource, name)?;
+        context.note(json!({ "resource": new }));
+        let receipt = Receipt::of(context, &TaskKind::Clone, new)?;
+        if receipt_text(context, info, arguments)?.is_some_and(|text| receipt.names(&text)) {
+            let config = context.load_config()?.config;
+            check_in_pools(context, &config, &arguments.pools, new, None)?;
+            return context.unchanged(&format!(
+                "{new} is a clone of {name} already; nothing is copied again"
+            ));
+        }
+        if !arguments.decrypt.yes_decrypt {
+            check_clone(context, resource, new, &arguments.pools)?;
+        }
+        let on_clone = Intent::new(TaskKind::Restore, new).command(command_words(arguments));
+        let code = task::run(context, on_clone, |task| {
+            let cloning = Cloning {
                 context,
-                Intent::new(TaskKind::Restore, new).command(words),
-                |task| {
-                    Cloning {
-                        context,
-                        task,
-                        resource,
-                        new,
-                        info,
-                        nodes,
-                        command,
-                    }
-                    .run(arguments, &listing)
-                },
-            )?;
-            if let Some(origin) = origin(context, info, arguments)? {
-                receipt.write(context, &origin);
-            }
-            Ok(code)
-        },
-    )
+                task,
+                resource,
+                new,
+                info,
+                nodes,
+                command: format!("twinadm snapshot clone {resource} {name} {new}"),
+            };
+            cloning.run(arguments, &listing)
+        })?;
+        if let Some(text) = receipt_text(context, info, arguments)? {
+            receipt.write(context, &text);
+        }
+        Ok(code)
+    })
+}
+
+/// The arguments of twinadm that repeat the command.
+fn command_words(arguments: &cli::SnapshotClone) -> Vec<String> {
+    let SnapshotName { resource, name } = &arguments.snapshot;
+    let words = ["snapshot", "clone", resource, name, &arguments.new];
+    let mut words = Vec::from(words.map(str::to_owned));
+    words.extend(arguments.pools.iter().map(|pool| match &pool.node {
+        Some(node) => format!("--pool={node}:{}", pool.place),
+        None => format!("--pool={}", pool.place),
+    }));
+    words.extend((arguments.decrypt.yes_decrypt).then(|| "--yes-decrypt".to_owned()));
+    words.extend(arguments.salvage.then(|| "--salvage".to_owned()));
+    words.extend(arguments.guest.iter().map(|name| format!("--guest={name}")));
+    words
 }
 
 /// The text of the clone's receipt: its data generation, the snapshot, and its guest. `None` unless it was ever served.
-fn origin(
+fn receipt_text(
     context: &Context,
     info: &SnapshotInfo,
     arguments: &cli::SnapshotClone,
@@ -176,10 +158,11 @@ pub(crate) fn check_no_unfinished_clone(
     snapshot: &SnapshotName,
 ) -> Result<(), ErrorReport> {
     let SnapshotName { resource, name } = snapshot;
-    let needs_it = |it: &TaskRecord| {
-        let has_begun = it.step.is_some() || !it.data.is_empty() || !it.incomplete.is_empty();
+    let needs_it = |record: &TaskRecord| {
+        let has_begun =
+            record.step.is_some() || !record.data.is_empty() || !record.incomplete.is_empty();
         let source = ["snapshot", "clone", resource, name];
-        it.kind == TaskKind::Restore && has_begun && it.command.iter().take(4).eq(source)
+        record.kind == TaskKind::Restore && has_begun && record.command.iter().take(4).eq(source)
     };
     let Some(clone) = unfinished?.into_iter().find(needs_it) else {
         return Ok(());
@@ -206,19 +189,13 @@ impl Cloning<'_> {
     /// Plans the new resource and its guest, checks the snapshot for corruption, and performs the actions.
     fn run(&self, arguments: &cli::SnapshotClone, listing: &Listing) -> Result<u8, Failure> {
         let (pools, domain) = (&arguments.pools[..], arguments.guest.as_deref());
-        let Self {
-            context,
-            task,
-            resource,
-            new,
-            info,
-            ..
-        } = *self;
+        let (context, task) = (self.context, self.task);
+        let (resource, new, info) = (self.resource, self.new, self.info);
         let stage = self.stage()?;
         let config = context.load_config()?.config;
         let pools_of_snapshot = self.nodes.names.iter().filter_map(|node| {
-            let copy = listing.named(&info.name).find(|it| it.0 == *node);
-            let of_copy = copy.and_then(|it| Some(it.1.volumes.first()?.pool.clone()));
+            let copy = listing.named(&info.name).find(|(host, _)| host == node);
+            let of_copy = copy.and_then(|(_, copy)| Some(copy.volumes.first()?.pool.clone()));
             // Without `--pool`, each host uses the pool of its copy. A replaced host has none, and uses the source's.
             let place = of_copy.or_else(|| pool_of(&config, resource, node))?;
             let node = Some(node.clone());
@@ -226,7 +203,11 @@ impl Cloning<'_> {
         });
         let wanted = NewResource {
             name: new.to_owned(),
-            sizes: info.volumes.iter().map(|it| it.size_bytes).collect(),
+            sizes: info
+                .volumes
+                .iter()
+                .map(|volume| volume.size_bytes)
+                .collect(),
             pools: if pools.is_empty() {
                 pools_of_snapshot.collect()
             } else {
@@ -234,13 +215,13 @@ impl Cloning<'_> {
             },
             prefer: None,
         };
-        let data = (0..info.volumes.len()).map(|index| info.extents(index).map(|it| bytes(&it)));
+        let data =
+            (0..info.volumes.len()).map(|index| info.extents(index).map(|extents| bytes(&extents)));
         let data = data.collect::<Result<Vec<_>, _>>()?;
         let mut options = self.options()?;
         // `resync-snapshot` needs LVM, so a clone in a directory does not inherit it.
-        options.retain(|it| {
-            it.1 != "resync-snapshot" || !wanted.pools.iter().any(|it| it.place.starts_with('/'))
-        });
+        let has_directory = wanted.pools.iter().any(|pool| pool.place.starts_with('/'));
+        options.retain(|(_, key, _)| key != "resync-snapshot" || !has_directory);
         let derive = |domain| {
             let original = Original {
                 node: &listing.here,
@@ -256,7 +237,7 @@ impl Cloning<'_> {
             let text = match action {
                 Action::Create => check_thin_resource(context, &wanted, &data)?.join("\n"),
                 Action::Configure => {
-                    let keys: Vec<_> = options.iter().map(|it| it.1.as_str()).collect();
+                    let keys: Vec<_> = options.iter().map(|(_, key, _)| key.as_str()).collect();
                     format!("{new}: set {} as for {resource}", keys.join(", "))
                 }
                 Action::DefineGuest => format!(
@@ -285,19 +266,13 @@ impl Cloning<'_> {
             context.tell_warning(&warning);
         }
         if !context.dry_run {
-            match scrub::check_before_use(
-                context,
-                resource,
-                info,
-                listing,
-                self.nodes.has_checksums(),
-            ) {
+            let has_checksums = self.nodes.has_checksums();
+            match scrub::check_before_use(context, resource, info, listing, has_checksums) {
                 Err(doubt) if arguments.salvage => {
                     let next =
                         format!("check the filesystems and data in {new} before you rely on them");
-                    context.tell_warning(
-                        &Code::SnapshotAtRisk.error(doubt.what, doubt.why).next(next),
-                    );
+                    let warning = Code::SnapshotAtRisk.error(doubt.what, doubt.why);
+                    context.tell_warning(&warning.next(next));
                 }
                 checked => checked?,
             }
@@ -314,37 +289,32 @@ impl Cloning<'_> {
                 .try_for_each(|guest| guest::define(context, new, &guest.domain, &guest.state))?),
             Action::Copy => self.copy(),
         })?;
-        let Some(ClonedGuest {
-            domain, omitted, ..
-        }) = guest
-        else {
+        let Some(guest) = guest else {
             context.tell(&format!(
                 "to print the disk for its guest: twinadm guest xml {new}"
             ));
             return Ok(exit::OK);
         };
-        if !omitted.is_empty() {
-            let devices = omitted.join(", ");
+        let domain = &guest.domain;
+        if !guest.omitted.is_empty() {
+            let devices = guest.omitted.join(", ");
             context.tell_result(&format!(
                 "{domain} lacks these devices of the original: {devices}"
             ));
         }
         context.tell(&format!(
             "to have it fail over: twinadm guest protect {}",
-            quoted(&domain)
+            quoted(domain)
         ));
         Ok(exit::OK)
     }
 
     /// How far an earlier run has come. Refuses an existing resource that this command has not created.
     fn stage(&self) -> Result<Stage, ErrorReport> {
-        let ReplicaPair {
-            status, primary, ..
-        } = match ReplicaPair::of(self.context, self.new) {
-            Err(report) if report.id == Code::NoSuchResource => {
-                return Ok(Stage::LacksVolumes);
-            }
-            known => known?,
+        let (status, primary) = match ReplicaPair::of(self.context, self.new) {
+            Ok(nodes) => (nodes.status, nodes.primary),
+            Err(report) if report.id == Code::NoSuchResource => return Ok(Stage::LacksVolumes),
+            Err(report) => return Err(report),
         };
         let was_created_by_task =
             self.task.data::<String>(CREATED_FOR)?.as_ref() == Some(&self.info.id);
@@ -354,7 +324,7 @@ impl Cloning<'_> {
         if was_created_by_task && lock.is_none() && primary.is_some() && !self.context.dry_run {
             self.check_unused(&Reservation::take(self.context, self.new)?)?;
         }
-        match lock.map(|it| it.origin) {
+        match lock.map(|lock| lock.origin) {
             // The resource is locked as half written by this same command. Only the six words before its options count.
             Some(ContentOrigin::External { command })
                 if command.split(' ').take(6).eq(self.command.split(' ')) =>
@@ -365,7 +335,7 @@ impl Cloning<'_> {
                 Ok(Stage::Blank)
             }
             None if was_created_by_task => Ok(Stage::LacksVolumes),
-            _ => Err(self.exists()),
+            _ => Err(self.exists_error()),
         }
     }
 
@@ -373,28 +343,25 @@ impl Cloning<'_> {
     fn options(&self) -> Result<Vec<(Table<'_>, String, Value)>, ErrorReport> {
         let file = ConfigFile::of_resource(&self.context.config_dir, self.resource)?;
         let document = std::fs::read_to_string(file.path())
-            .and_then(|it| it.parse::<DocumentMut>().map_err(std::io::Error::other))
-            .map_err(|it| unreadable(&file.path().to_string_lossy(), &it))?;
-        let own = document
-            .get("resource")
-            .and_then(|it| it.get(self.resource));
+            .and_then(|text| text.parse::<DocumentMut>().map_err(std::io::Error::other))
+            .map_err(|error| unreadable(&file.path().to_string_lossy(), &error))?;
+        let resources = document.get("resource");
+        let own = resources.and_then(|all| all.get(self.resource));
         let mut volumes = (0_usize..).map_while(|nr| own?.get("volume")?.get(nr));
-        let first = volumes.find(|it| it.get("id").and_then(Item::as_integer).unwrap_or(0) == 0);
+        let first =
+            volumes.find(|volume| volume.get("id").and_then(Item::as_integer).unwrap_or(0) == 0);
         let mut options = Vec::new();
         for (table, item) in [
             (Table::Resource(self.new), own),
             (Table::Volume(self.new, 0), first),
         ] {
-            let keys = item
-                .and_then(Item::as_table_like)
-                .into_iter()
-                .flat_map(|it| it.iter());
-            for (key, item) in keys.filter(|it| !NOT_INHERITED.contains(&it.0)) {
-                options.extend(
-                    item.clone()
-                        .into_value()
-                        .map(|it| (table, key.to_owned(), it.decorated(" ", ""))),
-                );
+            let keys = item.and_then(Item::as_table_like).into_iter();
+            for (key, item) in keys.flat_map(|keys| keys.iter()) {
+                if !NOT_INHERITED.contains(&key)
+                    && let Ok(value) = item.clone().into_value()
+                {
+                    options.push((table, key.to_owned(), value.decorated(" ", "")));
+                }
             }
         }
         Ok(options)
@@ -403,64 +370,48 @@ impl Cloning<'_> {
     /// Writes the inherited options into the clone's file. Some take effect only when a resource comes up, so it is
     /// taken down and up on both hosts.
     fn configure(&self, options: &[(Table<'_>, String, Value)]) -> Result<(), Failure> {
-        let (context, force, resource) = (self.context, false, || self.new.to_owned());
+        let (context, force) = (self.context, false);
         let mut file = ConfigFile::of_resource(&context.config_dir, self.new)?;
         for (table, key, value) in options {
             file.set(*table, key, value.clone())?;
         }
         file.check()?;
-        if let Some(primary) = ReplicaPair::of(context, self.new)?.primary {
-            command(
-                context,
-                Some(&primary),
-                Verb::Secondary {
-                    resource: resource(),
-                    force,
-                },
-            )?;
-        }
-        let on_both = |verb: Verb| {
-            self.nodes
-                .names
-                .iter()
-                .try_for_each(|it| command(context, Some(it), verb.clone()))
+        let send = |node: Option<&str>, verb: &dyn Fn(String) -> Verb| {
+            command(context, node, verb(self.new.to_owned()))
         };
-        on_both(Verb::Down {
-            resource: resource(),
-            force,
-        })?;
+        if let Some(primary) = ReplicaPair::of(context, self.new)?.primary {
+            send(Some(&primary), &|resource| Verb::Secondary {
+                resource,
+                force,
+            })?;
+        }
+        for node in &self.nodes.names {
+            send(Some(node), &|resource| Verb::Down { resource, force })?;
+        }
         file.save()?;
         apply_resource(context, self.new)?;
-        on_both(Verb::Up {
-            resource: resource(),
-        })?;
+        for node in &self.nodes.names {
+            send(Some(node), &|resource| Verb::Up { resource })?;
+        }
         self.wait(Goal::Connected)?;
-        command(
-            context,
-            None,
-            Verb::Primary {
-                resource: resource(),
-                force,
-                yes_lose: None,
-            },
-        )?;
+        send(None, &|resource| Verb::Primary {
+            resource,
+            force,
+            yes_lose: None,
+        })?;
         self.wait(Goal::InSync)
     }
 
     /// Refuses a clone that is neither half written nor blank: somebody has used it since the interruption.
     fn check_unused(&self, reservation: &Reservation) -> Result<(), ErrorReport> {
-        for (volume, _) in reservation
-            .volumes()
-            .iter()
-            .filter(|_| !reservation.is_half_written())
-        {
-            if !reservation
-                .open(*volume)?
-                .is_blank()
-                .map_err(|it| reservation.failed(it))?
-            {
+        if reservation.is_half_written() {
+            return Ok(());
+        }
+        for (volume, _) in reservation.volumes() {
+            let is_blank = reservation.open(*volume)?.is_blank();
+            if !is_blank.map_err(|error| reservation.failed(error))? {
                 self.task.clear_data(CREATED_FOR)?;
-                return Err(self.exists());
+                return Err(self.exists_error());
             }
         }
         Ok(())
@@ -468,23 +419,22 @@ impl Cloning<'_> {
 
     /// Writes the snapshot's data into the new resource.
     fn copy(&self) -> Result<(), Failure> {
-        let Self {
-            context,
-            task,
-            new,
-            info,
-            ..
-        } = *self;
+        let (context, task, new, info) = (self.context, self.task, self.new, self.info);
         let target = &Target::survey(context, task, new)?;
         if task.previous().is_some() || !task.incomplete().is_empty() {
             self.check_unused(target.reservation()?)?;
         }
         let mut facts = target.facts(info)?;
         // The new resource has no gaps in its numbers.
-        facts.chosen = info.volumes.iter().map(|it| it.volume).zip(0..).collect();
+        facts.chosen = info
+            .volumes
+            .iter()
+            .map(|saved| saved.volume)
+            .zip(0..)
+            .collect();
         let name = format!("the snapshot {}", info.name);
         let plan = replace::plan(&facts)
-            .map_err(|it| it.report(Code::NotReplaced, &name, new, Some(target)))?;
+            .map_err(|refusal| refusal.report(Code::NotReplaced, &name, new, Some(target)))?;
         let replacement = Replacement {
             target,
             plan,
@@ -493,23 +443,18 @@ impl Cloning<'_> {
                 command: self.command.clone(),
             },
         };
-        replacement.run(
-            None,
-            "",
-            &format!("{new}: it has the content of {}", info.name),
-        )
+        let result = format!("{new}: it has the content of {}", info.name);
+        replacement.run(None, "", &result)
     }
 
     fn wait(&self, goal: Goal) -> Result<(), Failure> {
         await_goal(self.context, Selector::of(self.new), goal)
     }
 
-    fn exists(&self) -> ErrorReport {
+    fn exists_error(&self) -> ErrorReport {
+        let what = format!("{} exists already", self.new);
         Code::ResourceExists
-            .error(
-                format!("{} exists already", self.new),
-                "a clone overwrites nothing",
-            )
+            .error(what, "a clone overwrites nothing")
             .next("give the new resource another name")
     }
 }

@@ -12,6 +12,7 @@ use twinblk_host::image::{CHUNK_LEN, coalesce};
 
 use super::query;
 use crate::context::Context;
+use crate::context::progress::CopyProgress;
 
 const CHUNK: u64 = CHUNK_LEN as u64;
 
@@ -20,28 +21,31 @@ pub(super) struct Chunks(Vec<Range<u64>>);
 
 impl Chunks {
     pub(super) fn covering(mut extents: Vec<Range<u64>>, size: u64) -> Self {
-        extents.retain(|it| it.start < it.end.min(size));
-        extents.sort_unstable_by_key(|it| it.start);
-        let outward = |it: Range<u64>| {
-            it.start / CHUNK * CHUNK..it.end.min(size).next_multiple_of(CHUNK).min(size)
+        extents.retain(|run| run.start < run.end.min(size));
+        extents.sort_unstable_by_key(|run| run.start);
+        let outward = |run: Range<u64>| {
+            run.start / CHUNK * CHUNK..run.end.min(size).next_multiple_of(CHUNK).min(size)
         };
         Self(coalesce(extents.into_iter().map(outward)))
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        bytes(&self.0)
+    /// A function that takes the length of each visited chunk, and shows the progress of the walk.
+    pub(super) fn progress<'a>(&self, context: &'a Context) -> impl FnMut(usize) + use<'a> {
+        let (mut progress, mut done, total) = (CopyProgress::new(context), 0, bytes(&self.0));
+        move |len| {
+            done += len as u64;
+            progress.show(done, total);
+        }
     }
 
     pub(super) fn offsets(&self) -> impl Iterator<Item = u64> {
-        self.0.iter().flat_map(|it| it.clone().step_by(CHUNK_LEN))
+        self.0.iter().flat_map(|run| run.clone().step_by(CHUNK_LEN))
     }
 }
 
 pub(super) fn bytes(extents: &[Range<u64>]) -> u64 {
-    extents
-        .iter()
-        .map(|it| it.end.saturating_sub(it.start))
-        .fold(0, u64::saturating_add)
+    let lens = extents.iter().map(|run| run.end.saturating_sub(run.start));
+    lens.fold(0, u64::saturating_add)
 }
 
 /// A volume in the replica or in a snapshot of one node.
@@ -54,7 +58,7 @@ pub(super) struct NodeVolume<'a> {
     pub(super) volume: u16,
 }
 
-/// What a node says about a chunk.
+/// The other node's answer about one chunk.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Remote {
     Digest(String),
@@ -63,13 +67,32 @@ pub(super) enum Remote {
     Unknown,
 }
 
-impl NodeVolume<'_> {
+impl<'a> NodeVolume<'a> {
+    /// The volume in the replica of `node`.
+    pub(super) fn new(context: &'a Context, node: &'a str, resource: &'a str, volume: u16) -> Self {
+        Self {
+            context,
+            node,
+            resource,
+            snapshot: None,
+            volume,
+        }
+    }
+
+    /// The same volume in the node's copy of the snapshot `name`.
+    pub(super) fn in_snapshot(mut self, name: &'a str) -> Self {
+        self.snapshot = Some(name);
+        self
+    }
+
+    /// The ascending byte ranges that may have data.
     pub(super) fn extents(self) -> Result<Vec<Range<u64>>, ErrorReport> {
         let (snapshot, volume) = (self.snapshot.map(str::to_owned), self.volume);
         let asked = ContentQuery::Extents { snapshot, volume };
         Ok(query(self.context, Some(self.node), self.resource, asked)?.extents)
     }
 
+    /// A digest for the chunk at each offset, or `None` for an unreadable chunk. `None` if the node does not answer.
     pub(super) fn digests(self, offsets: Vec<u64>) -> Option<Vec<Option<String>>> {
         let (snapshot, volume, count) =
             (self.snapshot.map(str::to_owned), self.volume, offsets.len());
@@ -79,7 +102,7 @@ impl NodeVolume<'_> {
             offsets,
         };
         let report = query(self.context, Some(self.node), self.resource, asked).ok()?;
-        Some(report.digests).filter(|it| it.len() == count)
+        Some(report.digests).filter(|digests| digests.len() == count)
     }
 }
 
@@ -99,10 +122,8 @@ pub(super) fn each_chunk<E>(
             }
             Some(())
         });
-        let mut digests = batches
-            .into_iter()
-            .flatten()
-            .map(|it| it.map_or(Remote::Unreadable, Remote::Digest));
+        let digests = batches.into_iter().flatten();
+        let mut digests = digests.map(|digest| digest.map_or(Remote::Unreadable, Remote::Digest));
         chunks
             .offsets()
             .try_for_each(|offset| visit(offset, digests.next().unwrap_or(Remote::Unknown)))

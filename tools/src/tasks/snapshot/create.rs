@@ -53,12 +53,11 @@ pub(crate) fn create(
         }
         let passed = check(context, resource, &mut listing, corrupt_blocks);
         if matches!(passed, Ok(true)) {
-            for (node, _) in listing
-                .copies
-                .extract_if(.., |it| is_peer_copy_extra && it.0 != listing.here)
-            {
+            let is_extra =
+                |(node, _): &mut (String, _)| is_peer_copy_extra && *node != listing.here;
+            for (node, _) in listing.copies.extract_if(.., is_extra) {
                 remove_on(context, resource, &new.name, &node)
-                    .unwrap_or_else(|it| context.tell_warning(&it));
+                    .unwrap_or_else(|report| context.tell_warning(&report));
             }
             return Ok(listing);
         }
@@ -81,41 +80,38 @@ fn check(
     listing: &mut Listing,
     corrupt_blocks: u64,
 ) -> Result<bool, ErrorReport> {
+    let what = format!("no snapshot of {resource} is taken");
     let unchecked = || {
-        let what = format!("no snapshot of {resource} is taken");
         let why = "a host or its copy was lost before that was checked against the checksums";
         Code::SnapshotFailed
-            .error(what, why)
+            .error(&what, why)
             .next("run the command again")
     };
     let usable = listing
         .copies
         .iter()
         .filter(|(_, copy)| copy.state.is_usable());
-    let Some(first) = usable
-        .max_by_key(|(node, _)| *node == listing.here)
-        .cloned()
-    else {
+    let first = usable.max_by_key(|(node, _)| *node == listing.here);
+    let Some((node, info)) = first.cloned() else {
         listing.copies.clear();
         return Err(unchecked());
     };
     // A host that has returned meanwhile may have another snapshot of that name.
-    listing.copies.retain(|(_, copy)| copy.id == first.1.id);
-    let is_local = first.0 == listing.here;
+    listing.copies.retain(|(_, copy)| copy.id == info.id);
+    let is_local = node == listing.here;
     let mut verdict = match is_local {
-        true => scrub::compare_copies(context, resource, &first.1, listing)?,
+        true => scrub::compare_copies(context, resource, &info, listing)?,
         false => ScrubOutcome::Unknown,
     };
     if verdict == ScrubOutcome::Unknown {
         // The check reads the replica, and may repair a block there that stays corrupt in the snapshot. Only this
         // host's repairs are counted, so a lone copy on the peer cannot be checked while both replicas are in sync.
         if !is_local && ReplicaPair::of(context, resource)?.is_mirrored() {
-            let what = format!("no snapshot of {resource} is taken");
-            let why = format!("only {} could take one", first.0);
+            let why = format!("only {node} could take one");
             let next = "check that this host's thin pool or filesystem is not nearly full";
             return Err(Code::NoRoom.error(what, why).next(next));
         }
-        verdict = scrub::check_single_copy(context, resource, &first)?;
+        verdict = scrub::check_single_copy(context, resource, &node, &info)?;
         if is_local && ReplicaPair::of(context, resource)?.corrupt_blocks() != corrupt_blocks {
             return Ok(false);
         }
@@ -128,7 +124,7 @@ fn check(
     for copy in &mut listing.copies {
         // The digests are those of the right content, so they also vouch for a copy that was not compared.
         match scrub::record_check(context, resource, copy, &digests) {
-            Err(report) if copy.0 != first.0 => context.tell_warning(&report),
+            Err(report) if copy.0 != node => context.tell_warning(&report),
             recorded => recorded?,
         }
     }
@@ -140,16 +136,12 @@ fn take(context: &Context, resource: &str, new: NewSnapshot) -> Result<Listing, 
     let (name, step) = (new.name.clone(), SnapshotStep::Create(new));
     let ask_primary = || {
         let primary = ReplicaPair::of(context, resource)?.primary;
-        ask(
-            context,
-            primary.as_deref(),
-            resource,
-            rpc::snapshot_step(resource, step.clone()),
-        )
+        let request = rpc::snapshot_step(resource, step.clone());
+        ask(context, primary.as_deref(), resource, request)
     };
     let message = between_moves(context, resource, ask_primary)?.message;
     context.tell(&format!("{resource}: {message}"));
     let mut listing = list(context, resource)?;
-    listing.copies.retain(|(_, it)| it.name == name);
+    listing.copies.retain(|(_, copy)| copy.name == name);
     Ok(listing)
 }

@@ -21,8 +21,8 @@ use super::replace::with_state_file;
 use super::source::unreadable;
 use crate::client;
 use crate::context::Context;
-use crate::tasks::guest::defined::is_export_of;
-use crate::tasks::guest::{EXPORT_TUNING, Endpoint, socket_of};
+use crate::tasks::guest::defined::{is_export_of, local_export};
+use crate::tasks::guest::{EXPORT_TUNING, Endpoint, export_name, socket_of};
 
 const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
@@ -30,14 +30,8 @@ const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 pub(crate) fn domain<'a>(context: &Context, resource: &'a ResourceStatus) -> Option<&'a str> {
     let guest = resource.guest.as_ref().filter(|guest| !guest.service)?;
     let usable = context.load_usable().ok();
-    let table = usable.as_ref().and_then(|usable| {
-        usable
-            .checked
-            .config
-            .resource(&resource.name)?
-            .guest
-            .as_ref()
-    });
+    let config = usable.as_ref().map(|usable| &usable.checked.config);
+    let table = config.and_then(|config| config.resource(&resource.name)?.guest.as_ref());
     table
         .is_none_or(|table| table.qemu.is_none())
         .then_some(&guest.domain)
@@ -118,12 +112,16 @@ impl ClonedGuest {
         let uuid =
             fs::read_to_string(RANDOM_UUID).map_err(|error| unreadable(RANDOM_UUID, &error))?;
         // `Isolation` rewrites a definition so that the copy shares no identity or host device with the original.
-        let mut isolation = Isolation::default();
-        (isolation.name, isolation.uuid) = (domain.to_owned(), uuid.trim().to_owned());
-        // By the UUID, since a renamed guest keeps the file that has its old name.
-        isolation.nvram = format!("/var/lib/libvirt/qemu/nvram/{}_VARS.fd", isolation.uuid);
-        (isolation.network, isolation.has_new_addresses) = (Network::Original, true);
-        isolation.capabilities = libvirt.capabilities()?;
+        let isolation = Isolation {
+            name: domain.to_owned(),
+            uuid: uuid.trim().to_owned(),
+            // The file is named after the UUID, since a renamed guest keeps the file that has its old name.
+            nvram: format!("/var/lib/libvirt/qemu/nvram/{}_VARS.fd", uuid.trim()),
+            network: Network::Original,
+            has_new_addresses: true,
+            has_overlays: false,
+            capabilities: libvirt.capabilities()?,
+        };
         let locate = |source: &Source| Some((new_number(source, resource, info)?, String::new()));
         let copy = isolation.apply(&state.definition, &locate);
         let copy =
@@ -132,18 +130,13 @@ impl ClonedGuest {
             return Err(unfit("its disks are no plain raw volumes".to_owned()));
         }
         let socket = socket_of(context, config, new)?;
-        let definition = copy
-            .disks
-            .iter()
-            .try_fold(copy.definition, |xml, (target, volume)| {
-                let export = match volume {
-                    0 => new.to_owned(),
-                    volume => format!("{new}/{volume}"),
-                };
-                let backing = Endpoint::nbd(&socket, &export).backing("raw", EXPORT_TUNING);
-                let xml = with_snapshots(&with_backing(&xml, target, &backing)?, target, false)?;
-                with_cache(&xml, target, cache_of(&state.definition, target)?)
-            });
+        let mut disks = copy.disks.iter();
+        let definition = disks.try_fold(copy.definition, |xml, (target, volume)| {
+            let export = export_name(new, *volume);
+            let backing = Endpoint::nbd(&socket, &export).backing("raw", EXPORT_TUNING);
+            let xml = with_snapshots(&with_backing(&xml, target, &backing)?, target, false)?;
+            with_cache(&xml, target, cache_of(&state.definition, target)?)
+        });
         Ok(Self {
             domain: domain.to_owned(),
             state: GuestStateReport {
@@ -161,23 +154,8 @@ impl ClonedGuest {
 
 /// The number that the volume behind `source` has in a clone, whose numbers have no gaps.
 fn new_number(source: &Source, resource: &str, info: &SnapshotInfo) -> Option<u16> {
-    let Source::Export {
-        name,
-        socket: Some(_),
-    } = source
-    else {
-        return None;
-    };
-    let number = name
-        .split('/')
-        .nth(1)
-        .map_or(Ok(0), str::parse::<u16>)
-        .ok()?;
-    let index = info
-        .volumes
-        .iter()
-        .position(|saved| saved.volume == number)?;
-    u16::try_from(index)
-        .ok()
-        .filter(|_| is_export_of(source, resource))
+    let (name, _) = local_export(source).filter(|_| is_export_of(source, resource))?;
+    let number: u16 = name.split('/').nth(1).map_or(Ok(0), str::parse).ok()?;
+    let mut volumes = info.volumes.iter();
+    u16::try_from(volumes.position(|saved| saved.volume == number)?).ok()
 }

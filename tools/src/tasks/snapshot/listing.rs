@@ -20,19 +20,23 @@ impl Listing {
     /// This host's copy, if it is usable.
     pub(crate) fn local(&self, name: &str) -> Option<&SnapshotInfo> {
         let own = self.named(name).find(|(node, _)| *node == self.here);
-        own.map(|(_, info)| info).filter(|it| it.state.is_usable())
+        own.map(|(_, info)| info)
+            .filter(|copy| copy.state.is_usable())
     }
 
-    pub(super) fn named(&self, name: &str) -> impl Iterator<Item = &(String, SnapshotInfo)> {
+    /// The copies with this name, each with its node.
+    pub(crate) fn named(&self, name: &str) -> impl Iterator<Item = &(String, SnapshotInfo)> {
         let name = name.to_owned();
-        self.copies.iter().filter(move |(_, it)| it.name == name)
+        self.copies
+            .iter()
+            .filter(move |(_, copy)| copy.name == name)
     }
 
     /// The other host's copy of the same snapshot, if it is usable.
     pub(super) fn twin(&self, info: &SnapshotInfo) -> Option<&(String, SnapshotInfo)> {
         self.copies
             .iter()
-            .find(|(node, it)| *node != self.here && it.id == info.id && it.state.is_usable())
+            .find(|(node, copy)| *node != self.here && copy.id == info.id && copy.state.is_usable())
     }
 
     /// The hosts' copies of a name, if they are different snapshots: a host that is away cannot keep a name from being
@@ -44,12 +48,13 @@ impl Listing {
         (one.1.id != other.1.id).then_some([one, other])
     }
 
-    /// Refuses if both hosts have a usable snapshot of this name, but not the same. `what` is not done then.
+    /// Refuses if both hosts have a usable snapshot of this name, but not the same. `what` is the headline of the
+    /// refusal.
     pub(super) fn check_unambiguous(
         &self,
         resource: &str,
         name: &str,
-        what: String,
+        what: &str,
     ) -> Result<(), ErrorReport> {
         let both = self.namesakes(name);
         let Some(both) = both.filter(|both| both.iter().all(|(_, copy)| copy.state.is_usable()))
@@ -76,29 +81,25 @@ impl Listing {
 
     /// Whether only the other copy has the guest's state.
     pub(super) fn lacks_guest_state(&self, info: &SnapshotInfo) -> bool {
-        !info.has_guest_state
-            && self
-                .named(&info.name)
-                .any(|(_, copy)| copy.id == info.id && copy.has_guest_state)
+        let mut copies = self.named(&info.name).map(|(_, copy)| copy);
+        !info.has_guest_state && copies.any(|copy| copy.id == info.id && copy.has_guest_state)
     }
 
     /// This host's copy of a snapshot, or why it cannot be used.
     pub(super) fn usable(&self, resource: &str, name: &str) -> Result<&SnapshotInfo, ErrorReport> {
         self.local(name).ok_or_else(|| {
-            let states = self
-                .named(name)
-                .map(|(node, it)| format!("{} on {node}", it.state.word()));
-            let states: Vec<_> = states.collect();
+            let copies = self.named(name);
+            let states = Vec::from_iter(
+                copies.map(|(node, copy)| format!("{} on {node}", copy.state.word())),
+            );
             if states.is_empty() {
                 return self.missing(resource, name);
             }
             let what = format!("{} has no usable copy of the snapshot {name}", self.here);
-            Code::NoSuchSnapshot.error(
-            what,
-            format!("it is {}", states.join(", and ")))
-        .next(format!(
-            "a host with a usable copy can clone it: twinadm snapshot clone {resource} {name} NEW"
-        ))
+            let why = format!("it is {}", states.join(", and "));
+            let clone = format!("twinadm snapshot clone {resource} {name} NEW");
+            let next = format!("a host with a usable copy can clone it: {clone}");
+            Code::NoSuchSnapshot.error(what, why).next(next)
         })
     }
 

@@ -45,20 +45,14 @@ use twinblk_host::rpc::{self, Rpc};
 
 /// The snapshots of `resource` on both hosts. An unreachable peer is listed as away.
 pub(crate) fn list(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
-    list_on(
-        context,
-        resource,
-        &ReplicaPair::of(context, resource)?.names,
-    )
+    let nodes = ReplicaPair::of(context, resource)?.names;
+    list_on(context, resource, &nodes)
 }
 
 /// Like [`list`], but does not ask the other host.
 pub(crate) fn list_local(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
-    list_on(
-        context,
-        resource,
-        &ReplicaPair::of(context, resource)?.names[..1],
-    )
+    let nodes = ReplicaPair::of(context, resource)?.names;
+    list_on(context, resource, &nodes[..1])
 }
 
 /// Like [`list`], but lists only this host's copies for a left-over, which is a resource that was removed while this
@@ -79,15 +73,13 @@ fn list_on(context: &Context, resource: &str, nodes: &[String]) -> Result<Listin
         away: Vec::new(),
     };
     for node in nodes.iter().cloned() {
-        match ask(
-            context,
-            Some(&node),
-            resource,
-            rpc::list_snapshots(resource),
-        ) {
+        let request = rpc::list_snapshots(resource);
+        match ask(context, Some(&node), resource, request) {
             Ok(report) => {
                 let copies = report.snapshots.into_iter();
-                listing.copies.extend(copies.map(|it| (node.clone(), it)));
+                listing
+                    .copies
+                    .extend(copies.map(|copy| (node.clone(), copy)));
             }
             Err(report) if node != listing.here && is_away(&report) => listing.away.push(node),
             Err(report) => return Err(report),
@@ -106,11 +98,8 @@ pub(crate) fn remove(
     name: &str,
 ) -> Result<Vec<String>, ErrorReport> {
     let mut away = Vec::new();
-    for (nr, node) in ReplicaPair::of(context, resource)?
-        .names
-        .into_iter()
-        .enumerate()
-    {
+    let nodes = ReplicaPair::of(context, resource)?.names;
+    for (nr, node) in nodes.into_iter().enumerate() {
         match remove_on(context, resource, name, &node) {
             Err(report) if nr > 0 && is_away(&report) => away.push(node),
             removed => removed?,
@@ -158,20 +147,21 @@ pub(crate) fn check_no_snapshots(
     if report.snapshots.is_empty() {
         return Ok(());
     }
-    let (what, why) = (
-        format!("{resource} is not removed"),
-        format!("it has snapshots on {node}"),
-    );
+    let what = format!("{resource} is not removed");
+    let why = format!("it has snapshots on {node}");
     let steps = report.snapshots.iter();
-    let steps =
-        steps.map(|it| format!("on {node}: twinadm snapshot remove {resource} {}", it.name));
+    let steps = steps.map(|copy| {
+        format!(
+            "on {node}: twinadm snapshot remove {resource} {}",
+            copy.name
+        )
+    });
     Err(Code::SnapshotExists.error(what, why).steps(steps))
 }
 
 /// The generation of each volume, which tells it from an earlier volume with the same number.
 pub(crate) fn generations(context: &Context, resource: &str) -> Result<Generations, ErrorReport> {
-    let request = rpc::content(resource, ContentQuery::Generations(None));
-    Ok(client::send(context, None, request)?.generations)
+    Ok(query(context, None, resource, ContentQuery::Generations(None))?.generations)
 }
 
 /// The id that tells the resource from others with its name.
@@ -179,8 +169,7 @@ pub(crate) fn identity(
     context: &Context,
     resource: &str,
 ) -> Result<Option<ResourceIdentity>, ErrorReport> {
-    let request = rpc::content(resource, ContentQuery::Identity);
-    Ok(client::send(context, None, request)?.identity)
+    Ok(query(context, None, resource, ContentQuery::Identity)?.identity)
 }
 
 /// The local daemon's snapshot state of the resource, including the lock of an unfinished rollback or restore.
@@ -188,6 +177,7 @@ fn show(context: &Context, resource: &str) -> Result<SnapshotReport, ErrorReport
     ask(context, None, resource, rpc::snapshot_state(resource))
 }
 
+/// Asks `node`, or the daemon here, about the content of the resource's replica or snapshots.
 fn query(
     context: &Context,
     node: Option<&str>,
@@ -223,7 +213,7 @@ fn with_timeout<R>(context: &Context, request: Rpc<R>) -> Rpc<R> {
         .with_callee_timeout(context.timeout)
 }
 
-/// Sends a step to `node`, or to the daemon here.
+/// Sends a request to `node`, or to the daemon here, and prints its progress under the name of the `resource`.
 fn ask<R>(
     context: &Context,
     node: Option<&str>,

@@ -11,37 +11,35 @@ use crate::client::orders::only_resource;
 use crate::context::Context;
 
 pub(crate) struct ReplicaPair {
-    /// The one whose daemon answers here comes first.
+    /// The names of both hosts, with this one first. The peer is missing only if the resource is down and the
+    /// configuration cannot be read.
     pub(super) names: Vec<String>,
     pub(super) primary: Option<String>,
     pub(super) status: ResourceStatus,
-    /// The status of a host without a disk shows no checksums, although the other replica has them.
+    /// The configuration turns checksums on. The status of a host without a disk does not show them.
     configures_checksums: bool,
 }
 
 impl ReplicaPair {
     pub(super) fn of(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
-        let here = context.here();
-        let status = orders::snapshot(&here, Some(resource))?;
+        let status = orders::snapshot(&context.here(), Some(resource))?;
         let known = only_resource(&status)?;
-        let peers = known.peers.iter();
-        let mut roles = vec![(&status.node, known.role == Some(Role::Primary))];
-        roles.extend(peers.map(|it| (&it.node, it.role == Role::Primary)));
-        let primary = roles.iter().find(|(_, is_primary)| *is_primary);
-        let primary = primary.map(|(node, _)| (*node).clone());
-        // A resource that is down shows no peer.
+        let primary_peer = known.peers.iter().find(|peer| peer.role == Role::Primary);
+        let primary = match known.role {
+            Some(Role::Primary) => Some(status.node.clone()),
+            _ => primary_peer.map(|peer| peer.node.clone()),
+        };
+        // A resource that is down shows no peer, so then the configuration names it.
         let usable = context.load_usable().ok();
-        let config = usable.as_ref().map(|it| &it.checked.config);
-        let own = config
-            .and_then(|it| it.node_id(&status.node))
-            .filter(|it| it.is_data());
-        let configured = config.zip(own).map(|(it, own)| it.node_name(own.peer()));
-        let peer = known
-            .peers
-            .first()
-            .map(|it| it.node.as_str())
-            .or(configured);
-        let names = [status.node.as_str()].into_iter().chain(peer);
+        let config = usable.as_ref().map(|usable| &usable.checked.config);
+        let configured = config.and_then(|config| {
+            let own = config.node_id(&status.node).filter(|own| own.is_data())?;
+            Some(config.node_name(own.peer()))
+        });
+        let peer = known.peers.first().map(|peer| peer.node.as_str());
+        let names = [status.node.as_str()]
+            .into_iter()
+            .chain(peer.or(configured));
         let table = config.and_then(|config| config.resource(resource));
         let mut volumes = table.iter().flat_map(|table| &table.volumes);
         Ok(Self {
@@ -53,41 +51,42 @@ impl ReplicaPair {
     }
 
     pub(super) fn has_checksums(&self) -> bool {
-        self.configures_checksums || self.status.volumes.iter().any(|it| it.integrity)
+        self.configures_checksums || self.status.volumes.iter().any(|own| own.integrity)
     }
 
     /// Grows whenever this host finds or repairs a corrupt block in its replica.
     pub(super) fn corrupt_blocks(&self) -> u64 {
-        self.status
-            .volumes
-            .iter()
-            .filter_map(|it| it.statistics)
-            .map(|counters| counters.checksum_errors + counters.mended_blocks)
+        let counters = self.status.volumes.iter().filter_map(|own| own.statistics);
+        counters
+            .map(|counted| counted.checksum_errors + counted.mended_blocks)
             .sum()
     }
 
     /// Whether both replicas are up to date, and not known to differ.
     pub(super) fn is_mirrored(&self) -> bool {
-        let own = self.status.volumes.first().and_then(|it| it.disk);
-        [own, self.peer().map(|it| it.disk)] == [Some(DiskState::UpToDate); 2]
-            && !self.has_differences()
+        self.are_up_to_date() == [true; 2] && !self.has_differences()
     }
 
     /// The node whose replica is up to date, if the other one is away or behind.
     pub(super) fn sole_replica(&self) -> Option<&String> {
-        let own = self.status.volumes.first().and_then(|volume| volume.disk);
-        let disks = [own, self.peer().map(|volume| volume.disk)];
-        match disks.map(|disk| disk == Some(DiskState::UpToDate)) {
+        match self.are_up_to_date() {
             [true, false] => self.names.first(),
             [false, true] => self.names.get(1),
             _ => None,
         }
     }
 
+    /// Whether the first volume is up to date on this host, and on the peer.
+    fn are_up_to_date(&self) -> [bool; 2] {
+        let own = self.status.volumes.first().and_then(|volume| volume.disk);
+        [own, self.peer().map(|volume| volume.disk)].map(|disk| disk == Some(DiskState::UpToDate))
+    }
+
+    /// Whether the last verify has found differences that are not repaired.
     pub(super) fn has_differences(&self) -> bool {
         self.peer()
-            .and_then(|it| it.last_verify.as_ref())
-            .is_some_and(|it| it.unrepaired_bytes() > 0)
+            .and_then(|peer| peer.last_verify.as_ref())
+            .is_some_and(|verify| verify.unrepaired_bytes() > 0)
     }
 
     fn peer(&self) -> Option<&PeerVolumeStatus> {

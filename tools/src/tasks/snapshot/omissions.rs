@@ -1,4 +1,7 @@
-//! The storage of a guest that a snapshot or backup of its resource leaves out.
+//! Finds out whether a snapshot or backup of a resource has all data of its guest, and warns if it does not.
+//!
+//! A snapshot covers only the resource's volumes. The guest may have further disks, such as a local image that was
+//! attached after `guest protect`, and a rollback or restore would silently lack those.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ContentQuery, ErrorReport, OmittedStorage, Status};
@@ -14,7 +17,7 @@ pub(crate) enum Coverage {
     Complete,
     /// A sentence for each disk that it lacks.
     Partial(Vec<String>),
-    /// Why the guest's host has not told.
+    /// The guest's host has not answered, for this reason.
     Unknown(String),
 }
 
@@ -27,21 +30,15 @@ impl Coverage {
         };
         let primary = resource.view_primary.as_deref();
         let name = &resource.name;
-        match client::send(
-            context,
-            primary,
-            rpc::content(name, ContentQuery::Omissions),
-        ) {
-            Err(error) if error.is_unsupported() => Self::ask_older(context, primary, name),
-            answer => Self::of(
-                answer.map(|report| report.omissions).map_err(Into::into),
-                domain,
-                name,
-            ),
-        }
+        let request = rpc::content(name, ContentQuery::Omissions);
+        let omissions = match client::send(context, primary, request) {
+            Err(error) if error.is_unsupported() => return Self::ask_older(context, primary, name),
+            answer => answer.map(|report| report.omissions),
+        };
+        Self::of(omissions.map_err(Into::into), domain, name)
     }
 
-    /// Version 0.5.0 tells only as part of an assessment, which it makes anew, too.
+    /// A daemon of version 0.5.0 reports such disks only among the problems that it finds when it assesses the guest.
     fn ask_older(context: &Context, primary: Option<&str>, resource: &str) -> Self {
         let report = match client::send(context, primary, rpc::assess(resource)) {
             Ok(report) => report,
@@ -67,7 +64,7 @@ impl Coverage {
         }
     }
 
-    /// Warns unless `subject` is complete. `--quiet` does not hide that.
+    /// Warns, even with `--quiet`, unless the coverage is complete. `subject` names the snapshot or backup.
     pub(crate) fn warn(&self, context: &Context, status: &Status, subject: &str) {
         let resource = &status.resources[0];
         let Some(domain) = resource.guest.as_ref().map(|guest| &guest.domain) else {

@@ -47,10 +47,8 @@ impl Reservation {
     fn has_marker(&self) -> Result<bool, ErrorReport> {
         for (volume, _) in self.volumes() {
             let mut sector = [0; SECTOR_LEN];
-            let read = self
-                .open(*volume)?
-                .try_read_at(0, &mut sector)
-                .map_err(|it| self.failed(it))?;
+            let read = self.open(*volume)?.try_read_at(0, &mut sector);
+            let read = read.map_err(|error| self.failed(error))?;
             // A restore must be able to overwrite a bad sector, so then the record decides.
             if read.map_or(self.origin().is_some(), |()| has_marker(&sector)) {
                 return Ok(true);
@@ -66,19 +64,15 @@ impl Reservation {
 
     pub(crate) fn open(&self, volume: u16) -> Result<Nbd, ErrorReport> {
         let export = format!("{}/{volume}", self.resource);
-        Nbd::connect(
-            Path::new(&self.report.nbd_socket),
-            &export,
-            Timeout::Storage.get(),
-        )
-        .map_err(|it| self.failed(it))
+        let socket = Path::new(&self.report.nbd_socket);
+        Nbd::connect(socket, &export, Timeout::Storage.get()).map_err(|error| self.failed(error))
     }
 
     /// Opens a volume once all earlier writes are durable on both replicas. The sync comes second, since it also proves
     /// that the daemon behind this connection still knows the reservation.
     pub(super) fn open_for_writing(&self, volume: u16) -> Result<Nbd, ErrorReport> {
         let nbd = self.open(volume)?;
-        self.ask(SnapshotStep::Sync).map(|()| nbd)
+        self.perform(SnapshotStep::Sync).map(|()| nbd)
     }
 
     /// Whether a replacement was interrupted.
@@ -86,16 +80,18 @@ impl Reservation {
         self.is_half_written
     }
 
-    /// Where the operation that has locked the resource takes its content from.
+    /// Where the task that has locked the resource takes its content from.
     pub(super) fn origin(&self) -> Option<&ContentOrigin> {
-        self.report.replacement.as_ref().map(|it| &it.origin)
+        self.report.replacement.as_ref().map(|lock| &lock.origin)
     }
 
-    pub(super) fn ask(&self, step: SnapshotStep) -> Result<(), ErrorReport> {
-        self.answer(step).map(drop)
+    /// Has the local daemon perform one step of the replacement.
+    pub(super) fn perform(&self, step: SnapshotStep) -> Result<(), ErrorReport> {
+        self.request(step).map(drop)
     }
 
-    pub(super) fn answer(&self, step: SnapshotStep) -> Result<rpc::Done, ErrorReport> {
+    /// Like [`Self::perform`], but returns the daemon's reply.
+    pub(super) fn request(&self, step: SnapshotStep) -> Result<rpc::Done, ErrorReport> {
         let request = rpc::snapshot_step(&self.resource, step);
         ask(&self.context, None, &self.resource, request)
     }
@@ -110,7 +106,8 @@ impl Drop for Reservation {
     /// Waits for the end of the reservation, since the next command may start the guest.
     fn drop(&mut self) {
         self.connection = None;
-        let is_own = |it: SnapshotReport| it.writer.is_some() && it.writer == self.report.writer;
+        let is_own =
+            |report: SnapshotReport| report.writer.is_some() && report.writer == self.report.writer;
         Wait::new(Timeout::Thread).until(|| !show(&self.context, &self.resource).is_ok_and(is_own));
     }
 }

@@ -5,18 +5,18 @@
 //! then runs [`recover`] in a worker. That finishes a rollback, or unlocks a resource that turns out not to be half
 //! written.
 
-use super::storage::FULL_PERCENT;
 use twinblk_api::{
     Code, ContentOrigin, ErrorReport, SnapshotInfo, SnapshotKind, SnapshotState, TaskKind,
     TaskRecord, exit, rfc3339_seconds,
 };
+use twinblk_host::snapshot::named::FULL_PERCENT;
 
 use super::guest::{domain, left_out};
-use super::replace::{Replacement, SNAPSHOT_ID, Target, has_begun_to_write, plan, unlock};
+use super::replace::{Replacement, SNAPSHOT_ID, Target, plan, unlock};
 use super::{Listing, guest_state, list, scrub, show};
 use crate::cli::{self, SnapshotName};
 use crate::context::{Context, Failure};
-use crate::tasks::task::{self, Intent};
+use crate::tasks::task::{self, Intent, WRITING};
 
 pub(super) fn rollback(
     context: &Context,
@@ -36,10 +36,8 @@ pub(super) fn rollback(
 /// `--yes-lose`.
 fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u8, Failure> {
     let (context, resource) = (target.context, target.name);
-    let listing = target
-        .listing
-        .clone()
-        .map_or_else(|| list(context, resource), Ok)?;
+    let listing = target.listing.clone();
+    let listing = listing.map_or_else(|| list(context, resource), Ok)?;
     let origin = ContentOrigin::Snapshot {
         name: name.to_owned(),
     };
@@ -52,14 +50,9 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
     if !is_locked {
         check_space(resource, info, &listing)?;
     }
-    let plan = plan(&target.facts(info)?).map_err(|it| {
-        it.report(
-            Code::NotReplaced,
-            &format!("the snapshot {name}"),
-            resource,
-            Some(target),
-        )
-    })?;
+    let source = format!("the snapshot {name}");
+    let plan = plan(&target.facts(info)?)
+        .map_err(|refusal| refusal.report(Code::NotReplaced, &source, resource, Some(target)))?;
     let replacement = Replacement {
         target,
         plan,
@@ -77,11 +70,8 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
         // Check the snapshot and the space again, since the prompt may have waited for long.
         if consent.is_none() && !is_locked {
             let present = list(context, resource)?;
-            check_space(
-                resource,
-                choose(resource, name, Some(&info.id), &present)?,
-                &present,
-            )?;
+            let info = choose(resource, name, Some(&info.id), &present)?;
+            check_space(resource, info, &present)?;
         }
         scrub::check_before_use(context, resource, info, &listing, has_checksums)?;
         guest = guest_state(context, resource, name)?;
@@ -100,13 +90,10 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
     Ok(exit::OK)
 }
 
-/// Unlocks the resource if nothing is half written, and otherwise finishes the operation if it is a rollback.
-pub(crate) fn recover(context: &Context, operation: &TaskRecord) -> Result<u8, Failure> {
-    finish(context, &operation.resource, Intent::recovery(operation))
-}
-
-fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failure> {
-    task::run(context, intent, |task| {
+/// Unlocks the resource if nothing is half written, and otherwise finishes the task if it is a rollback.
+pub(crate) fn recover(context: &Context, record: &TaskRecord) -> Result<u8, Failure> {
+    let resource = record.resource.as_str();
+    task::run(context, Intent::recovery(record), |task| {
         let target = Target::survey(context, task, resource)?;
         let reservation = target.reservation()?;
         match reservation.origin() {
@@ -114,8 +101,8 @@ fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failu
                 unlock(&target)?;
                 // Report a command that was killed before its first write. A record without a process id was imported
                 // or rebuilt, and does not tell how far the command came.
-                let killed = task.previous().filter(|it| it.pid.is_some());
-                if killed.is_some_and(|it| !has_begun_to_write(it)) {
+                let killed = task.previous().filter(|record| record.pid.is_some());
+                if killed.is_some_and(|record| !record.data.contains_key(WRITING)) {
                     let what = format!("{resource} may still have its earlier content");
                     let why = "the command was interrupted, and no volume is half written";
                     return Err(Code::NotReplaced.error(what, why).into());
@@ -132,7 +119,7 @@ fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failu
     })
 }
 
-/// What a rollback gives up, for people.
+/// The text that tells the operator what a rollback gives up.
 fn loss_of(resource: &str, info: &SnapshotInfo, listing: &Listing) -> String {
     let since = rfc3339_seconds(info.unix_millis);
     let mut loss = format!("everything written to {resource} since {since} is lost, on both hosts");
@@ -157,19 +144,15 @@ fn choose<'l>(
     id: Option<&str>,
     listing: &'l Listing,
 ) -> Result<&'l SnapshotInfo, ErrorReport> {
+    let what = format!("{resource} is not rolled back to {name}");
     if id.is_none() {
-        listing.check_unambiguous(
-            resource,
-            name,
-            format!("{resource} is not rolled back to {name}"),
-        )?;
+        listing.check_unambiguous(resource, name, &what)?;
     }
     let is_wanted_copy =
         |copy: &SnapshotInfo| copy.state.is_usable() && id.is_none_or(|id| copy.id == id);
     let mut report = match listing.usable(resource, name) {
         Ok(own) if is_wanted_copy(own) => return Ok(own),
         Ok(own) => {
-            let what = format!("{resource} is not rolled back to {name}");
             let (here, taken) = (&listing.here, rfc3339_seconds(own.unix_millis));
             let why =
                 format!("two snapshots have that name, and {here} has only the one of {taken}");
@@ -195,17 +178,11 @@ fn choose<'l>(
 /// Refuses if the thin pool or filesystem of a copy of the snapshot could fill during the rollback.
 fn check_space(resource: &str, info: &SnapshotInfo, listing: &Listing) -> Result<(), ErrorReport> {
     let name = &info.name;
-    let refused = |why: String| {
-        let what = format!("{resource} is not rolled back to {name}");
-        Code::NotReplaced.error(what, why)
-    };
-    for (node, copy) in listing
-        .named(name)
-        .filter(|(_, copy)| copy.id == info.id && copy.state.is_usable())
-    {
-        let full = copy.volumes.iter().find(|it| match it.kind {
+    let copies = listing.named(name).filter(|(_, copy)| copy.id == info.id);
+    for (node, copy) in copies.filter(|(_, copy)| copy.state.is_usable()) {
+        let full = copy.volumes.iter().find(|volume| match volume.kind {
             SnapshotKind::Reflink => copy.state == SnapshotState::Filling,
-            SnapshotKind::Thin => it.used_percent >= Some(FULL_PERCENT),
+            SnapshotKind::Thin => volume.used_percent >= Some(FULL_PERCENT),
             SnapshotKind::Thick => false,
         });
         if let Some(full) = full {
@@ -213,9 +190,9 @@ fn check_space(resource: &str, info: &SnapshotInfo, listing: &Listing) -> Result
                 "{} on {node} has hardly any space left, and could fail halfway",
                 full.path
             );
-            return Err(
-                refused(why).next(format!("on {node}: extend its thin pool or its filesystem"))
-            );
+            let what = format!("{resource} is not rolled back to {name}");
+            let next = format!("on {node}: extend its thin pool or its filesystem");
+            return Err(Code::NotReplaced.error(what, why).next(next));
         }
     }
     Ok(())

@@ -67,29 +67,20 @@ pub(super) fn compare_copies(
     let Some((node, _)) = listing.twin(info) else {
         return Ok(ScrubOutcome::Unknown);
     };
-    context.tell(&format!(
-        "{resource}: comparing both copies of {}",
-        info.name
-    ));
+    let name = &info.name;
+    context.tell(&format!("{resource}: comparing both copies of {name}"));
     let mut digests = Vec::new();
     for own in &info.volumes {
         let (volume, mut image) = (own.volume, open_copy(own)?);
-        let other = NodeVolume {
-            context,
-            node,
-            resource,
-            snapshot: Some(&info.name),
-            volume,
-        };
+        let other = NodeVolume::new(context, node, resource, volume).in_snapshot(name);
         let Ok(theirs) = other.extents() else {
             return Ok(ScrubOutcome::Unknown);
         };
         let chunks = Chunks::covering([image.extents(), theirs].concat(), own.size_bytes);
-        let (mut progress, mut done, total) = (CopyProgress::new(context), 0, chunks.bytes());
+        let mut progress = chunks.progress(context);
         let mut volume_digest = VolumeDigest::new(own.size_bytes);
         let compared = each_chunk(&chunks, Some(other), |offset, theirs| {
-            done += chunk_len(offset, own.size_bytes) as u64;
-            progress.show(done, total);
+            progress(chunk_len(offset, own.size_bytes));
             match (image.read_chunk(offset), theirs) {
                 (_, Remote::Unknown) => Err(ScrubOutcome::Unknown),
                 (Ok(chunk), Remote::Digest(theirs)) if digest(chunk) == theirs => {
@@ -124,35 +115,26 @@ pub(super) fn check_sole_replica(
         context.tell(&format!(
             "{resource}/{volume}: checking the only replica against its checksums"
         ));
-        let replica = NodeVolume {
-            context,
-            node,
-            resource,
-            snapshot: None,
-            volume,
-        };
-        let (mut progress, batch_len) = (
-            CopyProgress::new(context),
-            ContentQuery::DIGESTS_MAX * CHUNK_LEN,
-        );
+        let replica = NodeVolume::new(context, node, resource, volume);
+        let mut progress = CopyProgress::new(context);
+        let batch_len = ContentQuery::DIGESTS_MAX * CHUNK_LEN;
         for start in (0..size).step_by(batch_len) {
             let end = size.min(start + batch_len as u64);
-            served_digests(
-                replica,
-                primary,
-                &Vec::from_iter((start..end).step_by(CHUNK_LEN)),
-            )?;
+            let offsets = Vec::from_iter((start..end).step_by(CHUNK_LEN));
+            served_digests(replica, primary, &offsets)?;
             progress.show(end, size);
         }
     }
     Ok(())
 }
 
-/// Checks the only copy of a new snapshot, which `node` has. Refuses if the guest would get an error for any of its data.
+/// Checks the only copy of a new snapshot, which `node` has. Refuses if the guest would get an error for any of its
+/// data.
 pub(super) fn check_single_copy(
     context: &Context,
     resource: &str,
-    (node, info): &(String, SnapshotInfo),
+    node: &str,
+    info: &SnapshotInfo,
 ) -> Result<ScrubOutcome, ErrorReport> {
     let nodes = ReplicaPair::of(context, resource)?;
     let Some(primary) = &nodes.primary else {
@@ -169,15 +151,10 @@ pub(super) fn check_single_copy(
         context.tell(&format!(
             "{resource}/{volume}: checking it against its checksums"
         ));
-        let copy = NodeVolume {
-            context,
-            node,
-            resource,
-            snapshot: Some(&info.name),
-            volume,
-        };
+        let replica = NodeVolume::new(context, node, resource, volume);
+        let copy = replica.in_snapshot(&info.name);
         let chunks = Chunks::covering(copy.extents()?, own.size_bytes);
-        let (mut progress, mut done, total) = (CopyProgress::new(context), 0, chunks.bytes());
+        let mut progress = chunks.progress(context);
         let (mut offsets, mut volume_digest) =
             (chunks.offsets(), VolumeDigest::new(own.size_bytes));
         while let batch @ [_, ..] =
@@ -196,10 +173,6 @@ pub(super) fn check_single_copy(
                 // `node` still equals the snapshot, both are corrupt, and the Primary has served its own, good copy.
                 let is_changed = served.as_ref().is_some_and(|served| served[index] != saved);
                 if is_changed && primary != node {
-                    let replica = NodeVolume {
-                        snapshot: None,
-                        ..copy
-                    };
                     match replica.digests(vec![offset]).and_then(|mut all| all.pop()?) {
                         Some(present) if present != saved => {}
                         Some(_) => return Ok(ScrubOutcome::Differs { volume, offset }),
@@ -207,9 +180,8 @@ pub(super) fn check_single_copy(
                     }
                 }
                 volume_digest.add(offset, &saved);
-                done += chunk_len(offset, own.size_bytes) as u64;
+                progress(chunk_len(offset, own.size_bytes));
             }
-            progress.show(done, total);
         }
         digests.push(volume_digest.sum);
     }
@@ -222,20 +194,14 @@ fn served_digests(
     primary: &str,
     offsets: &[u64],
 ) -> Result<Vec<String>, ErrorReport> {
-    let NodeVolume {
-        context,
-        resource,
-        volume,
-        ..
-    } = copy;
+    let (context, resource, volume) = (copy.context, copy.resource, copy.volume);
     let query = ContentQuery::ServedDigests {
         volume,
         offsets: offsets.to_vec(),
     };
     let request = rpc::content(resource, query);
-    let mut digests = ask(context, Some(primary), resource, request)?
-        .digests
-        .into_iter();
+    let report = ask(context, Some(primary), resource, request)?;
+    let mut digests = report.digests.into_iter();
     let corrupt = |offset| {
         let what = format!("the MiB at byte {offset} of {resource}/{volume} cannot be read");
         let why = "the only replica in sync has a corrupt or unreadable block there";
@@ -247,7 +213,7 @@ fn served_digests(
     offsets.iter().map(next).collect()
 }
 
-/// Has `node` record the digests of its copy. An older version compares the copies before each use instead.
+/// Has `node` record the digests of its copy. Version 0.5.0 cannot, and compares the copies before each use instead.
 pub(super) fn record_check(
     context: &Context,
     resource: &str,
@@ -287,7 +253,6 @@ pub(super) fn check_before_use(
     has_checksums: bool,
 ) -> Result<(), ErrorReport> {
     let (name, here) = (&info.name, &listing.here);
-    let refused = |what: String, why: String| Code::SnapshotFailed.error(what, why);
     let ways_out = [
         "use another snapshot, or a backup".to_owned(),
         format!(
@@ -303,7 +268,10 @@ pub(super) fn check_before_use(
                 let of_twin = listing.twin(info).map(|(node, _)| {
                     format!("or use the copy of {node}: run the command there, a rollback after `twinadm move {resource} {node}`")
                 });
-                return Err(refused(what, why).steps(ways_out).steps(of_twin));
+                return Err(Code::SnapshotFailed
+                    .error(what, why)
+                    .steps(ways_out)
+                    .steps(of_twin));
             }
         }
         return Ok(());
@@ -317,12 +285,12 @@ pub(super) fn check_before_use(
         ScrubOutcome::Differs { volume, offset } => {
             let what = format!("a copy of the snapshot {name} is corrupt");
             let why = format!("the hosts differ in the MiB at byte {offset} of volume {volume}");
-            Err(refused(what, why).steps(ways_out))
+            Err(Code::SnapshotFailed.error(what, why).steps(ways_out))
         }
         ScrubOutcome::Unknown if is_pending => {
             let what = format!("the snapshot {name} may have corrupt blocks");
             let why = "the command that took it ended before its check, and no second copy can vouch for it";
-            Err(refused(what, why.to_owned()).steps(ways_out))
+            Err(Code::SnapshotFailed.error(what, why).steps(ways_out))
         }
         ScrubOutcome::Good(_) | ScrubOutcome::Unknown => Ok(()),
     }
@@ -332,14 +300,13 @@ pub(super) fn check_before_use(
 fn local_digest(context: &Context, own: &SnapshotVolume) -> Result<String, ErrorReport> {
     let mut image = open_copy(own)?;
     let chunks = Chunks::covering(image.extents(), own.size_bytes);
-    let (mut progress, mut done, total) = (CopyProgress::new(context), 0, chunks.bytes());
+    let mut progress = chunks.progress(context);
     let mut volume_digest = VolumeDigest::new(own.size_bytes);
     for offset in chunks.offsets() {
         let chunk = image.read_chunk(offset);
         let chunk = chunk.map_err(|error| unreadable(&own.path, &error))?;
         volume_digest.add(offset, &digest(chunk));
-        done += chunk.len() as u64;
-        progress.show(done, total);
+        progress(chunk.len());
     }
     Ok(volume_digest.sum)
 }
@@ -361,26 +328,23 @@ pub(super) fn repair_replicas(
     let mut progress = CopyProgress::new(context);
     let mut wait = Wait::new(Timeout::Guest);
     let ended = loop {
-        let resources = orders::snapshot(&primary, Some(resource))?
-            .resources
-            .into_iter();
+        let resources = orders::snapshot(&primary, Some(resource))?.resources;
+        let peers = resources.into_iter().flat_map(|status| status.peers);
         // The first volume has the figures of all.
-        let first = resources
-            .flat_map(|it| it.peers)
-            .flat_map(|it| it.volumes)
-            .next();
-        match first.as_ref().and_then(|it| it.verify.as_ref()) {
+        let first = peers.flat_map(|peer| peer.volumes).next();
+        match first.as_ref().and_then(|first| first.verify.as_ref()) {
             Some(verify) => {
                 progress.show(verify.progress.done_bytes, verify.progress.total_bytes);
                 wait.progress(verify.progress.done_bytes);
             }
-            None => break first.and_then(|it| it.last_verify),
+            None => break first.and_then(|first| first.last_verify),
         }
         wait.pause()
             .map_err(|cause| cause.report(format!("{resource} is not verified yet")))?;
     };
-    let is_clean =
-        |it: LastVerify| it.why.as_deref() == Some(VERIFY_DONE) && it.unrepaired_bytes() == 0;
+    let is_clean = |verify: LastVerify| {
+        verify.why.as_deref() == Some(VERIFY_DONE) && verify.unrepaired_bytes() == 0
+    };
     match ended.is_some_and(is_clean) {
         true => Ok(()),
         false => Err(not_repaired(resource)),
@@ -389,26 +353,19 @@ pub(super) fn repair_replicas(
 
 pub(super) fn not_repaired(resource: &str) -> ErrorReport {
     let what = format!("no snapshot of {resource} is taken");
-    Code::ReplicasDiffer
-        .error(
-            what,
-            "a replica may have corrupt blocks that are not repaired",
-        )
-        .next(format!("twinadm verify {resource} --wait"))
+    let why = "a replica may have corrupt blocks that are not repaired";
+    let next = format!("twinadm verify {resource} --wait");
+    Code::ReplicasDiffer.error(what, why).next(next)
 }
 
 pub(super) fn start_verify(context: &Context, resource: &str) -> Result<(), ErrorReport> {
-    let resource = resource.to_owned();
-    command(
-        context,
-        None,
-        Verb::Verify {
-            resource,
-            repair: false,
-            stop: false,
-            keep: None,
-        },
-    )
+    let verify = Verb::Verify {
+        resource: resource.to_owned(),
+        repair: false,
+        stop: false,
+        keep: None,
+    };
+    command(context, None, verify)
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! Where the new content of a resource comes from: a snapshot, or a backup.
+//! [`Source`] is the data with which a rollback, clone or restore overwrites a resource: a snapshot, or a backup. This
+//! file also implements it for this host's copy of a snapshot.
+//!
+//! The data are read in chunks of 1 MiB.
 
 use std::io;
 use std::ops::Range;
@@ -12,7 +15,8 @@ use twinblk_host::image::RawImage;
 pub(crate) struct SavedVolume {
     pub(crate) volume: u16,
     pub(crate) size: u64,
-    /// With a greater [generation](twinblk_api::Generations), its number means another volume.
+    /// A present volume with this number and a greater [generation](twinblk_api::Generations) was added later, and is
+    /// not the same volume.
     pub(crate) generation: u64,
 }
 
@@ -23,7 +27,7 @@ pub(crate) type ReadChunk<'a> = Box<dyn FnMut(u64, &mut [u8]) -> Result<(), Erro
 pub(crate) trait Source {
     fn volumes(&self) -> Vec<SavedVolume>;
 
-    /// Tells a snapshot from others of its name.
+    /// The id that distinguishes a snapshot from others with its name; `None` for a backup.
     fn snapshot_id(&self) -> Option<&String> {
         None
     }
@@ -40,9 +44,9 @@ impl Source for SnapshotInfo {
     }
 
     fn volumes(&self) -> Vec<SavedVolume> {
-        let saved = |it: &SnapshotVolume| SavedVolume {
-            volume: it.volume,
-            size: it.size_bytes,
+        let saved = |own: &SnapshotVolume| SavedVolume {
+            volume: own.volume,
+            size: own.size_bytes,
             generation: self.unix_millis,
         };
         self.volumes.iter().map(saved).collect()
@@ -56,10 +60,8 @@ impl Source for SnapshotInfo {
         let own = &self.volumes[index];
         let mut image = open_copy(own)?;
         Ok(Box::new(move |offset, buffer| {
-            let chunk = image
-                .read_chunk(offset)
-                .map_err(|it| unreadable(&own.path, &it))?;
-            buffer.copy_from_slice(chunk);
+            let chunk = image.read_chunk(offset);
+            buffer.copy_from_slice(chunk.map_err(|error| unreadable(&own.path, &error))?);
             Ok(())
         }))
     }
@@ -67,7 +69,7 @@ impl Source for SnapshotInfo {
 
 pub(super) fn open_copy(volume: &SnapshotVolume) -> Result<RawImage, ErrorReport> {
     RawImage::open(Path::new(&volume.path), volume.size_bytes)
-        .map_err(|it| unreadable(&volume.path, &it))
+        .map_err(|error| unreadable(&volume.path, &error))
 }
 
 pub(super) fn unreadable(what: &str, error: &io::Error) -> ErrorReport {

@@ -1,55 +1,48 @@
-//! The worker's part of a snapshot: one step on this host's storage.
+//! The jobs on snapshots that the daemon hands to a twinadm worker process, since LVM and disks may hang: taking,
+//! listing or removing this host's copy, extending thick LVM snapshots, and reading a served volume for a comparison.
 
 use std::io;
 
 use twinblk_api::{
     ContentReport, ErrorReport, GrowthRequest, Reply, ServedVolume, SnapshotReport, StorageOrder,
-    exit,
 };
 use twinblk_host::image::{CHUNK_LEN, RawImage, chunk_len, digest};
-pub(super) use twinblk_host::snapshot::named::FULL_PERCENT;
 use twinblk_host::snapshot::{growth, named};
 use twinblk_host::wait::Timeout;
 
 use super::source::unreadable;
 use crate::client::nbd::Nbd;
-use crate::context::{Context, Failure};
-use crate::tasks::provision::attribute_to_node;
 
-/// Carries out the request, and prints the reply in the form of the control socket.
-pub(crate) fn run(context: &Context, request: StorageOrder) -> Result<u8, Failure> {
-    let reply = match named::execute(request) {
-        Ok(snapshots) => Reply::Snapshots(Box::new(SnapshotReport {
-            snapshots,
-            ..SnapshotReport::default()
-        })),
-        Err(error) => Reply::Error(attribute_to_node(&context.local_node(), error.into())),
-    };
-    context.put_json(&reply, true)?;
-    Ok(exit::OK)
+/// Carries out one step on this host's LVM volumes or image files. The reply has the snapshots that it concerns.
+pub(crate) fn run(order: StorageOrder) -> Result<Reply, ErrorReport> {
+    Ok(Reply::Snapshots(Box::new(SnapshotReport {
+        snapshots: named::execute(order)?,
+        ..SnapshotReport::default()
+    })))
 }
 
-pub(crate) fn grow(context: &Context, requests: &[GrowthRequest]) -> Result<u8, Failure> {
-    let report = ContentReport {
+/// Extends thick snapshots, and reports the room that each has afterwards.
+pub(crate) fn grow(requests: &[GrowthRequest]) -> ContentReport {
+    ContentReport {
         rooms: requests.iter().map(growth::grow).collect(),
         ..ContentReport::default()
-    };
-    put_content(context, Ok(report))
+    }
 }
 
+/// Reads the chunks at `offsets` as a guest would, and reports their digests. `size` is the volume's, in bytes.
 pub(crate) fn read_served(
-    context: &Context,
     volume: &ServedVolume,
     size: u64,
     offsets: &[u64],
-) -> Result<u8, Failure> {
-    let mut report = ContentReport::default();
-    let read = served_digests(volume, size, offsets).map(|digests| report.digests = digests);
-    let read = read.map_err(|error| unreadable("the served volume", &error));
-    put_content(context, read.map(|()| report))
+) -> Result<ContentReport, ErrorReport> {
+    let digests = served_digests(volume, size, offsets);
+    Ok(ContentReport {
+        digests: digests.map_err(|error| unreadable("the served volume", &error))?,
+        ..ContentReport::default()
+    })
 }
 
-/// `None` for a chunk that the daemon cannot serve.
+/// One digest for each offset; `None` for a chunk that the daemon cannot serve.
 fn served_digests(
     volume: &ServedVolume,
     size: u64,
@@ -66,20 +59,10 @@ fn served_digests(
             let mut buffer = vec![0; CHUNK_LEN];
             let read = |offset: &u64| {
                 let chunk = &mut buffer[..chunk_len(*offset, size)];
-                Ok(nbd
-                    .try_read_at(*offset, chunk)?
-                    .ok()
-                    .map(|()| digest(chunk)))
+                let read = nbd.try_read_at(*offset, chunk)?;
+                Ok(read.ok().map(|()| digest(chunk)))
             };
             offsets.iter().map(read).collect()
         }
     }
-}
-
-fn put_content(
-    context: &Context,
-    answer: Result<ContentReport, ErrorReport>,
-) -> Result<u8, Failure> {
-    context.put_json(&answer, true)?;
-    Ok(exit::OK)
 }

@@ -25,14 +25,21 @@ use crate::tasks::task::{self, Intent, Task};
 /// What was refused or failed.
 pub(crate) fn snapshot(context: &Context, verb: &SnapshotVerb) -> Result<u8, Failure> {
     match verb {
-        SnapshotVerb::Create(arguments) => create(context, arguments),
-        SnapshotVerb::List(arguments) if arguments.resource == "all" => list_all(context),
-        SnapshotVerb::List(it) => {
-            put_listing(context, &it.resource, &list_own(context, &it.resource)?)
+        SnapshotVerb::Create(arguments) => {
+            let SnapshotName { resource, name } = &arguments.snapshot;
+            let intent = Intent::new(TaskKind::Snapshot, resource).subject(name);
+            task::run(context, intent, |task| create(context, task, arguments))
         }
-        SnapshotVerb::Remove(it) => {
-            let intent = Intent::new(TaskKind::SnapshotRemove, &it.resource).subject(&it.name);
-            task::run(context, intent, |task| remove(context, task, it))
+        SnapshotVerb::List(arguments) if arguments.resource == "all" => list_all(context),
+        SnapshotVerb::List(arguments) => put_listing(
+            context,
+            &arguments.resource,
+            &list_own(context, &arguments.resource)?,
+        ),
+        SnapshotVerb::Remove(arguments) => {
+            let intent =
+                Intent::new(TaskKind::SnapshotRemove, &arguments.resource).subject(&arguments.name);
+            task::run(context, intent, |task| remove(context, task, arguments))
         }
         SnapshotVerb::Rollback(arguments) => rollback(context, arguments),
         SnapshotVerb::Clone(arguments) => clone(context, arguments),
@@ -40,48 +47,39 @@ pub(crate) fn snapshot(context: &Context, verb: &SnapshotVerb) -> Result<u8, Fai
 }
 
 /// Takes a snapshot on both hosts, or on the only one that is in sync. Refuses the name of an unusable snapshot.
-fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Failure> {
+fn create(context: &Context, task: &Task, arguments: &cli::SnapshotCreate) -> Result<u8, Failure> {
     let SnapshotName { resource, name } = &arguments.snapshot;
-    task::run(
-        context,
-        Intent::new(TaskKind::Snapshot, resource).subject(name),
-        |task| {
-            let listing = list(context, resource)?;
-            if let Some((node, found)) = listing.named(name).next() {
-                let what = format!("{resource} has a snapshot {name} already");
-                let is_usable = listing.named(name).all(|(_, copy)| copy.state.is_usable());
-                if is_usable && listing.namesakes(name).is_none() {
-                    check_same_size(&listing, arguments)?;
-                    let taken = rfc3339_seconds(found.unix_millis);
-                    context.note(as_json(resource, &listing));
-                    return context.unchanged(&format!("{what}, of {taken}; no new one is taken"));
-                }
-                let next =
-                    format!("choose another name, or: twinadm snapshot remove {resource} {name}");
-                return Err(Code::SnapshotExists
-                    .error(what, format!("it is on {node}"))
-                    .next(next)
-                    .into());
-            }
-            if let Some(node) = listing.away.first() {
-                check_not_left_on(context, node, &arguments.snapshot)?;
-            }
-            let nodes = ReplicaPair::of(context, resource)?;
-            let (hosts, place) = match nodes.sole_replica() {
-                Some(node) => (SnapshotHosts::UpToDate, format!("{node} only")),
-                None => (SnapshotHosts::Both, "both hosts".to_owned()),
-            };
-            // It is one step, since the Primary's daemon completes or undoes it whatever happens to this process.
-            let step = format!("{resource}: take the snapshot {name} on {place}");
-            task.perform(&[(hosts, step)], |hosts| {
-                take(context, arguments, hosts.clone()).map(drop)
-            })?;
-            Ok(exit::OK)
-        },
-    )
+    let listing = list(context, resource)?;
+    if let Some((node, found)) = listing.named(name).next() {
+        let what = format!("{resource} has a snapshot {name} already");
+        let is_usable = listing.named(name).all(|(_, copy)| copy.state.is_usable());
+        if is_usable && listing.namesakes(name).is_none() {
+            check_same_size(&listing, arguments)?;
+            let taken = rfc3339_seconds(found.unix_millis);
+            context.note(as_json(resource, &listing));
+            return context.unchanged(&format!("{what}, of {taken}; no new one is taken"));
+        }
+        let next = format!("choose another name, or: twinadm snapshot remove {resource} {name}");
+        let why = format!("it is on {node}");
+        return Err(Code::SnapshotExists.error(what, why).next(next).into());
+    }
+    if let Some(node) = listing.away.first() {
+        check_not_left_on(context, node, &arguments.snapshot)?;
+    }
+    let nodes = ReplicaPair::of(context, resource)?;
+    let (hosts, place) = match nodes.sole_replica() {
+        Some(node) => (SnapshotHosts::UpToDate, format!("{node} only")),
+        None => (SnapshotHosts::Both, "both hosts".to_owned()),
+    };
+    // It is one step, since the Primary's daemon completes or undoes it whatever happens to this process.
+    let step = format!("{resource}: take the snapshot {name} on {place}");
+    task.perform(&[(hosts, step)], |hosts| {
+        take(context, arguments, hosts.clone()).map(drop)
+    })?;
+    Ok(exit::OK)
 }
 
-/// Refuses a `--size` with which the existing snapshot has not begun. Only thick snapshots have one.
+/// Refuses a `--size` other than the initial size of the existing snapshot. Only thick snapshots have a size.
 fn check_same_size(listing: &Listing, arguments: &cli::SnapshotCreate) -> Result<(), ErrorReport> {
     let SnapshotName { resource, name } = &arguments.snapshot;
     let mut volumes = listing.named(name).flat_map(|(_, copy)| &copy.volumes);
@@ -141,10 +139,8 @@ fn take(
         context.tell_warning(&Code::SnapshotAtRisk.error(what, why).next(next));
     }
     coverage.warn(context, &status, &format!("the snapshot {name}"));
-    for (node, _) in listing
-        .named(name)
-        .filter(|(_, it)| listing.lacks_guest_state(it))
-    {
+    let copies = listing.named(name);
+    for (node, _) in copies.filter(|(_, copy)| listing.lacks_guest_state(copy)) {
         context.tell_result(&format!(
             "{resource}: the copy on {node} lacks the guest's UEFI variables and TPM state, since [net] tls is \"off\""
         ));
@@ -171,26 +167,15 @@ fn list_all(context: &Context) -> Result<u8, Failure> {
         let mut names = Vec::from_iter(copies().map(|copy| &*copy.name));
         names.dedup();
         if let Some(newest) = copies().next() {
-            let worst = copies()
-                .find(|copy| !copy.state.is_usable())
-                .unwrap_or(newest);
-            let (taken, state) = (
-                rfc3339_seconds(newest.unix_millis),
-                worst.state.word().to_owned(),
-            );
-            rows.push((
-                [resource.name, taken, state, brief_list(&names)],
-                Vec::new(),
-            ));
+            let unusable = copies().find(|copy| !copy.state.is_usable());
+            let state = unusable.unwrap_or(newest).state.word().to_owned();
+            let taken = rfc3339_seconds(newest.unix_millis);
+            let row = [resource.name, taken, state, brief_list(&names)];
+            rows.push((row, Vec::new()));
         }
     }
-    context.put_as(
-        &documents,
-        &table(
-            ["RESOURCE", "NEWEST", "STATE", "SNAPSHOTS"],
-            rows.into_iter(),
-        ),
-    )?;
+    let head = ["RESOURCE", "NEWEST", "STATE", "SNAPSHOTS"];
+    context.put_as(&documents, &table(head, rows.into_iter()))?;
     tell_unlisted(context, &away);
     Ok(exit::OK)
 }
@@ -216,14 +201,14 @@ fn put_listing(context: &Context, resource: &str, listing: &Listing) -> Result<u
     let all = as_json(resource, listing);
     let head = ["NAME", "NODE", "TAKEN", "CONSISTENCY", "STATE", "USED"];
     let rows = listing.copies.iter().map(|(node, info)| {
-        let used = info.volumes.iter().filter_map(|it| it.used_percent).max();
+        let used = info.volumes.iter().filter_map(|own| own.used_percent).max();
         [
             info.name.clone(),
             node.clone(),
             rfc3339_seconds(info.unix_millis),
             info.consistency.word().to_owned(),
             info.state.word().to_owned(),
-            used.map_or("-".to_owned(), |it| format!("{it}%")),
+            used.map_or("-".to_owned(), |percent| format!("{percent}%")),
         ]
     });
     context.put_as(&all, &table(head, rows.map(|row| (row, Vec::new()))))?;
@@ -238,16 +223,14 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
     let mut listing = list_own(context, resource)?;
     if let Some(only) = on {
         if !ReplicaPair::of(context, resource)?.names.contains(only) {
-            let (what, why) = (
-                format!("{only} has no snapshots"),
-                "it is no data node of this cluster",
-            );
+            let what = format!("{only} has no snapshots");
+            let why = "it is no data node of this cluster";
             return Err(Code::NoSuchNode.error(what, why).into());
         }
         listing.copies.retain(|(node, _)| node == only);
         listing.away.retain(|node| node == only);
     }
-    listing.check_unambiguous(resource, name, format!("no snapshot {name} is removed"))?;
+    listing.check_unambiguous(resource, name, &format!("no snapshot {name} is removed"))?;
     // Spare a usable namesake: the user may be following the advice to remove an invalid snapshot of that name.
     let mut namesakes = listing.namesakes(name).into_iter().flatten();
     let spared_node = namesakes
@@ -285,14 +268,11 @@ fn remove(context: &Context, task: &Task, arguments: &cli::SnapshotRemove) -> Re
     if let Some(node) = listing.away.first() {
         let what = format!("the snapshot {name} is removed on {} only", listing.here);
         let report = Code::NodeUnreachable.error(what, format!("{node} is away"));
-        return Err(report
-            .next(format!("run the command again when {node} is back"))
-            .into());
+        let next = format!("run the command again when {node} is back");
+        return Err(report.next(next).into());
     }
-    let place = on
-        .as_ref()
-        .map(|node| format!(" on {node}"))
-        .unwrap_or_default();
+    let place = on.as_ref().map(|node| format!(" on {node}"));
+    let place = place.unwrap_or_default();
     context.tell_result(&format!(
         "{resource}: the snapshot {name} is removed{place}"
     ));

@@ -14,7 +14,6 @@ use twinblk_host::snapshot::marker::{SECTOR_LEN, marker};
 
 use super::{Pair, Replacement};
 use crate::client::nbd::Nbd;
-use crate::context::progress::CopyProgress;
 use crate::tasks::snapshot::Reservation;
 use crate::tasks::snapshot::compare::{Chunks, NodeVolume, Remote, each_chunk};
 
@@ -24,7 +23,7 @@ pub(super) const BLOCK_LEN: usize = 4096;
 /// request.
 const ATTEMPTS_MAX: usize = 3;
 
-/// What a comparison has found.
+/// The findings of a replacement, for its final message.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Tally {
     /// Bytes that differed on the Primary.
@@ -51,20 +50,23 @@ enum CopyError {
 
 /// The copy of one saved volume to its target volume (`pair`). The `reservation` keeps other NBD clients out.
 pub(super) struct VolumeCopy<'a> {
-    pub(super) replacement: &'a Replacement<'a>,
-    pub(super) reservation: &'a Reservation,
-    pub(super) pair: Pair,
+    replacement: &'a Replacement<'a>,
+    reservation: &'a Reservation,
+    pair: Pair,
 }
 
-impl VolumeCopy<'_> {
+impl<'a> VolumeCopy<'a> {
+    pub(super) fn new(replacement: &'a Replacement<'a>, pair: Pair) -> Result<Self, ErrorReport> {
+        Ok(Self {
+            replacement,
+            reservation: replacement.target.reservation()?,
+            pair,
+        })
+    }
+
     /// Makes the volume equal to its source, and starts over if the NBD connection is lost.
     pub(super) fn write(&self, tally: &mut Tally) -> Result<(), ErrorReport> {
-        let is_disconnect = |it: &io::Error| {
-            matches!(
-                it.kind(),
-                ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
-            )
-        };
+        let disconnects = [ErrorKind::ConnectionReset, ErrorKind::BrokenPipe];
         let mut attempts = 1..ATTEMPTS_MAX;
         loop {
             let nbd = self.reservation.open_for_writing(self.pair.target)?;
@@ -74,8 +76,8 @@ impl VolumeCopy<'_> {
             });
             match written {
                 Err(CopyError::Export(error))
-                    if is_disconnect(&error) && attempts.next().is_some() => {}
-                written => return written.map_err(|it| self.report(it)),
+                    if disconnects.contains(&error.kind()) && attempts.next().is_some() => {}
+                written => return written.map_err(|error| self.report(error)),
             }
         }
     }
@@ -90,7 +92,7 @@ impl VolumeCopy<'_> {
             visit(range, data.is_some());
             Ok(())
         });
-        compared.map_err(|it| self.report(it))
+        compared.map_err(|error| self.report(error))
     }
 
     /// Calls `emit` for each range that a replica lacks, with its data unless those are zeroes.
@@ -100,47 +102,33 @@ impl VolumeCopy<'_> {
         tally: &mut Tally,
         mut emit: impl FnMut(&mut Nbd, Range<u64>, Option<&[u8]>) -> io::Result<()>,
     ) -> Result<(), CopyError> {
-        let Replacement {
-            target,
-            plan,
-            source,
-            ..
-        } = self.replacement;
+        let Replacement { target, source, .. } = self.replacement;
         let (chunks, peer) = self.chunks(&mut nbd)?;
         // If the Secondary cannot be compared, writing every block makes the replicas equal anyway. That is done only
         // if there are no snapshots, whose space it could fill.
-        let writes_everything = peer.is_none()
-            && target
-                .listing
-                .as_ref()
-                .is_some_and(|it| it.copies.is_empty());
+        let listing = target.listing.as_ref();
+        let writes_everything = peer.is_none() && listing.is_some_and(|all| all.copies.is_empty());
         let mut read = source.open(self.pair.index).map_err(CopyError::Source)?;
         let (mut old, mut new) = (vec![0; CHUNK_LEN], vec![0; CHUNK_LEN]);
-        let (mut progress, mut done, total) =
-            (CopyProgress::new(target.context), 0, chunks.bytes());
+        let mut progress = chunks.progress(target.context);
         each_chunk(&chunks, peer, |offset, theirs| {
-            let (len, saved_len) = (
-                chunk_len(offset, nbd.size()),
-                chunk_len(offset, self.pair.saved.size),
-            );
+            let len = chunk_len(offset, nbd.size());
+            let saved_len = chunk_len(offset, self.pair.saved.size);
             let (old, new) = (&mut old[..len], &mut new[..len]);
             let (saved, grown) = new.split_at_mut(saved_len.min(len));
             grown.fill(0);
             read(offset, saved).map_err(CopyError::Source)?;
-            if (self.pair, offset) == (plan.pairs[0], 0) {
+            if (self.pair, offset) == (self.replacement.plan.pairs[0], 0) {
                 new[..SECTOR_LEN].copy_from_slice(&marker());
             }
             // An unreadable chunk becomes `None`, and is then written whole, which repairs it.
-            let old = nbd
-                .try_read_at(offset, old)
-                .map_err(CopyError::Export)?
-                .ok()
-                .map(|()| &*old);
+            let was_read = nbd.try_read_at(offset, old).map_err(CopyError::Export)?;
+            let old = was_read.ok().map(|()| &*old);
             let mut runs = differing(old, new);
-            tally.differing += runs.iter().map(|it| it.range.len() as u64).sum::<u64>();
+            tally.differing += runs.iter().map(|run| run.range.len() as u64).sum::<u64>();
             tally.is_peer_unchecked |= theirs == Remote::Unknown;
             let has_diverged = theirs != Remote::Unknown
-                && old.is_some_and(|it| theirs != Remote::Digest(digest(it)));
+                && old.is_some_and(|old| theirs != Remote::Digest(digest(old)));
             tally.diverged += if has_diverged { len as u64 } else { 0 };
             if has_diverged || writes_everything {
                 runs = differing(None, new);
@@ -150,8 +138,7 @@ impl VolumeCopy<'_> {
                 emit(&mut nbd, place, (!is_zero).then(|| &new[range]))
                     .map_err(CopyError::Export)?;
             }
-            done += len as u64;
-            progress.show(done, total);
+            progress(len);
             Ok(())
         })?;
         nbd.drain().map_err(CopyError::Export)
@@ -166,10 +153,10 @@ impl VolumeCopy<'_> {
         // only its export.
         let own = replicas[0].extents().or_else(|_| exported_extents(nbd));
         extents.extend(own.map_err(CopyError::Export)?);
-        let (peer, theirs) = replicas
+        let with_extents = replicas
             .get(1)
-            .and_then(|it| Some((*it, it.extents().ok()?)))
-            .unzip();
+            .and_then(|peer| Some((*peer, peer.extents().ok()?)));
+        let (peer, theirs) = with_extents.unzip();
         extents.extend(theirs.unwrap_or_default());
         Ok((Chunks::covering(extents, nbd.size()), peer))
     }
@@ -182,13 +169,13 @@ impl VolumeCopy<'_> {
     }
 }
 
+/// The ranges in which the export reports data.
 fn exported_extents(nbd: &mut Nbd) -> io::Result<Vec<Range<u64>>> {
+    // The ranges are merged as they come, which bounds the memory for a fragmented volume.
     let (mut offset, mut result) = (0, Ok(()));
     let extents = coalesce(std::iter::from_fn(|| {
-        let data = nbd
-            .next_data(offset)
-            .map_err(|it| result = Err(it))
-            .ok()??;
+        let next = nbd.next_data(offset).map_err(|error| result = Err(error));
+        let data = next.ok()??;
         offset = data.end;
         Some(data)
     }));

@@ -23,7 +23,7 @@ use std::{fs, io};
 
 use replicator::types::DiskState;
 use twinblk_api::text::size;
-use twinblk_api::{Code, ContentOrigin, ErrorReport, GuestStateReport, SnapshotStep, TaskRecord};
+use twinblk_api::{Code, ContentOrigin, ErrorReport, GuestStateReport, SnapshotStep};
 use twinblk_host::config::size_text;
 use twinblk_host::files;
 use twinblk_host::image::chunk_len;
@@ -37,7 +37,7 @@ use super::guest::domain;
 use super::{Source, scrub};
 use crate::client::nbd::Nbd;
 use crate::context::Failure;
-use crate::tasks::task;
+use crate::tasks::task::{Task, WRITING, with_texts};
 
 /// Overwrites `target` with `source` according to `plan`. `origin` is stored with the lock, and says how an interrupted
 /// run is finished.
@@ -48,80 +48,57 @@ pub(crate) struct Replacement<'a> {
     pub(crate) origin: ContentOrigin,
 }
 
-/// A key in the data of the task, from the first write until the volumes are unlocked.
-const WRITING: &str = "writing";
-
 /// A key in the data of the task, set before the lock: the id of the snapshot that a rollback writes.
 pub(super) const SNAPSHOT_ID: &str = "snapshot-id";
 
-fn clear_writing_flag(task: &task::Task) -> Result<(), ErrorReport> {
+fn clear_writing_flag(task: &Task) -> Result<(), ErrorReport> {
     (task.data::<bool>(WRITING)?).map_or(Ok(()), |_| task.clear_data(WRITING))
-}
-
-/// Whether the task has begun to write. If no volume has the marker, this tells a finished copy from one that never
-/// began.
-pub(super) fn has_begun_to_write(operation: &TaskRecord) -> bool {
-    operation.data.contains_key(WRITING) || is_at_write_step(operation)
 }
 
 impl Replacement<'_> {
     /// The text that the operator confirms: `loss`, followed by the other consequences.
     pub(crate) fn summary(&self, loss: String) -> String {
-        let service = self
-            .target
-            .has_service()
-            .then(|| "its service is stopped meanwhile".to_owned());
+        let has_service = self.target.has_service();
+        let service = has_service.then(|| "its service is stopped meanwhile".to_owned());
         Vec::from_iter([loss].into_iter().chain(service).chain(self.left_out())).join("; ")
     }
 
+    /// A sentence for each saved or present volume that takes no part.
     fn left_out(&self) -> impl Iterator<Item = String> {
         let name = self.target.name;
-        let removed = self.plan.removed.iter().map(move |it| {
-            format!("the saved volume {it} is left out, since {name} no longer has that volume")
+        let removed = self.plan.removed.iter().map(move |volume| {
+            format!("the saved volume {volume} is left out, since {name} no longer has that volume")
         });
-        removed.chain(
-            self.plan
-                .untouched
-                .iter()
-                .map(move |it| format!("{name}/{it} keeps its present data")),
-        )
+        let untouched = self.plan.untouched.iter();
+        removed
+            .chain(untouched.map(move |volume| format!("{name}/{volume} keeps its present data")))
     }
 
-    /// Carries the plan out and prints `result`; for `-n`, prints the plan under its `summary`.
+    /// Carries the plan out and prints `result`; in a dry run, prints the plan under its `summary`.
     pub(crate) fn run(
         &self,
         guest: Option<&GuestStateReport>,
         summary: &str,
         result: &str,
     ) -> Result<(), Failure> {
-        let Target {
-            context,
-            task,
-            name,
-            ..
-        } = *self.target;
+        let (context, name) = (self.target.context, self.target.name);
         if !context.dry_run {
             self.check_source()?;
-            space::check(self, self.target.reservation()?)?;
-            thick::make_room(self, self.target.reservation()?)?;
+            self.target.reservation()?;
+            space::check(self)?;
+            thick::make_room(self)?;
         }
         let guest = guest.filter(|_| domain(context, self.target.status()).is_some());
-        let describe = |step| {
-            let text = match &step {
-                Step::Lock(_) => summary.to_owned(),
-                Step::Write(it) => {
-                    format!(
-                        "{name}/{}: write what differs from the saved volume {}",
-                        it.target, it.saved.volume
-                    )
-                }
-                _ => String::new(),
-            };
-            (step, text)
-        };
-        let steps: Vec<_> = self.plan.steps().into_iter().map(describe).collect();
+        let steps = with_texts(self.plan.steps(), |step| match step {
+            Step::Lock(_) => summary.to_owned(),
+            Step::Write(Pair { target, saved, .. }) => format!(
+                "{name}/{target}: write what differs from the saved volume {}",
+                saved.volume
+            ),
+            _ => String::new(),
+        });
         let mut tally = Tally::default();
-        task.perform(&steps, |step| {
+        self.target.task.perform(&steps, |step| {
             let done = self.carry_out(step, guest, &mut tally);
             Ok(done.map_err(|report| self.with_half_written_advice(report))?)
         })?;
@@ -160,15 +137,10 @@ impl Replacement<'_> {
         match *step {
             Step::Lock(ref volumes) => self.lock(volumes, guest),
             Step::Mark(pair) => mark(reservation.open_for_writing(pair.target)?)
-                .map_err(|it| reservation.failed(it)),
+                .map_err(|error| reservation.failed(error)),
             Step::Write(pair) => {
                 self.target.task.set_data(WRITING, &true)?;
-                VolumeCopy {
-                    replacement: self,
-                    reservation,
-                    pair,
-                }
-                .write(tally)
+                VolumeCopy::new(self, pair)?.write(tally)
             }
             Step::RestoreGuest => self.restore_guest(guest, tally),
             Step::Unmark(pair) => {
@@ -177,7 +149,7 @@ impl Replacement<'_> {
                 let mut nbd = reservation.open_for_writing(pair.target)?;
                 nbd.write_at(0, &chunk)
                     .and_then(|()| nbd.drain())
-                    .map_err(|it| reservation.failed(it))
+                    .map_err(|error| reservation.failed(error))
             }
             Step::Unlock => unlock(self.target),
         }
@@ -197,13 +169,11 @@ impl Replacement<'_> {
         let begin = SnapshotStep::Begin {
             origin: self.origin.clone(),
             resumes,
-            has_guest_files: guest.is_some_and(|it| it.nvram.is_some() || it.tpm.is_some()),
+            has_guest_files: guest
+                .is_some_and(|state| state.nvram.is_some() || state.tpm.is_some()),
         };
-        let locked = self
-            .target
-            .task
-            .set_incomplete(volumes)
-            .and_then(|()| reservation.ask(begin));
+        let recorded = self.target.task.set_incomplete(volumes);
+        let locked = recorded.and_then(|()| reservation.perform(begin));
         if locked.is_err() && !resumes {
             // Nothing is written yet. If this unlock fails too, the daemon later finds no marker, and unlocks by
             // itself.
@@ -221,7 +191,7 @@ impl Replacement<'_> {
     ) -> Result<(), ErrorReport> {
         let Target { context, name, .. } = *self.target;
         let reservation = self.target.reservation()?;
-        let restore = |file| reservation.answer(SnapshotStep::RestoreGuest { file });
+        let restore = |file| reservation.request(SnapshotStep::RestoreGuest { file });
         let Some(state) = state else {
             return restore(None).map(drop);
         };
@@ -253,12 +223,7 @@ impl Replacement<'_> {
 
     /// Prints the result. If an earlier verify had found differences, starts a new one, which clears that warning.
     fn conclude(&self, tally: Tally, result: &str) {
-        let Target {
-            context,
-            name,
-            ref nodes,
-            ..
-        } = *self.target;
+        let (context, name, nodes) = (self.target.context, self.target.name, &self.target.nodes);
         let mut parts = vec![
             result.to_owned(),
             format!("{} differed", size(tally.differing)),
@@ -311,13 +276,13 @@ pub(crate) fn with_state_file<T>(
 /// marker.
 pub(super) fn unlock(target: &Target<'_>) -> Result<(), ErrorReport> {
     let reservation = target.reservation()?;
-    reservation.ask(SnapshotStep::Sync)?;
+    reservation.perform(SnapshotStep::Sync)?;
     target.task.set_incomplete(&[])?;
     clear_writing_flag(target.task)?;
     if target.task.data::<String>(SNAPSHOT_ID)?.is_some() {
         target.task.clear_data(SNAPSHOT_ID)?;
     }
-    reservation.ask(SnapshotStep::End)
+    reservation.perform(SnapshotStep::End)
 }
 
 impl ReplaceRefusal {
@@ -332,13 +297,10 @@ impl ReplaceRefusal {
         let report = |why: &str| id.error(format!("{source} does not fit into {name}"), why);
         let make_room = |pair: &Pair| {
             let (volume, size) = (pair.target, size_text(pair.saved.size));
-            match target
-                .iter()
-                .flat_map(|it| &it.status().volumes)
-                .find(|it| it.volume == volume)
-            {
+            let mut present = target.iter().flat_map(|target| &target.status().volumes);
+            match present.find(|status| status.volume == volume) {
                 // It is in the files, but not part of the resource.
-                Some(it) if it.disk == Some(DiskState::Attaching) => {
+                Some(status) if status.disk == Some(DiskState::Attaching) => {
                     format!("twinadm volume add {name}/{volume}")
                 }
                 Some(_) => format!("twinadm resize {name}/{volume} --size {size} --extend"),
@@ -347,20 +309,30 @@ impl ReplaceRefusal {
             }
         };
         match self {
-            Self::NotSaved(volume) => report(&format!("it has no volume {volume}")).next("choose one of its volumes"),
-            Self::TargetTwice(volume) => report(&format!("{name}/{volume} is chosen twice")).next("name each volume once"),
-            Self::StaysIncomplete(volume) => report(&format!("{name}/{volume} is half written, and would stay so"))
+            Self::NotSaved(volume) => {
+                report(&format!("it has no volume {volume}")).next("choose one of its volumes")
+            }
+            Self::TargetTwice(volume) => {
+                report(&format!("{name}/{volume} is chosen twice")).next("name each volume once")
+            }
+            Self::StaysIncomplete(volume) => {
+                let other = "or use a snapshot or backup with that volume; restore's --volume FROM:TO puts any other into it";
+                report(&format!(
+                    "{name}/{volume} is half written, and would stay so"
+                ))
                 .next("first finish the command that was interrupted: twinadm tasks")
-                .next("or use a snapshot or backup with that volume; restore's --volume FROM:TO puts any other into it"),
+                .next(other)
+            }
             Self::NoRoom(pairs) => {
-                let why = target.map_or("there is no such resource", |_| "a volume is missing, or smaller than the saved one");
-                pairs.iter().map(make_room).fold(report(why), ErrorReport::next)
+                let why = target.map_or(
+                    "there is no such resource",
+                    |_| "a volume is missing, or smaller than the saved one",
+                );
+                pairs
+                    .iter()
+                    .map(make_room)
+                    .fold(report(why), ErrorReport::next)
             }
         }
     }
-}
-
-/// Whether a record that version 0.4.0 or older has stored says that it has begun to write.
-fn is_at_write_step(operation: &TaskRecord) -> bool {
-    (operation.step.iter()).any(|step| step.contains("write what differs from the saved volume"))
 }

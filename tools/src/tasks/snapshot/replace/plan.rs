@@ -19,16 +19,16 @@ pub(crate) struct Facts {
     pub(crate) present: BTreeMap<u16, u64>,
     /// Tells a present volume from an earlier, removed one that had the same number.
     pub(crate) generations: Generations,
-    /// The lowest number that a missing volume is worth being added with.
+    /// From this number on, a saved volume that the resource lacks must be added first. Below it, it is left out.
     pub(crate) addable_from: Option<u16>,
-    /// The volumes that an earlier operation has left half written.
+    /// The volumes that an earlier task has left half written.
     pub(crate) incomplete: Vec<u16>,
 }
 
 /// A saved volume and the present one that gets its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Pair {
-    /// In [`Facts::saved`].
+    /// Its position in [`Facts::saved`].
     pub(crate) index: usize,
     pub(crate) saved: SavedVolume,
     pub(crate) target: u16,
@@ -46,10 +46,13 @@ pub(crate) struct Plan {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReplaceRefusal {
+    /// The source has no volume of this number.
     NotSaved(u16),
+    /// Two saved volumes were chosen for this present one.
     TargetTwice(u16),
     /// Their targets are missing or too small.
     NoRoom(Vec<Pair>),
+    /// This volume is half written, and would not be overwritten.
     StaysIncomplete(u16),
 }
 
@@ -69,63 +72,50 @@ pub(super) enum Step {
 }
 
 pub(crate) fn plan(facts: &Facts) -> Result<Plan, ReplaceRefusal> {
-    let is_removed = |it: &&SavedVolume| {
-        let can_exist = facts.present.contains_key(&it.volume)
-            || facts.addable_from.is_some_and(|min| it.volume >= min);
-        !can_exist || facts.generations.of(it.volume) > it.generation
+    let is_removed = |saved: &&SavedVolume| {
+        let can_exist = facts.present.contains_key(&saved.volume)
+            || facts.addable_from.is_some_and(|min| saved.volume >= min);
+        !can_exist || facts.generations.of(saved.volume) > saved.generation
     };
     let by_identity = facts.saved.iter().filter(|_| facts.chosen.is_empty());
     let (removed, kept): (Vec<&SavedVolume>, _) = by_identity.partition(is_removed);
     let mut pairs = BTreeMap::new();
-    for (from, target) in kept
-        .iter()
-        .map(|it| (it.volume, it.volume))
-        .chain(facts.chosen.iter().copied())
-    {
-        let index = facts
-            .saved
-            .iter()
-            .position(|it| it.volume == from)
-            .ok_or(ReplaceRefusal::NotSaved(from))?;
-        let saved = facts.saved[index];
-        if pairs
-            .insert(
-                target,
-                Pair {
-                    index,
-                    saved,
-                    target,
-                },
-            )
-            .is_some()
-        {
+    let into_itself = kept.iter().map(|saved| (saved.volume, saved.volume));
+    for (from, target) in into_itself.chain(facts.chosen.iter().copied()) {
+        let index = facts.saved.iter().position(|saved| saved.volume == from);
+        let index = index.ok_or(ReplaceRefusal::NotSaved(from))?;
+        let pair = Pair {
+            index,
+            saved: facts.saved[index],
+            target,
+        };
+        if pairs.insert(target, pair).is_some() {
             return Err(ReplaceRefusal::TargetTwice(target));
         }
     }
-    let lacks_room = |it: &Pair| facts.present.get(&it.target) < Some(&it.saved.size);
+    let lacks_room = |pair: &Pair| facts.present.get(&pair.target) < Some(&pair.saved.size);
     let unfit: Vec<_> = pairs.values().copied().filter(lacks_room).collect();
-    let untouched: Vec<_> = facts
-        .present
-        .keys()
-        .copied()
-        .filter(|it| !pairs.contains_key(it))
-        .collect();
-    match untouched.iter().find(|it| facts.incomplete.contains(it)) {
+    let mut untouched = Vec::from_iter(facts.present.keys().copied());
+    untouched.retain(|volume| !pairs.contains_key(volume));
+    match untouched
+        .iter()
+        .find(|volume| facts.incomplete.contains(volume))
+    {
         _ if pairs.is_empty() => Err(ReplaceRefusal::NotSaved(0)),
         _ if !unfit.is_empty() => Err(ReplaceRefusal::NoRoom(unfit)),
         Some(volume) => Err(ReplaceRefusal::StaysIncomplete(*volume)),
         None => Ok(Plan {
             pairs: pairs.into_values().collect(),
-            removed: removed.iter().map(|it| it.volume).collect(),
+            removed: removed.iter().map(|saved| saved.volume).collect(),
             untouched,
         }),
     }
 }
 
 impl Plan {
-    /// A volume that is written already stays incomplete to the end: it fits only the new state of the others.
+    /// A volume that is written already stays incomplete to the end: its data fit only the new data of the others.
     pub(super) fn steps(&self) -> Vec<Step> {
-        let (first, targets) = (self.pairs[0], self.pairs.iter().map(|it| it.target));
+        let (first, targets) = (self.pairs[0], self.pairs.iter().map(|pair| pair.target));
         let mut steps = vec![Step::Lock(targets.collect()), Step::Mark(first)];
         steps.extend(self.pairs.iter().copied().map(Step::Write));
         steps.extend([Step::RestoreGuest, Step::Unmark(first), Step::Unlock]);

@@ -14,7 +14,7 @@ use twinblk_api::{Code, ContentOrigin, ContentQuery, ErrorReport, PoolSpace, sna
 use super::copy::VolumeCopy;
 use super::{Pair, Replacement};
 use crate::tasks::snapshot::compare::{NodeVolume, bytes};
-use crate::tasks::snapshot::{Reservation, query};
+use crate::tasks::snapshot::query;
 
 /// A disk that takes its space from a pool.
 struct Disk<'a> {
@@ -27,11 +27,8 @@ struct Disk<'a> {
     new_bytes: u64,
 }
 
-/// The volumes are compared only if all of the source's data would not fit.
-pub(super) fn check(
-    replacement: &Replacement<'_>,
-    reservation: &Reservation,
-) -> Result<(), ErrorReport> {
+/// Refuses if a pool of either host lacks room. A host that does not report its space is not checked.
+pub(super) fn check(replacement: &Replacement<'_>) -> Result<(), ErrorReport> {
     let Replacement { target, plan, .. } = replacement;
     let mut disks = survey(replacement)?;
     for &pair in &plan.pairs {
@@ -43,17 +40,13 @@ pub(super) fn check(
             target.name, pair.target
         ));
         let mut counted = Vec::new();
-        for disk in disks.iter_mut().filter(|it| it.pair == pair) {
+        for disk in disks.iter_mut().filter(|disk| disk.pair == pair) {
+            // Without a snapshot that shares them, the blocks that the disk has are overwritten in place.
             let owned = disk.sharers.is_empty().then(|| disk.replica.extents().ok());
             disk.new_bytes = 0;
             counted.push((disk, owned.flatten().unwrap_or_default()));
         }
-        VolumeCopy {
-            replacement,
-            reservation,
-            pair,
-        }
-        .rehearse(|range, is_data| {
+        VolumeCopy::new(replacement, pair)?.rehearse(|range, is_data| {
             for (disk, owned) in counted.iter_mut().filter(|_| is_data) {
                 disk.new_bytes += outside(&range, owned);
             }
@@ -72,55 +65,51 @@ pub(super) fn check(
     let report = Code::NoRoom.error(what, why).next(format!(
         "on {node}: extend {pool}, or free some space there"
     ));
-    let removals = disk
-        .sharers
-        .iter()
-        .map(|it| format!("or give up a snapshot: twinadm snapshot remove {name} {it}"));
-    Err(report.steps(removals))
+    let removal =
+        |snapshot| format!("or give up a snapshot: twinadm snapshot remove {name} {snapshot}");
+    Err(report.steps(disk.sharers.iter().map(removal)))
 }
 
+/// The disks of both hosts that will be written, each with the first estimate.
 fn survey<'a>(replacement: &'a Replacement<'_>) -> Result<Vec<Disk<'a>>, ErrorReport> {
-    let Replacement {
-        target,
-        plan,
-        source,
-        origin,
-    } = replacement;
-    let copies = || target.listing.iter().flat_map(|it| &it.copies);
+    let Replacement { target, source, .. } = replacement;
     // A block that has changed since a snapshot is shared with neither that nor an older one.
-    let since = match origin {
-        ContentOrigin::Snapshot { name } => copies()
-            .find(|it| it.1.name == *name)
-            .map(|it| snapshot_order(&it.1)),
+    let since = match &replacement.origin {
+        ContentOrigin::Snapshot { name } => target
+            .copies()
+            .find(|(_, copy)| copy.name == *name)
+            .map(|(_, copy)| snapshot_order(copy)),
         ContentOrigin::External { .. } => None,
     };
     let mut disks = Vec::new();
-    for &pair in &plan.pairs {
+    for &pair in &replacement.plan.pairs {
         let (volume, new_bytes) = (pair.target, bytes(&source.extents(pair.index)?));
         for replica in target.replicas(volume) {
-            let answer = query(
-                target.context,
-                Some(replica.node),
-                target.name,
-                ContentQuery::Space { volume },
+            let request = ContentQuery::Space { volume };
+            let answer = query(target.context, Some(replica.node), target.name, request);
+            let copies = target.copies().filter(|(node, _)| node == replica.node);
+            let newer = copies.filter(|(_, copy)| Some(snapshot_order(copy)) > since);
+            let sharers = newer.map(|(_, copy)| copy.name.as_str()).collect();
+            disks.extend(
+                answer
+                    .ok()
+                    .and_then(|report| report.space)
+                    .map(|space| Disk {
+                        pair,
+                        replica,
+                        space,
+                        sharers,
+                        new_bytes,
+                    }),
             );
-            let sharers = copies()
-                .filter(|(node, it)| node == replica.node && Some(snapshot_order(it)) > since);
-            let sharers = sharers.map(|it| it.1.name.as_str()).collect();
-            disks.extend(answer.ok().and_then(|it| it.space).map(|space| Disk {
-                pair,
-                replica,
-                space,
-                sharers,
-                new_bytes,
-            }));
         }
     }
     Ok(disks)
 }
 
-/// A disk whose pool is too small, and what all disks need of that.
+/// A disk whose pool is too small, and the bytes that all disks together need in that pool.
 fn shortage<'a>(disks: &'a [Disk<'a>]) -> Option<(&'a Disk<'a>, u64)> {
+    let pool_of = |disk: &'a Disk<'a>| (disk.replica.node, &disk.space.pool);
     let mut needs: BTreeMap<_, u64> = BTreeMap::new();
     for disk in disks {
         let data = match disk.sharers.is_empty() {
@@ -128,23 +117,20 @@ fn shortage<'a>(disks: &'a [Disk<'a>]) -> Option<(&'a Disk<'a>, u64)> {
             false => disk.new_bytes,
         };
         // The margin is for the pool's own metadata.
-        *needs
-            .entry((disk.replica.node, &disk.space.pool))
-            .or_default() += data + data / 32;
+        *needs.entry(pool_of(disk)).or_default() += data + data / 32;
     }
-    let mut needed = disks
-        .iter()
-        .map(|it| (it, needs[&(it.replica.node, &it.space.pool)]));
+    let mut needed = disks.iter().map(|disk| (disk, needs[&pool_of(disk)]));
     needed.find(|(disk, needed)| *needed > disk.space.free_bytes)
 }
 
 /// The bytes of `range` that none of the ascending `extents` has.
 fn outside(range: &Range<u64>, extents: &[Range<u64>]) -> u64 {
-    let near = extents[extents.partition_point(|it| it.end <= range.start)..].iter();
-    let inside = near.take_while(|it| it.start < range.end).map(|it| {
-        it.end
+    let near = extents[extents.partition_point(|run| run.end <= range.start)..].iter();
+    let overlap = |run: &Range<u64>| {
+        run.end
             .min(range.end)
-            .saturating_sub(it.start.max(range.start))
-    });
+            .saturating_sub(run.start.max(range.start))
+    };
+    let inside = near.take_while(|run| run.start < range.end).map(overlap);
     inside.fold(range.end - range.start, u64::saturating_sub)
 }

@@ -7,7 +7,7 @@
 use std::cell::OnceCell;
 
 use replicator::types::{ConnectionState, Role};
-use twinblk_api::{Code, ErrorReport, ResourceStatus};
+use twinblk_api::{Code, ErrorReport, ResourceStatus, SnapshotInfo, VolumeStatus};
 
 use super::Facts;
 use crate::context::Context;
@@ -16,12 +16,13 @@ use crate::tasks::snapshot::compare::NodeVolume;
 use crate::tasks::snapshot::{Listing, ReplicaPair, Reservation, Source, generations, list_on};
 use crate::tasks::task::Task;
 
+/// The resource, as it was before the first change.
 pub(crate) struct Target<'a> {
     pub(crate) context: &'a Context,
     pub(crate) task: &'a Task,
     pub(crate) name: &'a str,
     pub(crate) nodes: ReplicaPair,
-    /// `None` if that has failed, which must not prevent a restore.
+    /// Its snapshots; `None` if listing them has failed, which must not prevent a restore.
     pub(crate) listing: Option<Listing>,
     reservation: OnceCell<Reservation>,
 }
@@ -48,8 +49,16 @@ impl<'a> Target<'a> {
         &self.nodes.status
     }
 
+    /// The copies of its snapshots, each with its node; none if they could not be listed.
+    pub(super) fn copies(&self) -> impl Iterator<Item = &(String, SnapshotInfo)> {
+        self.listing.iter().flat_map(|listing| &listing.copies)
+    }
+
     pub(super) fn has_service(&self) -> bool {
-        self.status().guest.as_ref().is_some_and(|it| it.service)
+        self.status()
+            .guest
+            .as_ref()
+            .is_some_and(|guest| guest.service)
     }
 
     /// The facts for putting each volume of `source` into itself.
@@ -61,17 +70,15 @@ impl<'a> Target<'a> {
                 .error(what, "its writes are suspended (suspend-io)")
                 .next(format!("twinadm resume-io {name}, then try again")));
         }
-        // A resource that is half written needs any way forward that there is.
+        // A half-written resource is unusable until it is overwritten, so nothing may block that.
         if self.task.incomplete().is_empty() {
             check_replicas(self.context, name, &self.nodes.names)?;
         }
-        let sizes = status
-            .volumes
-            .iter()
-            .filter_map(|it| Some((it.volume, it.size_bytes.filter(|it| *it > 0)?)));
+        let size_of =
+            |own: &VolumeStatus| Some((own.volume, own.size_bytes.filter(|size| *size > 0)?));
         let mut facts = Facts {
             saved: source.volumes(),
-            present: sizes.collect(),
+            present: status.volumes.iter().filter_map(size_of).collect(),
             generations: generations(self.context, name)?,
             incomplete: self.task.incomplete(),
             ..Facts::default()
@@ -83,18 +90,23 @@ impl<'a> Target<'a> {
                     "run the command on the Primary; if there is none: twinadm primary {name}"
                 )));
         }
-        // A lock of version 0.2.0 names all volumes, also those that are newer than its source.
-        if self.task.previous().is_some_and(|it| it.pid.is_none()) {
+        // A record without a process id was rebuilt, or imported from version 0.2.0.
+        // It names all volumes, also those that are newer than its source.
+        if self
+            .task
+            .previous()
+            .is_some_and(|record| record.pid.is_none())
+        {
             facts.incomplete.retain(|volume| {
-                facts.saved.iter().any(|it| {
-                    it.volume == *volume && facts.generations.of(*volume) <= it.generation
+                facts.saved.iter().any(|saved| {
+                    saved.volume == *volume && facts.generations.of(*volume) <= saved.generation
                 })
             });
         }
         Ok(facts)
     }
 
-    /// Takes it at the first call, which stops a service.
+    /// The reservation. The first call takes it, which stops the resource's service, if it has one.
     pub(crate) fn reservation(&self) -> Result<&Reservation, ErrorReport> {
         if let Some(reservation) = self.reservation.get() {
             return Ok(reservation);
@@ -105,22 +117,10 @@ impl<'a> Target<'a> {
 
     /// A volume on this host, and on the other one if that is connected.
     pub(super) fn replicas(&self, volume: u16) -> Vec<NodeVolume<'_>> {
-        let connected = self
-            .status()
-            .peers
-            .iter()
-            .filter(|it| it.connection == ConnectionState::Connected);
-        let (context, resource) = (self.context, self.name);
+        let peers = self.status().peers.iter();
+        let connected = peers.filter(|peer| peer.connection == ConnectionState::Connected);
         let nodes = self.nodes.names.iter().take(1 + connected.count());
-        nodes
-            .map(|node| NodeVolume {
-                context,
-                node,
-                resource,
-                snapshot: None,
-                volume,
-            })
-            .collect()
+        Vec::from_iter(nodes.map(|node| NodeVolume::new(self.context, node, self.name, volume)))
     }
 
     /// Refuses unless the resource is free, and the user names it: as `typed`, or at the terminal.
@@ -132,11 +132,10 @@ impl<'a> Target<'a> {
         let name = self.name;
         let question =
             format!("{loss}\nto accept this, type {name}; anything else changes nothing: ");
-        let asked = typed
-            .is_none()
-            .then(|| self.context.prompt(&question))
-            .flatten();
-        if typed.or(asked.as_deref()).map(str::trim) == Some(name) {
+        let answer = typed
+            .map(str::to_owned)
+            .or_else(|| self.context.prompt(&question));
+        if answer.is_some_and(|answer| answer.trim() == name) {
             return Ok(());
         }
         let what = format!("{name} is not changed until you confirm it");

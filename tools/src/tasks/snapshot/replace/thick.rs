@@ -10,51 +10,37 @@ use twinblk_api::{
     snapshot_order,
 };
 use twinblk_host::image::CHUNK_LEN;
+use twinblk_host::snapshot::named::FULL_PERCENT;
 
 use super::Replacement;
 use super::copy::VolumeCopy;
-use crate::tasks::snapshot::storage::FULL_PERCENT;
-use crate::tasks::snapshot::{Reservation, query};
+use crate::tasks::snapshot::query;
 
-pub(super) fn make_room(
-    replacement: &Replacement<'_>,
-    reservation: &Reservation,
-) -> Result<(), ErrorReport> {
-    let Replacement {
-        target,
-        plan,
-        source,
-        origin,
-    } = replacement;
-    let copies = || target.listing.iter().flat_map(|listing| &listing.copies);
-    let own_id = source
-        .snapshot_id()
-        .filter(|_| matches!(origin, ContentOrigin::Snapshot { .. }));
-    let own = copies()
-        .map(|(_, info)| info)
-        .find(|info| Some(&info.id) == own_id);
-    // Its first run has made room, and a half-written resource needs it finished.
+pub(super) fn make_room(replacement: &Replacement<'_>) -> Result<(), ErrorReport> {
+    let Replacement { target, origin, .. } = replacement;
+    let is_rollback = matches!(origin, ContentOrigin::Snapshot { .. });
+    let source_id = replacement.source.snapshot_id().filter(|_| is_rollback);
+    let mut snapshots = target.copies().map(|(_, info)| info);
+    let source = snapshots.find(|info| Some(&info.id) == source_id);
+    // A resumed command is not refused: its first run has made room, and the resource is unusable until it ends.
+    let reservation = target.reservation()?;
     let resumes = reservation.is_half_written() && reservation.origin() == Some(origin);
-    for &pair in &plan.pairs {
+    for &pair in &replacement.plan.pairs {
         let mut differing = None;
-        for (node, info) in copies().filter(|(_, info)| info.state.is_usable()) {
+        for (node, info) in target.copies().filter(|(_, info)| info.state.is_usable()) {
             let mut volumes = info.volumes.iter();
             let Some(copy) =
                 volumes.find(|copy| (copy.volume, copy.kind) == (pair.target, SnapshotKind::Thick))
             else {
                 continue;
             };
-            let has_saved = has_saved_the_changes(info, own);
+            let has_saved = has_saved_the_changes(info, source);
             let written = match differing {
                 _ if has_saved => 0,
                 Some(bytes) => bytes,
                 None => {
                     let mut bytes = 0;
-                    let volume = VolumeCopy {
-                        replacement,
-                        reservation,
-                        pair,
-                    };
+                    let volume = VolumeCopy::new(replacement, pair)?;
                     volume.rehearse(|range, _| bytes += range.end - range.start)?;
                     *differing.insert(bytes)
                 }
@@ -73,29 +59,25 @@ pub(super) fn make_room(
             let needs_little =
                 has_saved && copy.used_percent.is_some_and(|used| used < FULL_PERCENT);
             if !resumes && !is_enough(&room, bytes, needs_little) {
-                return Err(refusal(
-                    target.name,
-                    node,
-                    &info.name,
-                    &copy.pool,
-                    &room,
-                    bytes,
-                ));
+                let (name, group) = (&info.name, &copy.pool);
+                return Err(refusal(target.name, node, name, group, &room, bytes));
             }
         }
     }
     Ok(())
 }
 
-/// A rollback to `source` writes only blocks that have changed since, which that snapshot and all older ones have saved.
-/// Those of versions without numbers are in no certain order.
+/// A rollback to `source` writes only blocks that have changed since, which that snapshot and all older ones have
+/// saved. Only sequence numbers are compared, since a clock may have been wrong. Snapshots of older versions all have
+/// number 0.
 fn has_saved_the_changes(info: &SnapshotInfo, source: Option<&SnapshotInfo>) -> bool {
     source.is_some_and(|source| {
         info.id == source.id || snapshot_order(info).0 < snapshot_order(source).0
     })
 }
 
-/// A host of version 0.5.0 extends no snapshot, and reports only how full it is.
+/// Whether the snapshot can take `bytes` more. If its room is unknown, as on a host of version 0.5.0, it passes only
+/// with `needs_little`: it has saved the changes already, and is not nearly full.
 fn is_enough(room: &SnapshotRoom, bytes: u64, needs_little: bool) -> bool {
     match room {
         SnapshotRoom::Unlimited => true,
