@@ -5,14 +5,15 @@
 //! commit a view (the agreed state of the resource) whose size includes it. Last, the disks lose the "new" mark that
 //! lets a repeated command reuse them.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use replicator::types::{NodeId, VolumeId};
 use serde_json::json;
-use twinblk_api::{Code, DiskOrder, ErrorReport, NodePath, PartStep, TaskKind, Verb, exit};
+use twinblk_api::{Code, DiskOrder, ErrorReport, NodePath, PartStep, TaskKind, Verb};
 use twinblk_host::config::size_text;
 
-use super::mirrored::{Mirrored, VOLUME_KEY};
+use super::mirrored::{Mirrored, SegmentKind, VOLUME_KEY};
 use super::new_volumes::read;
 use super::pool::{self, Place};
 use super::volume_plan::{self, AddStep};
@@ -46,10 +47,7 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
             force,
         };
         return task::run(context, intent, |_| {
-            match give(context, std::slice::from_ref(selector), add)? {
-                code @ (exit::OK | exit::PENDING) => Ok(code),
-                code => Err(Failure::Told(code)),
-            }
+            task::fail_unless_ok(give(context, std::slice::from_ref(selector), add)?)
         });
     };
     task::run(context, intent, |task| {
@@ -70,6 +68,11 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
             &message,
         )
     })
+}
+
+/// The line of a plan for the step in which a new volume joins its resource.
+pub(super) fn join_text(resource: &str, volume: impl Display) -> String {
+    format!("{resource}: add volume {volume}, zeroed on both nodes")
 }
 
 /// A volume that is to be added with new disks, or was added before.
@@ -100,15 +103,10 @@ impl Addition {
         let number = selector.volume.or(task.data(VOLUME_KEY)?.filter(has_size));
         let places = mirrored.places(&arguments.pools)?;
         let addition = Self::new(mirrored, number, size, &places)?;
-        let (mirrored, number) = (&addition.mirrored, addition.volume.0);
+        let (config, name) = (&addition.mirrored.config, addition.mirrored.name());
+        let number = addition.volume.0;
         if addition.has_joined {
-            pool::check_in_pools(
-                context,
-                &mirrored.config,
-                &arguments.pools,
-                mirrored.name(),
-                Some(number),
-            )?;
+            pool::check_in_pools(context, config, &arguments.pools, name, Some(number))?;
         }
         context.note(json!({ "volume": number, "disks": addition.disks }));
         Ok(addition)
@@ -158,7 +156,7 @@ impl Addition {
     /// Refuses if the files have a volume of this number with other disks, or if it has joined with another size.
     fn check_not_another(&self) -> Result<(), ErrorReport> {
         let mut volumes = self.mirrored.resource.volumes.iter();
-        let Some(known) = volumes.find(|it| it.id == self.volume) else {
+        let Some(known) = volumes.find(|volume| volume.id == self.volume) else {
             return Ok(());
         };
         let is_same =
@@ -167,18 +165,12 @@ impl Addition {
         if is_same(NodeId::A) && is_same(NodeId::B) && has_size {
             return Ok(());
         }
-        let name = self.mirrored.name();
-        let why = format!(
-            "it has a volume {} with other disks or another size",
-            self.volume.0
-        );
+        let (name, number) = (self.mirrored.name(), self.volume.0);
+        let why = format!("it has a volume {number} with other disks or another size");
         let report = self.mirrored.refuse(Code::ResourceExists, why);
         Err(report.next(match self.has_joined {
             true => format!("to see its volumes: twinadm status {name}"),
-            false => format!(
-                "to add that one: twinadm volume add {name}/{}",
-                self.volume.0
-            ),
+            false => format!("to add that one: twinadm volume add {name}/{number}"),
         }))
     }
 
@@ -187,8 +179,8 @@ impl Addition {
         let (mirrored, name, volume) = (&self.mirrored, self.mirrored.name(), self.volume.0);
         described(volume_plan::add(self.has_joined), |step| match step {
             AddStep::CreateDisks => {
-                // No other change of the volumes may be pending in the files. `false`: this change is not a removal.
-                mirrored.check_no_pending_segment(Some((self.volume, false)))?;
+                // No other change of the volumes may be pending in the files.
+                mirrored.check_no_pending_segment(Some((self.volume, SegmentKind::Data)))?;
                 mirrored.send_disk_orders(self.orders.clone(), PartStep::Look)
             }
             AddStep::WriteFiles => {
@@ -198,7 +190,7 @@ impl Addition {
                 let path = file.path().display();
                 Ok(format!("write volume {volume} into {path} on both nodes"))
             }
-            AddStep::Join => Ok(format!("{name}: add volume {volume}, zeroed on both nodes")),
+            AddStep::Join => Ok(join_text(name, volume)),
             AddStep::CommitDisks => Ok(String::new()),
         })
     }
@@ -207,30 +199,24 @@ impl Addition {
     fn file(&self) -> Result<ConfigFile, ErrorReport> {
         let mut file = self.mirrored.file()?;
         let table = Table::Volume(self.mirrored.name(), self.volume.0);
-        let disks = self
-            .disks
-            .each_ref()
-            .map(|it| (it.node.as_str(), it.path.as_str()));
         file.set(table, "size", size_text(self.size))?;
+        let [a, b] = &self.disks;
+        let disks = [a, b].map(|disk| (disk.node.as_str(), disk.path.as_str()));
         file.set(table, "disk", per_node(disks))?;
         Ok(file)
     }
 
-    /// Carries out all steps, as one step of an operation that has checked them.
+    /// Carries out all steps, as one step of a task that has checked them.
     pub(super) fn make(&self) -> Result<(), ErrorReport> {
         let mut steps = volume_plan::add(self.has_joined).into_iter();
-        steps.try_for_each(|it| self.carry_out(it))
+        steps.try_for_each(|step| self.carry_out(step))
     }
 
     fn carry_out(&self, step: AddStep) -> Result<(), ErrorReport> {
         let mirrored = &self.mirrored;
-        let disks = |step| {
-            mirrored
-                .send_disk_orders(self.orders.clone(), step)
-                .map(drop)
-        };
+        let disks = |step| mirrored.send_disk_orders(self.orders.clone(), step);
         match step {
-            AddStep::CreateDisks => disks(PartStep::Make),
+            AddStep::CreateDisks => disks(PartStep::Make).map(drop),
             AddStep::WriteFiles => mirrored.apply(self.file()?),
             AddStep::Join => {
                 let add = Verb::VolumeAdd {
@@ -242,7 +228,7 @@ impl Addition {
                 };
                 mirrored.order(add).map(drop)
             }
-            AddStep::CommitDisks => disks(PartStep::Finish),
+            AddStep::CommitDisks => disks(PartStep::Finish).map(drop),
         }
     }
 }

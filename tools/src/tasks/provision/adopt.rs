@@ -17,8 +17,8 @@ use twinblk_api::{
 use twinblk_host::config::Config;
 use twinblk_host::lvm;
 
+use super::node_orders::NodeOrders;
 use super::part::served_before_error;
-use super::parts::NodeOrders;
 use super::plan::{self, COPY, Progress, Step};
 use super::{answering, check_distinct_disks, first_disk, known, reaches_goal_soon, request_part};
 use crate::cli;
@@ -39,6 +39,7 @@ pub(crate) fn adopt(context: &Context, arguments: &cli::Adopt) -> Result<u8, Fai
     task::run(context, intent, |task| run(context, task, arguments))
 }
 
+/// Finds out how far an earlier run has come, builds the orders for both nodes, and performs the steps that are left.
 fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
     let source = match &arguments.source.node {
@@ -136,7 +137,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
 
 /// Refuses if the resource has come up on the peer since the first check: this command did not do that.
 fn check_peer_is_not_up(context: &Context, name: &str, peer: &str) -> Result<(), ErrorReport> {
-    if !known(context, name, peer)?.is_some_and(|it| it.up) {
+    if !known(context, name, peer)?.is_some_and(|status| status.up) {
         return Ok(());
     }
     let what = format!("{name} is not served");
@@ -154,8 +155,11 @@ fn progress(
     disk: &Path,
 ) -> Result<Progress, ErrorReport> {
     let seen = source.into_iter().chain(peer);
-    let Some((seen, view)) = seen.filter_map(|it| Some((it, it.view?))).next() else {
-        return match peer.filter(|it| it.up) {
+    let Some((seen, view)) = seen
+        .filter_map(|status| Some((status, status.view?)))
+        .next()
+    else {
+        return match peer.filter(|peer| peer.up) {
             None => Ok(Progress::New),
             Some(peer) => {
                 let what = format!("{} is up on the other node", peer.name);
@@ -168,13 +172,15 @@ fn progress(
         };
     };
     let name = &seen.name;
-    let volume = source.filter(|it| it.up).and_then(|it| it.volumes.first());
-    let uses_disk = volume.is_some_and(|it| it.disk_path.as_deref().map(Path::new) == Some(disk));
+    let volume = source
+        .filter(|own| own.up)
+        .and_then(|own| own.volumes.first());
+    let uses_disk = volume.is_some_and(|own| own.disk_path.as_deref().map(Path::new) == Some(disk));
     let has_data = seen.in_sync.iter().any(|node| node == source_name);
-    match (volume.and_then(|it| it.size_bytes), peer) {
+    match (volume.and_then(|own| own.size_bytes), peer) {
         (Some(size), Some(peer)) if uses_disk && has_data && peer.up => Ok(Progress::Both(size)),
         (Some(size), _) if uses_disk && has_data => Ok(Progress::Served(size)),
-        _ if peer.is_some_and(|it| it.up) => {
+        _ if peer.is_some_and(|peer| peer.up) => {
             let what = format!(
                 "{name} is up on the other node, and {} is not used",
                 disk.display()
@@ -182,11 +188,10 @@ fn progress(
             let why = format!(
                 "the node that served it last, in view {view}, has data that this disk lacks"
             );
-            Err(
-                Code::ResourceExists.error( what, why).next(format!(
-                    "if a guest wrote to this disk directly, decide which copy to keep: twinadm split-brain show {name}"
-                )),
-            )
+            let next = format!(
+                "if a guest wrote to this disk directly, decide which copy to keep: twinadm split-brain show {name}"
+            );
+            Err(Code::ResourceExists.error(what, why).next(next))
         }
         _ => Err(served_before_error(name, view)),
     }
@@ -212,7 +217,7 @@ fn disks(
         "name another disk for the copy: --peer-disk".to_owned()
     })?;
     // Both nodes write their files from this list, so its order must be the same.
-    disks.sort_by_key(|disk| config.node_id(&disk.node).map(|it| it.index()));
+    disks.sort_by_key(|disk| config.node_id(&disk.node).map(|id| id.index()));
     Ok(disks)
 }
 

@@ -16,8 +16,8 @@ use twinblk_host::config::{Config, is_ambiguous_domain_name, size_text};
 use twinblk_host::lvm;
 use twinblk_policy::guests::definition::cache::CacheMode;
 
+use super::node_orders::NodeOrders;
 use super::part::{meta_len, served_before_error};
-use super::parts::NodeOrders;
 use super::plan::{self, Step};
 use super::pool::{self, Place};
 use super::{answering, first_disk, known, reaches_goal_soon};
@@ -48,21 +48,17 @@ pub(crate) fn create(context: &Context, order: &cli::CreateArgs) -> Result<u8, F
         if creation.already_exists {
             pool::check_in_pools(context, &creation.config, &arguments.pools, name, Some(0))?;
         }
-        let (_, first) = &creation.parts.orders[0];
-        context.note(
-            json!({ "resource": name, "node": creation.parts.serving, "disks": first.disks }),
-        );
+        let (node, (_, first)) = (&creation.parts.serving, &creation.parts.orders[0]);
+        context.note(json!({ "resource": name, "node": node, "disks": first.disks }));
         if let Some(node) = &creation.new_preference {
             check_resource(context, name)?;
-            task.perform(
-                &[((), format!("{name}: set prefer = {node} on both nodes"))],
-                |()| {
-                    let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
-                    file.set(Table::Resource(name), "prefer", node.clone())?;
-                    file.save()?;
-                    Ok(apply_resource(context, name)?)
-                },
-            )?;
+            let text = format!("{name}: set prefer = {node} on both nodes");
+            task.perform(&[((), text)], |()| {
+                let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
+                file.set(Table::Resource(name), "prefer", node.clone())?;
+                file.save()?;
+                Ok(apply_resource(context, name)?)
+            })?;
         }
         match task.perform(&creation.plan()?, |step| creation.carry_out(*step)) {
             // A dry run without steps ends with `Told(OK)`. It goes on too, to report that the resource exists.
@@ -119,7 +115,7 @@ impl Creation {
         }
         meta_len(arguments.size)?;
         let pools = pools(arguments)?;
-        let places = pool::places(&config, &pools)?;
+        let places = pool::places(&config, &pools, None)?;
         let mut order = part_order(&config, arguments, &places)?;
         let name = &arguments.resource;
         let nodes = places.each_ref().map(|place| place.node.as_str());
@@ -136,10 +132,7 @@ impl Creation {
         let first = nodes.into_iter().find(|node| *node == here);
         let existing = || found.iter().flatten().filter(|_| already_exists);
         let primary = existing().find_map(|own| own.view_primary.as_deref());
-        let serving = primary
-            .or(arguments.prefer.as_deref())
-            .or(first)
-            .unwrap_or(nodes[0]);
+        let serving = primary.or(arguments.prefer.as_deref()).or(first);
         let prefers_other = existing().any(|own| own.prefer != arguments.prefer);
         let part = |place: &Place| {
             let mut order = order.clone();
@@ -150,12 +143,9 @@ impl Creation {
             parts: NodeOrders {
                 context: context.clone(),
                 orders: places.each_ref().map(part),
-                serving: serving.to_owned(),
+                serving: serving.unwrap_or(nodes[0]).to_owned(),
             },
-            assumed_pool: pools
-                .into_iter()
-                .next()
-                .filter(|_| arguments.pools.is_empty()),
+            assumed_pool: arguments.pools.is_empty().then(|| pools[0].clone()),
             config,
             here,
             places,
@@ -172,6 +162,7 @@ impl Creation {
         })
     }
 
+    /// Has one node check its part, and returns its steps.
     fn check_replica(&self, part: usize) -> Result<String, ErrorReport> {
         let (node, _) = &self.parts.orders[part];
         // The assumed group often does not exist on the other host: Debian's installer names it after the host.
@@ -217,17 +208,17 @@ fn check_never_served(
     nodes: [&str; 2],
     wanted: u64,
 ) -> Result<(), ErrorReport> {
-    let served = found.iter().flatten().filter(|it| it.view.is_some());
-    let Some(known) = served.max_by_key(|it| it.up) else {
+    let served = found
+        .iter()
+        .flatten()
+        .filter(|status| status.view.is_some());
+    let Some(known) = served.max_by_key(|status| status.up) else {
         return Ok(());
     };
-    let is_up = |known: &Option<ResourceStatus>| known.as_ref().is_some_and(|it| it.up);
+    let is_up = |known: &Option<ResourceStatus>| known.as_ref().is_some_and(|status| status.up);
     let away = found.iter().zip(nodes).find(|(known, _)| !is_up(known));
-    Err(already_exists_error(
-        known,
-        away.map(|(_, node)| node),
-        wanted,
-    ))
+    let away = away.map(|(_, node)| node);
+    Err(already_exists_error(known, away, wanted))
 }
 
 /// Prints the commands that give the new resource to a guest. They name the Primary, since only that host can run them.
@@ -331,10 +322,8 @@ fn pools(arguments: &cli::Create) -> Result<Vec<Pool>, ErrorReport> {
     }
     let groups = lvm::groups()?;
     if let [only] = groups.as_slice() {
-        return Ok(vec![Pool {
-            node: None,
-            place: only.clone(),
-        }]);
+        let place = only.clone();
+        return Ok(vec![Pool { node: None, place }]);
     }
     let why = match groups.is_empty() {
         true => "this host has no volume group".to_owned(),
@@ -414,7 +403,7 @@ mod tests {
             pools: pools.clone(),
         };
         let config = config(address);
-        let order = part_order(&config, &arguments, &pool::places(&config, &pools)?)?;
+        let order = part_order(&config, &arguments, &pool::places(&config, &pools, None)?)?;
         Ok(order.disks.map(|disk| disk.path))
     }
 

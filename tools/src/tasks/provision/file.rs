@@ -85,6 +85,7 @@ impl ResourceFile {
     }
 }
 
+/// The TOML text of the resource with one volume of `size` bytes.
 fn text(order: &PartOrder, size: u64) -> String {
     let text = |text: &str| toml_text(&Value::Text(text.to_owned()));
     let nodes = order.disks.each_ref().map(|disk| disk.node.clone());

@@ -20,20 +20,28 @@ use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{rpc, wait};
 
-use super::pool::{Place, places_or_existing};
+use super::pool::{self, Place};
 use super::{disk_order, request_disks};
 use crate::cli::Pool;
 use crate::cli::selector::Selector;
-use crate::client;
 use crate::client::orders::snapshot;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply;
 use crate::tasks::config::edit::{ConfigFile, Table};
+use crate::tasks::hosts::ask;
 use crate::tasks::resource::{is_primary, status_of};
 
 /// The key under which the task's record has the volume's number. It is set just before the files change, so that a
 /// later failure leaves a task to resume.
 pub(crate) const VOLUME_KEY: &str = "volume";
+
+/// The purpose of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SegmentKind {
+    /// It holds data of a new or enlarged volume.
+    Data,
+    Tombstone,
+}
 
 /// The resource as its files and both daemons have it.
 pub(crate) struct Mirrored {
@@ -81,7 +89,7 @@ impl Mirrored {
 
     /// Where each data node creates new disks: in `pools`, or else beside the resource's first disk.
     pub(super) fn places(&self, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
-        places_or_existing(&self.config, pools, Some(&self.resource))
+        pool::places(&self.config, pools, Some(&self.resource))
     }
 
     pub(crate) fn refuse(&self, id: Code, why: impl Into<String>) -> ErrorReport {
@@ -98,7 +106,7 @@ impl Mirrored {
     /// The number after that of the last volume in the view.
     pub(crate) fn next_volume(&self) -> u16 {
         let last = self.resource.row().up_to(self.total).ids().last();
-        last.map_or(0, |it| it.0.saturating_add(1))
+        last.map_or(0, |last| last.0.saturating_add(1))
     }
 
     /// The resource's size in bytes after it grows by `more` bytes. Refuses an invalid size.
@@ -112,25 +120,33 @@ impl Mirrored {
         Err(self.refuse(Code::BadValue, why))
     }
 
-    /// Asks the daemon of `node` about a volume and the resource's size. With `may_leave`, for a volume that is to be
-    /// removed, it also looks for the volume's users.
-    pub(crate) fn use_of(
+    /// Asks the daemon of `node` about a volume and the resource's size.
+    pub(crate) fn use_of(&self, node: &str, volume: VolumeId) -> Result<VolumeUse, ErrorReport> {
+        ask(
+            &self.context,
+            node,
+            rpc::volume_use(self.name(), volume.0, false),
+        )
+    }
+
+    /// Has the daemon of `node` search for the guests and clients that would keep the volume from being removed.
+    pub(crate) fn users_of(
         &self,
         node: &str,
         volume: VolumeId,
-        may_leave: bool,
-    ) -> Result<VolumeUse, ErrorReport> {
-        let request = rpc::volume_use(self.name(), volume.0, may_leave);
-        Ok(client::send(&self.context, Some(node), request)?)
+    ) -> Result<Vec<String>, ErrorReport> {
+        let request = rpc::volume_use(self.name(), volume.0, true);
+        Ok(ask(&self.context, node, request)?.users)
     }
 
-    /// Like [`Self::await_agreed_size`], once no growth is under way: that of an interrupted command goes on in the daemons.
+    /// Like [`Self::await_agreed_size`], once no growth is under way: that of an interrupted command goes on in the
+    /// daemons.
     fn await_no_growth(&self) -> Result<[VolumeUse; 2], ErrorReport> {
         let mut wait = Wait::new(self.context.timeout.unwrap_or(wait::fixed::REQUEST_MAX));
         let mut has_announced_wait = false;
         loop {
             let uses = self.await_agreed_size()?;
-            if uses.iter().all(|it| !it.is_resizing) {
+            if uses.iter().all(|known| !known.is_resizing) {
                 return Ok(uses);
             }
             if wait.pause().is_err() {
@@ -152,11 +168,11 @@ impl Mirrored {
 
     /// Waits until both daemons report the same total size, and returns their reports.
     fn await_agreed_size(&self) -> Result<[VolumeUse; 2], ErrorReport> {
-        let of = |node: &str| self.use_of(node, VolumeId(0), false);
+        let of = |node: &str| self.use_of(node, VolumeId(0));
         let (mut wait, [a, b]) = (Wait::new(Timeout::Disk), self.nodes());
         loop {
             let uses = [of(a)?, of(b)?];
-            let [here, there] = uses.each_ref().map(|it| it.recorded_blocks);
+            let [here, there] = uses.each_ref().map(|known| known.recorded_blocks);
             if here.is_some() && here == there {
                 return Ok(uses);
             }
@@ -174,8 +190,10 @@ impl Mirrored {
         let row = self.resource.row();
         let least = row.up_to(self.total).segments().len();
         for (known, node) in uses.iter().zip(self.nodes()) {
-            let mut rows = row.beginnings().filter(|it| it.segments().len() >= least);
-            if !rows.any(|it| it.check(self.resource.id()) == known.volumes) {
+            let mut rows = row
+                .beginnings()
+                .filter(|prefix| prefix.segments().len() >= least);
+            if !rows.any(|prefix| prefix.check(self.resource.id()) == known.volumes) {
                 let why =
                     format!("the files here give it other volumes or sizes than it has on {node}");
                 let next = format!(
@@ -189,14 +207,17 @@ impl Mirrored {
     }
 
     /// Refuses if the files have an unfinished change: a segment that the view does not include yet. `own` exempts this
-    /// command's segment, given as its volume and whether it is a tombstone.
+    /// command's segment.
     pub(crate) fn check_no_pending_segment(
         &self,
-        own: Option<(VolumeId, bool)>,
+        own: Option<(VolumeId, SegmentKind)>,
     ) -> Result<(), ErrorReport> {
         let row = self.resource.row();
+        let own = own.map(|(volume, kind)| (volume, kind == SegmentKind::Tombstone));
         let mut waiting = row.waiting(self.total);
-        let Some(other) = waiting.find(|it| Some((it.volume, it.is_tombstone)) != own) else {
+        let Some(other) =
+            waiting.find(|segment| Some((segment.volume, segment.is_tombstone)) != own)
+        else {
             return Ok(());
         };
         let label = format!("{}/{}", self.name(), other.volume.0);
@@ -229,26 +250,22 @@ impl Mirrored {
         &self,
         file: &mut ConfigFile,
         volume: VolumeId,
-        is_tombstone: bool,
+        kind: SegmentKind,
     ) -> Result<(), ErrorReport> {
         let segment = Segment {
             volume,
             start: BlockIndex(self.total.0),
-            is_tombstone,
+            is_tombstone: kind == SegmentKind::Tombstone,
         };
-        let row = self
-            .resource
-            .row()
-            .up_to(self.total)
-            .then(segment)
-            .ok_or_else(|| {
-                let why = format!(
-                    "its layout is full: inner volumes have grown or left {} times",
-                    VolumeRow::CHANGES_MAX
-                );
-                self.refuse(Code::NoRoom, why)
-                    .next("copy its volumes into a new resource")
-            })?;
+        let agreed = self.resource.row().up_to(self.total);
+        let row = agreed.then(segment).ok_or_else(|| {
+            let why = format!(
+                "its layout is full: inner volumes have grown or left {} times",
+                VolumeRow::CHANGES_MAX
+            );
+            self.refuse(Code::NoRoom, why)
+                .next("copy its volumes into a new resource")
+        })?;
         file.set(Table::Resource(self.name()), "layout", layout_text(&row))
     }
 
@@ -309,12 +326,9 @@ impl Mirrored {
         let mut file = ConfigFile::of_resource(&self.context.config_dir, self.name())?;
         for volume in &self.resource.volumes {
             let size = self.size_of(volume.id);
-            if size > 0 && volume.size.map(|it| it.0) != Some(size) {
-                file.set(
-                    Table::Volume(self.name(), volume.id.0),
-                    "size",
-                    size_text(size),
-                )?;
+            if size > 0 && volume.size.map(|listed| listed.0) != Some(size) {
+                let table = Table::Volume(self.name(), volume.id.0);
+                file.set(table, "size", size_text(size))?;
             }
         }
         Ok(file)
@@ -339,7 +353,7 @@ impl Mirrored {
         let request = rpc::verb(verb).with_time(self.context.timeout);
         let timeout = Some(request.time());
         let request = request.with_callee_timeout(timeout);
-        Ok(client::send(&self.context, Some(&self.primary), request)?.changed)
+        Ok(ask(&self.context, &self.primary, request)?.changed)
     }
 }
 
@@ -351,9 +365,9 @@ fn primary(
     what: &str,
 ) -> Result<String, ErrorReport> {
     let [a, b] = [NodeId::A, NodeId::B].map(|node| config.node_name(node));
-    let ask = |node| status_of(&context.at(node), name).map(|status| (node, status));
+    let status_on = |node| status_of(&context.at(node), name).map(|status| (node, status));
     let then = |verb| format!("twinadm {verb} {name}, then run the command again");
-    let both = [ask(a)?, ask(b)?];
+    let both = [status_on(a)?, status_on(b)?];
     let Some((node, status)) = both.into_iter().find(|(_, status)| is_primary(status)) else {
         let report = Code::NoPrimary.error(what, "no node serves it");
         return Err(report.next(then("primary")));
@@ -368,11 +382,11 @@ fn primary(
 /// Whether the first volume is up to date on both connected nodes. Only that one is checked, since a later volume may
 /// still be waiting to join.
 fn is_first_volume_mirrored(status: &ResourceStatus) -> bool {
-    let own = status.volumes.first().and_then(|it| it.disk);
-    let peer = status
-        .peers
-        .first()
-        .filter(|it| it.connection == ConnectionState::Connected);
-    let theirs = peer.and_then(|it| it.volumes.first()).map(|it| it.disk);
+    let own = status.volumes.first().and_then(|volume| volume.disk);
+    let peer = status.peers.first();
+    let peer = peer.filter(|peer| peer.connection == ConnectionState::Connected);
+    let theirs = peer
+        .and_then(|peer| peer.volumes.first())
+        .map(|volume| volume.disk);
     [own, theirs] == [Some(DiskState::UpToDate); 2]
 }

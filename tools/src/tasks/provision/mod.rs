@@ -9,11 +9,12 @@
 //! | `DiskOrder` | `disks` | further or larger disks for a served resource |
 //! | `ReplicaOrder` | `new_replica` | all disks and metadata for a replacement replica |
 //!
-//! All three examine and create a single disk through `target`, and check the free space through `space`. This file has
+//! All three examine a single disk through `target`, and check and make their disks through `changes`. This file has
 //! the helpers for sending orders.
 
 mod add_volume;
 mod adopt;
+mod changes;
 mod create;
 mod disks;
 mod file;
@@ -21,8 +22,8 @@ pub(crate) mod mirrored;
 pub(crate) mod new_replica;
 mod new_resource;
 mod new_volumes;
+mod node_orders;
 mod part;
-mod parts;
 mod plan;
 mod pool;
 pub(crate) mod relocation;
@@ -56,7 +57,7 @@ pub(crate) use disks::run_disks_part;
 
 pub(crate) use new_resource::{NewResource, check_thin_resource, ensure_thin_resource};
 pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volume};
-pub(crate) use part::{answer, attribute_to_node, part_report, run_part};
+pub(crate) use part::{attribute_to_node, part_report, run_part};
 pub(crate) use pool::{check_in_pools, disks_of_volume, first_disk_in, is_in_pool, pool_of};
 pub(crate) use space::check_place;
 
@@ -150,10 +151,8 @@ pub(crate) fn known(
 
 /// The description lines of a plan's steps, for a command that embeds this plan in its own.
 pub(crate) fn lines_of<S>(plan: &[(S, String)]) -> Vec<String> {
-    plan.iter()
-        .flat_map(|it| it.1.lines())
-        .map(str::to_owned)
-        .collect()
+    let lines = plan.iter().flat_map(|(_, text)| text.lines());
+    lines.map(str::to_owned).collect()
 }
 
 /// Whether the resource reaches `goal` within [`SOON`], as `node` sees it.
@@ -166,7 +165,7 @@ fn reaches_goal_soon(context: &Context, node: &str, resource: &str, goal: Goal) 
     await_goal(&soon, Selector::of(resource), goal).is_ok()
 }
 
-/// The node whose daemon answers here.
+/// The name of the node whose daemon listens on the local control socket.
 pub(crate) fn answering(context: &Context) -> Result<String, ErrorReport> {
     Ok(client::send(context, None, rpc::version())?.node)
 }
@@ -179,6 +178,14 @@ pub(crate) fn substep_context(context: &Context) -> Context {
         quiet: context.quiet || context.output == Output::Json,
         output: Output::Plain,
         ..context.clone()
+    }
+}
+
+/// Like [`substep_context`], for a step that prints no messages at all.
+pub(crate) fn quiet_substep_context(context: &Context) -> Context {
+    Context {
+        quiet: true,
+        ..substep_context(context)
     }
 }
 

@@ -11,11 +11,12 @@ use std::path::Path;
 
 use replicator::types::NodeId;
 use twinblk_api::{Code, ErrorReport, PartReport, ReplicaOrder, ResourceStatus};
-use twinblk_host::config::{Config, ResourceConfig, VolumeConfig, size_text};
+use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 use twinblk_host::lvm::{self, Volume};
 
+use super::changes::{DiskChange, DiskChanges};
 use super::part::failure_report;
-use super::space::{Space, check_room, overcommits};
+use super::space::{Space, check_room};
 use super::target::{DiskTarget, TargetState};
 use crate::client::local;
 use crate::context::Context;
@@ -24,18 +25,17 @@ use crate::tasks::hosts::worker_config;
 use crate::tasks::provision::part_report;
 use crate::tasks::replica::beside::metadata_len;
 use crate::tasks::replica::create_md::{self, Forget, KnownContent};
-use crate::tasks::replica::metadata::worth;
+use crate::tasks::replica::metadata::data_summary;
 
 /// The order for a replica of the volumes in `status`.
 pub(crate) fn replica_order_for(status: &ResourceStatus) -> ReplicaOrder {
-    let mut order = ReplicaOrder::default();
-    order.resource.clone_from(&status.name);
-    order.sizes = status
-        .volumes
-        .iter()
-        .filter_map(|it| Some((it.volume, it.size_bytes?)))
-        .collect();
-    order
+    let volumes = status.volumes.iter();
+    let sizes = volumes.filter_map(|volume| Some((volume.volume, volume.size_bytes?)));
+    ReplicaOrder {
+        resource: status.name.clone(),
+        sizes: sizes.collect(),
+        ..ReplicaOrder::default()
+    }
 }
 
 /// The places of one replica's volumes and metadata.
@@ -53,18 +53,13 @@ impl NewReplicaDisks {
         order: &ReplicaOrder,
     ) -> Result<Self, ErrorReport> {
         check_sizes(resource, order)?;
-        let sizes = resource.volumes.iter().map(|it| size_of(it, order));
+        let sizes = resource.volumes.iter().map(|volume| size_of(volume, order));
         let sizes: Vec<u64> = sizes.collect::<Result<_, _>>()?;
         // The metadata cover the resource's whole address space, including the holes that removed volumes have left.
-        let total = sizes
-            .iter()
-            .copied()
-            .fold(resource.row().hole_blocks().bytes().0, u64::saturating_add);
-        let options = resource
-            .volumes
-            .first()
-            .map(|it| it.options)
-            .unwrap_or_default();
+        let holes = resource.row().hole_blocks().bytes().0;
+        let total = sizes.iter().copied().fold(holes, u64::saturating_add);
+        let first = resource.volumes.first();
+        let options = first.map(|volume| volume.options).unwrap_or_default();
         let (meta, meta_len) = (resource.meta(node), metadata_len(Some(total), options));
         let mut all = Vec::new();
         for (volume, size) in resource.volumes.iter().zip(sizes) {
@@ -83,19 +78,19 @@ impl NewReplicaDisks {
 
     /// Keeps only the disks for whose paths `keeps` holds.
     pub(crate) fn only(mut self, keeps: impl Fn(&Path) -> bool) -> Self {
-        self.all.retain(|it| keeps(&it.path));
+        self.all.retain(|target| keeps(&target.path));
         self
     }
 
     /// Whether nothing exists at any of the paths, not even an inactive logical volume.
     pub(crate) fn are_free(&self) -> Result<bool, ErrorReport> {
         for target in &self.all {
-            let found = Volume::of(&target.path)
-                .map(|it| it.lookup(target.size))
-                .transpose()?;
-            if target.path.symlink_metadata().is_ok()
-                || found.is_some_and(|it| it != lvm::Found::Nothing)
+            if let Some(volume) = Volume::of(&target.path)
+                && volume.lookup(target.size)? != lvm::Found::Nothing
             {
+                return Ok(false);
+            }
+            if target.path.symlink_metadata().is_ok() {
                 return Ok(false);
             }
         }
@@ -109,8 +104,8 @@ impl NewReplicaDisks {
         context: &Context,
         may_hold_data: impl Fn(&Path) -> bool,
         advice: impl Fn(&Path) -> String,
-    ) -> Result<MissingDisks<'_>, ErrorReport> {
-        let mut missing: Vec<&DiskTarget> = Vec::new();
+    ) -> Result<DiskChanges, ErrorReport> {
+        let mut missing = Vec::new();
         for target in &self.all {
             if target.path.exists() && !target.is_empty_file() && may_hold_data(&target.path) {
                 continue;
@@ -122,17 +117,13 @@ impl NewReplicaDisks {
                 }
                 report
             })?;
-            missing.extend((state == TargetState::Free).then_some(target));
+            missing
+                .extend((state == TargetState::Free).then(|| DiskChange::Create(target.clone())));
         }
-        missing
-            .iter()
-            .try_for_each(|target| target.check_place(context))?;
-        let is_sparse =
-            |it: &DiskTarget| it.is_sparse_file() || matches!(it.need().0, Space::ThinPool { .. });
-        let (sparse, allocated): (Vec<_>, Vec<_>) = missing
-            .iter()
-            .copied()
-            .partition(|target| is_sparse(target));
+        let missing = DiskChanges::new(context, missing)?;
+        let (sparse, allocated): (Vec<_>, Vec<_>) = missing.created().partition(|target| {
+            target.is_sparse_file() || matches!(target.need(), (Space::ThinPool { .. }, _))
+        });
         check_room(allocated.into_iter().map(DiskTarget::need))?;
         // With overcommit, ask for 0 bytes: that still checks the settings of a thin pool.
         let sparse = sparse.into_iter().map(DiskTarget::need);
@@ -141,7 +132,7 @@ impl NewReplicaDisks {
                 true => report.next("if the data will fit, overcommit: add --yes"),
                 false => report,
             })?;
-        Ok(MissingDisks(missing))
+        Ok(missing)
     }
 
     /// Removes the LVM tag that marks each created volume as new and reusable.
@@ -150,42 +141,21 @@ impl NewReplicaDisks {
     }
 }
 
-/// Disks for which there is room.
-pub(crate) struct MissingDisks<'a>(Vec<&'a DiskTarget>);
-
-impl MissingDisks<'_> {
-    /// The commands that create them on `node`, and the pools that they overcommit.
-    pub(crate) fn steps(&self, config: &Config, node: NodeId) -> Vec<String> {
-        let commands = self.0.iter().filter_map(|target| target.command());
-        let needs = self.0.iter().map(|target| target.need());
-        commands.chain(overcommits(config, node, needs)).collect()
-    }
-
-    pub(crate) fn create(&self) -> Result<(), ErrorReport> {
-        self.0.iter().try_for_each(|it| it.make())
-    }
-}
-
+/// The volume's present size in bytes, as the serving node has reported it.
 fn served_size(volume: &VolumeConfig, order: &ReplicaOrder) -> Option<u64> {
-    order
-        .sizes
-        .iter()
-        .find(|it| it.0 == volume.id.0)
-        .map(|it| it.1)
+    let mut sizes = order.sizes.iter();
+    sizes.find_map(|&(number, bytes)| (number == volume.id.0).then_some(bytes))
 }
 
 fn size_of(volume: &VolumeConfig, order: &ReplicaOrder) -> Result<u64, ErrorReport> {
-    volume
-        .size
-        .map(|it| it.0)
-        .or(served_size(volume, order))
-        .ok_or_else(|| {
-            let (name, id) = (&order.resource, volume.id.0);
-            let what = format!("the size of {name}/{id} is not known");
-            Code::MissingKey
-                .error(what, "it is not served, and its file has no `size`")
-                .next(format!("twinadm set {name}.volume.{id}.size SIZE"))
-        })
+    let configured = volume.size.map(|size| size.0);
+    configured.or(served_size(volume, order)).ok_or_else(|| {
+        let (name, id) = (&order.resource, volume.id.0);
+        let what = format!("the size of {name}/{id} is not known");
+        Code::MissingKey
+            .error(what, "it is not served, and its file has no `size`")
+            .next(format!("twinadm set {name}.volume.{id}.size SIZE"))
+    })
 }
 
 /// Refuses if the file has a smaller `size` than the volume, as after a `resize`: the new metadata would get that
@@ -219,8 +189,11 @@ fn thin_pool_for(disk: &Path, order: &ReplicaOrder) -> Option<String> {
         return order.thin_pool.clone();
     }
     let mut pools = lvm::thin_pools();
-    pools.retain(|it| it.group == group);
-    pools.pop().filter(|_| pools.is_empty()).map(|it| it.name)
+    pools.retain(|pool| pool.group == group);
+    pools
+        .pop()
+        .filter(|_| pools.is_empty())
+        .map(|pool| pool.name)
 }
 
 /// Runs on the node that gets the replica: creates the missing disks and blank metadata, or only lists those steps in a
@@ -234,10 +207,10 @@ pub(crate) fn run_replica_part(
     let resource = local::resource(config, name)?;
     let disks = NewReplicaDisks::of(resource, node, order)?;
     // Existing metadata identify their disks, and the attach refuses any other disk that has data.
-    let has_metadata = worth(config, resource, node).is_some();
+    let has_metadata = data_summary(config, resource, node).is_some();
     let missing = disks.missing(
         context,
-        |disk| has_metadata || order.yes_overwrite.iter().any(|it| it == disk),
+        |disk| has_metadata || order.yes_overwrite.iter().any(|typed| typed == disk),
         |disk| {
             let (again, disk) = (&order.command, shell_path(disk));
             format!("if nothing on it is needed: {again} --yes-overwrite={disk}")
@@ -246,10 +219,10 @@ pub(crate) fn run_replica_part(
     let mut steps = missing.steps(config, node);
     steps.extend((!has_metadata).then(|| format!("twinadm create-md {name}")));
     if !order.dry_run {
-        missing.create()?;
+        missing.make()?;
         if !has_metadata {
             let typed = (order.command.as_str(), order.yes_overwrite.as_slice());
-            create_md::judge(context, config, (resource, node), Forget::Blank, &[], typed)?;
+            create_md::precheck(context, config, (resource, node), Forget::Blank, &[], typed)?;
             create_md::make(context, name, Forget::Blank, KnownContent::Unknown)
                 .map_err(failure_report)?;
         }

@@ -7,7 +7,7 @@
 use replicator::types::VolumeRow;
 use twinblk_api::{Code, ErrorReport};
 
-use super::add_volume::Addition;
+use super::add_volume::{Addition, join_text};
 use super::create::Creation;
 use super::mirrored::Mirrored;
 use super::new_volumes::{NewVolume, look_at_place};
@@ -55,10 +55,7 @@ pub(crate) fn ensure_thin_resource(
 ) -> Result<(), Failure> {
     let context = &super::substep_context(context);
     // Plan quietly, since `check_thin_resource` has printed the warnings already.
-    let quiet = Context {
-        quiet: true,
-        ..context.clone()
-    };
+    let quiet = super::quiet_substep_context(context);
     let (mut creation, _) = plan_resource(&quiet, new, data_bytes)?;
     creation.parts.context = context.clone();
     for step in plan::create(creation.already_exists) {
@@ -121,9 +118,7 @@ fn plan_resource(
         further.retain(|step| !steps.contains(step));
         steps.extend(further);
     }
-    let further = joined.max(1)..count;
-    steps
-        .extend(further.map(|number| format!("{name}: add volume {number}, zeroed on both nodes")));
+    steps.extend((joined.max(1)..count).map(|number| join_text(name, number)));
     Ok((creation, steps))
 }
 
@@ -131,13 +126,13 @@ fn plan_resource(
 /// number, size and path.
 fn joined(context: &Context, new: &NewResource, creation: &Creation) -> Result<usize, ErrorReport> {
     let (name, place) = (&new.name, &creation.places[0]);
-    let volumes = known(context, name, &place.node)?.map(|it| it.volumes);
+    let volumes = known(context, name, &place.node)?.map(|status| status.volumes);
     let volumes = volumes.unwrap_or_default();
     let is_prefix_of_new = volumes.iter().enumerate().all(|(nr, volume)| {
         let has_size = new
             .sizes
             .get(nr)
-            .is_some_and(|size| volume.size_bytes.is_none_or(|it| it == *size));
+            .is_some_and(|size| volume.size_bytes.is_none_or(|bytes| bytes == *size));
         has_size
             && usize::from(volume.volume) == nr
             && volume.disk_path == Some(place.disk(name, volume.volume))
@@ -147,5 +142,8 @@ fn joined(context: &Context, new: &NewResource, creation: &Creation) -> Result<u
         let report = Code::ResourceExists.error(what, "it has other volumes");
         return Err(report.next("give the new resource another name"));
     }
-    Ok(volumes.iter().filter(|it| it.size_bytes.is_some()).count())
+    Ok(volumes
+        .iter()
+        .filter(|volume| volume.size_bytes.is_some())
+        .count())
 }

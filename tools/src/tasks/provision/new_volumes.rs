@@ -7,14 +7,15 @@ use replicator::types::{VolumeId, VolumeRow};
 use twinblk_api::text::size;
 use twinblk_api::{Code, ErrorReport};
 
-use super::add_volume::Addition;
-use super::mirrored::Mirrored;
+use super::add_volume::{Addition, join_text};
+use super::mirrored::{Mirrored, SegmentKind};
 use super::pool::Place;
 use super::request_disks;
 use crate::cli::Pool;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply;
 
+/// A volume that is to be added for one disk of the guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NewVolume {
     pub(crate) number: u16,
@@ -23,6 +24,7 @@ pub(crate) struct NewVolume {
     pub(crate) data_bytes: u64,
 }
 
+/// The served resource `name`. Refuses unless both replicas are in sync.
 pub(super) fn read(context: &Context, name: &str) -> Result<Mirrored, Failure> {
     Mirrored::read(context, name, &format!("{name} gets no further volume"))
 }
@@ -48,16 +50,13 @@ pub(crate) fn check_volumes(
     let mirrored = read(context, name)?;
     let places = mirrored.places(pools)?;
     let mut missing = volumes.to_vec();
-    missing.retain(|it| mirrored.size_of(VolumeId(it.number)) == 0);
+    missing.retain(|new| mirrored.size_of(VolumeId(new.number)) == 0);
     let Some(first) = missing.first() else {
         return Ok(Vec::new());
     };
-    mirrored.check_no_pending_segment(Some((VolumeId(first.number), false)))?;
-    let joined = mirrored
-        .resource
-        .volumes
-        .iter()
-        .filter(|it| it.id.0 < first.number);
+    mirrored.check_no_pending_segment(Some((VolumeId(first.number), SegmentKind::Data)))?;
+    let configured = mirrored.resource.volumes.iter();
+    let joined = configured.filter(|volume| volume.id.0 < first.number);
     if joined.count() + missing.len() > VolumeRow::VOLUMES_MAX {
         let why = format!("a resource has at most {}", VolumeRow::VOLUMES_MAX);
         return Err(mirrored.refuse(Code::BadValue, why).into());
@@ -68,10 +67,8 @@ pub(crate) fn check_volumes(
     for place in &places {
         steps.extend(look_at_place(context, name, place, &missing, total)?);
     }
-    let added = missing
-        .iter()
-        .map(|it| format!("{name}: add volume {}, zeroed on both nodes", it.number));
-    Ok(steps.into_iter().chain(added).collect())
+    steps.extend(missing.iter().map(|new| join_text(name, new.number)));
+    Ok(steps)
 }
 
 /// Makes what is missing of a volume that [`check_volumes`] has accepted.
@@ -89,8 +86,8 @@ pub(crate) fn ensure_volume(
     Ok(Addition::new(mirrored, Some(volume.number), volume.size_bytes, &places)?.make()?)
 }
 
-/// What one node would do for the volumes of a resource of `total` bytes; prints its warnings. A directory needs room
-/// only for their data.
+/// The steps that one node would take for the volumes of a resource of `total` bytes; prints its warnings. A directory
+/// needs room only for their data.
 pub(super) fn look_at_place(
     context: &Context,
     name: &str,
@@ -104,15 +101,15 @@ pub(super) fn look_at_place(
         let sizes = Vec::from_iter(volumes.iter().map(|volume| (volume.number, bytes(volume))));
         request_disks(context, node, place.order(name, &sizes, total), warn)
     };
-    match look(|it| it.size_bytes) {
+    match look(|new| new.size_bytes) {
         Err(report) if report.id == Code::NoRoom && place.is_directory() => {
-            look(|it| it.data_bytes)?;
+            look(|new| new.data_bytes)?;
             warn(&format!(
                 "there is room for the present data, but not for the {} to which they may grow: watch the free space",
                 size(size_of_all(volumes))
             ));
             let step =
-                |it: &NewVolume| format!("{node}: overcommit {}", place.disk(name, it.number));
+                |new: &NewVolume| format!("{node}: overcommit {}", place.disk(name, new.number));
             Ok(volumes.iter().map(step).collect())
         }
         looked => looked,
@@ -120,8 +117,6 @@ pub(super) fn look_at_place(
 }
 
 fn size_of_all(volumes: &[NewVolume]) -> u64 {
-    volumes
-        .iter()
-        .map(|it| it.size_bytes)
-        .fold(0, u64::saturating_add)
+    let sizes = volumes.iter().map(|volume| volume.size_bytes);
+    sizes.fold(0, u64::saturating_add)
 }

@@ -19,19 +19,18 @@ use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::meta::{Layout, MetaOptions};
 use replicator::types::{BlockCount, ByteLen, NodeId};
 use twinblk_api::{
-    Code, DiskOrigin, ErrorReport, PartOrder, PartReport, PartStep, Reply, ResourceStatus, Verb,
-    exit,
+    Code, DiskOrigin, ErrorReport, PartOrder, PartReport, PartStep, ResourceStatus, Verb,
 };
 use twinblk_host::config::{Config, size_text};
 use twinblk_host::libvirt::Libvirt;
 
+use super::changes::{DiskChange, DiskChanges};
 use super::file::ResourceFile;
-use super::space::{check_room, overcommits};
 use super::target::{DiskTarget, TargetState};
 use super::{first_disk, known, metas};
 use crate::client::local;
 use crate::client::orders::send_order;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::tasks::advice::shell_path;
 use crate::tasks::config::adjust::apply_files;
 use crate::tasks::guest::{check_no_snapshot, check_not_saved, image_format};
@@ -39,23 +38,6 @@ use crate::tasks::replica::create_md::{
     self, Forget, KnownContent, check_no_user, check_no_writer, data_len, is_same, open_locked,
 };
 use crate::tasks::resource::replica_paths;
-
-/// Prints the result of `carry_out` as an answer of the control socket.
-pub(crate) fn answer(
-    context: &Context,
-    carry_out: impl FnOnce(&Context) -> Result<PartReport, ErrorReport>,
-) -> Result<u8, Failure> {
-    // Messages of the steps become part of the answer.
-    let context = Context {
-        quiet: true,
-        dry_run: false,
-        output: Output::Plain,
-        ..context.clone()
-    };
-    let answer = carry_out(&context).map_or_else(Reply::Error, Reply::Part);
-    context.put_json(&answer, true)?;
-    Ok(exit::OK)
-}
 
 pub(crate) fn part_report(size_bytes: u64, steps: Vec<String>) -> PartReport {
     PartReport {
@@ -96,13 +78,15 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
     })?;
     let path = Path::new(&order.disks[own].path);
     let known = known(context, &order.resource, &here)?;
-    let is_up = known.as_ref().is_some_and(|it| it.up);
+    let is_up = known.as_ref().is_some_and(|status| status.up);
     if order.origin == DiskOrigin::Data {
         // Checked in every step, even if the resource is served already: a guest may have returned to its old
         // disk.
         // The daemon is this worker's parent, and may have the disk open.
         let daemon = nix::unistd::getppid().as_raw();
-        let is_served = known.as_ref().is_some_and(|it| it.up && it.view.is_some());
+        let is_served = known
+            .as_ref()
+            .is_some_and(|status| status.up && status.view.is_some());
         check_no_user(path, is_up.then_some(daemon)).map_err(|report| match is_served {
             true => with_bypass_advice(report, &order.resource, &order.disks[1 - own].node),
             false => report,
@@ -135,57 +119,60 @@ pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartRepor
         }
         return Ok(part_report(size, Vec::new()));
     }
-    let steps = part.steps(&missing);
     if order.step == PartStep::Make {
         part.make(&missing)?;
     }
-    Ok(part_report(size, steps))
+    Ok(part_report(size, missing.steps))
 }
 
 /// Advice for a guest that writes directly to the disk of a served resource. Those writes are neither replicated nor
 /// marked dirty, so merely repeating the command would leave two different copies.
 fn with_bypass_advice(mut report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
-    report.next.clear();
-    report
-    .next("shut down the guest that uses it, at once")
-    // Before the guest can be started again, since it must not fail over to the older copy.
-    .next(format!(
-        "copy everything to the other node, which lacks what the guest wrote: twinadm invalidate-remote {name} --peer \
+    report.next = vec![
+        "shut down the guest that uses it, at once".to_owned(),
+        // This comes before the guest can be started again, since it must not fail over to the older copy.
+        format!(
+            "copy everything to the other node, which lacks what the guest wrote: twinadm invalidate-remote {name} --peer \
          {peer}"
-    ))
-    .next(format!(
-        "give the guest the volume instead of this disk: twinadm guest bind DOMAIN DISK --into {name}"
-    ))
+        ),
+        format!(
+            "give the guest the volume instead of this disk: twinadm guest bind DOMAIN DISK --into {name}"
+        ),
+    ];
+    report
 }
 
-/// Which parts still have to be made.
-struct Missing<'a> {
+/// What is left to do on this node.
+struct Missing {
+    /// The resource's configuration file is still to be written.
     file: bool,
+    /// The volume's disk is among the `changes`.
     disk: bool,
-    /// The disk, the place of the metadata, or both.
-    targets: Vec<&'a DiskTarget>,
-    /// The pools that these overcommit, as lines of the plan.
-    overcommits: Vec<String>,
+    /// The creation of the disk, of the place for the metadata, or of both.
+    changes: DiskChanges,
+    /// All remaining steps, as commands for the user to read.
+    steps: Vec<String>,
 }
 
 impl LocalResourceOrder<'_> {
     fn is_up(&self) -> bool {
-        self.known.as_ref().is_some_and(|it| it.up)
+        self.known.as_ref().is_some_and(|status| status.up)
     }
 
     /// Checks everything, and refuses what cannot be done, before anything is changed.
-    fn look(&self, here: &str) -> Result<Missing<'_>, ErrorReport> {
+    fn look(&self, here: &str) -> Result<Missing, ErrorReport> {
         self.check_new()?;
         self.check_same_disk()?;
         let file = self.file.is_missing()?;
         let config = self.file.check(file)?;
         check_names(&config, self.order)?;
+        let node = local::data_node(&config, here)?;
         if self.order.origin == DiskOrigin::Data && !self.is_up() {
-            let libvirt = Libvirt::of(config.node(local::data_node(&config, here)?));
+            let libvirt = Libvirt::of(config.node(node));
             check_not_saved(&libvirt, &self.disk.path)?;
             check_no_snapshot(&libvirt, &self.disk.path)?;
         }
-        self.check_not_of_other_resource(&config, here)?;
+        self.check_not_of_other_resource(&config, node)?;
         // An existing file shows that an interrupted run was here, and may have created the disks.
         let file_existed = !file;
         let disk = match self.order.origin {
@@ -197,41 +184,42 @@ impl LocalResourceOrder<'_> {
             check_free(&self.disk.path)?;
         }
         let disk = disk == TargetState::Free;
-        let mut targets = Vec::from_iter(disk.then_some(&self.disk));
-        targets.extend((self.meta.look(file_existed)? == TargetState::Free).then_some(&self.meta));
-        targets
-            .iter()
-            .try_for_each(|target| target.check_place(self.context))?;
-        // A sparse file may be larger than the free space.
-        let allocated = targets.iter().filter(|target| !target.is_sparse_file());
-        check_room(allocated.map(|target| target.need()))?;
-        let need = disk.then(|| self.disk.need());
+        let mut targets = Vec::from_iter(disk.then(|| self.disk.clone()));
+        if self.meta.look(file_existed)? == TargetState::Free {
+            targets.push(self.meta.clone());
+        }
+        let changes = targets.into_iter().map(DiskChange::Create).collect();
+        let changes = DiskChanges::new(self.context, changes)?;
+        changes.check_room_without_sparse_files()?;
+        let mut steps = Vec::from_iter(file.then(|| format!("write {}", self.file.path.display())));
+        steps.extend(changes.steps(&config, node));
+        if !self.is_up() {
+            let name = &self.order.resource;
+            steps.push(format!("twinadm create-md {name}"));
+            steps.push(format!("twinadm up {name}"));
+        }
         Ok(Missing {
-            overcommits: overcommits(&config, local::data_node(&config, here)?, need.into_iter()),
             file,
             disk,
-            targets,
+            changes,
+            steps,
         })
     }
 
     /// Refuses a resource that was served before, since the voters' stored view (`remembered`) describes other disks.
     /// The exception is the copy of `adopt`, if that view has only the source node in sync.
     fn check_new(&self) -> Result<(), ErrorReport> {
-        let view = self.order.remembered.as_ref();
-        match (
-            view.map(|it| (it.number, it.in_sync.as_slice())),
-            &self.order.copy_of,
-        ) {
+        match (&self.order.remembered, &self.order.copy_of) {
             (None, _) => Ok(()),
-            (Some((_, [only])), Some(source)) if only == source => Ok(()),
-            (Some((number, _)), _) => Err(served_before_error(&self.order.resource, number)),
+            (Some(view), Some(source)) if view.in_sync == [source.as_str()] => Ok(()),
+            (Some(view), _) => Err(served_before_error(&self.order.resource, view.number)),
         }
     }
 
     /// Refuses if the resource is up on another disk, or with another size. An earlier command may have done
     /// that, and the daemon keeps it until `down`, whatever the files say now.
     fn check_same_disk(&self) -> Result<(), ErrorReport> {
-        let Some(known) = self.known.as_ref().filter(|it| it.up) else {
+        let Some(known) = self.known.as_ref().filter(|status| status.up) else {
             return Ok(());
         };
         let (disk, size) = first_disk(known);
@@ -251,10 +239,13 @@ impl LocalResourceOrder<'_> {
     }
 
     /// Refuses a disk that belongs to another resource, under any name.
-    fn check_not_of_other_resource(&self, config: &Config, here: &str) -> Result<(), ErrorReport> {
-        let node = config.node_id(here).unwrap_or(NodeId::A);
+    fn check_not_of_other_resource(
+        &self,
+        config: &Config,
+        node: NodeId,
+    ) -> Result<(), ErrorReport> {
         let others = config.resources.iter();
-        for other in others.filter(|it| it.name != self.order.resource) {
+        for other in others.filter(|other| other.name != self.order.resource) {
             let mut paths = replica_paths(other, node);
             let own = [&self.disk.path, &self.meta.path];
             if let Some(path) = paths.find(|theirs| own.iter().any(|own| is_same(own, theirs))) {
@@ -266,28 +257,12 @@ impl LocalResourceOrder<'_> {
         Ok(())
     }
 
-    /// The remaining steps, as commands for the user to read.
-    fn steps(&self, missing: &Missing<'_>) -> Vec<String> {
-        let mut steps = Vec::new();
-        if missing.file {
-            steps.push(format!("write {}", self.file.path.display()));
-        }
-        steps.extend(missing.targets.iter().filter_map(|target| target.command()));
-        steps.extend_from_slice(&missing.overcommits);
-        if !self.is_up() {
-            let name = &self.order.resource;
-            steps.push(format!("twinadm create-md {name}"));
-            steps.push(format!("twinadm up {name}"));
-        }
-        steps
-    }
-
     /// Creates what is missing, has the daemon load the file, writes the metadata, and brings the resource up.
-    fn make(&self, missing: &Missing<'_>) -> Result<(), ErrorReport> {
+    fn make(&self, missing: &Missing) -> Result<(), ErrorReport> {
         let name = &self.order.resource;
         let wrote = missing.file && self.file.write()?;
-        if let Err(report) = missing.targets.iter().try_for_each(|target| target.make()) {
-            // So that the command can be repeated with another size, or for other places.
+        if let Err(report) = missing.changes.make() {
+            // Remove the file, so that the command can be repeated with another size, or for other places.
             if wrote {
                 self.file.remove();
             }
@@ -317,20 +292,19 @@ impl LocalResourceOrder<'_> {
         };
         create_md::make(self.context, name, Forget::Blank, holds)
             .map_err(|failure| self.with_stale_metadata_advice(failure_report(failure)))?;
-        self.send_to_daemon(Verb::Up {
-            resource: name.clone(),
-        })?;
+        let resource = name.clone();
+        self.send_to_daemon(Verb::Up { resource })?;
         self.check_sole_writer()
     }
 
     fn down(&self, force: bool) -> Result<(), ErrorReport> {
         let resource = self.order.resource.clone();
         self.send_to_daemon(Verb::Down { resource, force })
-            .map(drop)
     }
 
-    fn send_to_daemon(&self, verb: Verb) -> Result<u8, ErrorReport> {
-        send_order(self.context, &self.order.resource, verb).map_err(failure_report)
+    fn send_to_daemon(&self, verb: Verb) -> Result<(), ErrorReport> {
+        let sent = send_order(self.context, &self.order.resource, verb);
+        sent.map(drop).map_err(failure_report)
     }
 
     /// Refuses if another program has the disk open. It may have opened it between the first check and the
@@ -404,7 +378,7 @@ fn check_raw(path: &Path) -> Result<(), ErrorReport> {
         "it is an image in the format {format}, and guests would see the image file instead of the \
          disk in it"
     );
-    Err(Code::DeviceUnusable.error( what, why)
+    Err(Code::DeviceUnusable.error(what, why)
         .next("create a resource (twinadm create), then copy the guest's disk into it: twinadm guest migrate-in"))
 }
 
@@ -440,7 +414,7 @@ pub(super) fn served_before_error(name: &str, view: u64) -> ErrorReport {
     let what = format!("{name} was served before, and is not created again");
     let why =
         format!("the nodes have a record of its view {view}, and of the disks that belong to it");
-    Code::ResourceExists.error( what, why)
+    Code::ResourceExists.error(what, why)
         .next(format!(
             "if nothing has written to its disks since it went down: twinadm up {name}, on both nodes"
         ))
@@ -450,6 +424,7 @@ pub(super) fn served_before_error(name: &str, view: u64) -> ErrorReport {
         .next(format!("to use other disks, if nothing of it is needed: twinadm remove {name}"))
 }
 
+/// The error of a step as a report, which the worker sends back to the command.
 pub(super) fn failure_report(failure: Failure) -> ErrorReport {
     let why = match failure {
         Failure::Report(report) => return *report,

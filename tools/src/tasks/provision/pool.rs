@@ -46,7 +46,9 @@ impl PoolKind {
         match Volume::of(disk) {
             Some(volume) => Some(Self::Group(volume.group, Allocation::LikeFirst)),
             None if is_device(disk) => None,
-            None => disk.parent().map(|it| Self::Directory(it.to_owned())),
+            None => disk
+                .parent()
+                .map(|parent| Self::Directory(parent.to_owned())),
         }
     }
 }
@@ -106,11 +108,6 @@ impl Place {
     }
 }
 
-/// The places of both data nodes. `--pool NODE:PLACE` takes precedence over `--pool PLACE`.
-pub(super) fn places(config: &Config, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
-    places_or_existing(config, pools, None)
-}
-
 /// The path of the first disk of a new `resource` in `pool`.
 pub(crate) fn first_disk_in(pool: &str, resource: &str) -> String {
     Place::named("", pool).disk(resource, 0)
@@ -126,13 +123,14 @@ pub(crate) fn pool_of(config: &Config, resource: &str, node: &str) -> Option<Str
     })
 }
 
-/// Like [`places`], but a node without a pool uses the place of the first disk of `resource`.
-pub(super) fn places_or_existing(
+/// The places of both data nodes. `--pool NODE:PLACE` takes precedence over `--pool PLACE`. A node without a pool uses
+/// the place of the first disk of `resource`, if that exists.
+pub(super) fn places(
     config: &Config,
     pools: &[Pool],
     resource: Option<&ResourceConfig>,
 ) -> Result<[Place; 2], ErrorReport> {
-    for node in pools.iter().filter_map(|it| it.node.as_deref()) {
+    for node in pools.iter().filter_map(|pool| pool.node.as_deref()) {
         local::data_node(config, node)?;
     }
     let place = |id: NodeId| -> Result<Place, ErrorReport> {
@@ -155,13 +153,14 @@ pub(super) fn places_or_existing(
     Ok([place(NodeId::A)?, place(NodeId::B)?])
 }
 
+/// The place that the `--pool` arguments give to `node`.
 fn named_for<'a>(pools: &'a [Pool], node: &str) -> Option<&'a str> {
     let own = pools.iter().find(|pool| pool.node.as_deref() == Some(node));
     let pool = own.or_else(|| pools.iter().find(|pool| pool.node.is_none()))?;
     Some(&pool.place)
 }
 
-/// For a command that finds its disks made: refuses unless the `volume`, or any volume for `None`, is where `pools`
+/// For a repeated command whose disks exist: refuses unless the `volume`, or any volume for `None`, is where `pools`
 /// say.
 pub(crate) fn check_in_pools(
     context: &Context,
@@ -237,7 +236,7 @@ pub(crate) fn disks_of_volume(
         })),
         None => disks(
             config,
-            &places_or_existing(config, pools, configured)?,
+            &places(config, pools, configured)?,
             resource,
             volume,
         ),

@@ -56,11 +56,8 @@ impl NodePool {
             1 => resource.name.clone(),
             _ => format!("{}.r{attempt}", resource.name),
         };
-        for moved in new
-            .volumes
-            .iter_mut()
-            .filter(|own| is_selected(own, volume))
-        {
+        let volumes = new.volumes.iter_mut();
+        for moved in volumes.filter(|own| is_selected(own, volume)) {
             let disk = self.place.disk(&stem, moved.id.0);
             let paths = &mut moved.replicas[self.node.index()];
             if moved.id.0 == 0 && paths.meta.is_some() {
@@ -96,7 +93,7 @@ impl NodePool {
 }
 
 /// Whether `volume` has this `number`; `None` selects all volumes.
-fn is_selected(volume: &VolumeConfig, number: Option<u16>) -> bool {
+pub(crate) fn is_selected(volume: &VolumeConfig, number: Option<u16>) -> bool {
     number.is_none_or(|number| number == volume.id.0)
 }
 
@@ -124,9 +121,10 @@ pub(crate) fn file_with_paths(
     new: &ResourceConfig,
 ) -> Result<ConfigFile, ErrorReport> {
     let mut file = ConfigFile::of_resource(&context.config_dir, &new.name)?;
+    // Metadata without a path are internal.
     let value = |paths: [Option<&Path>; 2]| {
         let [a, b] =
-            paths.map(|it| it.map_or("internal".to_owned(), |it| it.display().to_string()));
+            paths.map(|meta| meta.map_or("internal".to_owned(), |path| path.display().to_string()));
         per_node([
             (config.node_name(NodeId::A), &a),
             (config.node_name(NodeId::B), &b),
@@ -136,17 +134,16 @@ pub(crate) fn file_with_paths(
         if old.replicas == volume.replicas {
             continue;
         }
-        let (table, replicas) = (
-            Table::Volume(&new.name, volume.id.0),
-            volume.replicas.each_ref(),
-        );
-        file.set(
-            table,
-            "disk",
-            value(replicas.map(|it| Some(it.disk.as_path()))),
-        )?;
+        let table = Table::Volume(&new.name, volume.id.0);
+        let replicas = volume.replicas.each_ref();
+        let disks = replicas.map(|replica| Some(replica.disk.as_path()));
+        file.set(table, "disk", value(disks))?;
         if volume.id.0 == 0 {
-            file.set(table, "meta", value(replicas.map(|it| it.meta.as_deref())))?;
+            file.set(
+                table,
+                "meta",
+                value(replicas.map(|replica| replica.meta.as_deref())),
+            )?;
         }
     }
     file.check().map(|_| file)

@@ -1,4 +1,7 @@
-//! Warns of a place whose disks could have no snapshots, and finds a better one on this host.
+//! Warns if new disks are about to be made on storage that cannot take snapshots, and suggests a better `--pool`.
+//!
+//! A snapshot is a thin snapshot, a reflink of an image file, or a thick LVM snapshot, which needs free space in its
+//! volume group.
 
 use std::path::Path;
 
@@ -38,22 +41,20 @@ fn has_snapshot_room(group: &str, bytes: u64) -> bool {
 /// A value for `--pool`. Thick volumes come last, since their snapshots slow writes down.
 fn better_place(bytes: u64) -> Option<String> {
     let mut pools = lvm::thin_pools().into_iter();
-    let thin = pools.find(|it| it.free_in_thin_pool().is_ok_and(|free| free >= bytes));
+    let thin = pools.find(|pool| pool.free_in_thin_pool().is_ok_and(|free| free >= bytes));
     let directory = || {
         let table = mounts::read().ok()?;
-        let is_fit =
-            |it: &Path| free_bytes(it).is_ok_and(|free| free >= bytes) && try_reflink(it).is_ok();
-        directories_in(&table).find(|it| is_fit(it.as_ref()))
+        let is_fit = |path: &Path| {
+            free_bytes(path).is_ok_and(|free| free >= bytes) && try_reflink(path).is_ok()
+        };
+        directories_in(&table).find(|path| is_fit(path.as_ref()))
     };
     let group = || {
-        lvm::groups()
-            .ok()?
-            .into_iter()
-            .find(|it| has_snapshot_room(it, bytes))
+        let mut groups = lvm::groups().ok()?.into_iter();
+        groups.find(|group| has_snapshot_room(group, bytes))
     };
-    thin.map(|it| it.to_string())
-        .or_else(directory)
-        .or_else(group)
+    let thin = thin.map(|pool| pool.to_string());
+    thin.or_else(directory).or_else(group)
 }
 
 /// A directory for images on each filesystem of a mount table that may make reflinks.

@@ -1,4 +1,8 @@
-//! Whether volume groups, thin pools and filesystems are fit for new disks, and have room for new and larger ones.
+//! Checks the storage from which new and larger disks take their space: an LVM volume group, a thin pool, or the
+//! filesystem of a directory.
+//!
+//! The storage must be mounted, persistent, and large enough. A thin pool or filesystem is *overcommitted* if its thin
+//! volumes or sparse files could grow beyond its free space; the plan of a command then says so.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,7 +11,7 @@ use replicator::types::NodeId;
 use twinblk_api::text::size;
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::Config;
-use twinblk_host::files::free_bytes;
+use twinblk_host::files::{free_bytes, nearest_existing};
 use twinblk_host::lvm::{self, Volume};
 use twinblk_host::pools;
 
@@ -15,7 +19,7 @@ use crate::context::Context;
 use crate::tasks::advice::shell_path;
 use crate::tasks::replica::create_md::failed;
 
-/// What a disk takes its space from.
+/// The storage from which a disk takes its space.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Space {
     Group(String),
@@ -24,7 +28,7 @@ pub(super) enum Space {
 }
 
 impl Space {
-    /// That of the disk at `path`, which is in `thin_pool` if it is a thin volume.
+    /// The storage of the disk at `path`, which is in `thin_pool` if it is a thin volume.
     pub(super) fn of(path: &Path, thin_pool: Option<&str>) -> Self {
         match (Volume::of(path), thin_pool) {
             (Some(Volume { group, .. }), Some(name)) => Self::ThinPool {
@@ -35,6 +39,11 @@ impl Space {
             (None, _) => Self::Directory(path.parent().unwrap_or(path).to_owned()),
         }
     }
+}
+
+/// The thin pool of `disk`; `None` if it is no thin volume.
+pub(super) fn thin_pool_of(disk: &Path) -> Result<Option<String>, ErrorReport> {
+    Volume::of(disk).map_or(Ok(None), |volume| Ok(volume.thin_pool()?))
 }
 
 /// Refuses unless there is room for all of these bytes together. Thin volumes and sparse files count as if they were
@@ -97,8 +106,7 @@ pub(crate) fn check_place(context: &Context, disk: &Path) -> Result<(), ErrorRep
 }
 
 fn check_directory(path: &Path) -> Result<(), ErrorReport> {
-    let (what, why, next) = match pools::missing_mount(twinblk_host::files::nearest_existing(path))
-    {
+    let (what, why, next) = match pools::missing_mount(nearest_existing(path)) {
         Some(point) => (
             format!("{} is not mounted", point.display()),
             "/etc/fstab lists it, so the disk would land on the filesystem below",

@@ -2,8 +2,8 @@
 //! it through [`DiskTarget`].
 //!
 //! If nothing is at the path, it is created. Something that exists is used only if the user has named it or an
-//! interrupted command has made it, and a disk must also be blank. A new logical volume carries an LVM tag, the "new"
-//! mark, until the resource uses it; by that a repeated command recognizes its own volume.
+//! interrupted command has made it, and a disk must also be blank. Until the resource uses it, a new disk has the "new"
+//! mark, by which a repeated command recognizes it as its own: an LVM tag, or a marker file beside an image.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek, SeekFrom};
@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use replicator::types::ByteLen;
-use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::size_text;
-use twinblk_host::files::{check_not_wider, create_dir_all, is_too_large, nearest_existing};
+use twinblk_host::files::{self, check_not_wider, create_dir_all, is_too_large, nearest_existing};
 use twinblk_host::lvm::{self, Volume};
 
 use super::space::{Space, check_place};
 use crate::context::Context;
+use crate::tasks::advice::shell_path;
 use crate::tasks::replica::create_md::{failed, first_byte, is_device, write_zeroes};
 
 /// Bytes that are zeroed at both ends of a new volume, and checked when it is found again: filesystems,
@@ -27,7 +27,7 @@ use crate::tasks::replica::create_md::{failed, first_byte, is_device, write_zero
 const END_LEN: u64 = 1 << 20;
 
 /// A disk or metadata area of `size` bytes that should exist at `path`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct DiskTarget {
     pub(super) path: PathBuf,
     pub(super) size: u64,
@@ -35,7 +35,10 @@ pub(super) struct DiskTarget {
     volume: Option<Volume>,
     /// The thin pool of a new logical volume.
     thin_pool: Option<String>,
-    is_meta: bool,
+    /// It is a metadata area, and not the disk of a volume.
+    pub(super) is_meta: bool,
+    /// The path of an image's "new" mark. `None` if the configuration names the image before it is made.
+    marker_file: Option<PathBuf>,
     /// Where internal metadata begin.
     meta_origin: Option<u64>,
 }
@@ -49,16 +52,6 @@ pub(super) enum TargetState {
     Ready,
 }
 
-/// What a disk holds.
-enum DiskContent {
-    /// Zeroes.
-    Nothing,
-    /// Something; contains the offset of its first byte.
-    Something(u64),
-    /// The disk is too short; contains its length in bytes.
-    TooLittle(u64),
-}
-
 impl DiskTarget {
     pub(super) fn disk(path: &Path, size: u64) -> Self {
         Self {
@@ -67,6 +60,7 @@ impl DiskTarget {
             volume: Volume::of(path),
             thin_pool: None,
             is_meta: false,
+            marker_file: None,
             meta_origin: None,
         }
     }
@@ -87,19 +81,21 @@ impl DiskTarget {
         }
     }
 
+    /// The same, for a disk that is made before the configuration names it.
+    pub(super) fn with_marker_file(mut self) -> Self {
+        self.marker_file = Some(files::with_suffix(&self.path, ".twinblk-new"));
+        self
+    }
+
     /// The same, but made in this thin pool of its volume group.
     pub(super) fn in_thin_pool(self, pool: Option<&str>) -> Result<Self, ErrorReport> {
-        if let Some(pool) = pool.filter(|it| self.volume.is_none() || !lvm::is_name(it)) {
+        if let Some(pool) = pool.filter(|name| self.volume.is_none() || !lvm::is_name(name)) {
             let what = format!("{} cannot be created in {pool}", self.path.display());
             let why = "that is no thin pool of its volume group";
             return Err(Code::BadValue.error(what, why));
         }
         let thin_pool = pool.map(str::to_owned);
         Ok(Self { thin_pool, ..self })
-    }
-
-    pub(super) fn is_file(&self) -> bool {
-        self.volume.is_none()
     }
 
     /// Refuses to make a disk in a place that is missing or in memory. Metadata follow their disk.
@@ -125,7 +121,7 @@ impl DiskTarget {
         };
         match fs::metadata(&self.path) {
             Ok(_) if self.is_empty_file() => return self.check_file_can_be_created(),
-            Ok(it) if it.is_file() || it.file_type().is_block_device() => {}
+            Ok(kind) if kind.is_file() || kind.file_type().is_block_device() => {}
             Ok(_) => return Err(self.exists_error("it is neither a file nor a block device")),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return match found {
@@ -143,25 +139,25 @@ impl DiskTarget {
         }
         // `remove` erases the metadata of a resource and leaves their place, which the next one may use.
         let is_erased = || -> Result<bool, ErrorReport> {
-            Ok(self.is_meta && matches!(self.read_content(false)?, DiskContent::Nothing))
+            Ok(self.is_meta && self.disk_len()? >= self.size && self.first_data(false)?.is_none())
         };
-        if !is_new && !is_named && !is_erased()? {
+        let is_marked = is_new || self.marker_file.as_deref().is_some_and(Path::exists);
+        if !is_marked && !is_named && !is_erased()? {
             return Err(self.exists_error("it was not created by an interrupted command"));
         }
         // `create-md` checks what a metadata area holds.
         if self.is_meta {
             return Ok(TargetState::Ready);
         }
-        match self.read_content(is_new)? {
-            DiskContent::Nothing => Ok(TargetState::Ready),
-            DiskContent::Something(at) => {
-                Err(self.exists_error(&format!("byte {at} of it is not zero")))
-            }
-            DiskContent::TooLittle(len) => {
-                let what = format!("{} has {}", self.path.display(), size_text(len));
-                let why = format!("the volume needs {}", size_text(self.size));
-                Err(Code::DeviceTooSmall.error(what, why))
-            }
+        let len = self.disk_len()?;
+        if len < self.size {
+            let what = format!("{} has {}", self.path.display(), size_text(len));
+            let why = format!("the volume needs {}", size_text(self.size));
+            return Err(Code::DeviceTooSmall.error(what, why));
+        }
+        match self.first_data(is_new)? {
+            None => Ok(TargetState::Ready),
+            Some(at) => Err(self.exists_error(&format!("byte {at} of it is not zero"))),
         }
     }
 
@@ -169,12 +165,12 @@ impl DiskTarget {
     /// free.
     pub(super) fn is_empty_file(&self) -> bool {
         let found = fs::symlink_metadata(&self.path);
-        self.is_sparse_file() && found.is_ok_and(|it| it.is_file() && it.len() == 0)
+        self.is_sparse_file() && found.is_ok_and(|file| file.is_file() && file.len() == 0)
     }
 
     /// Whether it takes no space until it is written to.
     pub(super) fn is_sparse_file(&self) -> bool {
-        self.is_file() && !self.is_meta
+        self.volume.is_none() && !self.is_meta
     }
 
     fn directory(&self) -> &Path {
@@ -200,24 +196,22 @@ impl DiskTarget {
         Err(Code::DeviceUnusable.error(what, why))
     }
 
-    /// Whether the disk is blank. With `is_new`, for a logical volume that still has the "new" mark, only the ends are
-    /// read, since only these were zeroed.
-    fn read_content(&self, is_new: bool) -> Result<DiskContent, ErrorReport> {
+    fn disk_len(&self) -> Result<u64, ErrorReport> {
+        let len = File::open(&self.path).and_then(|mut file| file.seek(SeekFrom::End(0)));
+        len.map_err(|error| failed(&self.path, &error))
+    }
+
+    /// The offset of the first byte that is not zero. With `is_new`, for a logical volume that still has the "new"
+    /// mark, only the ends are read, since only these were zeroed.
+    fn first_data(&self, is_new: bool) -> Result<Option<u64>, ErrorReport> {
+        let len = self.disk_len()?;
+        let (head_end, tail_start) = if is_new { end_bounds(len) } else { (len, len) };
         let look = || {
-            let mut file = File::open(&self.path)?;
-            let len = file.seek(SeekFrom::End(0))?;
-            if len < self.size {
-                return Ok(DiskContent::TooLittle(len));
+            let file = File::open(&self.path)?;
+            match first_byte(&file, 0, ByteLen(head_end))? {
+                None if is_new => first_byte(&file, tail_start, ByteLen(len)),
+                found => Ok(found),
             }
-            let (from, until) = end_bounds(len);
-            let found = match is_new {
-                false => first_byte(&file, 0, ByteLen(len))?,
-                true => match first_byte(&file, 0, ByteLen(from))? {
-                    None => first_byte(&file, until, ByteLen(len))?,
-                    found => found,
-                },
-            };
-            Ok(found.map_or(DiskContent::Nothing, DiskContent::Something))
         };
         look().map_err(|error| failed(&self.path, &error))
     }
@@ -225,25 +219,29 @@ impl DiskTarget {
     fn exists_error(&self, why: &str) -> ErrorReport {
         let path = self.path.display();
         let what = format!("{path} exists already, and is not overwritten");
-        Code::DiskExists.error( what, why)
+        let check =
+            "check what it is; twinblk never deletes it, so delete it yourself if it is not needed";
+        Code::DiskExists
+            .error(what, why)
             .next("use another name for the resource, or another place")
-            .next("check what it is; twinblk never deletes it, so delete it yourself if it is not needed")
+            .next(check)
     }
 
-    /// The command that makes it, for people.
+    /// The equivalent shell command, for the plan.
     pub(super) fn command(&self) -> Option<String> {
         match &self.volume {
             Some(volume) => Some(volume.create_command(self.size, self.thin_pool.as_deref())),
             // `create-md` makes files for metadata.
             None if self.is_meta => None,
-            None => {
-                let path = self.path.to_string_lossy();
-                Some(format!("truncate -s {} {}", self.size, quoted(&path)))
-            }
+            None => Some(format!(
+                "truncate -s {} {}",
+                self.size,
+                shell_path(&self.path)
+            )),
         }
     }
 
-    /// Makes it. If something has appeared there since the check, that is an error.
+    /// Creates the disk. If something has appeared there since the check, that is an error.
     pub(super) fn make(&self) -> Result<(), ErrorReport> {
         match &self.volume {
             Some(volume) => {
@@ -251,7 +249,13 @@ impl DiskTarget {
                 self.zero_ends()
             }
             None if self.is_meta => create_dir_all(self.directory(), 0o777),
-            None => self.make_file(),
+            None => {
+                if let Some(marker) = &self.marker_file {
+                    let marked = File::create(marker).and_then(|_| files::sync_parent(marker));
+                    marked.map_err(|error| failed(marker, &error))?;
+                }
+                self.make_file()
+            }
         }
         .map_err(|error| failed(&self.path, &error))
     }
@@ -292,15 +296,15 @@ impl DiskTarget {
         file.sync_all()
     }
 
-    /// Removes the mark of a new volume, since the resource is served.
+    /// Removes the "new" mark, since the resource uses the disk.
     pub(super) fn finish(&self) -> Result<(), ErrorReport> {
-        match &self.volume {
-            Some(volume) => match volume.lookup(self.size)? {
-                lvm::Found::New | lvm::Found::NewOfOtherSize => Ok(volume.commit()?),
-                _ => Ok(()),
-            },
-            None => Ok(()),
+        if let Some(volume) = &self.volume
+            && let lvm::Found::New | lvm::Found::NewOfOtherSize = volume.lookup(self.size)?
+        {
+            volume.commit()?;
         }
+        let removed = self.marker_file.as_deref().map_or(Ok(()), files::remove);
+        removed.map_err(|error| failed(&self.path, &error))
     }
 }
 

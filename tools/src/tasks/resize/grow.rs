@@ -15,7 +15,7 @@ use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply;
 use crate::tasks::config::edit::{ConfigFile, Table};
-use crate::tasks::provision::mirrored::{Mirrored, VOLUME_KEY};
+use crate::tasks::provision::mirrored::{Mirrored, SegmentKind, VOLUME_KEY};
 use crate::tasks::provision::volume_plan::{self, GrowStep};
 use crate::tasks::task::{self, Intent, described};
 
@@ -39,7 +39,7 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
     let name = selector.resource.as_deref().unwrap_or_default();
     let label = selector
         .volume
-        .map_or(name.to_owned(), |it| format!("{name}/{it}"));
+        .map_or(name.to_owned(), |number| format!("{name}/{number}"));
     let intent = Intent::new(TaskKind::Resize, name).subject(selector.volume.unwrap_or(0));
     task::run(context, intent, |task| {
         let mirrored = Mirrored::read(context, name, &format!("{label} is not enlarged"))?;
@@ -92,14 +92,10 @@ impl<'a> Growth<'a> {
     fn new(mirrored: &'a Mirrored, number: Option<u16>, to: u64) -> Result<Self, ErrorReport> {
         let (name, resource) = (mirrored.name(), &mirrored.resource);
         if number.is_none() && resource.volumes.len() > 1 {
-            let report = mirrored.refuse(
-                Code::NotTheLast,
-                "it has several volumes, and the command names none",
-            );
-            return Err(report.next(format!(
-                "twinadm resize {name}/VOL --size {} --extend",
-                size_text(to)
-            )));
+            let why = "it has several volumes, and the command names none";
+            let size = size_text(to);
+            let next = format!("twinadm resize {name}/VOL --size {size} --extend");
+            return Err(mirrored.refuse(Code::NotTheLast, why).next(next));
         }
         let volume = VolumeId(number.unwrap_or(0));
         let from = mirrored.size_of(volume);
@@ -108,19 +104,13 @@ impl<'a> Growth<'a> {
             return Err(report.next(format!("twinadm status {name}")));
         }
         let Some(steps) = volume_plan::grow(from, to) else {
-            let why = format!(
-                "it is {}: guests may have data beyond {}",
-                size_text(from),
-                size_text(to)
-            );
+            let [from, to] = [from, to].map(size_text);
+            let why = format!("it is {from}: guests may have data beyond {to}");
             return Err(mirrored.refuse(Code::WouldShrink, why));
         };
         if to > from && volume.0 == 0 && resource.has_internal_meta() {
-            let report = mirrored.refuse(
-                Code::NotTheLast,
-                "its metadata is internal, and lies behind it",
-            );
-            return Err(report.next(
+            let why = "its metadata is internal, and lies behind it";
+            return Err(mirrored.refuse(Code::NotTheLast, why).next(
                 "make it external first: /usr/share/doc/twinblk/metadata.md, \"Internal metadata\"",
             ));
         }
@@ -150,15 +140,11 @@ impl<'a> Growth<'a> {
         let mut file = mirrored.file()?;
         let row = mirrored.resource.row().up_to(mirrored.total);
         if self.has_to_grow() {
-            file.set(
-                Table::Volume(mirrored.name(), self.volume.0),
-                "size",
-                size_text(self.to),
-            )?;
-            // Only the volume at the end of the address space grows in place. Any other needs a new segment there;
-            // `false` means that this segment is no tombstone of a removed volume.
+            let table = Table::Volume(mirrored.name(), self.volume.0);
+            file.set(table, "size", size_text(self.to))?;
+            // Only the volume at the end of the address space grows in place. Any other needs a new segment there.
             if row.growing() != row.place(self.volume) {
-                mirrored.append_segment(&mut file, self.volume, false)?;
+                mirrored.append_segment(&mut file, self.volume, SegmentKind::Data)?;
             }
         }
         Ok(file)
@@ -169,8 +155,10 @@ impl<'a> Growth<'a> {
         let (name, resource) = (self.mirrored.name(), &self.mirrored.resource);
         let (volume, size) = (self.volume.0, size_text(self.to));
         // The files must have no unfinished change of the volumes, except this growth from an interrupted run.
-        self.mirrored
-            .check_no_pending_segment(self.has_to_grow().then_some((self.volume, false)))?;
+        let own = self
+            .has_to_grow()
+            .then_some((self.volume, SegmentKind::Data));
+        self.mirrored.check_no_pending_segment(own)?;
         described(self.steps.clone(), |step| {
             Ok(match step {
                 GrowStep::ExtendDisks => self.extend(PartStep::Look)?,
@@ -189,8 +177,8 @@ impl<'a> Growth<'a> {
                     "{name}: enlarge volume {volume} to {size}, and zero the new part on both nodes"
                 ),
                 GrowStep::RefreshGuest => match &resource.guest {
-                    Some(it) if self.has_to_grow() => {
-                        format!("{name}: tell {} the new size", it.domain)
+                    Some(guest) if self.has_to_grow() => {
+                        format!("{name}: tell {} the new size", guest.domain)
                     }
                     _ => String::new(),
                 },

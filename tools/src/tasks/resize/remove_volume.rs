@@ -7,7 +7,7 @@
 
 use replicator::types::{VolumeId, VolumeRow};
 use serde_json::json;
-use twinblk_api::{Code, ErrorReport, PartStep, TaskKind, TaskRecord, Verb, exit};
+use twinblk_api::{Code, ErrorReport, PartStep, TaskKind, TaskRecord, Verb};
 use twinblk_host::config::ResourceConfig;
 
 use crate::cli;
@@ -15,11 +15,12 @@ use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::tasks::config::apply;
 use crate::tasks::config::edit::{ConfigFile, Table};
-use crate::tasks::provision::mirrored::{Mirrored, VOLUME_KEY};
+use crate::tasks::provision::mirrored::{Mirrored, SegmentKind, VOLUME_KEY};
 use crate::tasks::provision::volume_plan::{self, DeleteStep};
 use crate::tasks::task::{self, Intent, Task};
 
-/// `volume del`: asks for confirmation first, since only people know which guests of other hosts have the volume.
+/// `volume del`: asks for confirmation first, since only the administrator knows which guests of other hosts have the
+/// volume.
 ///
 /// # Errors
 /// As [`give`], or if this is not confirmed.
@@ -31,42 +32,33 @@ pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Resul
     if !context.dry_run && !context.agrees(&step) {
         let what = format!("{label} is not removed: this was not confirmed");
         let why = "afterwards no client can open it, also none on other hosts";
-        let report = Code::NeedsYes.error(what, why);
-        return Err(report
-            .next(format!("twinadm volume del {label} --yes"))
-            .into());
+        let next = format!("twinadm volume del {label} --yes");
+        return Err(Code::NeedsYes.error(what, why).next(next).into());
     }
     let volume = VolumeId(selector.volume.unwrap_or_default());
     let usable = context.load_usable().ok();
-    let resource = usable
-        .as_ref()
-        .and_then(|it| it.checked.config.resource(name));
+    let config = usable.as_ref().map(|usable| &usable.checked.config);
+    let resource = config.and_then(|config| config.resource(name));
     let intent = Intent::new(TaskKind::VolumeDel, name).subject(volume.0);
-    if resource.is_some_and(|it| needs_tombstone(it, volume)) {
+    if resource.is_some_and(|resource| needs_tombstone(resource, volume)) {
         return task::run(context, intent, |task| {
             remove_by_tombstone(context, task, name, volume)
         });
     }
     let selectors = std::slice::from_ref(selector);
-    let order = || {
-        give(context, selectors, |resource, _| {
-            removal_request(resource, volume.0)
-        })
-    };
+    let removal = |resource, _: &_| removal_request(resource, volume.0);
+    let order = || give(context, selectors, removal);
     // The daemon records this request as a task of its own. A task is begun here only to close the record of an
     // interrupted run, from a time when the volume was not the last one.
-    let is_earlier_run = |it: &TaskRecord| {
-        let is_same = it.resource == name && it.subject == volume.0.to_string();
-        it.kind == TaskKind::VolumeDel && is_same && it.is_interrupted()
+    let is_earlier_run = |record: &TaskRecord| {
+        let is_same = record.resource == name && record.subject == volume.0.to_string();
+        record.kind == TaskKind::VolumeDel && is_same && record.is_interrupted()
     };
     let unfinished = task::unfinished(context).unwrap_or_default();
     if !unfinished.iter().any(is_earlier_run) {
         return order();
     }
-    task::run(context, intent, |_| match order()? {
-        code @ (exit::OK | exit::PENDING) => Ok(code),
-        code => Err(Failure::Told(code)),
-    })
+    task::run(context, intent, |_| task::fail_unless_ok(order()?))
 }
 
 /// Extends the metadata for a tombstone, writes it into the files, has the voters commit the removal, and deletes the
@@ -80,10 +72,15 @@ fn remove_by_tombstone(
     let label = format!("{name}/{}", volume.0);
     let mirrored = Mirrored::read(context, name, &format!("{label} is not removed"))?;
     let is_in_view = mirrored.size_of(volume) > 0;
-    let is_named = mirrored.resource.volumes.iter().any(|it| it.id == volume);
+    let is_named = mirrored.resource.volumes.iter().any(|own| own.id == volume);
     let row = mirrored.resource.row();
     // Neither in the view nor tombstoned: the volume is only in the files, waiting to be added.
-    if !is_in_view && row.place(volume).and_then(|it| row.tombstone(it)).is_none() {
+    if !is_in_view
+        && row
+            .place(volume)
+            .and_then(|place| row.tombstone(place))
+            .is_none()
+    {
         let report = mirrored.refuse(Code::VolumeWaits, "it has not been added yet");
         return Err(report
             .next("delete it from the files, then: twinadm apply")
@@ -129,7 +126,7 @@ fn remove_by_tombstone(
     for node in mirrored.nodes() {
         // `is_named`: the daemon's configuration still has the volume, as happens while another command works on the
         // resource.
-        if mirrored.use_of(node, volume, false)?.is_named {
+        if mirrored.use_of(node, volume)?.is_named {
             let what = format!("{label} is gone, but {node} has not released its disk");
             let report = Code::OrderUnderWay.error(what, "another command is under way");
             return Err(report.next("run the command again").into());
@@ -148,20 +145,20 @@ fn removal_request(resource: String, volume: u16) -> Verb {
 /// never gets a tombstone.
 fn needs_tombstone(resource: &ResourceConfig, volume: VolumeId) -> bool {
     let row = resource.row();
-    let place = row.place(volume).filter(|it| *it > 0);
+    let place = row.place(volume).filter(|place| *place > 0);
     place.is_some_and(|place| resource.layout.is_some() || place < row.last_place())
 }
 
 /// Checks that the volume can be removed, and returns the description of the metadata extension that its tombstone
 /// needs.
 fn check_removal(mirrored: &Mirrored, volume: VolumeId) -> Result<String, ErrorReport> {
-    mirrored.check_no_pending_segment(Some((volume, true)))?;
+    mirrored.check_no_pending_segment(Some((volume, SegmentKind::Tombstone)))?;
     let steps = mirrored.extend(None, VolumeRow::TOMBSTONE.bytes().0, PartStep::Look)?;
     // Look for users of the volume. The Primary checks this again, but a refusal now leaves the files unchanged.
     for node in mirrored.nodes() {
-        let known = mirrored.use_of(node, volume, true)?;
-        if !known.users.is_empty() {
-            let why = format!("{node}: {}", known.users.join("; "));
+        let users = mirrored.users_of(node, volume)?;
+        if !users.is_empty() {
+            let why = format!("{node}: {}", users.join("; "));
             return Err(mirrored.refuse(Code::StillServed, why).next(
                 "on each host that defines the guest: virsh detach-disk GUEST TARGET --persistent; then run the command again",
             ));
@@ -173,6 +170,6 @@ fn check_removal(mirrored: &Mirrored, volume: VolumeId) -> Result<String, ErrorR
 
 fn with_tombstone(mirrored: &Mirrored, volume: VolumeId) -> Result<ConfigFile, ErrorReport> {
     let mut file = mirrored.file()?;
-    mirrored.append_segment(&mut file, volume, true)?;
+    mirrored.append_segment(&mut file, volume, SegmentKind::Tombstone)?;
     Ok(file)
 }

@@ -11,6 +11,7 @@ use crate::client::orders::send_order;
 use crate::context::{Context, Failure};
 use crate::tasks::task::{self, Task};
 
+/// The orders of one command. A [`Step`] names a part by its index in `orders`.
 pub(super) struct NodeOrders {
     pub(super) context: Context,
     /// Each data node with its order.
@@ -24,7 +25,7 @@ impl NodeOrders {
         &self.orders[0].1.resource
     }
 
-    /// Lets its node check a step, and returns the text of that.
+    /// Has the node of a step check it, and returns the step's description.
     pub(super) fn check(&self, step: Step) -> Result<String, ErrorReport> {
         Ok(match step {
             Step::Make(part) => self.ask(part, PartStep::Look)?.join("\n"),
@@ -73,18 +74,21 @@ impl NodeOrders {
 /// such a task were resumed, it would take this resource for its own, and overwrite it.
 fn abandon_rivals(context: &Context, name: &str) -> Result<(), ErrorReport> {
     let own = task::current(name);
-    let resumed = own.as_ref().and_then(Task::previous).map(|it| &it.id);
-    for it in task::unfinished(context)? {
-        let fills = matches!(it.kind, TaskKind::Restore | TaskKind::Protect);
-        let is_rival = fills && it.resource == name && Some(&it.id) != resumed;
-        if is_rival && it.is_interrupted() && !it.needs_recovery() {
+    let resumed = own
+        .as_ref()
+        .and_then(Task::previous)
+        .map(|record| &record.id);
+    for other in task::unfinished(context)? {
+        let fills = matches!(other.kind, TaskKind::Restore | TaskKind::Protect);
+        let is_rival = fills && other.resource == name && Some(&other.id) != resumed;
+        if is_rival && other.is_interrupted() && !other.needs_recovery() {
             let abandon = |node| {
-                let (id, dry_run) = (it.id.clone(), false);
+                let (id, dry_run) = (other.id.clone(), false);
                 task::request(context, node, TaskRequest::Abandon { id, dry_run })
             };
-            // Its host may run an older version by now.
-            abandon(Some(&it.node)).or_else(|_| abandon(None))?;
-            let id = &it.id;
+            // If the task's own host refuses or is away, the local daemon abandons it.
+            abandon(Some(&other.node)).or_else(|_| abandon(None))?;
+            let id = &other.id;
             context.tell_result(&format!(
                 "task {id} is abandoned: it was to create {name}, too"
             ));
