@@ -15,19 +15,18 @@ use serde::{Deserialize, Serialize};
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, PartReport};
 use twinblk_host::config::{Config, ResourceConfig};
-use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::libvirt::defined::{Defined, definitions, uses};
 use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{disk_identity, files, lvm, overlay};
-use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk, sources, state_files};
+use twinblk_policy::guests::definition::{Inventory, WritableDisk, sources, state_files};
 
 use crate::context::Context;
-use crate::tasks::guest::defined::{is_export_of, local_export};
+use crate::tasks::guest::defined::{is_export_of, local_export, source_name};
 use crate::tasks::hosts::worker_config;
 use crate::tasks::provision::part_report;
 use crate::tasks::replica::create_md::{check_no_user, failed, is_device};
-use crate::tasks::resource::uses_path;
+use crate::tasks::resource::{data_disks, own_superblock, uses_path};
 
 /// A domain, file or disk of the guest on one host. The worker reports each item as JSON in one line of its steps.
 #[derive(Serialize, Deserialize)]
@@ -105,20 +104,16 @@ pub(crate) fn delete_part(
     let all = definitions(&libvirt, &[Xml::Next, Xml::Live])?;
     let own =
         guest_among(&all, name, domain).map_err(|obstacle| obstacle.report(domain, resource))?;
-    let others = Vec::from_iter(
-        all.iter()
-            .filter(|other| own.is_none_or(|own| own.domain != other.domain)),
-    );
+    let is_other = |other: &&Defined| own.is_none_or(|own| own.domain != other.domain);
+    let others = Vec::from_iter(all.iter().filter(is_other));
     for other in &others {
         if lies_on_export(&libvirt, other, name)? {
             return Err(DeletionBlocker::OtherUser(&other.domain).report(domain, resource));
         }
     }
     if others.iter().any(|other| other.domain == domain) {
-        items.push(Item::new(
-            format!("the domain {domain}"),
-            Some(Kept::Foreign),
-        ));
+        let namesake = format!("the domain {domain}");
+        items.push(Item::new(namesake, Some(Kept::Foreign)));
     }
     let host = Host {
         config,
@@ -136,20 +131,15 @@ pub(crate) fn delete_part(
             items.push(host.delete(&path, is_proven)?);
         }
     }
-    Ok(part_report(
-        0,
-        items
-            .iter()
-            .map(|item| serde_json::json!(item).to_string())
-            .collect(),
-    ))
+    let lines = items.iter().map(|item| serde_json::json!(item).to_string());
+    Ok(part_report(0, lines.collect()))
 }
 
-/// Whether the guest writes to this disk through a socket of `resource`. Another server may have an export of that name.
+/// Whether the guest writes to this disk through a socket of `resource`. Another server may have an export of that
+/// name.
 pub(super) fn writes_to(disk: &WritableDisk, resource: &str) -> bool {
-    let export = disk
-        .source
-        .as_ref()
+    let source = disk.source.as_ref();
+    let export = source
         .filter(|source| is_export_of(source, resource))
         .and_then(local_export);
     export.is_some_and(|(name, socket)| {
@@ -157,7 +147,8 @@ pub(super) fn writes_to(disk: &WritableDisk, resource: &str) -> bool {
     })
 }
 
-/// Whether an overlay of the guest has a volume of `resource` as its backing file. Only the image says so while it is off.
+/// Whether an overlay of the guest has a volume of `resource` as its backing file. Only the image says so while it is
+/// off.
 fn lies_on_export(libvirt: &Libvirt, guest: &Defined, resource: &str) -> Result<bool, ErrorReport> {
     let images = libvirt.images_of(&sources(&guest.xml).unwrap_or_default())?;
     let mut names = images
@@ -214,39 +205,30 @@ impl Host<'_> {
     /// kept.
     fn undefine(&self, own: &Defined) -> Result<Vec<Item>, ErrorReport> {
         let Inventory { uuid, disks, .. } = Inventory::of(&own.xml).unwrap_or_default();
-        let mut items = vec![Item::new(
-            format!(
-                "the domain {} ({uuid}), with any TPM state and saved memory",
-                own.domain
-            ),
-            None,
-        )];
+        let name = &own.domain;
+        let domain = format!("the domain {name} ({uuid}), with any TPM state and saved memory");
+        let mut items = vec![Item::new(domain, None)];
         let nvram_of = |defined: &Defined| state_files(&defined.xml).ok()?.nvram;
         let mut keeps_nvram = true;
         if let Some(nvram) = nvram_of(own) {
             let shares = |other: &&&Defined| {
                 other.xml.contains(&nvram) || nvram_of(other).as_ref() == Some(&nvram)
             };
-            let kept = self
-                .others
-                .iter()
-                .find(shares)
-                .map(|other| Kept::Shared(other.domain.clone()));
+            let sharer = self.others.iter().find(shares);
+            let kept = sharer.map(|other| Kept::Shared(other.domain.clone()));
             keeps_nvram = kept.is_some();
             items.push(Item::new(&nvram, kept));
         }
         for source in disks.iter().filter_map(|disk| disk.source.as_ref()) {
-            let (Source::Path(place)
-            | Source::Export { name: place, .. }
-            | Source::Volume { volume: place, .. }) = source;
             if !is_export_of(source, &self.resource.name) {
-                items.push(Item::new(place, Some(Kept::Foreign)));
+                items.push(Item::new(source_name(source), Some(Kept::Foreign)));
             }
         }
         if !self.dry_run {
+            let has_persistent_tpm = own.xml.contains("persistent_state='yes'");
             self.libvirt
                 .domain(&uuid)
-                .delete(keeps_nvram, own.xml.contains("persistent_state='yes'"))?;
+                .delete(keeps_nvram, has_persistent_tpm)?;
         }
         Ok(items)
     }
@@ -254,17 +236,15 @@ impl Host<'_> {
     /// The disks, each with whether it is provably the resource's. The one with the metadata is the last.
     fn disks(&self) -> Vec<(PathBuf, bool)> {
         let meta = self.resource.meta(self.node);
-        let ids = replica_ids_in(self.resource, &meta);
-        let own = superblock_in(&meta)
-            .filter(|found| found.node == self.node && ids.contains(&found.resource));
-        let mut disks = Vec::from_iter(self.resource.volumes.iter().rev().map(|volume| {
-            let disk = volume.replica(self.node).disk.clone();
-            let identity = disk_identity::at(&disk);
-            (
-                disk,
-                identity.is_known() && own.iter().any(|own| own.devices.contains(&identity)),
-            )
-        }));
+        let own = own_superblock(self.resource, self.node);
+        let is_recorded = |disk: &Path| {
+            let identity = disk_identity::at(disk);
+            identity.is_known() && own.iter().any(|own| own.devices.contains(&identity))
+        };
+        let paths = data_disks(self.resource, self.node);
+        let mut disks = Vec::from_iter(paths.map(|disk| (disk.clone(), is_recorded(disk))));
+        // Internal metadata are on the first disk.
+        disks.reverse();
         disks.extend((!meta.is_internal()).then_some((meta.path, own.is_some())));
         disks
     }
@@ -277,30 +257,20 @@ impl Host<'_> {
                 return Ok(Some(Kept::Shared(other.domain.clone())));
             }
         }
-        let has_it = |other: &&ResourceConfig| {
-            other.name != self.resource.name && uses_path(other, self.node, path)
-        };
-        let device = std::fs::metadata(path)
-            .map_err(|error| failed(path, &error))?
-            .rdev();
-        Ok(
-            match (
-                self.config.resources.iter().find(has_it),
-                lvm::Volume::of(path),
-            ) {
-                (Some(other), _) => Some(Kept::Shared(other.name.clone())),
-                _ if !is_proven => Some(Kept::Unproven),
-                (None, None) if is_device(path) || path.is_symlink() => Some(Kept::NotDeletable),
-                // During a dry run, twinblk's own snapshots still exist.
-                (None, Some(_))
-                    if !self.dry_run
-                        && disk_identity::has_snapshot(&disk_identity::sysfs(device)) =>
-                {
-                    Some(Kept::HasSnapshots)
-                }
-                (None, _) => None,
-            },
-        )
+        let metadata = std::fs::metadata(path).map_err(|error| failed(path, &error))?;
+        let resources = self.config.resources.iter();
+        let mut others = resources.filter(|other| other.name != self.resource.name);
+        if let Some(other) = others.find(|other| uses_path(other, self.node, path)) {
+            return Ok(Some(Kept::Shared(other.name.clone())));
+        }
+        let has_snapshot = || disk_identity::has_snapshot(&disk_identity::sysfs(metadata.rdev()));
+        Ok(match lvm::Volume::of(path) {
+            _ if !is_proven => Some(Kept::Unproven),
+            None if is_device(path) || path.is_symlink() => Some(Kept::NotDeletable),
+            // During a dry run, twinblk's own snapshots still exist.
+            Some(_) if !self.dry_run && has_snapshot() => Some(Kept::HasSnapshots),
+            _ => None,
+        })
     }
 
     fn delete(&self, path: &Path, is_proven: bool) -> Result<Item, ErrorReport> {

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use replicator::types::ResourceId;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, GuestPart, RemoveStep, TaskKind, Verb};
 use twinblk_host::config::ResourceConfig;
@@ -27,7 +28,7 @@ use crate::tasks::config::apply::{apply_resource, check_resource};
 use crate::tasks::config::guest_rules;
 use crate::tasks::guest::disk::check_name;
 use crate::tasks::hosts::Hosts;
-use crate::tasks::provision::{known, lines_of, request_part, substep_context};
+use crate::tasks::provision::{known, lines_of, quiet_substep_context, request_part};
 use crate::tasks::resource::is_primary;
 use crate::tasks::task::{self, Intent, Task};
 use crate::tasks::{disk_guard, snapshot};
@@ -135,12 +136,9 @@ pub(crate) fn delete_guest(context: &Context, arguments: &GuestDelete) -> Result
             deletion.confirm(task, &steps, arguments.yes_lose.as_deref())?;
         }
         let mut kept = Vec::new();
+        let repeat = |report: ErrorReport| report.next("run the command again to continue");
         task.perform(&steps, |step| deletion.carry_out(step, &mut kept))
-            .map_err(|failure| {
-                amend(failure, |report| {
-                    report.next("run the command again to continue")
-                })
-            })?;
+            .map_err(|failure| amend(failure, repeat))?;
         let rest = if kept.is_empty() {
             "and their names are free"
         } else {
@@ -148,10 +146,7 @@ pub(crate) fn delete_guest(context: &Context, arguments: &GuestDelete) -> Result
         };
         let message =
             format!("{domain} and {name} are deleted on both hosts, {rest}; backups stay");
-        context.tell_as(
-            serde_json::json!({ "resource": name, "kept": kept }),
-            &message,
-        )
+        context.tell_as(json!({ "resource": name, "kept": kept }), &message)
     })
 }
 
@@ -188,10 +183,8 @@ fn survey<'a>(hosts: &'a Hosts<'_>, name: &str) -> Result<Vec<(&'a str, NodeAnsw
 fn resource_of(hosts: &Hosts<'_>, domain: &str) -> Result<String, ErrorReport> {
     let all = || hosts.config.resources.iter();
     let is_named = |resource: &&ResourceConfig| {
-        resource
-            .guest
-            .iter()
-            .any(|table| table.domain == domain && table.service.is_none())
+        let table = resource.guest.as_ref();
+        table.is_some_and(|table| table.domain == domain && table.service.is_none())
     };
     if let Some(resource) = all().find(is_named) {
         return Ok(resource.name.clone());
@@ -229,9 +222,7 @@ fn resource_of(hosts: &Hosts<'_>, domain: &str) -> Result<String, ErrorReport> {
 impl<'a> Deletion<'a> {
     /// The remaining steps, each with its description. Refuses a resource that has clients.
     fn plan(&self) -> Result<Vec<(Step<'a>, String)>, ErrorReport> {
-        let Self {
-            hosts, name, found, ..
-        } = *self;
+        let (hosts, name, found) = (self.hosts, self.name, self.found);
         let (mut steps, mut deletions) = (Vec::new(), Vec::new());
         for (node, status) in statuses(found) {
             let items = self.delete_on(node, true)?;
@@ -240,10 +231,8 @@ impl<'a> Deletion<'a> {
             if status.volumes.iter().any(|volume| volume.nbd_clients > 0)
                 || !status.idle_clients.is_empty()
             {
-                let (what, why) = (
-                    format!("{} is not deleted", self.domain),
-                    format!("{name} is in use on {node}"),
-                );
+                let what = format!("{} is not deleted", self.domain);
+                let why = format!("{name} is in use on {node}");
                 let next =
                     format!("end its clients; to see them: twinadm status {name} -v --node {node}");
                 return Err(Code::StillServed.error(what, why).next(next));
@@ -254,11 +243,8 @@ impl<'a> Deletion<'a> {
         }
         // If only one host still knows the resource, an interrupted run is past these steps already.
         if found.len() == 2 {
-            if let Some(table) = hosts
-                .config
-                .resource(name)
-                .and_then(|own| own.guest.as_ref())
-            {
+            let configured = hosts.config.resource(name);
+            if let Some(table) = configured.and_then(|own| own.guest.as_ref()) {
                 for other in guest_rules::naming(&hosts.config, &[&table.domain]) {
                     check_resource(hosts.context, &other.name)?;
                     let text = format!(
@@ -280,21 +266,17 @@ impl<'a> Deletion<'a> {
                 steps.push((Step::RemoveSnapshot(snapshot), text));
             }
         }
-        steps.extend(
-            found
-                .first()
-                .map(|_| (Step::End, super::Step::End.text(name))),
-        );
+        if !found.is_empty() {
+            steps.push((Step::End, super::Step::End.text(name)));
+        }
         steps.extend(deletions);
         for (node, _) in found {
             // Erasing matters only if the metadata's file or volume is kept, so the step has no description.
             steps.push((Step::Remove(node, RemoveStep::Erase), String::new()));
         }
         for (node, _) in found {
-            steps.push((
-                Step::Remove(node, RemoveStep::Forget),
-                super::Step::OnNode(node, RemoveStep::Forget).text(name),
-            ));
+            let text = super::Step::OnNode(node, RemoveStep::Forget).text(name);
+            steps.push((Step::Remove(node, RemoveStep::Forget), text));
         }
         Ok(steps)
     }
@@ -324,10 +306,8 @@ impl<'a> Deletion<'a> {
         typed: Option<&str>,
     ) -> Result<(), Failure> {
         let (context, domain, view) = (self.hosts.context, self.domain, self.view());
-        if task
-            .data(CONSENT)?
-            .is_some_and(|earlier: Consent| earlier.covers(self.stage(), &losses(plan)))
-        {
+        let earlier: Option<Consent> = task.data(CONSENT)?;
+        if earlier.is_some_and(|earlier| earlier.covers(self.stage(), &losses(plan))) {
             return Ok(());
         }
         let confirmation = format!("{}@{view}", self.name);
@@ -351,13 +331,8 @@ impl<'a> Deletion<'a> {
         }
         // This command's own demotion will raise the view's number by one.
         let view = view + u64::from(matches!(self.stage(), Stage::Served));
-        Ok(task.set_data(
-            CONSENT,
-            &Consent {
-                view,
-                losses: losses(plan),
-            },
-        )?)
+        let losses = losses(plan);
+        Ok(task.set_data(CONSENT, &Consent { view, losses })?)
     }
 
     fn delete_on(&self, node: &str, dry_run: bool) -> Result<Vec<Item>, ErrorReport> {
@@ -374,10 +349,7 @@ impl<'a> Deletion<'a> {
 
     /// Performs one step, and appends the items that it has not deleted to `kept`.
     fn carry_out(&self, step: &Step<'_>, kept: &mut Vec<String>) -> Result<(), Failure> {
-        let quiet = &Context {
-            quiet: true,
-            ..substep_context(self.hosts.context)
-        };
+        let quiet = &quiet_substep_context(self.hosts.context);
         let (name, resource, force) = (self.name, self.name.to_owned(), false);
         match *step {
             Step::Demote(node) => {

@@ -8,7 +8,7 @@
 //! view is the point of no return. After it no node serves the resource again, not even one that was away, and every
 //! other step can be repeated. What such a node still has is a "left-over", which `--left-over` removes.
 //!
-//! This file has the command, and the part that each node runs in a worker ([`run_remove_part`]). The disks and their
+//! This file has the command, and the part that each node runs in a worker ([`run_part`]). The disks and their
 //! data are kept; `guest delete` ([`guest`]) deletes them, too.
 
 mod belongings;
@@ -24,7 +24,6 @@ use twinblk_api::{
     Code, ErrorReport, PartReport, RemoveStep, ResourceStatus, TaskKind, Verb, exit,
 };
 use twinblk_host::config::{Config, ResourceConfig};
-use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::{disk_guard, lvm};
 
@@ -41,11 +40,12 @@ use crate::tasks::config::adjust::apply_files;
 use crate::tasks::config::edit::take_out;
 use crate::tasks::config::guest_rules;
 use crate::tasks::guest::defined::defined_with_export;
-use crate::tasks::provision::{answer, answering, known, part_report, request_part};
+use crate::tasks::provision::{answering, known, part_report, request_part};
 use crate::tasks::replica::create_md::is_device;
 use crate::tasks::replica::metadata::erase_replica;
-use crate::tasks::resource::replica_paths;
-use crate::tasks::task::{self, Intent, Task};
+use crate::tasks::resource::{data_disks, own_superblock, replica_paths};
+use crate::tasks::snapshot::check_no_snapshots;
+use crate::tasks::task::{self, Intent, Task, with_texts};
 
 /// A key in the task's record, set once the voters have recorded the end and a node has erased its metadata. After the
 /// last step nothing else shows that the resource existed.
@@ -72,10 +72,9 @@ fn statuses<'a>(found: &'a Survey<'a>) -> impl Iterator<Item = (&'a str, &'a Res
 }
 
 fn absent<'a>(found: &'a Survey<'a>) -> impl Iterator<Item = &'a str> {
-    let away = found
+    found
         .iter()
-        .filter(|node| matches!(node.1, NodeAnswer::Away));
-    away.map(|(node, _)| *node)
+        .filter_map(|(node, answer)| matches!(answer, NodeAnswer::Away).then_some(*node))
 }
 
 /// The newest view that a node knows, and that node's status.
@@ -93,6 +92,7 @@ pub(crate) fn remove(context: &Context, arguments: &cli::Remove) -> Result<u8, F
     task::run(context, intent, |task| run(context, task, arguments))
 }
 
+/// Asks both nodes, makes the checks, gets the confirmation, and performs the steps.
 fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Failure> {
     let name = &arguments.resource;
     let config = context.load_config()?.config;
@@ -122,12 +122,10 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
         true => check_left_over(name, &found)?,
         false => check(name, &found, arguments.yes_lose.as_deref())?,
     }
-    let there = found
-        .iter()
-        .filter(|(_, it)| !matches!(it, NodeAnswer::Away));
-    let nodes: Vec<&str> = there.map(|(node, _)| *node).collect();
+    let mut nodes = Vec::from_iter(found.iter().map(|(node, _)| *node));
+    nodes.retain(|node| absent(&found).all(|away| away != *node));
     for node in &nodes {
-        crate::tasks::snapshot::check_no_snapshots(context, node, name)?;
+        check_no_snapshots(context, node, name)?;
     }
     if !context.dry_run && !arguments.left_over {
         ask_for_yes(context, name, &found, arguments.yes_lose.as_deref())?;
@@ -135,8 +133,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
     if context.dry_run && !arguments.left_over {
         end(context, name, &found)?;
     }
-    let steps = plan(&nodes, arguments.left_over).into_iter();
-    let steps: Vec<_> = steps.map(|it| (it, it.text(name))).collect();
+    let steps = with_texts(plan(&nodes, arguments.left_over), |step| step.text(name));
     let mut may_be_newest = false;
     task.perform(&steps, |step| match *step {
         Step::End => end(context, name, &found),
@@ -157,6 +154,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
     Ok(exit::OK)
 }
 
+/// Prints the result, with what is left to the administrator: the disks, other guests' rules, and an absent node.
 fn tell_removed(
     context: &Context,
     config: &Config,
@@ -165,7 +163,7 @@ fn tell_removed(
     may_be_newest: bool,
 ) {
     context.tell_result(&format!("{name}: removed; its name can be used again"));
-    if let Some([volume]) = config.resource(name).map(|it| it.volumes.as_slice()) {
+    if let Some([volume]) = config.resource(name).map(|own| own.volumes.as_slice()) {
         let disk = |node: &str| {
             let replica = volume.replica(config.node_id(node)?);
             Some(replica.disk.display().to_string())
@@ -186,15 +184,16 @@ fn tell_removed(
         }
     }
     for node in absent(found) {
+        let copy = format!("its copy of {name} will never be served again");
         context.tell_result(&format!(
-                "{node} is away: its copy of {name} will never be served again; to remove that once {node} is back: \
-                 twinadm remove {name} --left-over"));
+    "{node} is away: {copy}; to remove that once {node} is back: twinadm remove {name} --left-over"
+));
     }
 }
 
 /// Refuses `--node`: there is no removal on one node alone.
 fn check_no_node(context: &Context, here: &str) -> Result<(), ErrorReport> {
-    let Some(node) = context.node.as_ref().filter(|it| *it != here) else {
+    let Some(node) = context.node.as_ref().filter(|node| *node != here) else {
         return Ok(());
     };
     let what = format!("a resource is removed on both nodes, not on {node} alone");
@@ -265,7 +264,7 @@ fn absent_node_error(name: &str, away: &str) -> ErrorReport {
     let what = format!("{name} is not removed");
     let why =
         format!("it is in no file here, and {away}, which is away, may have the latest writes");
-    Code::NodeUnreachable.error( what, why)
+    Code::NodeUnreachable.error(what, why)
         .next(format!("bring {away} back, then: twinadm remove {name}"))
         .next(format!(
             "or put {name} back into the files and run twinadm adjust; this then says what would be lost: twinadm \
@@ -276,7 +275,7 @@ fn absent_node_error(name: &str, away: &str) -> ErrorReport {
 /// Refuses `--left-over` if a resource has this name. Each node's own voter is asked again before anything is erased.
 fn check_left_over(name: &str, found: &Survey<'_>) -> Result<(), ErrorReport> {
     let mut known = statuses(found);
-    let Some((node, view)) = known.find_map(|(node, it)| Some((node, it.view?))) else {
+    let Some((node, view)) = known.find_map(|(node, status)| Some((node, status.view?))) else {
         return Ok(());
     };
     let what = format!("{name} is not a left-over");
@@ -290,7 +289,7 @@ fn check_left_over(name: &str, found: &Survey<'_>) -> Result<(), ErrorReport> {
 fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), ErrorReport> {
     let again = format!("then: twinadm remove {name}");
     for (node, status) in statuses(found) {
-        let clients: u32 = status.volumes.iter().map(|it| it.nbd_clients).sum();
+        let clients: u32 = status.volumes.iter().map(|volume| volume.nbd_clients).sum();
         let serves = status.role == Some(Role::Primary);
         let idle = &status.idle_clients;
         if !serves && clients == 0 && idle.is_empty() {
@@ -353,7 +352,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
         "in view {view} only the disk of {only} is in sync, and afterwards nothing records which of the two is the \
          good one"
     );
-    Err(Code::LastGoodCopy.error( what, why)
+    Err(Code::LastGoodCopy.error(what, why)
         .next(format!(
             "to make both disks equal first: twinadm up {name} on both nodes, twinadm primary {name} --node {only}, \
              twinadm wait-sync {name}, twinadm secondary {name} --node {only}"
@@ -361,7 +360,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
         .next(format!("if nothing on it is needed: twinadm remove {name} --yes-lose={word}")))
 }
 
-/// Asks for a yes: one mistyped name must not remove the disk of a guest that is off for the weekend.
+/// Requires a confirmation, since a mistyped name could otherwise remove the resource of a guest that is merely off.
 fn ask_for_yes(
     context: &Context,
     name: &str,
@@ -403,7 +402,7 @@ fn kept_disk_messages(
              that you do not need, then, with the other one: twinadm adopt {name} --source NODE:DISK"
         )];
     }
-    let counts = |node: &str| newest.in_sync.iter().any(|it| it == node);
+    let counts = |node: &str| newest.in_sync.iter().any(|other| other == node);
     let served = |node: &str| newest.view_primary.as_deref() == Some(node);
     let (good, old): (Vec<_>, Vec<_>) = disks.iter().partition(|(node, _)| counts(node));
     let best = good.iter().find(|(node, _)| served(node)).or(good.first());
@@ -422,7 +421,8 @@ fn kept_disk_messages(
 /// Ends the resource through the node that served it last: only that node, or a hold, can prove that no node serves
 /// it.
 fn end(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), Failure> {
-    let served = statuses(found).find(|(node, it)| it.view_primary.as_deref() == Some(node));
+    let served =
+        statuses(found).find(|(node, status)| status.view_primary.as_deref() == Some(node));
     let node = served.or_else(|| statuses(found).next());
     node.map_or(Ok(()), |(node, _)| end_on(context, node, name))
 }
@@ -437,7 +437,7 @@ fn end_on(context: &Context, node: &str, name: &str) -> Result<(), Failure> {
     }
 }
 
-/// The commands that would delete the disks, for people: `remove` never runs `lvremove` or `rm` itself.
+/// The shell commands with which the administrator can delete the disks: `remove` never runs `lvremove` or `rm` itself.
 fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
     let paths: BTreeSet<&Path> = replica_paths(resource, node).map(AsRef::as_ref).collect();
     let mut commands = ["lvremove", "wipefs -a", "rm"].map(|verb| vec![verb.to_owned()]);
@@ -454,15 +454,12 @@ fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
     Vec::from_iter(needed.map(|words| words.join(" "))).join("; ")
 }
 
-/// One node's part of `remove`, run by its daemon. The answer has the form of the control socket.
-///
-/// # Errors
-/// If nobody reads the answer.
-pub(crate) fn run_remove_part(
+/// One node's part of `remove`, which its daemon runs in a worker.
+pub(crate) fn run_part(
     context: &Context,
     name: &str,
     step: RemoveStep,
-) -> Result<u8, Failure> {
+) -> Result<PartReport, ErrorReport> {
     let step = match step {
         RemoveStep::Erase => erase,
         RemoveStep::Forget => forget,
@@ -475,17 +472,14 @@ pub(crate) fn run_remove_part(
             Code::PartFailed.error(what, why)
         }
     };
-    answer(context, |quiet| step(quiet, name).map_err(explain))
+    step(context, name).map_err(explain)
 }
 
 /// Whether the disks of this node may hold data that no other disk has, according to their metadata: a guest wrote to
 /// them directly, or they had data when the resource was new, and nobody has said that these may be lost.
 fn may_be_newest(resource: &ResourceConfig, node: NodeId) -> bool {
-    let meta = &resource.meta(node);
-    // The metadata may still name volumes that have left the resource.
-    let names = replica_ids_in(resource, meta);
-    let own = superblock_in(meta).filter(|it| it.node == node && names.contains(&it.resource));
-    own.is_some_and(|it| it.has_outside_writes() || it.is_protected())
+    let own = own_superblock(resource, node);
+    own.is_some_and(|own| own.has_outside_writes() || own.is_protected())
 }
 
 /// Takes this node's replica down and erases its metadata. The report says what remains: the disks, and any domain that
@@ -494,7 +488,7 @@ fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
     let here = context.local_node();
     let mut report = part_report(0, Vec::new());
     let steps = &mut report.steps;
-    if known(context, name, &here)?.is_some_and(|it| it.up) {
+    if known(context, name, &here)?.is_some_and(|status| status.up) {
         let down = Verb::Down {
             resource: name.to_owned(),
             force: false,
@@ -510,13 +504,10 @@ fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
         if report.may_be_newest {
             steps.push("its disks may have data that no other disk has".to_owned());
         }
-        let replicas = resource
-            .volumes
-            .iter()
-            .map(|volume| volume.replica(node).disk.clone());
+        let disks = Vec::from_iter(data_disks(resource, node).cloned());
         let (libvirt, what) = (Libvirt::of(config.node(node)), "the disks are kept");
         steps.push(
-            match disk_guard::check_unused(&libvirt, &Vec::from_iter(replicas), None, what) {
+            match disk_guard::check_unused(&libvirt, &disks, None, what) {
                 Ok(()) => format!(
                     "{what}; if nothing on them is needed any more: {}",
                     disks_left(resource, node)
@@ -524,21 +515,32 @@ fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
                 Err(refusal) => format!("{what}; do not delete them: {}", refusal.why),
             },
         );
-        let named = resource
-            .guest
-            .as_ref()
-            .filter(|guest| guest.service.is_none());
-        // The empty name exempts no domain from the search.
-        match defined_with_export(config.node(node), name, "") {
-            Ok(Some(other)) if named.is_none_or(|guest| guest.domain != other) => steps.push(format!("{other} is still defined with {name}, and cannot start any more")),
-            Ok(guest) => steps.extend(guest.map(|guest| format!(
-                "{guest} stays defined; to delete it with its UEFI variables and TPM state, on {here}: virsh undefine --nvram {}",
-                quoted(&guest)
-            ))),
-            Err(report) => steps.extend(named.map(|guest| format!("{} may still be defined: {}", guest.domain, report.why))),
-        }
+        steps.extend(domain_left(&config, resource, node));
     }
     Ok(report)
+}
+
+/// The message about a libvirt domain of this node that is still defined with the removed resource.
+fn domain_left(config: &Config, resource: &ResourceConfig, node: NodeId) -> Option<String> {
+    let (name, here) = (&resource.name, config.node_name(node));
+    let own = resource.guest.iter().find(|guest| guest.service.is_none());
+    // The empty name exempts no domain from the search.
+    let domain = match defined_with_export(config.node(node), name, "") {
+        Ok(domain) => domain?,
+        Err(report) => {
+            return Some(format!(
+                "{} may still be defined: {}",
+                own?.domain, report.why
+            ));
+        }
+    };
+    Some(match own.is_some_and(|guest| guest.domain == domain) {
+        true => format!(
+            "{domain} stays defined; to delete it with its UEFI variables and TPM state, on {here}: virsh undefine --nvram {}",
+            quoted(&domain)
+        ),
+        false => format!("{domain} is still defined with {name}, and cannot start any more"),
+    })
 }
 
 /// Takes the resource out of this node's files, and has the daemon drop it.

@@ -1,5 +1,8 @@
-//! Chooses where the metadata of a replica are kept: beside its disk, never on it, and not where DRBD has its
-//! own.
+//! Chooses the default place for a replica's metadata: `DISK.md` beside its first disk. That is a logical volume beside
+//! a logical volume, and a file beside a file. For any other device, such as a partition, it is a file in
+//! `/var/lib/twinblk`.
+//!
+//! The metadata are never put on the disk itself, where they could overwrite data, or the metadata of DRBD.
 
 use std::path::Path;
 

@@ -3,5 +3,5 @@
 pub(crate) mod beside;
 pub(crate) mod create_md;
 pub(crate) mod metadata;
+pub(crate) mod ownership;
 mod wanted;
-pub(crate) mod whose;

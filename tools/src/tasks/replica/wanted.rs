@@ -72,6 +72,12 @@ impl Wanted {
         self.label.clone()
     }
 
+    /// The bytes of all volumes and of the holes that removed ones have left; `None` if a volume has no `size`.
+    pub(super) fn configured_bytes(&self) -> Option<u64> {
+        let sizes = self.volumes.iter().map(|volume| Some(volume.size?.0));
+        Some(sizes.sum::<Option<u64>>()? + self.row.hole_blocks().bytes().0)
+    }
+
     /// Whether the superblock is that of this replica.
     pub(crate) fn fits(&self, superblock: &Superblock) -> bool {
         self.is(superblock.resource, superblock.volume, superblock.node)
@@ -81,7 +87,7 @@ impl Wanted {
         self.names.contains(&resource) && (volume, node) == (self.volume, self.node)
     }
 
-    /// Its disks, each with its place in the row.
+    /// Its disks, each with its volume's position in `row`.
     pub(super) fn disks(&self) -> impl Iterator<Item = (usize, &PathBuf)> {
         let disks = self.volumes.iter().map(|volume| &volume.disk);
         self.row.disk_places().zip(disks)

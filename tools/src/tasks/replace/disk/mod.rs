@@ -14,7 +14,7 @@ mod switch;
 
 use std::path::{Path, PathBuf};
 
-use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationProtocol, Role};
+use replicator::types::{ConnectionState, DiskState, ReplicationProtocol, Role};
 use serde_json::json;
 use twinblk_api::text::quoted;
 use twinblk_api::{
@@ -37,11 +37,12 @@ use crate::tasks::clear_text::{cipher_of_replaced, cipher_of_replica};
 use crate::tasks::exposure::{Location, check_stays_encrypted};
 use crate::tasks::hosts::Hosts;
 use crate::tasks::provision::new_replica::{NewReplicaDisks, check_sizes, replica_order_for};
+use crate::tasks::provision::relocation::is_selected;
 use crate::tasks::receipt::Receipt;
 use crate::tasks::replica::create_md;
 use crate::tasks::replica::create_md::Forget;
-use crate::tasks::replica::metadata::{DataSummary, worth};
-use crate::tasks::resource::{is_primary, status_of};
+use crate::tasks::replica::metadata::{DataSummary, data_summary};
+use crate::tasks::resource::{data_disks, is_primary, status_of};
 use crate::tasks::task::{self, Intent, Task};
 
 /// Replaces a disk.
@@ -66,11 +67,7 @@ pub(crate) fn replace_disk(
         }
         let context = context.at(&here);
         let replacement = Replacement::survey(&context, arguments, &again)?;
-        check_files(
-            (&replacement.listed, replacement.hosts.node),
-            replacement.number,
-            new,
-        )?;
+        replacement.check_files(&replacement.listed, new)?;
         if replacement.is_done(task)? {
             return replacement.tell_unchanged();
         }
@@ -86,7 +83,7 @@ struct Replacement<'a> {
     number: Option<u16>,
     /// The resource as the files had it when the command began.
     listed: ResourceConfig,
-    old: Old,
+    old: OldReplica,
     /// Names the replica that the last replacement has made.
     receipt: Receipt,
 }
@@ -102,10 +99,10 @@ impl<'a> Replacement<'a> {
         let listed = local::resource(&hosts.config, named.resource)?.clone();
         named.index_in(listed.volumes.iter().map(|volume| volume.id.0))?;
         context.note(json!({ "resource": listed.name, "node": hosts.here }));
-        let old = Old {
-            replica: worth(&hosts.config, &listed, hosts.node),
+        let old = OldReplica {
+            replica: data_summary(&hosts.config, &listed, hosts.node),
             yes_discard: arguments.yes_discard,
-            again: again.to_owned(),
+            command: again.to_owned(),
         };
         Ok(Self {
             receipt: Receipt::of(context, &TaskKind::ReplaceDisk, &listed.name)?,
@@ -122,23 +119,16 @@ impl<'a> Replacement<'a> {
         let (hosts, name) = (&self.hosts, &self.listed.name);
         let known = status_of(hosts.context, name)?;
         let problems = client::query(hosts.context, rpc::status(Some(name)))?.problems();
-        let listed = self
-            .listed
-            .volumes
-            .iter()
-            .map(|volume| volume.replica(hosts.node).disk.as_path());
+        let listed = data_disks(&self.listed, hosts.node);
+        let old = self.old.replica.as_ref();
         Ok(is_sound(&known, &problems)
             && disk_paths(&known).map(Path::new).eq(listed)
             && task.previous().is_none()
-            && self
-                .old
-                .replica
-                .as_ref()
-                .is_some_and(|own| self.receipt.names(&self.result(&own.id))))
+            && old.is_some_and(|own| self.receipt.names(&self.receipt_text(&own.id))))
     }
 
     /// What the receipt says of the new replica with this id. Replacing another of its volumes is no repetition.
-    fn result(&self, replica: &str) -> String {
+    fn receipt_text(&self, replica: &str) -> String {
         self.number
             .map_or(replica.to_owned(), |number| format!("{replica}/{number}"))
     }
@@ -161,14 +151,14 @@ impl<'a> Replacement<'a> {
     ) -> Result<u8, Failure> {
         let (context, config, name) = (self.hosts.context, &self.hosts.config, &self.listed.name);
         let replica = (wanted, self.hosts.node);
-        check_files(replica, self.number, new)?;
+        self.check_files(wanted, new)?;
         let may_forget = self.check_may_give_up()?;
         let known = status_of(context, name)?;
         check_sizes(&self.listed, &replica_order_for(&known))?;
         self.check_encryption(&known, wanted)?;
-        let typed = (self.old.again.as_str(), &self.arguments.yes_overwrite[..]);
+        let typed = (self.old.command.as_str(), &self.arguments.yes_overwrite[..]);
         let held = Vec::from_iter(disk_paths(&known).filter(|_| known.up).map(PathBuf::from));
-        create_md::judge(context, config, replica, may_forget, &held, typed)?;
+        create_md::precheck(context, config, replica, may_forget, &held, typed)?;
         // With `--pool`, the user has confirmed before the disks were created.
         if !context.dry_run && created.is_none() {
             confirm_working_disk(&self.hosts, &known, new)?;
@@ -189,8 +179,8 @@ impl<'a> Replacement<'a> {
                 Step::Down => Verb::Down { resource, force },
                 Step::CreateMetadata => {
                     switch.run()?;
-                    if let Some(made) = worth(config, wanted, self.hosts.node) {
-                        self.receipt.write(context, &self.result(&made.id));
+                    if let Some(made) = data_summary(config, wanted, self.hosts.node) {
+                        self.receipt.write(context, &self.receipt_text(&made.id));
                     }
                     return Ok(created.map_or(Ok(()), NewReplicaDisks::finish)?);
                 }
@@ -206,35 +196,55 @@ impl<'a> Replacement<'a> {
         Ok(exit::OK)
     }
 
+    /// Refuses a `new` disk that `resource` does not name for this node and the selected volumes.
+    fn check_files(
+        &self,
+        resource: &ResourceConfig,
+        new: &cli::NodeDisk,
+    ) -> Result<(), ErrorReport> {
+        let volumes = resource.volumes.iter();
+        let selected = volumes.filter(|volume| is_selected(volume, self.number));
+        let disks = selected.map(|volume| &volume.replica(self.hosts.node).disk);
+        if disks.clone().any(|disk| *disk == new.path) {
+            return Ok(());
+        }
+        let (name, node, number) = (&resource.name, &new.node, self.number.unwrap_or(0));
+        let label = self
+            .number
+            .map_or(name.clone(), |_| format!("{name}/{number}"));
+        let what = format!(
+            "{} is not the disk of {label} on {node}",
+            new.path.display()
+        );
+        let named = Vec::from_iter(disks.map(|disk| disk.to_string_lossy()));
+        let why = format!("the files say {}", named.join(", "));
+        let (path, disk) = (shell_path(&new.path), new.text());
+        Err(Code::DeviceUnusable.error(what, why).steps([
+            format!("twinadm set {name}.volume.{number}.disk.{node} {path}"),
+            format!("then: twinadm replace-disk {label} {}", quoted(&disk)),
+            format!("or have a disk created: twinadm replace-disk {label} --pool PLACE"),
+        ]))
+    }
+
     /// Refuses a new disk in clear text for an encrypted one. `wanted` is the resource with the new paths.
     fn check_encryption(
         &self,
         known: &ResourceStatus,
         wanted: &ResourceConfig,
     ) -> Result<(), ErrorReport> {
-        let Hosts {
-            context,
-            node,
-            peer,
-            ..
-        } = &self.hosts;
-        let is_replaced = |id: u16| {
-            self.number.is_none_or(|number| number == id) && !self.arguments.decrypt.yes_decrypt
-        };
-        for volume in wanted
-            .volumes
-            .iter()
-            .filter(|volume| is_replaced(volume.id.0))
-        {
-            let new = &volume.replica(*node).disk;
+        if self.arguments.decrypt.yes_decrypt {
+            return Ok(());
+        }
+        let (context, peer) = (self.hosts.context, &self.hosts.peer);
+        let volumes = wanted.volumes.iter();
+        for volume in volumes.filter(|volume| is_selected(volume, self.number)) {
+            let new = &volume.replica(self.hosts.node).disk;
             let attached = known.volumes.iter().find(|own| own.volume == volume.id.0);
-            let old = attached
-                .and_then(|own| own.disk_path.as_ref())
-                .map(PathBuf::from);
+            let old = attached.and_then(|own| own.disk_path.as_deref().map(Path::new));
             // If the path is unchanged, it leads to the new disk by now, and tells nothing about the old one.
             let old = old
                 .filter(|old| old != new)
-                .and_then(|old| disk_encryption::of_disk(&old));
+                .and_then(disk_encryption::of_disk);
             let cipher = cipher_of_replaced(old, || cipher_of_replica(context, peer, &wanted.name));
             check_stays_encrypted(context, &wanted.name, cipher, [Location::here(new)])?;
         }
@@ -266,61 +276,18 @@ fn disk_paths(status: &ResourceStatus) -> impl Iterator<Item = &str> {
     volumes.filter_map(|volume| volume.disk_path.as_deref())
 }
 
-/// Refuses a disk that the files do not name for this node.
-fn check_files(
-    (resource, node): (&ResourceConfig, NodeId),
-    number: Option<u16>,
-    new: &cli::NodeDisk,
-) -> Result<(), ErrorReport> {
-    let disks: Vec<PathBuf> = resource
-        .volumes
-        .iter()
-        .filter(|volume| number.is_none_or(|it| it == volume.id.0))
-        .map(|volume| volume.replica(node).disk.clone())
-        .collect();
-    if disks.contains(&new.path) {
-        return Ok(());
-    }
-    let name = number.map_or(resource.name.clone(), |it| {
-        format!("{}/{it}", resource.name)
-    });
-    let what = format!(
-        "{} is not the disk of {name} on {}",
-        new.path.display(),
-        new.node
-    );
-    let named: Vec<_> = disks.iter().map(|it| it.display().to_string()).collect();
-    let why = format!("the files say {}", named.join(", "));
-    Err(Code::DeviceUnusable
-        .error(what, why)
-        .next(format!(
-            "twinadm set {}.volume.{}.disk.{} {}",
-            resource.name,
-            number.unwrap_or(0),
-            new.node,
-            shell_path(&new.path)
-        ))
-        .next(format!(
-            "then: twinadm replace-disk {name} {}",
-            quoted(&new.text())
-        ))
-        .next(format!(
-            "or have a disk created: twinadm replace-disk {name} --pool PLACE"
-        )))
-}
-
 /// Whether `disk` is in use and up to date. Then the other node's failing disk may be meant. Pure.
 fn is_in_use_and_current(known: &ResourceStatus, disk: &cli::NodeDisk) -> bool {
     let mut volumes = known.volumes.iter();
-    volumes.any(|it| {
-        let path = it.disk_path.as_ref().map(PathBuf::from);
-        it.disk == Some(DiskState::UpToDate) && path.as_ref() == Some(&disk.path)
+    volumes.any(|volume| {
+        let path = volume.disk_path.as_ref().map(PathBuf::from);
+        volume.disk == Some(DiskState::UpToDate) && path.as_ref() == Some(&disk.path)
     })
 }
 
 /// Whether the replica is in use, and all its disks are up to date. Pure.
 fn is_current(status: &ResourceStatus) -> bool {
-    let up_to_date = |it: &VolumeStatus| it.disk == Some(DiskState::UpToDate);
+    let up_to_date = |volume: &VolumeStatus| volume.disk == Some(DiskState::UpToDate);
     !status.volumes.is_empty() && status.volumes.iter().all(up_to_date)
 }
 
@@ -346,12 +313,13 @@ fn is_sound(status: &ResourceStatus, problems: &[Problem]) -> bool {
 
 /// Refuses if the daemon did not take the new path from the files: it would attach the old disk with the new metadata.
 fn check_new_paths_loaded(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> {
-    let is_kept = |it: &&ConfigChange| {
+    let is_kept = |change: &&ConfigChange| {
         let waits = [
             ChangeEffect::WaitsForReplaceDisk,
             ChangeEffect::WaitsForDown,
         ];
-        (it.key.ends_with(".disk") || it.key.ends_with(".meta")) && waits.contains(&it.effect)
+        (change.key.ends_with(".disk") || change.key.ends_with(".meta"))
+            && waits.contains(&change.effect)
     };
     let Some(kept) = changes.iter().find(is_kept) else {
         return Ok(());
@@ -378,7 +346,7 @@ fn confirm_working_disk(
     let peer = &hosts.peer;
     let volumes = hosts.status_on(peer, name).map(|theirs| theirs.volumes);
     let mut counted = volumes.iter().flatten().filter_map(|disk| disk.statistics);
-    let fails = match counted.any(|it| it.read_errors > 0) {
+    let fails = match counted.any(|disk| disk.read_errors > 0) {
         true => ", whose disk has had read errors",
         false => "",
     };
@@ -393,35 +361,37 @@ fn confirm_working_disk(
 }
 
 /// The replica that is given up.
-struct Old {
+struct OldReplica {
     /// What its metadata say about its data, if they can be read.
     replica: Option<DataSummary>,
     /// How many bytes may be lost of what only this replica has.
     yes_discard: Option<u64>,
-    /// The command, to be typed again.
-    again: String,
+    /// The command line, for advice that repeats it.
+    command: String,
 }
 
 /// Whether both replicas were served separately: the peer then has all of its own history, but may never have had
 /// this one's.
-fn have_diverged(known: &ResourceStatus, theirs: Option<&ResourceStatus>, old: &Old) -> bool {
-    let own = old
-        .replica
-        .as_ref()
-        .and_then(|it| it.data_generation.as_ref());
-    let other = theirs.and_then(|it| it.data_generation.as_ref());
-    let peers = known
-        .peers
-        .iter()
-        .chain(theirs.iter().flat_map(|it| &it.peers));
-    peers.into_iter().any(|peer| peer.diverged)
+fn have_diverged(
+    known: &ResourceStatus,
+    theirs: Option<&ResourceStatus>,
+    old: &OldReplica,
+) -> bool {
+    let summary = old.replica.as_ref();
+    let own = summary.and_then(|summary| summary.data_generation.as_ref());
+    let other = theirs.and_then(|status| status.data_generation.as_ref());
+    let mut peers = [known].into_iter().chain(theirs).flat_map(|own| &own.peers);
+    peers.any(|peer| peer.diverged)
         || matches!((own, other), (Some(own), Some(other)) if own != other)
 }
 
 /// After a split brain: refuses unless `--yes-discard` covers all bytes that only the old replica has. If its metadata
 /// are unreadable, `u64::MAX` stands for all of its data.
-fn check_discard(name: &str, here: &str, peer: &str, old: &Old) -> Result<(), ErrorReport> {
-    let bytes = old.replica.as_ref().map_or(u64::MAX, |it| it.marked_bytes);
+fn check_discard(name: &str, here: &str, peer: &str, old: &OldReplica) -> Result<(), ErrorReport> {
+    let bytes = old
+        .replica
+        .as_ref()
+        .map_or(u64::MAX, |replica| replica.marked_bytes);
     if bytes == 0 || old.yes_discard.is_some_and(|most| bytes <= most) {
         return Ok(());
     }
@@ -436,7 +406,10 @@ fn check_discard(name: &str, here: &str, peer: &str, old: &Old) -> Result<(), Er
     Err(Code::WouldDiscard
         .error(what, why)
         .next(format!("look first: twinadm split-brain show {name}"))
-        .next(format!("discard them: {} --yes-discard={size}", old.again)))
+        .next(format!(
+            "discard them: {} --yes-discard={size}",
+            old.command
+        )))
 }
 
 /// Refuses if, as far as is known, no other node has what the old replica holds. `theirs`: the peer's own status, if
@@ -451,14 +424,13 @@ fn check_peer_has_all(
     let name = &known.name;
     let what = format!("the disk of {name} on {here} is not given up");
     if !known.in_sync.iter().any(|node| node == peer) {
-        return Err(only_copy(known, what, peer));
+        return Err(only_copy_error(known, what, peer));
     }
     let again = "then run the command again";
-    let connected = known
-        .peers
-        .iter()
-        .any(|it| it.connection == ConnectionState::Connected);
-    let Some(theirs) = theirs.filter(|it| it.up && (connected || is_split_brain || !known.up))
+    let mut peers = known.peers.iter();
+    let connected = peers.any(|status| status.connection == ConnectionState::Connected);
+    let Some(theirs) =
+        theirs.filter(|theirs| theirs.up && (connected || is_split_brain || !known.up))
     else {
         let why =
             format!("{peer} is not connected, so it is not known whether its copy still exists");
@@ -490,14 +462,10 @@ fn check_peer_has_all(
 }
 
 /// The refusal to give up the only up-to-date replica, with advice for a working and for a lost disk.
-fn only_copy(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
+fn only_copy_error(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
     let name = &known.name;
-    let missing = known
-        .peers
-        .iter()
-        .flat_map(|it| &it.volumes)
-        .filter_map(|volume| volume.out_of_sync_bytes)
-        .sum::<u64>();
+    let volumes = known.peers.iter().flat_map(|status| &status.volumes);
+    let missing: u64 = volumes.filter_map(|own| own.out_of_sync_bytes).sum();
     let lacks = match missing {
         0 => "the latest writes".to_owned(),
         bytes => format!("at least {}", twinblk_api::text::size(bytes)),
@@ -513,7 +481,7 @@ fn only_copy(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
         true => String::new(),
         false => format!("twinadm up {name} && "),
     };
-    Code::OnlyCopyMissing.error( what, why)
+    Code::OnlyCopyMissing.error(what, why)
         .next(format!(
             "if the old disk still works, let {peer} catch up first: {up}twinadm wait-sync {name}"
         ))
@@ -620,14 +588,14 @@ mod tests {
 
     #[test]
     fn what_only_this_replica_has_is_given_up_only_by_its_size() {
-        let mut old = Old {
+        let mut old = OldReplica {
             replica: Some(DataSummary {
                 id: String::new(),
                 data_generation: Some("1".to_owned()),
                 marked_bytes: 8 << 20,
             }),
             yes_discard: None,
-            again: "twinadm replace-disk vm-web kvm-a:/dev/x".to_owned(),
+            command: "twinadm replace-disk vm-web kvm-a:/dev/x".to_owned(),
         };
         let (known, mut theirs) = (down(), healthy().resources.remove(1));
         // An older daemon does not report its data generation.

@@ -1,4 +1,8 @@
-//! `replace-disk --pool`: creates the new disks, and replaces the old ones with them. Those are not deleted.
+//! `twinadm replace-disk --pool`: creates new disks for this node's replica in a pool (a directory or an LVM volume
+//! group), and then replaces the old disks with them, as the plain command does. The old disks are not deleted.
+//!
+//! The usual names may be taken, so numbered *attempts* give other names. The chosen attempt is saved in the task's
+//! record before a disk is created, so that a repeated command continues with the same disks.
 
 use std::path::Path;
 
@@ -7,7 +11,7 @@ use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, TaskKind};
 
 use super::plan::plan;
-use super::{Old, Replacement, confirm_working_disk};
+use super::{OldReplica, Replacement, confirm_working_disk};
 use crate::cli::selector::VolumeName;
 use crate::cli::{self, NodeDisk};
 use crate::client::local;
@@ -35,6 +39,7 @@ pub(crate) fn replace_disk_in_pool(
     })
 }
 
+/// Makes every check before it creates the disks, and then hands over to [`Replacement::run`].
 fn replace(
     context: &Context,
     task: &Task,
@@ -61,11 +66,11 @@ fn replace(
     let candidate = |attempt| {
         let new = pool.relocated(resource, number, attempt);
         let paths = pool.paths(&new, number);
-        let disks =
-            NewReplicaDisks::of(&new, node, &order)?.only(|path| paths.iter().any(|it| it == path));
+        let disks = NewReplicaDisks::of(&new, node, &order)?
+            .only(|path| paths.iter().any(|own| own == path));
         Ok::<_, ErrorReport>((new, paths, disks))
     };
-    // Once the disks exist, their names look taken.
+    // Prefer the saved attempt: once its disks exist, their names look taken.
     let attempt = match task.data(&again)? {
         Some(attempt) => attempt,
         None => first_free(name, |attempt| candidate(attempt)?.2.are_free())?,
@@ -91,20 +96,18 @@ fn replace(
             "{name}: write the new paths into {}, and apply it",
             file.path().display()
         );
-        return put_plan(
-            context,
-            &[creation, vec![release, write, metadata, take]].concat(),
-        );
+        let steps = [creation, vec![release, write, metadata, take]].concat();
+        return put_plan(context, &steps);
     }
     confirm_working_disk(hosts, &known, &on_node(&old_paths[0]))?;
     task.set_data(&again, &attempt)?;
     task.execute(&[creation.join("\n")], |text| {
         text.lines().for_each(|line| context.tell(line));
-        Ok(missing.create()?)
+        Ok(missing.make()?)
     })?;
-    // The question may have taken long.
+    // Survey again, since the confirmation may have taken long.
     let code = survey()?.run(task, &disk, &new, Some(&disks))?;
-    for path in old_paths.iter().filter(|it| !paths.contains(it)) {
+    for path in old_paths.iter().filter(|path| !paths.contains(path)) {
         context.tell(&format!(
             "{name}: {} is no longer used; remove it once the copy has ended",
             path.display()
@@ -126,8 +129,9 @@ fn has_moved(replacement: &Replacement<'_>, place: &str) -> Result<bool, ErrorRe
     Ok(true)
 }
 
-/// Lets only a blank replica go, or an unreadable one whose peer serves. `create-md` sees only the new paths.
-fn check_without_view(hosts: &Hosts<'_>, name: &str, old: &Old) -> Result<(), ErrorReport> {
+/// For a node that does not know which replicas are in sync: refuses unless the old replica never held data, or is
+/// unreadable while the peer serves. `create-md` cannot check that, since it sees only the new paths.
+fn check_without_view(hosts: &Hosts<'_>, name: &str, old: &OldReplica) -> Result<(), ErrorReport> {
     let peer = &hosts.peer;
     let may_go = match &old.replica {
         Some(replica) => replica.data_generation.is_none(),
@@ -144,5 +148,5 @@ fn check_without_view(hosts: &Hosts<'_>, name: &str, old: &Old) -> Result<(), Er
     Err(Code::LastGoodCopy
         .error(what, why)
         .next(format!("on both hosts: twinadm up {name}"))
-        .next(format!("once it is served: {}", old.again)))
+        .next(format!("once it is served: {}", old.command)))
 }

@@ -37,25 +37,16 @@ impl Switch<'_> {
     /// possible.
     pub(super) fn run(&self) -> Result<(), Failure> {
         self.await_removal_from_view();
-        self.check()
+        self.replacement
+            .check_may_give_up()
             .map_err(|refusal| self.bring_old_replica_up(refusal))?;
-        let may_forget = self
-            .apply_new_paths()
-            .map_err(|refusal| self.restore_paths(refusal))?;
-        match create_md::make(
-            self.context(),
-            &self.wanted.name,
-            may_forget,
-            KnownContent::Unknown,
-        ) {
+        let applied = self.apply_new_paths();
+        let may_forget = applied.map_err(|refusal| self.restore_paths(refusal))?;
+        let name = &self.wanted.name;
+        match create_md::make(self.context(), name, may_forget, KnownContent::Unknown) {
             Err(Failure::Report(report)) => Err(self.with_unused_replica_advice(*report).into()),
             made => made.map(drop),
         }
-    }
-
-    /// Refuses unless the peer has all data. Returns which existing metadata may be overwritten.
-    fn check(&self) -> Result<Forget, ErrorReport> {
-        self.replacement.check_may_give_up()
     }
 
     fn context(&self) -> &Context {
@@ -68,9 +59,9 @@ impl Switch<'_> {
         let Hosts { here, peer, .. } = &self.replacement.hosts;
         let primary = if is_primary(&self.before) { here } else { peer };
         let ask = || status_of(&self.context().at(primary), &self.wanted.name);
-        let counts_on_it = |status| is_primary(&status) && status.in_sync.contains(here);
+        let is_listed = |status| is_primary(&status) && status.in_sync.contains(here);
         // A timeout is no error: the check that follows asks the peer itself.
-        Wait::new(Timeout::Thread).until(|| !ask().is_ok_and(counts_on_it));
+        Wait::new(Timeout::Thread).until(|| !ask().is_ok_and(is_listed));
     }
 
     /// Writes the new paths into the files if they are not there yet, and has the local daemon load them.
@@ -81,16 +72,14 @@ impl Switch<'_> {
         }
         self.adjust()?;
         // Check the peer once more, since the next step may overwrite the old metadata.
-        self.check()
+        self.replacement.check_may_give_up()
     }
 
     /// Has the local daemon load the files, and refuses if it keeps the old paths.
     fn adjust(&self) -> Result<(), ErrorReport> {
         let name = &self.wanted.name;
-        check_new_paths_loaded(
-            name,
-            &apply_files(self.context(), Some(name.clone()), false)?,
-        )
+        let changes = apply_files(self.context(), Some(name.clone()), false)?;
+        check_new_paths_loaded(name, &changes)
     }
 
     /// Undoes [`Self::apply_new_paths`] and `down`. Paths that the administrator has written stay.
@@ -126,10 +115,8 @@ impl Switch<'_> {
             return self.with_unused_replica_advice(refusal);
         }
         // The advice depends on the role, which may have changed again.
-        let has_taken_over = self
-            .check()
-            .err()
-            .filter(|now| now.id == Code::OnlyCopyMissing);
+        let present = self.replacement.check_may_give_up().err();
+        let has_taken_over = present.filter(|now| now.id == Code::OnlyCopyMissing);
         has_taken_over.unwrap_or(refusal).next(format!(
             "{name} was down on this node for a moment, and is up again with its old disk"
         ))
@@ -145,7 +132,7 @@ impl Switch<'_> {
         };
         report = report.next(format!(
             "{name} is {state} on this node now; fix the cause, then: {}",
-            self.replacement.old.again
+            self.replacement.old.command
         ));
         let disks = Vec::from_iter(disk_paths(&self.before));
         match is_current(&self.before) {

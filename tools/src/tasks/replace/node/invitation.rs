@@ -46,15 +46,12 @@ impl Invitation {
         }
         let host = nodes.ask(nodes.here, rpc::host())?;
         let state_dir = PathBuf::from(host.state_dir);
-        if newest_keys(&state_dir)?
-            .authority(&state_dir)
-            .map_err(|it| keys_report(&it))?
-            .is_some()
-        {
+        let authority = newest_keys(&state_dir)?.authority(&state_dir);
+        if authority.map_err(|error| keys_report(&error))?.is_some() {
             return Ok(Self::FromHere(state_dir));
         }
         if let Some(third) = nodes.third {
-            match nodes.call(third, ReplaceStep::FindAuthority) {
+            match nodes.perform(third, ReplaceStep::FindAuthority) {
                 Ok(()) => return Ok(Self::FromNode(third.to_owned())),
                 Err(report) if report.id == Code::NotTheAuthority => {}
                 Err(report) => {
@@ -72,17 +69,13 @@ impl Invitation {
             }
         }
         // Pending new keys without a CA key: the lost machine had begun a key rotation.
-        if NodeKeys::open_next(&state_dir)
-            .map_err(|it| keys_report(&it))?
-            .is_some()
-        {
-            let what = format!("{} was lost in the middle of its key rotation", nodes.new);
-            return Err(Code::KeysExist.error(
-                what,
-                "the other nodes may have different keys")
-            .next(
-                "on each node, delete keys.next in the state directory; then run the command again",
-            ));
+        let pending = NodeKeys::open_next(&state_dir).map_err(|error| keys_report(&error))?;
+        if pending.is_some() {
+            let what = format!("{new} was lost in the middle of its key rotation");
+            let why = "the other nodes may have different keys";
+            let next =
+                "on each node, delete keys.next in the state directory; then run the command again";
+            return Err(Code::KeysExist.error(what, why).next(next));
         }
         Ok(Self::FromNewAuthority(state_dir))
     }
@@ -117,7 +110,7 @@ impl Invitation {
             let (keys, authority) = new_keys(&old.cluster, old.cluster_id, nodes.here)?;
             task.set_data(AUTHORITY, &fingerprint(&keys.authority))?;
             keys.write_next(state_dir, Some(&authority))
-                .map_err(|it| keys_report(&it))?;
+                .map_err(|error| keys_report(&error))?;
         }
         if let Self::FromHere(state_dir) | Self::FromNewAuthority(state_dir) = self {
             renew_third(nodes, task, state_dir)?;
@@ -155,7 +148,7 @@ fn check_is_lost(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
     // Retry for a while, since a machine that has just died still counts as heard.
     let mut wait = Wait::new(Timeout::Cluster).slow();
     for witness in [nodes.here].into_iter().chain(nodes.third) {
-        let check = |lost| nodes.call(witness, ReplaceStep::CheckGone { lost });
+        let check = |lost| nodes.perform(witness, ReplaceStep::CheckGone { lost });
         while let Err(report) = check(new.to_owned()) {
             if report.id != Code::JoinRefused {
                 return Err(report);
@@ -171,7 +164,7 @@ fn check_is_lost(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
 }
 
 fn newest_keys(state_dir: &Path) -> Result<NodeKeys, ErrorReport> {
-    NodeKeys::open_newest(state_dir).map_err(|it| keys_report(&it))
+    NodeKeys::open_newest(state_dir).map_err(|error| keys_report(&error))
 }
 
 /// Sends the third node a token for the new keys, but only if this task has started the key rotation. A rotation by the
@@ -182,7 +175,7 @@ fn renew_third(nodes: &NodeRoles<'_>, task: &Task, state_dir: &Path) -> Result<(
         return Ok(());
     };
     let token = token_for(nodes, state_dir, third)?;
-    let renewed = nodes.call(third, ReplaceStep::RenewKeys { token });
+    let renewed = nodes.perform(third, ReplaceStep::RenewKeys { token });
     renewed.map_err(|mut report| {
         report.next.clear();
         report
@@ -192,16 +185,13 @@ fn renew_third(nodes: &NodeRoles<'_>, task: &Task, state_dir: &Path) -> Result<(
 }
 
 fn token_for(nodes: &NodeRoles<'_>, state_dir: &Path, node: &str) -> Result<String, ErrorReport> {
-    let own = nodes.config.nodes.iter().find(|it| it.name == nodes.here);
-    let addresses = own.map(|it| it.addresses.as_slice()).unwrap_or_default();
-    let token = tokens::add(
-        state_dir,
-        &newest_keys(state_dir)?,
-        node,
-        addresses,
-        unix_millis() / 1000,
-    );
-    token.map(|it| it.encode()).map_err(|it| keys_report(&it))
+    let own = nodes.config.nodes.iter().find(|own| own.name == nodes.here);
+    let addresses = own.map(|own| own.addresses.as_slice()).unwrap_or_default();
+    let (keys, now) = (newest_keys(state_dir)?, unix_millis() / 1000);
+    let token = tokens::add(state_dir, &keys, node, addresses, now);
+    token
+        .map(|token| token.encode())
+        .map_err(|error| keys_report(&error))
 }
 
 fn put_token(nodes: &NodeRoles<'_>, token: &str) -> Result<(), Failure> {

@@ -20,7 +20,7 @@ use twinblk_api::{Code, ErrorReport, Problem, TaskKind, Verb, exit};
 
 use self::invitation::Invitation;
 use self::nodes::NodeRoles;
-use self::plan::{Facts, Stage, Step, plan};
+use self::plan::{Facts, Replica, Stage, Step, plan};
 use crate::cli;
 use crate::client::local;
 use crate::context::{Context, Failure};
@@ -35,11 +35,8 @@ use twinblk_host::rpc;
 pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> Result<u8, Failure> {
     let (here, config) = (answering(context)?, context.load_config()?.config);
     let nodes = NodeRoles::new(context, &config, &here, &arguments.which)?;
-    let pool = arguments
-        .pool
-        .as_ref()
-        .map(|it| NodePool::new(&config, nodes.new_id, it))
-        .transpose()?;
+    let pool_of = |pool| NodePool::new(&config, nodes.new_id, pool);
+    let pool = arguments.pool.as_ref().map(pool_of).transpose()?;
     let intent = Intent::new(TaskKind::ReplaceNode, "").subject(nodes.new);
     task::run(context, intent, |task| {
         Replacement {
@@ -52,6 +49,7 @@ pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> R
     })
 }
 
+/// One run of the command. `pool` is `--pool`, the place for the new host's disks.
 struct Replacement<'a> {
     nodes: NodeRoles<'a>,
     task: &'a Task,
@@ -65,10 +63,10 @@ impl Replacement<'_> {
     fn facts(&self) -> Result<Facts, ErrorReport> {
         let (remaining, new) = between_moves(self.nodes.context, "", || self.nodes.survey())?;
         let facts = Facts::of(self.nodes.new, &remaining, new.as_ref());
-        if let Some(new) = new.filter(|it| it.resources.len() > remaining.resources.len()) {
+        if let Some(new) = new.filter(|new| new.resources.len() > remaining.resources.len()) {
             let what = format!("{} is not replaced", new.node);
             let why = format!("it has resources that {} lacks", remaining.node);
-            return Err(Code::LastGoodCopy.error( what, why)
+            return Err(Code::LastGoodCopy.error(what, why)
                 .next(format!("name the new machine: twinadm node replace {}", remaining.node))
                 .next(format!("or, if those resources were removed, delete their files on {0}; then, on {0}: twinadm adjust", new.node)));
         }
@@ -94,7 +92,11 @@ impl Replacement<'_> {
             facts = self.facts()?;
         }
         let mut failed = Vec::new();
-        for replica in facts.replicas.iter().filter(|it| it.is_left_out()) {
+        for replica in facts
+            .replicas
+            .iter()
+            .filter(|replica| replica.is_left_out())
+        {
             context.tell_error(&self.no_source_error(&replica.name));
             failed.push(replica.name.clone());
         }
@@ -121,11 +123,8 @@ impl Replacement<'_> {
     /// Refuses a `--pool` that would have no effect: all replicas are up, and none of them is there.
     fn check_pool_applies(&self, facts: &Facts) -> Result<(), ErrorReport> {
         let (new, resources) = (self.nodes.new, &self.nodes.config.resources);
-        let all_up = !facts.replicas.is_empty()
-            && facts
-                .replicas
-                .iter()
-                .all(|replica| replica.stage >= Stage::Up);
+        let is_up = |replica: &Replica| replica.stage >= Stage::Up;
+        let all_up = !facts.replicas.is_empty() && facts.replicas.iter().all(is_up);
         let Some(pool) = self.arguments.pool.as_ref().filter(|_| all_up) else {
             return Ok(());
         };
@@ -154,10 +153,10 @@ impl Replacement<'_> {
                 Step::CreateReplica(name) | Step::PrepareGuest(name) => Some(name),
                 _ => None,
             };
-            if resource.is_some_and(|it| failed.contains(it)) {
+            if resource.is_some_and(|name| failed.contains(name)) {
                 return Ok(());
             }
-            text.lines().for_each(|it| context.tell(it));
+            text.lines().for_each(|line| context.tell(line));
             let result = match step {
                 // The other steps wait until no resource is being moved. Joining does not, since it concerns none.
                 Step::Join => self.carry_out(step),
@@ -208,9 +207,9 @@ impl Replacement<'_> {
             Step::Join => Invitation::survey(nodes)?.carry_out(nodes, self.task)?,
             Step::SendFiles => _ = nodes.ask(nodes.remaining, rpc::apply(None, false, false))?,
             Step::CreateReplica(name) => {
-                self.provide(name)?
-                    .iter()
-                    .for_each(|it| nodes.context.tell(it));
+                for line in self.provide(name)? {
+                    nodes.context.tell(&line);
+                }
                 let resource = name.clone();
                 nodes.ask(nodes.new, rpc::verb(Verb::Up { resource }))?;
             }
@@ -237,7 +236,7 @@ impl Replacement<'_> {
 
     /// Has the new host create the disks and metadata of the resource `name`, and returns the steps of that.
     fn provide(&self, name: &str) -> Result<Vec<String>, Failure> {
-        // Earlier steps may have taken long.
+        // Check the source again, since earlier steps may have taken long.
         let remaining = self.nodes.status(self.nodes.remaining)?;
         let source = find(&remaining, name).ok_or_else(|| local::no_such_resource(name))?;
         if !plan::is_source(&remaining.node, source) {
@@ -252,7 +251,7 @@ impl Replacement<'_> {
         let why = format!(
             "{remaining} does not serve it from an up-to-date disk, so {new} may have its newest data"
         );
-        Code::LastGoodCopy.error( format!("{name} is left out"), why)
+        Code::LastGoodCopy.error(format!("{name} is left out"), why)
             .next(format!("on {remaining}: twinadm up {name} && twinadm primary {name}"))
             .next(format!("if that is refused, and the disks of {new} have survived, on {new}: twinadm up {name} && twinadm why {name}"))
     }
@@ -266,7 +265,7 @@ impl Replacement<'_> {
             gaps.push(Problem::new(Code::NotProtected, what).steps(["follow the errors above"]));
         }
         if !gaps.is_empty() {
-            let why: Vec<_> = gaps.iter().map(|it| it.what.as_str()).collect();
+            let why: Vec<_> = gaps.iter().map(|gap| gap.what.as_str()).collect();
             let report = Code::NotProtected.error(
                 format!("{new} has joined, but not everything can fail over"),
                 why.join("; "),
@@ -278,8 +277,15 @@ impl Replacement<'_> {
         }
         // Secrets and a mail server do not come with the files, and nobody is notified of their absence.
         let problems = self.nodes.status(new)?.problems();
-        for it in problems.iter().filter(|it| it.is(Code::NotificationFailed)) {
-            context.tell(&format!("warning: {}; {}", it.what, it.next.join("; ")));
+        for problem in problems
+            .iter()
+            .filter(|own| own.is(Code::NotificationFailed))
+        {
+            context.tell(&format!(
+                "warning: {}; {}",
+                problem.what,
+                problem.next.join("; ")
+            ));
         }
         let text = match self.nodes.new_id.is_data() {
             true => format!("{new} votes, is in sync, and can take over"),

@@ -8,21 +8,24 @@ use twinblk_api::{Code, ErrorReport, ReplaceStep, Status, Verb};
 use twinblk_host::config::Config;
 use twinblk_host::rpc::{self, Rpc};
 
+use crate::client::local;
 use crate::client::orders::snapshot;
-use crate::client::{self, local};
 use crate::context::Context;
+use crate::tasks::hosts;
 
+/// The nodes, by their names.
 pub(super) struct NodeRoles<'a> {
     pub(super) context: &'a Context,
-    /// On the new host it may lack the resources.
+    /// The local configuration. On the new host it may lack the resources.
     pub(super) config: &'a Config,
+    /// The node on which the command runs.
     pub(super) here: &'a str,
     /// The node that is replaced.
     pub(super) new: &'a str,
     pub(super) new_id: NodeId,
     /// A host that stays: this one, unless it is the new one.
     pub(super) remaining: &'a str,
-    /// The node that is neither.
+    /// The node that is neither `new` nor `remaining`; `None` in a cluster of two.
     pub(super) third: Option<&'a str>,
 }
 
@@ -36,7 +39,7 @@ impl<'a> NodeRoles<'a> {
         let new_id = config
             .node_id(new)
             .ok_or_else(|| local::no_such_node(config, new))?;
-        let remaining = match config.node_id(here).filter(|it| it.is_data()) {
+        let remaining = match config.node_id(here).filter(|id| id.is_data()) {
             Some(id) if id == new_id => config.node_name(id.peer()),
             Some(_) => here,
             None => {
@@ -46,11 +49,8 @@ impl<'a> NodeRoles<'a> {
                     .next(format!("on a host: twinadm node replace {new}")));
             }
         };
-        let third = config
-            .nodes
-            .iter()
-            .map(|it| it.name.as_str())
-            .find(|it| ![new, remaining].contains(it));
+        let mut names = config.nodes.iter().map(|node| node.name.as_str());
+        let third = names.find(|name| ![new, remaining].contains(name));
         Ok(Self {
             context,
             config,
@@ -69,21 +69,18 @@ impl<'a> NodeRoles<'a> {
     /// The status of the remaining host, and of the new node if that answers beacons and requests.
     pub(super) fn survey(&self) -> Result<(Status, Option<Status>), ErrorReport> {
         let remaining = self.status(self.remaining)?;
-        let is_seen = remaining
-            .cluster
-            .other_node(self.new)
-            .is_some_and(|it| it.seen);
-        Ok((
-            remaining,
-            is_seen.then(|| self.status(self.new).ok()).flatten(),
-        ))
+        let other = remaining.cluster.other_node(self.new);
+        let is_seen = other.is_some_and(|node| node.seen);
+        let new = is_seen.then(|| self.status(self.new).ok()).flatten();
+        Ok((remaining, new))
     }
 
-    pub(super) fn call(&self, node: &str, step: ReplaceStep) -> Result<(), ErrorReport> {
+    /// Has the daemon of `node` perform one step of the replacement.
+    pub(super) fn perform(&self, node: &str, step: ReplaceStep) -> Result<(), ErrorReport> {
         self.ask(node, rpc::verb(Verb::Replace(step))).map(drop)
     }
 
     pub(super) fn ask<R>(&self, node: &str, request: Rpc<R>) -> Result<R, ErrorReport> {
-        Ok(client::send(self.context, Some(node), request)?)
+        hosts::ask(self.context, node, request)
     }
 }

@@ -10,7 +10,9 @@ use crate::tasks::resource::{find, is_in_sync};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Facts {
+    /// The daemon of the new machine answers.
     pub(super) has_joined: bool,
+    /// It votes on every resource.
     pub(super) has_vote: bool,
     /// Empty for an arbitrator.
     pub(super) replicas: Vec<Replica>,
@@ -53,37 +55,31 @@ pub(super) enum Step {
 impl Facts {
     /// From the status of a remaining host, and that of `node` if it answers.
     pub(super) fn of(node: &str, remaining: &Status, new: Option<&Status>) -> Self {
-        let is_host = remaining
-            .cluster
-            .arbitrator
-            .as_ref()
-            .is_none_or(|it| it.node != node);
+        let arbitrator = remaining.cluster.arbitrator.as_ref();
+        let is_host = arbitrator.is_none_or(|arbitrator| arbitrator.node != node);
+        let sources = remaining.resources.iter().filter(|_| is_host);
         let replica = |source: &ResourceStatus| Replica {
             name: source.name.clone(),
-            stage: match new.and_then(|it| find(it, &source.name)) {
+            stage: match new.and_then(|new| find(new, &source.name)) {
                 None => Stage::Undefined,
                 Some(own) if !own.up => Stage::Down,
                 Some(own) if is_mirrored(own) && is_mirrored(source) => Stage::Mirrored,
                 Some(_) => Stage::Up,
             },
             has_source: is_source(&remaining.node, source),
-            has_guest: source.guest.as_ref().is_some_and(|it| !it.service),
+            has_guest: source.guest.as_ref().is_some_and(|guest| !guest.service),
         };
-        let mut without_vote = remaining.resources.iter().flat_map(|it| &it.without_vote);
+        let mut without_vote = remaining.resources.iter().flat_map(|own| &own.without_vote);
         Self {
             has_joined: new.is_some(),
-            has_vote: new.is_some() && without_vote.all(|it| it != node),
-            replicas: remaining
-                .resources
-                .iter()
-                .filter(|_| is_host)
-                .map(replica)
-                .collect(),
+            has_vote: new.is_some() && without_vote.all(|voter| voter != node),
+            replicas: sources.map(replica).collect(),
         }
     }
 }
 
 impl Replica {
+    /// Whether it must not be brought up, since a resync could overwrite the only good copy.
     pub(super) fn is_left_out(&self) -> bool {
         !self.has_source && self.stage < Stage::Up
     }
@@ -92,7 +88,7 @@ impl Replica {
 /// Whether `node`, whose status this is, serves the resource from its own disk.
 pub(super) fn is_source(node: &str, status: &ResourceStatus) -> bool {
     status.role == Some(Role::Primary)
-        && status.in_sync.iter().any(|it| it == node)
+        && status.in_sync.iter().any(|other| other == node)
         && is_up_to_date(status)
 }
 
@@ -105,32 +101,28 @@ pub(super) fn is_mirrored(status: &ResourceStatus) -> bool {
 }
 
 pub(super) fn plan(facts: &Facts) -> Vec<Step> {
-    let replicas = || facts.replicas.iter().filter(|it| !it.is_left_out());
-    let mut steps = Vec::from_iter((!facts.has_joined).then_some(Step::Join));
-    steps.extend(
+    let replicas = || {
         facts
             .replicas
             .iter()
-            .any(|it| it.stage == Stage::Undefined)
-            .then_some(Step::SendFiles),
-    );
-    steps.extend(
-        replicas()
-            .filter(|it| it.stage < Stage::Up)
-            .map(|it| Step::CreateReplica(it.name.clone())),
-    );
-    // Whatever the facts say: a node that has just started still passes for the voter that it replaces.
+            .filter(|replica| !replica.is_left_out())
+    };
+    let mut steps = Vec::from_iter((!facts.has_joined).then_some(Step::Join));
+    let is_undefined = |replica: &Replica| replica.stage == Stage::Undefined;
+    if facts.replicas.iter().any(is_undefined) {
+        steps.push(Step::SendFiles);
+    }
+    for replica in replicas().filter(|replica| replica.stage < Stage::Up) {
+        steps.push(Step::CreateReplica(replica.name.clone()));
+    }
+    // This is planned even with `has_vote`: a node that has just started still passes for the voter that it replaces.
     steps.push(Step::Readmit);
-    steps.extend(
-        replicas()
-            .filter(|it| it.has_guest)
-            .map(|it| Step::PrepareGuest(it.name.clone())),
-    );
-    steps.extend(
-        replicas()
-            .any(|it| it.stage < Stage::Mirrored)
-            .then_some(Step::Resync),
-    );
+    for replica in replicas().filter(|replica| replica.has_guest) {
+        steps.push(Step::PrepareGuest(replica.name.clone()));
+    }
+    if replicas().any(|replica| replica.stage < Stage::Mirrored) {
+        steps.push(Step::Resync);
+    }
     steps
 }
 

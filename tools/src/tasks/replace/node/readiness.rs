@@ -18,8 +18,8 @@ const ROUNDS_MAX: usize = 16;
 /// Gives the new host the networks, read-only files, definition, UEFI variables and TPM state of a libvirt guest.
 pub(super) fn prepare_guest(nodes: &NodeRoles<'_>, name: &str) -> Result<(), Failure> {
     let config = nodes.context.load_config()?.config;
-    let guest = config.resource(name).and_then(|it| it.guest.as_ref());
-    let Some(guest) = guest.filter(|it| it.qemu.is_none()) else {
+    let guest = config.resource(name).and_then(|own| own.guest.as_ref());
+    let Some(guest) = guest.filter(|guest| guest.qemu.is_none()) else {
         return Ok(());
     };
     let mut agreed = Vec::new();
@@ -40,10 +40,8 @@ pub(super) fn prepare_guest(nodes: &NodeRoles<'_>, name: &str) -> Result<(), Fai
         if serves || !guest.replicate_state && nodes.ask(nodes.new, describe).is_ok() {
             return Ok(());
         }
-        match nodes.ask(
-            nodes.remaining,
-            rpc::guest_state_step(name, GuestStateStep::Send { domain }),
-        ) {
+        let send = rpc::guest_state_step(name, GuestStateStep::Send { domain });
+        match nodes.ask(nodes.remaining, send) {
             // A transfer is refused if the view changes meanwhile.
             Err(_) if wait.pause().is_ok() => {}
             sent => return Ok(sent.map(drop)?),
@@ -51,20 +49,20 @@ pub(super) fn prepare_guest(nodes: &NodeRoles<'_>, name: &str) -> Result<(), Fai
     }
 }
 
-/// Everything that is left to an operator, except for the `failed` resources.
+/// The gaps, except those of the `failed` resources. Waits a little for gaps that close by themselves.
 pub(super) fn gaps(nodes: &NodeRoles<'_>, failed: &[String]) -> Result<Vec<Problem>, ErrorReport> {
     let limit = nodes.context.timeout.unwrap_or(FOREVER);
     let mut wait = Wait::new(limit.min(Timeout::Query + Timeout::Disk)).slow();
     loop {
         let (remaining, new) = (nodes.status(nodes.remaining)?, nodes.status(nodes.new)?);
         let mut replicas = Facts::of(nodes.new, &remaining, Some(&new)).replicas;
-        replicas.retain(|it| !failed.contains(&it.name));
+        replicas.retain(|replica| !failed.contains(&replica.name));
         let mut gaps = status_gaps(&remaining, &new, &replicas);
         if !gaps.is_empty() && wait.pause().is_ok() {
             continue;
         }
         for Replica { name, .. } in replicas {
-            if find(&new, &name).is_some_and(|it| it.guest.is_some()) {
+            if find(&new, &name).is_some_and(|own| own.guest.is_some()) {
                 gaps.extend(nodes.ask(nodes.new, rpc::assess(&name))?.obstacles);
             }
         }
@@ -72,51 +70,41 @@ pub(super) fn gaps(nodes: &NodeRoles<'_>, failed: &[String]) -> Result<Vec<Probl
     }
 }
 
-/// Pure.
+/// The gaps that the status of both nodes shows. Pure.
 fn status_gaps(remaining: &Status, new: &Status, replicas: &[Replica]) -> Vec<Problem> {
     let (node, is_host) = (&new.node, !new.resources.is_empty());
     let mut gaps = Vec::new();
     let mut gap = |what, next| gaps.push(Problem::new(Code::NotProtected, what).steps([next]));
-    for Replica { name, .. } in replicas.iter().filter(|it| it.stage < Stage::Mirrored) {
-        gap(
-            format!("{name} is not in sync on {node}"),
-            format!("for the reason: twinadm status {name} --node {node}"),
-        );
+    for Replica { name, .. } in replicas
+        .iter()
+        .filter(|replica| replica.stage < Stage::Mirrored)
+    {
+        let next = format!("for the reason: twinadm status {name} --node {node}");
+        gap(format!("{name} is not in sync on {node}"), next);
     }
-    let concerns = |name: &String| !is_host || replicas.iter().any(|it| it.name == *name);
-    for resource in remaining.resources.iter().filter(|it| concerns(&it.name)) {
+    let concerns = |name: &String| !is_host || replicas.iter().any(|replica| replica.name == *name);
+    for resource in remaining.resources.iter().filter(|own| concerns(&own.name)) {
         let name = &resource.name;
         for voter in &resource.without_vote {
-            gap(
-                format!("{voter} has no vote on {name}"),
-                format!("twinadm why {name}"),
-            );
+            let next = format!("twinadm why {name}");
+            gap(format!("{voter} has no vote on {name}"), next);
         }
     }
-    for status in [remaining, new]
-        .into_iter()
-        .filter(|it| it.cluster.voters_seen < it.cluster.voters)
-    {
-        let asker = &status.node;
-        gap(
-            format!("{asker} does not hear all nodes"),
-            format!("twinadm status --node {asker}"),
-        );
+    for Status { node, cluster, .. } in [remaining, new] {
+        if cluster.voters_seen < cluster.voters {
+            let next = format!("twinadm status --node {node}");
+            gap(format!("{node} does not hear all nodes"), next);
+        }
     }
     for other in &remaining.cluster.without_new_keys {
         let next = format!("twinadm init --token {other}; then, on {other}: twinadm join TOKEN");
         gap(format!("{other} lacks the new keys"), next);
     }
-    for hook in remaining
-        .cluster
-        .veto_hooks
-        .iter()
-        .filter(|it| is_host && !new.cluster.veto_hooks.contains(it))
-    {
-        gap(
-            format!("{node} lacks the hook {hook}"),
-            format!("copy it from {}, and adapt it", remaining.node),
-        );
+    for hook in &remaining.cluster.veto_hooks {
+        if is_host && !new.cluster.veto_hooks.contains(hook) {
+            let next = format!("copy it from {}, and adapt it", remaining.node);
+            gap(format!("{node} lacks the hook {hook}"), next);
+        }
     }
     let blockers = [
         Code::Standby,
@@ -125,10 +113,10 @@ fn status_gaps(remaining: &Status, new: &Status, replicas: &[Replica]) -> Vec<Pr
         Code::GuestTrouble,
         Code::StoreUnwritable,
     ];
-    let blocks = |it: &Problem| {
-        it.is_alarm()
-            && blockers.iter().any(|id| it.is(*id))
-            && it.resource.as_ref().is_none_or(concerns)
+    let blocks = |problem: &Problem| {
+        problem.is_alarm()
+            && blockers.iter().any(|id| problem.is(*id))
+            && problem.resource.as_ref().is_none_or(concerns)
     };
     gaps.extend(new.problems().into_iter().filter(blocks));
     gaps

@@ -25,7 +25,7 @@ use crate::tasks::exposure::{Location, check_stays_encrypted};
 use crate::tasks::provision::new_replica::replica_order_for;
 use crate::tasks::provision::relocation::{NodePool, apply_paths, first_free};
 use crate::tasks::provision::steps_of;
-use crate::tasks::resource::find;
+use crate::tasks::resource::{data_disks, find};
 
 /// Refuses if the remaining host's files have unapplied edits, which sending them to the new host would put in force.
 pub(super) fn check_files(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
@@ -53,10 +53,13 @@ pub(super) fn provide(
     if !arguments.decrypt.yes_decrypt && !context.dry_run {
         check_encryption(nodes, &source.name, pool)?;
     }
-    let mut order = replica_order_for(source);
-    (order.overcommits, order.dry_run) = (context.yes, context.dry_run);
-    (order.command, order.yes_overwrite) =
-        (arguments.command_line(), arguments.yes_overwrite.clone());
+    let mut order = ReplicaOrder {
+        overcommits: context.yes,
+        dry_run: context.dry_run,
+        command: arguments.command_line(),
+        yes_overwrite: arguments.yes_overwrite.clone(),
+        ..replica_order_for(source)
+    };
     match pool {
         Some(_) if context.dry_run => Ok(Vec::new()),
         Some(pool) => {
@@ -85,8 +88,7 @@ fn check_encryption(
     let config = context.load_config()?.config;
     let listed = local::resource(&config, name)?;
     let wanted = pool.map_or_else(|| listed.clone(), |pool| pool.gathered(listed, 1));
-    let disks = (wanted.volumes.iter())
-        .map(|volume| Location::on(nodes.new, &volume.replica(nodes.new_id).disk));
+    let disks = data_disks(&wanted, nodes.new_id).map(|disk| Location::on(nodes.new, disk));
     Ok(check_stays_encrypted(context, name, Some(cipher), disks)?)
 }
 
@@ -103,8 +105,8 @@ fn create_in_pool(
     let listed = pool.paths(old, None);
     let is_free = |attempt| {
         let mut paths = pool.paths(&pool.gathered(old, attempt), None);
-        paths.retain(|it| !listed.contains(it) && !order.yes_overwrite.contains(it));
-        match nodes.call(nodes.new, ReplaceStep::CheckFree { paths }) {
+        paths.retain(|path| !listed.contains(path) && !order.yes_overwrite.contains(path));
+        match nodes.perform(nodes.new, ReplaceStep::CheckFree { paths }) {
             Err(report) if report.id == Code::DiskExists => Ok(false),
             checked => checked.map(|()| true),
         }
@@ -134,43 +136,37 @@ fn create(nodes: &NodeRoles<'_>, order: ReplicaOrder) -> Result<Vec<String>, Fai
 
 /// Whether this host's first disk is a thick logical volume.
 fn is_thick(own: &ResourceStatus) -> bool {
-    let volume = own
-        .volumes
-        .first()
-        .and_then(|it| Volume::of(Path::new(it.disk_path.as_ref()?)));
-    volume.is_some_and(|it| matches!(it.thin_pool(), Ok(None)))
+    let first = own.volumes.first();
+    let volume = first.and_then(|first| Volume::of(Path::new(first.disk_path.as_ref()?)));
+    volume.is_some_and(|volume| matches!(volume.thin_pool(), Ok(None)))
 }
 
 fn resyncs(status: &ResourceStatus) -> impl Iterator<Item = &ResyncStatus> {
-    status
-        .peers
-        .iter()
-        .flat_map(|it| &it.volumes)
-        .filter_map(|it| it.resync.as_ref())
+    let volumes = status.peers.iter().flat_map(|peer| &peer.volumes);
+    volumes.filter_map(|volume| volume.resync.as_ref())
 }
 
 /// Whether the resync cannot finish without an operator: the first disk is missing or has failed, the replicas have
 /// diverged, or a block is unreadable.
 fn is_stuck(status: &ResourceStatus) -> bool {
-    matches!(
-        status.disk(0),
-        None | Some(DiskState::Failed | DiskState::Diskless)
-    ) || status.peers.iter().any(|status| status.diverged)
+    let is_lost = |disk| matches!(disk, DiskState::Failed | DiskState::Diskless);
+    status.disk(0).is_none_or(is_lost)
+        || status.peers.iter().any(|peer| peer.diverged)
         || resyncs(status).any(|status| status.unreadable_byte().is_some())
 }
 
 /// The bytes of a resource that are in sync, and its total bytes.
 fn progress_of(source: &ResourceStatus) -> (u64, u64) {
-    let size: u64 = source.volumes.iter().filter_map(|it| it.size_bytes).sum();
-    let left = resyncs(source)
-        .map(|it| it.total_bytes.saturating_sub(it.done_bytes))
-        .max();
-    let left = if is_mirrored(source) {
-        0
-    } else {
-        left.unwrap_or(size)
-    };
-    (size.saturating_sub(left), size)
+    let size: u64 = source
+        .volumes
+        .iter()
+        .filter_map(|volume| volume.size_bytes)
+        .sum();
+    if is_mirrored(source) {
+        return (size, size);
+    }
+    let left = resyncs(source).map(|run| run.total_bytes.saturating_sub(run.done_bytes));
+    (size.saturating_sub(left.max().unwrap_or(size)), size)
 }
 
 /// Waits until each replica is in sync, or needs an operator.
@@ -183,30 +179,26 @@ pub(super) fn wait_for_resync(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> 
     let (mut progress, mut shown, mut was_paused) = (CopyProgress::new(nodes.context), None, false);
     loop {
         let (remaining, new) = (nodes.status(nodes.remaining)?, nodes.status(nodes.new)?);
-        let pairs = remaining
-            .resources
-            .iter()
-            .filter_map(|it| Some([it, find(&new, &it.name)?]));
-        let pairs: Vec<_> = pairs
-            .filter(|pair| !pair.iter().any(|it| is_stuck(it)))
-            .collect();
+        let sources = remaining.resources.iter();
+        let pairs = sources.filter_map(|source| Some([source, find(&new, &source.name)?]));
+        let pairs = Vec::from_iter(pairs.filter(|pair| !pair.iter().copied().any(is_stuck)));
         let all = || pairs.iter().flatten().copied();
         let bytes = pairs.iter().map(|[source, _]| progress_of(source));
-        let (done, total) = bytes.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        let (done, total) = bytes.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
         // Progress never goes back, although the status lacks a finished resync until the voters record it.
         let done = done.max(shown.unwrap_or(0)).min(total);
         if total > 0 && shown.replace(done) != Some(total) {
             progress.show(done, total);
         }
-        if all().any(|it| {
-            resyncs(it).next().is_some() || it.peers.iter().any(|it| it.hold_off_seconds.is_some())
-        }) {
+        let mut peers = all().flat_map(|status| &status.peers);
+        let will_retry = peers.any(|peer| peer.hold_off_seconds.is_some());
+        if will_retry || all().flat_map(resyncs).next().is_some() {
             stall = Deadline::after(Timeout::Change);
         }
         if all().all(is_mirrored) || stall.is_over() {
             return Ok(());
         }
-        if !was_paused && all().any(|it| it.sync_paused) {
+        if !was_paused && all().any(|status| status.sync_paused) {
             was_paused = true;
             nodes.context.tell(
                 "a resync is paused; on the node that has paused it: twinadm resume-sync all",

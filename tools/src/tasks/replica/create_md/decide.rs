@@ -170,11 +170,14 @@ pub(super) fn check_founded(
 ) -> Result<(), ErrorReport> {
     let has = BlockCount(sizes.volumes.0 - wanted.row.hole_blocks().0).bytes();
     // Volumes that wait to join are in the files and not in the view, so with several the files may have more.
-    let is_other_size = |it: &ByteLen| *it > has || *it < has && wanted.volumes.len() == 1;
-    if let Some(present) = founded.filter(|it| wanted.place.is_internal() && is_other_size(it)) {
+    let is_other_size =
+        |agreed: &ByteLen| *agreed > has || *agreed < has && wanted.volumes.len() == 1;
+    if let Some(present) =
+        founded.filter(|agreed| wanted.place.is_internal() && is_other_size(agreed))
+    {
         return Err(misplaced_internal_error(wanted, has, present));
     }
-    let Some(needed) = founded.filter(|it| *it > has) else {
+    let Some(needed) = founded.filter(|agreed| *agreed > has) else {
         return Ok(());
     };
     let (label, node) = (&wanted.label, &wanted.node_name);
@@ -183,9 +186,13 @@ pub(super) fn check_founded(
         format!("{label} has {needed_text}, but there is only room for {has_text} on {node}");
     let why = "the resource was created with the other node's disk, which is larger";
     let missing = needed.0 - has.0;
-    let last = wanted.volumes.last().map(|it| it.disk.as_path());
+    let last = wanted.volumes.last().map(|volume| volume.disk.as_path());
     let report = Code::DeviceTooSmall.error(what, why);
-    if wanted.volumes.last().is_some_and(|it| it.size.is_some()) {
+    if wanted
+        .volumes
+        .last()
+        .is_some_and(|volume| volume.size.is_some())
+    {
         // The configured `size` is older than a `resize`, so a larger disk would change nothing.
         return Err(
             report.next("write the volume's present size as `size` into its file, on every node")
@@ -199,15 +206,15 @@ pub(super) fn check_founded(
 fn misplaced_internal_error(wanted: &Wanted, listed: ByteLen, present: ByteLen) -> ErrorReport {
     let (label, present) = (&wanted.label, size_text(present.0));
     let what = format!("the internal metadata of {label} would be at the wrong place");
-    let why = format!(
-        "it has {present}, but its file says {}",
-        size_text(listed.0)
-    );
-    Code::DeviceUnusable.error( what, why)
+    let listed = size_text(listed.0);
+    let why = format!("it has {present}, but its file says {listed}");
+    let manual = "/usr/share/doc/twinblk/metadata.md, \"Internal metadata\"";
+    Code::DeviceUnusable
+        .error(what, why)
         .next("write `size` as it was, on every node")
-        .next(
-            "to let it grow: move its metadata out first (/usr/share/doc/twinblk/metadata.md, \"Internal metadata\")",
-        )
+        .next(format!(
+            "to let it grow: move its metadata out first ({manual})"
+        ))
 }
 
 /// Decides what to do, or why it must not be done.
@@ -223,7 +230,8 @@ pub(super) fn decide(
         MetaFacts::Existing { len, .. } => len,
     };
     let options = wanted.options.for_new_area(sizes.volumes, room);
-    let needed = Layout::for_volume(sizes.volumes, options).map_or(sizes.meta, |it| it.total());
+    let needed =
+        Layout::for_volume(sizes.volumes, options).map_or(sizes.meta, |layout| layout.total());
     // The content is checked first: "too small" would suggest enlarging a device that belongs to something else.
     let forget = check_content(wanted, meta.content(), may_forget)?;
     if room < needed {
@@ -266,10 +274,7 @@ pub(super) fn volume_size(
         Some(wanted_size) => {
             let (has, wants) = (size(disk.len.0), size_text(wanted_size.0));
             let what = format!("{path} is {has} on {node} but `size` is {wants}");
-            let why = format!(
-                "{} bytes are missing",
-                wanted_size.0.saturating_sub(disk.len.0)
-            );
+            let why = format!("{} bytes are missing", wanted_size.0 - disk.len.0);
             Err(Code::DeviceTooSmall
                 .error(what, why)
                 .next(enlarge(&volume.disk, wanted_size.0)))

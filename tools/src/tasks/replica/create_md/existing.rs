@@ -13,16 +13,15 @@ use twinblk_host::disk_identity;
 use super::ReplicaToCreate;
 use super::decide::Wanted;
 use crate::cli;
-
 use crate::client::standing::was_ever_served;
 use crate::context::{Context, Failure};
-use crate::tasks::replica::metadata::area::Area;
+use crate::tasks::replica::metadata::area::inspect_at;
 use crate::tasks::replica::metadata::report::{id_text, problem};
 use crate::tasks::resource::status_of;
 
 /// The superblock, if the area holds undamaged metadata of this replica.
 pub(super) fn find(wanted: &Wanted) -> Option<Superblock> {
-    let inspection = Area::open(&wanted.place).ok()?.look().ok()?.inspection;
+    let inspection = inspect_at(&wanted.place).ok()?;
     let is_sound = problem(wanted, &inspection).is_none();
     Some(inspection.contents.filter(|_| is_sound)?.superblock)
 }
@@ -44,10 +43,8 @@ pub(super) fn keep(
     }
     let (label, node) = (&wanted.label, &wanted.node_name);
     let text = format!("{label} on {node}: the metadata exists already, and is kept");
-
     let record = json!({
         "changed": false,
-
         "volume": label,
         "node": node,
         "meta": wanted.place.path,
@@ -60,7 +57,8 @@ pub(super) fn keep(
     context.tell_as(record, &text)
 }
 
-/// The options make a claim about the disks' content, which used metadata describe only while the daemon has them.
+/// Refuses `--assume-clean` and `--yes-overwrite` for used metadata, unless the replica is attached. Both options make
+/// a claim about the disks' content, which may have changed while the daemon did not have them.
 fn check_attached(
     context: &Context,
     wanted: &Wanted,
@@ -72,9 +70,10 @@ fn check_attached(
         return Ok(());
     }
     let why = "it has been used, and does not know what was written to the disks since";
-    Err(differs(wanted, typed, why.to_owned()))
+    Err(differs_error(wanted, typed, why.to_owned()))
 }
 
+/// Refuses metadata that record the identity of another disk.
 fn check_disks(
     wanted: &Wanted,
     typed: &cli::CreateMd,
@@ -91,12 +90,13 @@ fn check_disks(
                 "if the data was copied to this disk: twinadm repair-md {}",
                 wanted.resource_name
             );
-            return Err(differs(wanted, typed, why).next(repair));
+            return Err(differs_error(wanted, typed, why).next(repair));
         }
     }
     Ok(())
 }
 
+/// Refuses unused metadata that were made with other options, or for another size.
 fn check_blank(
     context: &Context,
     to: &ReplicaToCreate<'_>,
@@ -104,19 +104,9 @@ fn check_blank(
     found: &Superblock,
 ) -> Result<(), ErrorReport> {
     let wanted = &to.wanted;
-    let sizes = wanted.volumes.iter().map(|volume| Some(volume.size?.0));
-    let listed = sizes
-        .sum::<Option<u64>>()
-        .map(|sum| sum + wanted.row.hole_blocks().bytes().0);
     let made_for = found.size.bytes().0;
-    let is_founded = || {
-        was_ever_served(
-            context,
-            &typed.state_dir.state_dir,
-            to.config,
-            (to.resource, wanted.node),
-        )
-    };
+    let (state_dir, replica) = (&typed.state_dir.state_dir, (to.resource, wanted.node));
+    let was_served = || was_ever_served(context, state_dir, to.config, replica);
     let why = if found.assumed_equal != typed.assume_clean {
         let how = if found.assumed_equal {
             "with"
@@ -124,21 +114,18 @@ fn check_blank(
             "without"
         };
         format!("it was made {how} --assume-clean")
-    } else if let Some(listed) = listed.filter(|listed| *listed != made_for) {
-        format!(
-            "it was made for {}, but the resource's file says {}",
-            size(made_for),
-            size(listed)
-        )
-    } else if found.is_protected() && !typed.yes_overwrite.is_empty() && is_founded() {
+    } else if let Some(listed) = wanted.configured_bytes().filter(|bytes| *bytes != made_for) {
+        let [made_for, listed] = [made_for, listed].map(size);
+        format!("it was made for {made_for}, but the resource's file says {listed}")
+    } else if found.is_protected() && !typed.yes_overwrite.is_empty() && was_served() {
         "it was made to protect the data that --yes-overwrite gives up".to_owned()
     } else {
         return Ok(());
     };
-    Err(differs(wanted, typed, why))
+    Err(differs_error(wanted, typed, why))
 }
 
-fn differs(wanted: &Wanted, typed: &cli::CreateMd, why: String) -> ErrorReport {
+fn differs_error(wanted: &Wanted, typed: &cli::CreateMd, why: String) -> ErrorReport {
     let options = if typed.assume_clean {
         " --assume-clean"
     } else {

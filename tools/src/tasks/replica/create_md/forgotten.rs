@@ -49,7 +49,7 @@ impl<'c> Forgotten<'c> {
         Self {
             resource: owner,
             is_here: made_for == node,
-            is_other: owner.is_none_or(|it| it.name != wanted.name) || made_for != node,
+            is_other: owner.is_none_or(|owner| owner.name != wanted.name) || made_for != node,
             replica: Some(replica),
         }
     }
@@ -68,8 +68,8 @@ impl<'c> Forgotten<'c> {
         let state_dir = &arguments.state_dir.state_dir;
         let verdict = KnownStanding::of(context, state_dir, config, (resource, node));
         let again = format!("twinadm create-md {wanted} --force");
-        let whose = (resource.name.as_str(), config.node_name(node));
-        verdict.check_may_discard(whose, self.replica, arguments.yes_lose.as_deref(), &again)
+        let names = (resource.name.as_str(), config.node_name(node));
+        verdict.check_may_discard(names, self.replica, arguments.yes_lose.as_deref(), &again)
     }
 
     /// What was forgotten, as a message.

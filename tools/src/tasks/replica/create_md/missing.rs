@@ -1,4 +1,5 @@
-//! Reports logical volumes and images that are configured but missing on this host, with the commands that create them.
+//! For `twinadm create-md`: reports the logical volumes and image files that the configuration names but this host
+//! lacks, with the shell commands that create them. On a reinstalled host, one error then lists them all.
 
 use std::path::Path;
 
@@ -19,19 +20,20 @@ pub(super) struct Missing {
 }
 
 impl Missing {
+    /// Adds the disks and the metadata area of one replica, except for those for which `exists` holds.
     pub(super) fn add(&mut self, wanted: &Wanted, exists: impl Fn(&Path) -> bool) {
-        let sizes = wanted.volumes.iter().map(|it| it.size.map(|size| size.0));
-        let all = sizes.clone().sum::<Option<u64>>();
-        let all = all.map(|it| it + wanted.row.hole_blocks().bytes().0);
-        let mut volumes = Vec::from_iter(wanted.volumes.iter().map(|it| &it.disk).zip(sizes));
-        let meta_len = metadata_len(all, wanted.options);
+        let sizes = wanted.volumes.iter().map(|own| own.size.map(|size| size.0));
+        let mut volumes =
+            Vec::from_iter(wanted.volumes.iter().map(|volume| &volume.disk).zip(sizes));
+        let meta_len = metadata_len(wanted.configured_bytes(), wanted.options);
         match volumes.first_mut().filter(|_| wanted.place.is_internal()) {
             Some((_, len)) => *len = Some(wanted.place.origin.0 + meta_len),
             None => volumes.push((&wanted.place.path, Some(meta_len))),
         }
         for (path, len) in volumes.into_iter().filter(|(path, _)| !exists(path)) {
             // `create-md` makes a file for metadata itself.
-            let is_image = !is_device(path) && wanted.volumes.iter().any(|it| it.disk == *path);
+            let is_image =
+                !is_device(path) && wanted.volumes.iter().any(|volume| volume.disk == *path);
             let command = match is_image {
                 true => Some(truncate(path, len)),
                 false => lvcreate(&path.display().to_string(), len),
@@ -61,7 +63,7 @@ impl Missing {
 
 fn truncate(image: &Path, len: Option<u64>) -> String {
     let [directory, image] = [image.parent().unwrap_or(image), image].map(shell_path);
-    let len = len.map_or("SIZE".to_owned(), |it| it.to_string());
+    let len = len.map_or("SIZE".to_owned(), |len| len.to_string());
     format!("mkdir -p {directory} && (umask 077; truncate -s {len} {image})")
 }
 

@@ -6,16 +6,16 @@
 //! ```
 //!
 //! [`create_md`] is the command. `create`, `adopt`, `replace-disk` and `node replace` call [`make`] as one of their
-//! steps; [`judge`] makes the checks in advance.
+//! steps; [`precheck`] makes only its checks.
 
 mod decide;
 mod existing;
+mod fingerprint;
 mod forgotten;
 mod missing;
 mod overwritten;
 mod plan;
 mod probe;
-mod same;
 mod users;
 mod write;
 mod zeroing;
@@ -33,7 +33,8 @@ use crate::client::local;
 use crate::client::orders::{first_failure, put_plan};
 use crate::client::standing::agreed_size;
 use crate::context::{Context, Failure};
-use crate::tasks::replica::whose::RecordedDisks;
+use crate::tasks::replica::metadata::report::id_text;
+use crate::tasks::replica::ownership::RecordedDisks;
 use twinblk_api::text::size;
 
 pub(crate) use decide::{Forget, begin_zeroed_advice};
@@ -156,7 +157,7 @@ fn make_all(
 ///
 /// # Errors
 /// What would be refused.
-pub(crate) fn judge(
+pub(crate) fn precheck(
     context: &Context,
     config: &Config,
     (resource, node): (&ResourceConfig, NodeId),
@@ -229,9 +230,8 @@ fn create_one(
         plan.recipe.zero_proven = disks.iter().all(probe::Disk::make_zero);
     }
     // The metadata record the disks' identities from the start, so that they are never accepted for other disks.
-    let devices = wanted
-        .row
-        .by_place(disks.iter().map(probe::Disk::identity).collect());
+    let identities = disks.iter().map(probe::Disk::identity).collect();
+    let devices = wanted.row.by_place(identities);
     let replica = write::write(wanted, &plan.recipe, devices, meta)?;
     print_created(context, wanted, &plan, replica)
 }
@@ -261,7 +261,7 @@ fn print_created(
         "size_bytes": recipe.size.bytes().0,
         "zero_proven": recipe.zero_proven,
         "assumed_equal": recipe.same.is_some(),
-        "replica": format!("{:032x}", replica.0),
+        "replica": id_text(replica.0),
     });
     context.tell_as(record, &result_text(wanted, recipe, plan.fate))?;
     if let Some(forgotten) = &plan.forgotten {

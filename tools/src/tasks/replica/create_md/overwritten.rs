@@ -13,13 +13,14 @@ use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::size_text;
 use twinblk_host::disk_evidence::{self, OfferedDisk};
 use twinblk_host::disk_identity;
-use twinblk_host::disk_owner::{Content, content_of, is_blank, superblock_in};
+use twinblk_host::disk_owner::{Content, content_of, is_blank};
 
 use super::decide::Wanted;
 use super::probe::{Disk, failed};
 use super::{ReplicaToCreate, is_same};
 use crate::tasks::advice::shell_path;
-use crate::tasks::replica::whose::{NewOwner, Overwrite, check, check_owner, check_resources};
+use crate::tasks::replica::ownership::{NewOwner, Overwrite, check, check_owner, check_resources};
+use crate::tasks::resource::own_superblock;
 
 /// What will become of the data on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,8 +62,7 @@ pub(super) fn check_disks(
         again,
         yes_overwrite,
     };
-    let is_own = |it: &Superblock| it.node == wanted.node && wanted.names.contains(&it.resource);
-    let own = superblock_in(&wanted.place).filter(is_own);
+    let own = own_superblock(to.resource, wanted.node);
     for (place, disk) in wanted.disks() {
         match (ownership(wanted, own.as_ref(), place, disk, held), fate) {
             (Ownership::Own, _) => {}
@@ -93,7 +93,7 @@ fn ownership(
     held: Option<&[PathBuf]>,
 ) -> Ownership {
     // Metadata that still protect pre-existing data prove no ownership: nobody has agreed yet to lose that data.
-    let Some(own) = own.filter(|it| !it.is_protected()) else {
+    let Some(own) = own.filter(|own| !own.is_protected()) else {
         return Ownership::Unknown;
     };
     let found = disk_identity::at(disk);
@@ -156,7 +156,7 @@ pub(super) fn holds_data(
                 "{content} is on it, and there is data behind the configured `size` of {}: byte {at} is not zero",
                 size_text(size.0)
             );
-            let report = Code::DiskNotEmpty.error( what, why)
+            let report = Code::DiskNotEmpty.error(what, why)
                 .next(format!(
                     "if that is part of the data: size = \"{len}\" in the file of {}, on both nodes",
                     wanted.label
@@ -180,12 +180,10 @@ pub(super) fn holds_data(
 /// disk, even if the end is all zeroes so far.
 pub(super) fn check_internal_meta_disk_empty(wanted: &Wanted) -> Result<(), ErrorReport> {
     let disk = &wanted.place.path;
-    let content = wanted
-        .place
-        .is_internal()
-        .then(|| content_of(disk))
-        .transpose();
-    let Some(Content::Known(content)) = content.map_err(|error| failed(disk, &error))? else {
+    if !wanted.place.is_internal() {
+        return Ok(());
+    }
+    let Content::Known(content) = content_of(disk).map_err(|error| failed(disk, &error))? else {
         return Ok(());
     };
     let path = disk.display();

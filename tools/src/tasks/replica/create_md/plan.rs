@@ -11,7 +11,7 @@ use super::decide::{MetaFacts, Recipe, Sizes, check_founded, decide, sizes};
 use super::forgotten::Forgotten;
 use super::overwritten::{Fate, check_disks, check_internal_meta_disk_empty, holds_data};
 use super::probe::{Disk, Meta};
-use super::{CreateTerms, KnownContent, ReplicaToCreate, same};
+use super::{CreateTerms, KnownContent, ReplicaToCreate, fingerprint};
 use crate::client::standing::{Standing, agreed_size, stored_size, was_ever_served};
 use crate::context::Context;
 
@@ -116,7 +116,7 @@ impl<'c> Plan<'c> {
         recipe.zero_proven &=
             matches!(terms.holds, KnownContent::Unknown | KnownContent::LeftOvers);
         if terms.holds == KnownContent::Same {
-            recipe.same = Some(same::content(wanted, disks)?);
+            recipe.same = Some(fingerprint::of_disks(wanted, disks)?);
         }
         Ok(Self {
             recipe,
@@ -134,7 +134,8 @@ fn fate_of(context: &Context, to: &ReplicaToCreate<'_>, terms: CreateTerms<'_>) 
         return Fate::Kept;
     };
     let (state_dir, replica) = (&typed.state_dir.state_dir, (to.resource, to.wanted.node));
-    let alone = Standing::of(context, state_dir, to.config, replica).is_some_and(|it| it.alone);
+    let alone =
+        Standing::of(context, state_dir, to.config, replica).is_some_and(|standing| standing.alone);
     match !alone && was_ever_served(context, state_dir, to.config, replica) {
         true => Fate::Overwritten,
         false => Fate::Kept,

@@ -18,19 +18,17 @@ use replicator::meta::{PAGE_LEN, Superblock, probe as probe_superblocks};
 use replicator::types::{ByteLen, DeviceIdentity};
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::MetaPlace;
+use twinblk_host::image::{CHUNK_LEN, chunk_len};
 use twinblk_host::meta_area::MetaArea;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{disk_identity, image};
 
 use super::decide::{Content, DiskFacts, DrbdFacts, MetaFacts};
 use super::is_device;
-use super::users::{check_no_writer, taken};
+use super::users::{busy_error, check_no_writer};
 use super::zeroing::make_zero;
 use crate::drbd::metadata;
 use crate::tasks::replica::metadata::{is_erased_remnant, read};
-
-/// Bytes read at a time.
-const CHUNK_LEN: usize = 1 << 20;
 
 /// A locked data device.
 pub(super) struct Disk {
@@ -157,7 +155,6 @@ fn proves_zero(file: &File, len: ByteLen) -> io::Result<bool> {
 pub(super) enum Meta {
     /// There is none; a file can be made there.
     Missing,
-    /// There is one.
     Existing(MetaArea),
 }
 
@@ -243,7 +240,7 @@ fn superblock(
 ) -> io::Result<Option<Result<Superblock, ChooseError>>> {
     let mut pages = [[0; PAGE_LEN]; 2];
     for (page, offset) in pages.iter_mut().zip(SUPERBLOCK_OFFSETS) {
-        let end = offset.0 + u64::try_from(PAGE_LEN).unwrap_or(u64::MAX);
+        let end = offset.0 + PAGE_LEN as u64;
         if end > len.0 {
             return Ok(None);
         }
@@ -256,18 +253,15 @@ fn superblock(
 pub(crate) fn first_byte(file: &File, mut from: u64, len: ByteLen) -> io::Result<Option<u64>> {
     let mut chunk = vec![0; CHUNK_LEN];
     while let Some(at) = next_data(file, from, len.0)? {
-        let rest = usize::try_from(len.0 - at)
-            .unwrap_or(CHUNK_LEN)
-            .min(CHUNK_LEN);
-        let read = file.read_at(&mut chunk[..rest], at)?;
+        let read = file.read_at(&mut chunk[..chunk_len(at, len.0)], at)?;
         if read == 0 {
             // Another program, which takes no lock, has shortened the file.
             return Ok(None);
         }
         if let Some(place) = chunk[..read].iter().position(|byte| *byte != 0) {
-            return Ok(Some(at + u64::try_from(place).unwrap_or(0)));
+            return Ok(Some(at + place as u64));
         }
-        from = at + u64::try_from(read).unwrap_or(len.0);
+        from = at + read as u64;
     }
     Ok(None)
 }
@@ -334,7 +328,7 @@ fn missing(path: &Path) -> ErrorReport {
 pub(crate) fn failed(disk: &Path, error: &io::Error) -> ErrorReport {
     let path = disk.display();
     match error.raw_os_error().map(Errno::from_raw) {
-        Some(Errno::EBUSY | Errno::EWOULDBLOCK) => taken(disk),
+        Some(Errno::EBUSY | Errno::EWOULDBLOCK) => busy_error(disk),
         Some(Errno::EACCES | Errno::EPERM | Errno::EROFS) => {
             Code::Permission.error(format!("you may not use {path}"), error.to_string())
         }

@@ -1,4 +1,7 @@
-//! Refuses disks that another program uses, and says which one, as far as that is known.
+//! Refuses a disk that another program has open, and names that program if it can be found.
+//!
+//! A program may have opened the disk without locking it, so the open files of all processes are searched. A write
+//! beneath a replicated volume would reach only one replica.
 
 use std::path::Path;
 
@@ -28,15 +31,14 @@ fn in_use(disk: &Path, user: &str, how: &str) -> ErrorReport {
     report(disk, why, vec![release_advice(user)])
 }
 
-/// The report for a disk that could not be opened or locked, because something else has it for itself.
-pub(super) fn taken(disk: &Path) -> ErrorReport {
+/// The report for a disk that could not be opened or locked, because something else has it exclusively.
+pub(super) fn busy_error(disk: &Path) -> ErrorReport {
     let (why, steps) = explain_busy_disk(disk);
     report(disk, why, steps)
 }
 
 fn report(disk: &Path, why: String, steps: Vec<String>) -> ErrorReport {
     let what = format!("{} is in use", disk.display());
-    let report = Code::DeviceInUse.error(what, why);
-    let report = report.steps(steps);
+    let report = Code::DeviceInUse.error(what, why).steps(steps);
     report.next("then run the command again")
 }

@@ -1,5 +1,7 @@
-//! Writes the metadata of a new replica. After a crash at any moment the area holds either no replica or the
-//! complete new one.
+//! The last step of `twinadm create-md`: writes the metadata of a new replica into its area, which is a new file, or an
+//! existing file or device. The area has two copies of the superblock, an activity log and a dirty bitmap.
+//!
+//! Invariant: after a crash at any moment the area holds no replica, the complete old one, or the complete new one.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -64,6 +66,7 @@ fn superblock(wanted: &Wanted, recipe: &Recipe, replica: ReplicaId) -> Superbloc
     }
 }
 
+/// Creates the metadata file, and removes it again if writing fails.
 fn write_new(path: &Path, recipe: &Recipe, plan: &FormatPlan) -> Result<(), ErrorReport> {
     let failed = |error: io::Error| failed(path, &error);
     let file = OpenOptions::new()

@@ -11,9 +11,9 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::time::Duration;
 
 use nix::fcntl::{FallocateFlags, fallocate};
-use nix::sys::stat::{major, minor};
 
 use crate::context::clock;
+use twinblk_host::disk_identity;
 use twinblk_host::wait::{Deadline, Timeout};
 
 /// Bytes zeroed first: few, in case the device really writes them.
@@ -69,9 +69,8 @@ fn punch(device: &File, at: u64, len: u64) -> io::Result<()> {
 /// Whether the device discards blocks. Hard disks may only be able to write zeroes by themselves, which takes as long
 /// as any other write.
 fn discards(number: u64) -> bool {
-    let (major, minor) = (major(number), minor(number));
-    let limit = format!("/sys/dev/block/{major}:{minor}/queue/discard_max_bytes");
-    fs::read_to_string(limit).is_ok_and(|it| it.trim().parse::<u64>().is_ok_and(|it| it > 0))
+    let limit = fs::read_to_string(disk_identity::sysfs(number).join("queue/discard_max_bytes"));
+    limit.is_ok_and(|text| text.trim().parse::<u64>().is_ok_and(|bytes| bytes > 0))
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ impl Area {
             return false;
         };
         // A replica has only the shared lock of a block device.
-        let kind = match again.metadata().is_ok_and(|it| it.is_file()) {
+        let kind = match again.metadata().is_ok_and(|found| found.is_file()) {
             true => FlockArg::LockSharedNonblock,
             false => FlockArg::LockExclusiveNonblock,
         };
@@ -92,6 +92,11 @@ impl Area {
             _ => twinblk_host::system_error::report(what, error),
         }
     }
+}
+
+/// Reads the area at `place`, which may be in use.
+pub(crate) fn inspect_at(place: &MetaPlace) -> Result<Inspection, ErrorReport> {
+    Ok(Area::open(place)?.look()?.inspection)
 }
 
 /// Reads the whole area once.

@@ -1,4 +1,14 @@
-//! Reads, erases and repairs the metadata of a replica, with or without a running daemon.
+//! Reads, erases and repairs the metadata of a replica, with or without a running daemon. The metadata record which
+//! data the replica has, and which blocks may differ from its peer's.
+//!
+//! | file | job |
+//! |---|---|
+//! | `area.rs`, `report.rs` | read the metadata area, and describe it (`dump-md`) |
+//! | `repair.rs`, `same_data.rs` | `repair-md` |
+//! | `wipe.rs` | `wipe-md` |
+//! | `undo.rs` | the records of `undo-resync` |
+//!
+//! This file has the helpers for other commands, such as `remove` and `replace-disk`.
 
 pub(crate) mod area;
 pub(crate) mod repair;
@@ -13,13 +23,12 @@ use replicator::types::NodeId;
 use twinblk_api::ErrorReport;
 use twinblk_host::config::{Config, ResourceConfig};
 
-use self::area::Area;
 use self::report::Wanted;
 use crate::client::local::Replica;
 use crate::tasks::replica::create_md::{failed, lock_area};
 
 pub(crate) use self::area::read;
-pub(crate) use self::undo::{Undo, has_restore_begun};
+pub(crate) use self::undo::{Undo, has_restore_begun, has_restore_ended};
 pub(crate) use self::wipe::is_erased_remnant;
 
 /// Erases the metadata of a replica whose resource was removed, and returns a message about it. Does nothing if the
@@ -58,19 +67,18 @@ pub(crate) struct DataSummary {
     pub(crate) id: String,
     /// Lineage of the data; `None` if it never held any, or gave them up.
     pub(crate) data_generation: Option<String>,
-    /// Bytes that are marked: the other replica may lack up to this much.
+    /// Bytes that are marked dirty: the other replica may lack up to this much.
     pub(crate) marked_bytes: u64,
 }
 
 /// What the metadata of this node's replica say about its data; `None` if they cannot be read.
-pub(crate) fn worth(
+pub(crate) fn data_summary(
     config: &Config,
     resource: &ResourceConfig,
     node: NodeId,
 ) -> Option<DataSummary> {
     let wanted = Wanted::of(config, resource, node);
-    let seen = Area::open(&wanted.place).ok()?.look().ok()?;
-    let contents = seen.inspection.contents?;
+    let contents = area::inspect_at(&wanted.place).ok()?.contents?;
     let superblock = &contents.superblock;
     wanted.fits(superblock).then(|| DataSummary {
         id: report::id_text(superblock.replica.0),
@@ -79,6 +87,7 @@ pub(crate) fn worth(
     })
 }
 
+/// The description of a replica that the user has selected.
 pub(crate) fn wanted(config: &Config, replica: &Replica<'_>, node: NodeId) -> Wanted {
     Wanted {
         further: replica.further,

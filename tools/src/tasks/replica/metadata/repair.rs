@@ -28,7 +28,7 @@ use super::area;
 use super::report::{self, Wanted};
 use super::wipe::check_copies;
 use crate::context::clock;
-use crate::tasks::replica::whose::{NewOwner, RecordedDisks, check_resources};
+use crate::tasks::replica::ownership::{NewOwner, RecordedDisks, check_resources};
 use twinblk_api::text::size;
 
 /// The repairs that are needed, in words; empty if everything is whole.
@@ -39,11 +39,8 @@ pub(crate) fn plan(wanted: &Wanted, inspection: &Inspection) -> Result<Vec<Strin
     if inspection.refusal.is_some() && !is_begin_zeroed(inspection) {
         return Err(report::refusal(wanted, inspection, "repaired"));
     }
-    check_copies(
-        wanted,
-        inspection,
-        &format!("{} is not repaired", wanted.place),
-    )?;
+    let what = format!("{} is not repaired", wanted.place);
+    check_copies(wanted, inspection, &what)?;
     let mut steps = steps(inspection);
     steps.extend(other_disk(wanted, inspection).map(|other| {
         let path = other.path.display();
@@ -87,9 +84,7 @@ pub(crate) fn check_confirmed(
         if !yes {
             let path = other.path.display();
             let what = format!("{path} is not accepted as the disk of {label} without --yes");
-            let OtherDisk {
-                expected, found, ..
-            } = &other;
+            let (expected, found) = (&other.expected, &other.found);
             let cause = match found.is_other_than(expected) {
                 true => format!(
                     "the metadata was used last with {expected}, but the disk is now {found}"
@@ -115,7 +110,7 @@ pub(crate) fn check_confirmed(
 /// backup.
 fn is_put_back(inspection: &Inspection) -> bool {
     let contents = inspection.contents.as_ref();
-    contents.is_some_and(|it| it.superblock.put_back)
+    contents.is_some_and(|contents| contents.superblock.put_back)
 }
 
 /// Raises the superblock's sequence number to the Unix time in milliseconds. The node remembers the highest number that
@@ -138,30 +133,27 @@ struct OtherDisk {
     found: DeviceIdentity,
 }
 
-/// The first disk that is not the one which the metadata name. Only people know whether it holds the same data: an
-/// attach assumes nothing.
+/// The first disk that is not the one which the metadata name. Only the administrator knows whether it holds the
+/// same data, so an attach refuses it.
 fn other_disk(wanted: &Wanted, inspection: &Inspection) -> Option<OtherDisk> {
     let superblock = &inspection.contents.as_ref()?.superblock;
-    let row = superblock
-        .row
-        .clone()
-        .unwrap_or_else(|| VolumeRow::only(superblock.volume));
+    let row = superblock.row.clone();
+    let row = row.unwrap_or_else(|| VolumeRow::only(superblock.volume));
     let mut evidence = disk_evidence::recorded(superblock, &wanted.place);
     let mut disks = wanted.disks().filter(|(_, path)| is_disk(path));
     disks.find_map(|(place, path)| {
         let found = disk_identity::at(path);
         let offered = OfferedDisk::new(path, path.clone(), found.clone());
-        (evidence.examine(superblock, &row, place, &offered) != DiskTrust::Trusted).then(|| {
-            OtherDisk {
-                path: path.clone(),
-                expected: superblock.devices.get(place).cloned().unwrap_or_default(),
-                found,
-            }
+        let trust = evidence.examine(superblock, &row, place, &offered);
+        (trust != DiskTrust::Trusted).then(|| OtherDisk {
+            path: path.clone(),
+            expected: superblock.devices.get(place).cloned().unwrap_or_default(),
+            found,
         })
     })
 }
 
-/// Nothing else is opened, since opening a FIFO blocks.
+/// Whether `path` is a file or block device. Nothing else is opened, since opening a FIFO blocks.
 fn is_disk(path: &Path) -> bool {
     path.metadata()
         .is_ok_and(|found| found.is_file() || found.file_type().is_block_device())
@@ -278,9 +270,7 @@ pub(crate) fn open(file: &MetaArea, inspection: &Inspection) -> io::Result<Recov
         area::read(file, &mut buffer, range.offset().0)?;
         loader.feed(&buffer);
     }
-    loader
-        .finish()
-        .map_err(|error: MetaError| io::Error::other(error))
+    loader.finish().map_err(io::Error::other)
 }
 
 pub(crate) fn write(file: &MetaArea, page: &MetaPage) -> io::Result<()> {

@@ -149,7 +149,7 @@ pub(crate) struct Bitmap {
 impl Metadata {
     pub(crate) fn new(wanted: &Wanted, inspection: &Inspection, in_use: bool) -> Self {
         let contents = inspection.contents.as_ref();
-        let counting = contents.map(|it| counting(it.choice));
+        let counting = contents.map(|contents| counting(contents.choice));
         let copy = |at: usize| copy_report(at, &inspection.copies[at], counting == Some(at));
         Self {
             schema: SCHEMA,
@@ -160,8 +160,8 @@ impl Metadata {
             area_bytes: inspection.area.0,
             in_use,
             superblocks: [copy(0), copy(1)],
-            choice: contents.map(|it| choice_words(it.choice)),
-            replica: contents.map(|it| Replica::new(wanted, it)),
+            choice: contents.map(|contents| choice_words(contents.choice)),
+            replica: contents.map(|contents| Replica::new(wanted, contents)),
             activity_log: contents.map(Log::new),
             bitmap: contents.map(Bitmap::new),
             problem: problem(wanted, inspection).map(|report| report.why),
@@ -203,58 +203,58 @@ fn copy_report(at: usize, copy: &CopyContent, counts: bool) -> CopyReport {
         offset: SUPERBLOCK_OFFSETS[at].0,
         content,
         format,
-        sequence: whole.map(|it| it.sequence),
-        replica: whole.map(|it| id_text(it.replica.0)),
+        sequence: whole.map(|copy| copy.sequence),
+        replica: whole.map(|copy| id_text(copy.replica.0)),
         counts,
     }
 }
 
 impl Replica {
     pub(crate) fn new(wanted: &Wanted, contents: &Contents) -> Self {
-        let it = &contents.superblock;
-        let resource = if wanted.names.contains(&it.resource) {
+        let superblock = &contents.superblock;
+        let resource = if wanted.names.contains(&superblock.resource) {
             wanted.resource_name.clone()
         } else {
             // The metadata have only the hash of the name.
-            format!("0x{:016x}", it.resource.0)
+            format!("0x{:016x}", superblock.resource.0)
         };
-        let in_sync_since = match it.state {
+        let in_sync_since = match superblock.state {
             ReplicaState::InSync { since } => Some(since.0),
             _ => None,
         };
         Self {
-            id: id_text(it.replica.0),
-            ours: wanted.fits(it),
+            id: id_text(superblock.replica.0),
+            ours: wanted.fits(superblock),
             resource,
-            volume: it.volume.0,
-            node_index: it.node.raw(),
-            state: state_word(it.state),
+            volume: superblock.volume.0,
+            node_index: superblock.node.raw(),
+            state: state_word(superblock.state),
             in_sync_since,
             // 0 means that the replica has seen no view.
-            last_view: Some(it.last_view.0).filter(|view| *view > 0),
-            in_sync_from: it.in_sync_from.map(|view| view.0),
-            data_generation: it.data_generation.map(|id| id_text(id.0)),
-            bitmap_base: it.bitmap_base.map(|id| id_text(id.0)),
-            boot_id: id_text(it.boot_id),
-            size_bytes: it.size.bytes().0,
+            last_view: Some(superblock.last_view.0).filter(|view| *view > 0),
+            in_sync_from: superblock.in_sync_from.map(|view| view.0),
+            data_generation: superblock.data_generation.map(|id| id_text(id.0)),
+            bitmap_base: superblock.bitmap_base.map(|id| id_text(id.0)),
+            boot_id: id_text(superblock.boot_id),
+            size_bytes: superblock.size.bytes().0,
             needed_bytes: contents.layout.total().0,
             flags: Flags {
-                open: it.open,
-                full_sync_needed: it.full_sync_needed,
-                bits_coarse: it.bits_coarse,
-                zero_proven: it.zero_proven,
-                unwritten_bits_set: it.unwritten_bits_set,
-                may_be_ahead: it.may_be_ahead,
-                may_be_behind: it.may_be_behind,
-                put_back: it.put_back,
+                open: superblock.open,
+                full_sync_needed: superblock.full_sync_needed,
+                bits_coarse: superblock.bits_coarse,
+                zero_proven: superblock.zero_proven,
+                unwritten_bits_set: superblock.unwritten_bits_set,
+                may_be_ahead: superblock.may_be_ahead,
+                may_be_behind: superblock.may_be_behind,
+                put_back: superblock.put_back,
             },
-            features: FeatureBits::new(it.all_features()),
-            integrity: if it.options.integrity {
+            features: FeatureBits::new(superblock.all_features()),
+            integrity: if superblock.options.integrity {
                 "crc32c"
             } else {
                 "off"
             },
-            disks: Disk::all(it),
+            disks: Disk::all(superblock),
         }
     }
 }
@@ -266,7 +266,10 @@ impl Disk {
             None => vec![superblock.volume],
         };
         let of = |(nr, volume): (usize, VolumeId)| {
-            let known = superblock.devices.get(nr).filter(|it| it.is_known());
+            let known = superblock
+                .devices
+                .get(nr)
+                .filter(|device| device.is_known());
             Self {
                 volume: volume.0,
                 identity: known.map(ToString::to_string),
@@ -313,7 +316,7 @@ impl Log {
             LogContent::Lost(error) => ("lost", Some(error.to_string()), None, &[][..]),
             LogContent::CutOff => ("cut-off", None, None, &[][..]),
         };
-        let used = u64::try_from(listed.len()).unwrap_or(u64::MAX);
+        let used = listed.len() as u64;
         Self {
             content,
             why,
@@ -344,21 +347,21 @@ fn runs(ascending: &[ExtentNr]) -> Vec<Run> {
 
 impl Bitmap {
     fn new(contents: &Contents) -> Self {
-        let it = &contents.bitmap;
+        let bitmap = &contents.bitmap;
         let bytes = |blocks: BlockCount| blocks.bytes().0;
         Self {
             pages: contents.layout.bitmap_pages(),
-            written: it.written,
-            unwritten: it.unwritten,
-            damaged: it.damaged,
-            missing: it.missing,
-            damaged_pages: it.damaged_pages.iter().map(|page| page.0).collect(),
+            written: bitmap.written,
+            unwritten: bitmap.unwritten,
+            damaged: bitmap.damaged,
+            missing: bitmap.missing,
+            damaged_pages: bitmap.damaged_pages.iter().map(|page| page.0).collect(),
             block_bytes: contents.layout.options().granularity.bytes().0,
             blocks_per_page: contents.layout.blocks_per_bitmap_page().0,
-            marked_on_disk_blocks: it.marked_on_disk.0,
-            marked_on_disk_bytes: bytes(it.marked_on_disk),
-            marked_blocks: it.marked.0,
-            marked_bytes: bytes(it.marked),
+            marked_on_disk_blocks: bitmap.marked_on_disk.0,
+            marked_on_disk_bytes: bytes(bitmap.marked_on_disk),
+            marked_blocks: bitmap.marked.0,
+            marked_bytes: bytes(bitmap.marked),
             all_marked: contents.all_marked,
         }
     }
@@ -372,50 +375,38 @@ pub(crate) fn id_text(id: u128) -> String {
 /// What is wrong with the metadata; `None` if they are whole and belong to this replica.
 pub(crate) fn problem(wanted: &Wanted, inspection: &Inspection) -> Option<ErrorReport> {
     let path = &wanted.place;
-    let report = |id: Code, what: String, why: String| Some(id.error(what, why));
-    match inspection.refusal {
-        Some(MetaError::NoMetadata) => report(
-            Code::NoMetadata,
-            format!("{path} holds no metadata"),
-            "both superblock places are empty: create-md was never run, or did not finish"
-                .to_owned(),
+    let name = &wanted.resource_name;
+    Some(match inspection.refusal {
+    Some(MetaError::NoMetadata) => Code::NoMetadata.error(
+        format!("{path} holds no metadata"),
+        "both superblock places are empty: create-md was never run, or did not finish",
+    ),
+    Some(MetaError::NotOurs) => Code::ForeignSignature.error(
+        format!("{path} holds something else"),
+        "there is no superblock of twinblk in either place",
+    ),
+    Some(MetaError::TooNew { version, features }) => Code::MetadataTooNew.error(
+        format!("{path} was made by a newer version"),
+        format!(
+            "it has format {version}, features ro-compat 0x{:x} incompat 0x{:x}; this program reads format {FORMAT_VERSION} without features",
+            features.ro_compat, features.incompat
         ),
-        Some(MetaError::NotOurs) => report(
-            Code::ForeignSignature,
-            format!("{path} holds something else"),
-            "there is no superblock of twinblk in either place".to_owned(),
-        ),
-        Some(MetaError::TooNew { version, features }) => report(
-            Code::MetadataTooNew,
-            format!("{path} was made by a newer version"),
-            format!(
-                "it has format {version}, features ro-compat 0x{:x} incompat 0x{:x}; this program reads format {FORMAT_VERSION} without features",
-                features.ro_compat, features.incompat
-            ),
-        ),
-        Some(refusal) => {
-            let what = format!("the metadata in {path} is damaged and cannot be used");
-            let why = refusal_words(inspection, refusal);
-            let report = Code::MetadataDamaged.error(what, why);
-            let next = match refusal {
-                MetaError::BeginZeroed => begin_zeroed_advice(&wanted.resource_name).to_vec(),
-                _ => Vec::new(),
-            };
-            Some(report.steps(next))
+    ),
+    Some(refusal) => {
+        let what = format!("the metadata in {path} is damaged and cannot be used");
+        let report = Code::MetadataDamaged.error(what, refusal_words(inspection, refusal));
+        match refusal {
+            MetaError::BeginZeroed => report.steps(begin_zeroed_advice(name)),
+            _ => report,
         }
-        None if inspection.is_damaged() => report(
-            Code::MetadataDamaged,
-            format!("the metadata in {path} is damaged"),
-            damage_words(inspection),
-        )
-        .map(|it| {
-            it.next(format!(
-                "it can still be used, and this repairs it: twinadm up {}",
-                wanted.resource_name
-            ))
-        }),
-        None => foreign_replica_error(wanted, inspection),
     }
+    None if inspection.is_damaged() => {
+        let what = format!("the metadata in {path} is damaged");
+        let next = format!("it can still be used, and this repairs it: twinadm up {name}");
+        Code::MetadataDamaged.error(what, damage_words(inspection)).next(next)
+    }
+    None => return foreign_replica_error(wanted, inspection),
+})
 }
 
 /// The error for an area that cannot be opened. `treated` is the action that is refused, such as "erased".

@@ -11,14 +11,12 @@ use std::io;
 use replicator::meta::inspect::Contents;
 use replicator::meta::{Inspection, ReplicaState, note_undone_resync};
 use twinblk_api::{Code, ErrorReport};
-use twinblk_host::config::Config;
 use twinblk_host::meta_area::MetaArea;
 
-use super::area::{self, Area};
+use super::area;
 use super::repair::{open, write};
 use super::report::Wanted;
 use super::wipe::check_copies;
-use crate::client::local;
 use crate::tasks::replica::create_md::{failed, lock_area};
 
 /// The metadata of a replica that is being restored. They are locked against all others while this exists.
@@ -46,14 +44,14 @@ enum RestoreState {
 ///
 /// # Errors
 /// If the replica is not the target of a resync, or its metadata cannot be read.
-pub(crate) fn has_restore_begun(
-    config: &Config,
-    resource: &str,
-    node: &str,
-) -> Result<bool, ErrorReport> {
-    let wanted = wanted(config, resource, node)?;
-    let seen = Area::open(&wanted.place)?.look()?.inspection;
-    has_begun(&wanted, &seen)
+pub(crate) fn has_restore_begun(wanted: &Wanted) -> Result<bool, ErrorReport> {
+    has_begun(wanted, &area::inspect_at(&wanted.place)?)
+}
+
+/// Whether [`Undo::end`] was recorded, with no resync since.
+pub(crate) fn has_restore_ended(wanted: &Wanted) -> Result<bool, ErrorReport> {
+    let contents = area::inspect_at(&wanted.place)?.contents;
+    Ok(contents.as_ref().map(restore_state) == Some(RestoreState::Restored))
 }
 
 impl Undo {
@@ -61,27 +59,11 @@ impl Undo {
     ///
     /// # Errors
     /// If something uses them, or the replica is not the target of a resync.
-    pub(crate) fn open(config: &Config, resource: &str, node: &str) -> Result<Self, ErrorReport> {
-        Self::of(wanted(config, resource, node)?)
-    }
-
-    /// Whether [`Self::end`] was recorded, with no resync since.
-    pub(crate) fn has_ended(
-        config: &Config,
-        resource: &str,
-        node: &str,
-    ) -> Result<bool, ErrorReport> {
-        let seen = Area::open(&wanted(config, resource, node)?.place)?
-            .look()?
-            .inspection;
-        Ok(seen.contents.as_ref().map(restore_state) == Some(RestoreState::Restored))
-    }
-
-    fn of(wanted: Wanted) -> Result<Self, ErrorReport> {
+    pub(crate) fn open(wanted: Wanted) -> Result<Self, ErrorReport> {
         let path = &wanted.place.path;
         let lock = lock_area(&wanted.place, true)?.ok_or_else(|| area::missing(path))?;
         let undo = Self { wanted, lock };
-        undo.look()?;
+        undo.has_begun()?;
         Ok(undo)
     }
 
@@ -90,7 +72,7 @@ impl Undo {
     /// # Errors
     /// If it cannot be written.
     pub(crate) fn begin(&self) -> Result<(), ErrorReport> {
-        self.look()?;
+        self.has_begun()?;
         self.note(ReplicaState::SyncTarget)
     }
 
@@ -99,7 +81,7 @@ impl Undo {
     /// # Errors
     /// If [`Self::begin`] has not been recorded, or it cannot be written.
     pub(crate) fn end(&self) -> Result<(), ErrorReport> {
-        match self.look()? {
+        match self.has_begun()? {
             true => self.note(ReplicaState::Outdated),
             false => Err(refused("a resync wrote to it while it was being restored")),
         }
@@ -109,12 +91,10 @@ impl Undo {
     ///
     /// # Errors
     /// If the replica is not the target of a resync any more, or its metadata cannot be read.
-    pub(crate) fn look(&self) -> Result<bool, ErrorReport> {
+    pub(crate) fn has_begun(&self) -> Result<bool, ErrorReport> {
         let seen = area::inspect(&self.lock);
-        has_begun(
-            &self.wanted,
-            &seen.map_err(|error| failed(&self.wanted.place.path, &error))?,
-        )
+        let seen = seen.map_err(|error| failed(&self.wanted.place.path, &error))?;
+        has_begun(&self.wanted, &seen)
     }
 
     /// Durably writes a superblock with this `state`, which also says that a full resync is needed.
@@ -133,25 +113,13 @@ impl Undo {
     }
 }
 
-fn wanted(config: &Config, resource: &str, node: &str) -> Result<Wanted, ErrorReport> {
-    let resource = local::resource(config, resource)?;
-    Ok(Wanted::of(
-        config,
-        resource,
-        local::data_node(config, node)?,
-    ))
-}
-
 /// Whether a restore has begun (`true`) or may begin (`false`). Refuses every other state.
 fn has_begun(wanted: &Wanted, seen: &Inspection) -> Result<bool, ErrorReport> {
     check_copies(wanted, seen, WHAT)?;
     let name = &wanted.resource_name;
     let says = |what: &str| refused(&format!("its metadata says that {what}"));
-    match seen
-        .contents
-        .as_ref()
-        .map_or(RestoreState::Other, restore_state)
-    {
+    let contents = seen.contents.as_ref();
+    match contents.map_or(RestoreState::Other, restore_state) {
         RestoreState::Target => Ok(false),
         RestoreState::BeingRestored => Ok(true),
         RestoreState::Restored => {
@@ -246,7 +214,7 @@ mod tests {
         }
 
         fn undo(&self) -> Result<Undo, ErrorReport> {
-            Undo::of(self.wanted.clone())
+            Undo::open(self.wanted.clone())
         }
     }
 
@@ -259,7 +227,7 @@ mod tests {
     fn whoever_comes_copies_everything_whenever_it_breaks_off() {
         let lab = Lab::new("undo-breaks-off", |_| {});
         let undo = lab.undo().unwrap();
-        assert_eq!(undo.look(), Ok(false), "a resync that was cut");
+        assert_eq!(undo.has_begun(), Ok(false), "a resync that was cut");
         for state in [ReplicaState::SyncTarget, ReplicaState::Outdated] {
             match state {
                 ReplicaState::Outdated => undo.end().unwrap(),
@@ -269,7 +237,7 @@ mod tests {
             assert_eq!((said.state, said.bitmap_base), (state, None));
             assert!(said.full_sync_needed);
         }
-        let again = undo.look().unwrap_err();
+        let again = undo.has_begun().unwrap_err();
         assert_eq!(again.next, ["twinadm up web"], "{again:?}");
     }
 

@@ -1,7 +1,8 @@
-//! `wipe-md`: erases a replica's metadata.
+//! `twinadm wipe-md`: erases a replica's metadata, and refuses an area that holds anything else. The area has two
+//! copies of the superblock, an activity log and a dirty bitmap.
 //!
-//! Both superblock copies are erased first, durably: from then on there is no replica in the area, whatever a
-//! crash leaves of the rest. The next `wipe-md` recognises that rest and erases it.
+//! Both superblock copies are erased first, durably: from then on there is no replica in the area, whatever a crash
+//! leaves of the rest. The next `wipe-md` recognises such *leftovers* page by page, and erases them.
 
 use std::io;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -17,9 +18,8 @@ use twinblk_host::meta_area::MetaArea;
 use super::area;
 use super::report::{self, Wanted, refusal};
 use twinblk_api::text::size;
+use twinblk_host::image::{CHUNK_LEN, chunk_len};
 
-/// Bytes read at a time.
-const CHUNK_LEN: usize = 1 << 20;
 const PAGE: u64 = PAGE_LEN as u64;
 const ZERO_PAGE: [u8; PAGE_LEN] = [0; PAGE_LEN];
 
@@ -175,7 +175,7 @@ pub(crate) fn erase(file: &MetaArea, len: u64, plan: &Plan) -> io::Result<u64> {
         area::read(file, &mut page[..readable_len], offset.0)?;
         if page[..readable_len] != ZERO_PAGE[..readable_len] {
             file.write_all_at(&ZERO_PAGE[..readable_len], offset.0)?;
-            erased += u64::try_from(readable_len).unwrap_or(0);
+            erased += readable_len as u64;
         }
     }
     file.sync_all()?;
@@ -208,7 +208,7 @@ fn visit(
     let end = end - end % PAGE;
     let mut at = ACTIVITY_LOG_OFFSET.0;
     while at < end {
-        let rest = usize::try_from(end - at).map_or(CHUNK_LEN, |rest| rest.min(CHUNK_LEN));
+        let rest = chunk_len(at, end);
         area::read(file, &mut chunk[..rest], at)?;
         let (pages, _) = chunk[..rest].as_chunks::<PAGE_LEN>();
         for page in pages {

@@ -46,7 +46,8 @@ impl RecordedDisks {
     }
 
     fn has(&self, resource: &ResourceConfig, node: NodeId, device: &DeviceIdentity) -> bool {
-        let read = || superblock_in(&resource.meta(node)).map_or_else(Vec::new, |it| it.devices);
+        let read =
+            || superblock_in(&resource.meta(node)).map_or_else(Vec::new, |found| found.devices);
         let mut all = self.0.borrow_mut();
         all.entry(resource.id())
             .or_insert_with(read)
@@ -117,7 +118,7 @@ pub(crate) fn check_resources(new_owner: NewOwner<'_>, disk: &Path) -> Result<()
     let Some(owner) = new_owner.other_resource(disk).map(Owner::Resource) else {
         return Ok(());
     };
-    let name = new_owner.resource.map_or("", |it| &it.name);
+    let name = new_owner.resource.map_or("", |own| &own.name);
     let what = format!("{} is not used for {name}", disk.display());
     Err(owned_disk_error(what, &owner))
 }
@@ -125,10 +126,10 @@ pub(crate) fn check_resources(new_owner: NewOwner<'_>, disk: &Path) -> Result<()
 impl NewOwner<'_> {
     /// The name of another resource of this node that has `disk`.
     fn other_resource(self, disk: &Path) -> Option<String> {
-        let name = self.resource.map_or("", |it| &it.name);
+        let name = self.resource.map_or("", |own| &own.name);
         let device = disk_identity::at(disk);
         let all = self.config.resources.iter();
-        let suspects = all.filter(|it| self.recorded.has(it, self.node, &device));
+        let suspects = all.filter(|other| self.recorded.has(other, self.node, &device));
         let suspects = neighbours(suspects, self.node, name);
         owner_among(&suspects, disk, &device).map(str::to_owned)
     }
@@ -136,8 +137,8 @@ impl NewOwner<'_> {
     /// Examines the disk's content, and looks for another resource or guest that has it.
     fn facts_of(self, disk: &Path) -> Result<Facts, ErrorReport> {
         // The resource's own guest does not count as an owner: its definition may still name the disk directly.
-        let own = self.resource.and_then(|it| it.guest.as_ref());
-        let own = own.map(|it| it.domain.as_str());
+        let own = self.resource.and_then(|resource| resource.guest.as_ref());
+        let own = own.map(|guest| guest.domain.as_str());
         let unreadable = |error| failed(disk, &error);
         let content = match content_of(disk).map_err(unreadable)? {
             Content::Nothing if !is_blank(disk, ByteLen::ALL).map_err(unreadable)? => {
@@ -201,9 +202,11 @@ fn owned_disk_error(what: String, owner: &Owner) -> ErrorReport {
     let report = Code::DiskOfOthers.error(what, owner.to_string());
     let report = report.next("name the right disk");
     match owner {
-        Owner::Guest(guest) => report.next(format!(
-            "if {guest} does not need it any more, take it out of its definition: virsh edit {}", quoted(guest)
-        )),
+        Owner::Guest(guest) => {
+    let edit = format!("virsh edit {}", quoted(guest));
+    let condition = format!("if {guest} does not need it any more");
+report.next(format!("{condition}, take it out of its definition: {edit}"))
+}
         Owner::Resource(name) => report
             .next(format!(
                 "if it was the disk of a volume that {name} has no more: twinadm up {name}, which releases it"

@@ -20,32 +20,35 @@ const TAIL_BLOCKS: u64 = 256;
 const SAMPLES: u64 = 1024;
 
 /// The id of the data on all volumes, in the order of their numbers.
-pub(super) fn content(wanted: &Wanted, disks: &[Disk]) -> Result<ReplicaId, ErrorReport> {
+pub(super) fn of_disks(wanted: &Wanted, disks: &[Disk]) -> Result<ReplicaId, ErrorReport> {
     let mut hasher = blake3::Hasher::new();
     for (volume, disk) in wanted.volumes.iter().zip(disks) {
         let facts = disk.facts();
-        if let Some(apart) = facts.drbd.and_then(|it| it.apart) {
+        if let Some(apart) = facts.drbd.and_then(|drbd| drbd.apart) {
             let (path, node) = (volume.disk.display(), &wanted.node_name);
             let what = format!("{path} on {node} may differ from the other node's");
             let name = &wanted.resource_name;
-            return Err(Code::EqualityDoubtful.error( what, apart)
-                .next(format!(
-                    "to copy this disk over the other one, here: twinadm create-md {name} && twinadm up {name}"
-                ))
-                .next(format!(
+            let steps = [
+                format!(
+                    "to copy this disk over the other one, here: twinadm create-md {name} && \
+                     twinadm up {name}"
+                ),
+                format!(
                     "the same on the other node; if it has metadata already: twinadm down {name} && twinadm \
                      create-md {name} --force && twinadm up {name}"
-                ))
-                .next(format!(
+                ),
+                format!(
                     "then, on the node that was DRBD's last Primary: twinadm primary {name} --force"
-                )));
+                ),
+            ];
+            return Err(Code::EqualityDoubtful.error(what, apart).steps(steps));
         }
         let blocks = volume_size(wanted, volume, &facts)?.0;
-        let generation = facts.drbd.map_or(0, |it| it.generation);
+        let generation = facts.drbd.map_or(0, |drbd| drbd.generation);
         hasher.update(&blocks.to_le_bytes());
         hasher.update(&generation.to_le_bytes());
         let mut block = [0; 4096];
-        for nr in looked_at(blocks) {
+        for nr in sampled_blocks(blocks) {
             let read = disk.read(&mut block, nr * BLOCK_LEN);
             read.map_err(|error| failed(&volume.disk, &error))?;
             hasher.update(&block);
@@ -57,7 +60,7 @@ pub(super) fn content(wanted: &Wanted, disks: &[Disk]) -> Result<ReplicaId, Erro
 }
 
 /// Numbers of the blocks that are read, each once, in ascending order.
-fn looked_at(blocks: u64) -> impl Iterator<Item = u64> {
+fn sampled_blocks(blocks: u64) -> impl Iterator<Item = u64> {
     let head = blocks.min(HEAD_BLOCKS);
     let tail = blocks.saturating_sub(TAIL_BLOCKS).max(head);
     let step = ((tail - head) / SAMPLES).max(1);
@@ -72,9 +75,9 @@ mod tests {
     #[test]
     fn small_disks_are_read_whole_and_large_ones_here_and_there() {
         for blocks in [1, 4096, 4097, 5000] {
-            assert!(looked_at(blocks).eq(0..blocks), "{blocks}");
+            assert!(sampled_blocks(blocks).eq(0..blocks), "{blocks}");
         }
-        let terabyte: Vec<_> = looked_at(1 << 28).collect();
+        let terabyte: Vec<_> = sampled_blocks(1 << 28).collect();
         assert!(terabyte.is_sorted_by(|a, b| a < b) && terabyte.len() < 5400);
         assert_eq!((terabyte[0], terabyte.last()), (0, Some(&((1 << 28) - 1))));
     }
