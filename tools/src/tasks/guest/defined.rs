@@ -22,13 +22,20 @@ pub(crate) fn defined_with_export(
 ) -> Result<Option<String>, ErrorReport> {
     let libvirt = Libvirt::of(node);
     let socket = format!("/{name}.sock");
-    let has_it = |text: &str| match sources(text) {
-        Ok(sources) => sources.iter().any(|it| is_export_of(it, name)),
+    let has_export = |text: &str| match sources(text) {
+        Ok(sources) => sources.iter().any(|source| is_export_of(source, name)),
         Err(_) => text.contains(&format!("'{name}'")) || text.contains(&socket),
     };
     let mut all = definitions(&libvirt, &[Xml::Next, Xml::Live])?.into_iter();
-    let other = all.find(|guest| guest.domain != own && has_it(&guest.xml));
+    let other = all.find(|guest| guest.domain != own && has_export(&guest.xml));
     Ok(other.map(|guest| guest.domain))
+}
+
+/// The path, export or pool volume of a disk, for messages.
+pub(crate) fn source_name(source: &Source) -> &str {
+    let (Source::Path(name) | Source::Export { name, .. } | Source::Volume { volume: name, .. }) =
+        source;
+    name
 }
 
 /// The name and the socket of an export on this host.
@@ -116,7 +123,7 @@ mod tests {
     use twinblk_host::wait::simulated;
 
     use super::{check_no_snapshot, check_not_saved, defined_with_export};
-    use crate::tasks::replica::whose::{self, NewOwner, Overwrite, RecordedDisks};
+    use crate::tasks::replica::ownership::{self, NewOwner, Overwrite, RecordedDisks};
 
     #[test]
     fn no_disk_is_adopted_bound_or_overwritten_while_libvirt_hangs() {
@@ -154,7 +161,7 @@ mod tests {
                 check_not_saved(&libvirt, &disk),
                 check_no_snapshot(&libvirt, &disk),
                 defined_with_export(node, "web", "web").map(drop),
-                whose::check(heir, &disk, confirmed),
+                ownership::check(heir, &disk, confirmed),
             ]
         });
         for refusal in results.map(Result::unwrap_err) {

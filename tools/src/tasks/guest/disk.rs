@@ -101,11 +101,8 @@ impl<'a> LibvirtDisk<'a> {
     pub(crate) fn check_pending(&self) -> Result<(), ErrorReport> {
         let source = |domain: &str| Some(disk_of(domain, &self.disk.target)?.top.source);
         let next = Some(&self.defined.top.source);
-        if self
-            .running
-            .as_deref()
-            .is_none_or(|it| source(it).as_ref() == next)
-        {
+        let running = self.running.as_deref();
+        if running.is_none_or(|xml| source(xml).as_ref() == next) {
             return Ok(());
         }
         let what = format!("{} is left as it is", self.name());
@@ -160,13 +157,11 @@ impl<'a> LibvirtDisk<'a> {
             return Ok(());
         }
         let what = format!("{} is not copied", self.name());
+        let domain = quoted(&self.disk.domain);
         Err(
             unfit(&what, "QEMU makes the copy, but the guest is shut off")
-                .next(format!(
-                    "virsh start {}, then run the command again",
-                    quoted(&self.disk.domain)
-                ))
-                .next(otherwise.to_owned()),
+                .next(format!("virsh start {domain}, then run the command again"))
+                .next(otherwise),
         )
     }
 
@@ -217,13 +212,14 @@ impl<'a> LibvirtDisk<'a> {
         let is_settled = |xml: &String| !disk_with(xml, target).unwrap_or("").contains("<mirror");
         let settled = domain.xml(Xml::Live).ok().filter(is_settled);
         match settled.map(|xml| behind(&xml, target)) {
-        Some(now) if now.is_some() && now != self.behind() => Ok(()),
-        Some(_) => Err(report.next(if_incomplete)),
-        None => Err(report.next(format!(
-            "keep both disks, since the guest may already use the copy; once libvirt answers: virsh domblklist {}",
-            quoted(domain.name())
-        ))),
-    }
+            Some(now) if now.is_some() && now != self.behind() => Ok(()),
+            Some(_) => Err(report.next(if_incomplete)),
+            None => {
+                let keep = "keep both disks, since the guest may already use the copy";
+                let list = format!("virsh domblklist {}", quoted(domain.name()));
+                Err(report.next(format!("{keep}; once libvirt answers: {list}")))
+            }
+        }
     }
 
     /// Whether [`Self::define`] would change nothing.
@@ -292,13 +288,13 @@ impl RelatedCommands {
     pub(crate) fn of(found: &LibvirtDisk<'_>, place: &str) -> Self {
         let GuestDisk { domain, target } = found.disk;
         let (domain, target, place) = (quoted(domain), quoted(target), quoted(place));
-        let order =
+        let line =
             |verb: &str, to: &str| format!("twinadm guest {verb} {domain} {target} --{to} {place}");
         Self {
-            bind: order("bind", "into"),
-            unbind: order("unbind", "to"),
-            migrate_in: order("migrate-in", "into"),
-            migrate_out: order("migrate-out", "to"),
+            bind: line("bind", "into"),
+            unbind: line("unbind", "to"),
+            migrate_in: line("migrate-in", "into"),
+            migrate_out: line("migrate-out", "to"),
         }
     }
 }
@@ -323,6 +319,7 @@ pub(crate) fn check_name(domain: &str) -> Result<(), ErrorReport> {
     Ok(())
 }
 
+/// The refusal of a command on a guest's disk.
 pub(crate) fn unfit(what: &str, why: &str) -> ErrorReport {
     Code::GuestDiskUnfit.error(what, why)
 }

@@ -13,7 +13,7 @@ use twinblk_policy::guests::definition::socket::SocketKind;
 use twinblk_policy::guests::definition::{Backing, VHOST_USER, escaped};
 
 use super::disk::unfit;
-use super::{EXPORT_TUNING, driver, reconnects, socket_of};
+use super::{EXPORT_TUNING, absolute, driver, reconnects, socket_of};
 use crate::cli::Transport;
 use crate::context::Context;
 
@@ -175,8 +175,4 @@ impl Endpoint {
         }
         format!("{memory}--disk {}", quoted(&disk))
     }
-}
-
-fn absolute(path: &Path) -> PathBuf {
-    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

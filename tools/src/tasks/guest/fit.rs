@@ -1,8 +1,9 @@
-//! Fits a guest's replicated disks to their replication: the length of their queue, and whether they have a write cache.
+//! Fits a guest's replicated disks to their replication: the length of their queue, and whether they have a write
+//! cache.
 //!
-//! A long queue fills with large writes, and the guest's small commits (such as an fsync of a database) wait behind them.
-//! A short queue and a write-through disk each cut that latency. `--queue` and `--cache` override the automatic choice.
-//! Only the definition for the guest's next start is edited.
+//! A long queue fills with large writes, and the guest's small commits (such as an fsync of a database) wait behind
+//! them. A short queue and a write-through disk each cut that latency. `--queue` and `--cache` override the automatic
+//! choice. Only the definition for the guest's next start is edited.
 //!
 //! Invariant: a volume keeps write-through unless `--cache` asks otherwise, since its guest may be set up not to flush.
 
@@ -43,7 +44,8 @@ pub(crate) struct Fitted {
 }
 
 impl DiskPolicy {
-    /// What `--queue` and `--cache` ask for.
+    /// The policy that `--queue` and `--cache` ask for. `--queue auto` counts only if the link's rate and round trip
+    /// are known.
     pub(crate) fn chosen(
         replication: &Replication,
         resource: &str,
@@ -69,7 +71,7 @@ impl DiskPolicy {
         policy
     }
 
-    /// Whether it knows of anything that a disk could be fitted to.
+    /// Whether the link or a cache mode is known, to which a disk could be fitted.
     pub(crate) fn may_change_disks(&self) -> bool {
         self.link.is_some() || self.cache.is_some()
     }
@@ -231,7 +233,7 @@ pub(crate) fn link_text(link: Link) -> String {
     }
 }
 
-/// What to tell of a disk that moves from a volume to other storage.
+/// The notes for a disk that leaves its volume for other storage, and loses the settings that were fitted to it.
 pub(crate) fn removal_notes(definition: &str, target: &str) -> Vec<String> {
     let name = Inventory::of(definition).unwrap_or_default().name;
     let cache = (cache_of(definition, target) == Some(CacheMode::WriteThrough)).then(|| {
@@ -240,11 +242,8 @@ pub(crate) fn removal_notes(definition: &str, target: &str) -> Vec<String> {
             quoted(&name)
         )
     });
-    Vec::from_iter(
-        lost_queue_note(definition, target, &name)
-            .into_iter()
-            .chain(cache),
-    )
+    let queue = lost_queue_note(definition, target, &name);
+    queue.into_iter().chain(cache).collect()
 }
 
 /// Names the queue attributes that the disk loses, which the administrator may have set by hand. `None` if its queue is
@@ -252,11 +251,8 @@ pub(crate) fn removal_notes(definition: &str, target: &str) -> Vec<String> {
 fn lost_queue_note(definition: &str, target: &str, name: &str) -> Option<String> {
     queue_of(definition, target).filter(|queue| queue.is_shortened())?;
     let after = with_queue(definition, target, Queue::Unset)?;
-    let mut lost = Vec::from_iter(
-        definition
-            .split([' ', '/', '>'])
-            .filter(|word| word.contains('=')),
-    );
+    let words = definition.split([' ', '/', '>']);
+    let mut lost = Vec::from_iter(words.filter(|word| word.contains('=')));
     for kept in after.split([' ', '/', '>']) {
         if let Some(at) = lost.iter().position(|word| *word == kept) {
             lost.remove(at);

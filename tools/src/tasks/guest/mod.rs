@@ -31,6 +31,7 @@ pub(crate) use self::endpoint::Endpoint;
 pub(crate) use self::format::image_format;
 pub(crate) use self::qemu_versions::QemuVersions;
 pub(crate) use self::settle::{halted_domains, settle};
+use crate::cli::selector::VolumeName;
 use crate::client::local;
 use crate::client::nbd::Nbd;
 use crate::context::Context;
@@ -49,8 +50,7 @@ pub(crate) fn reconnects() -> bool {
     Libvirt::of(None).supports_reconnect().unwrap_or(true)
 }
 
-/// The absolute path of a resource's NBD socket on the node that `--node` names, or else on this host. It is absolute
-/// because libvirt and QEMU have other working directories.
+/// The absolute path of a resource's NBD socket on the node that `--node` names, or else on this host.
 ///
 /// # Errors
 /// If this host's node name cannot be determined. Also if `[nbd] socket-dir` is set, so that the path may differ
@@ -71,7 +71,12 @@ pub(crate) fn socket_of(
         Err(_) => NodeId::A,
     };
     let socket = config.nbd_socket(node, &context.run_dir, resource);
-    Ok(std::path::absolute(&socket).unwrap_or(socket))
+    Ok(absolute(&socket))
+}
+
+/// libvirt and QEMU have other working directories, so every path in a definition is absolute.
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// The resource's `[guest]` configuration table, if the guest is a libvirt domain. `None` if the resource has no guest,
@@ -79,6 +84,12 @@ pub(crate) fn socket_of(
 pub(crate) fn libvirt_table(resource: &ResourceConfig) -> Option<&GuestConfig> {
     let table = resource.guest.as_ref();
     table.filter(|table| table.qemu.is_none() && table.service.is_none())
+}
+
+/// The name of a volume's NBD export. Volume 0 has the bare name of its resource.
+pub(crate) fn export_name(resource: &str, volume: u16) -> String {
+    let number = Some(volume);
+    VolumeName { resource, number }.export()
 }
 
 /// Whether an export reads as zeroes.
@@ -91,7 +102,7 @@ pub(crate) fn target_after(first: &str, places: usize) -> String {
     const LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
     let last = first.char_indices().next_back();
     let (at, letter) = last.unwrap_or((0, ' '));
-    let known = LETTERS.iter().position(|it| char::from(*it) == letter);
+    let known = LETTERS.iter().position(|byte| char::from(*byte) == letter);
     let letter = |nr: usize| char::from(LETTERS[nr % LETTERS.len()]);
     match (known, places) {
         (_, 0) => first.to_owned(),
@@ -133,9 +144,7 @@ pub(crate) fn backing_of_path(path: &Path, driver: String) -> Backing {
         true => ("block", "dev"),
         false => ("file", "file"),
     };
-    // libvirt has another working directory.
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let path = escaped(&path.display().to_string());
+    let path = escaped(&absolute(path).display().to_string());
     Backing {
         kind,
         driver,

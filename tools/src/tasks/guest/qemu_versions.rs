@@ -1,4 +1,7 @@
-//! Keeps vhost-user away from hosts whose QEMU can lose such disks when the daemon restarts.
+//! Refuses vhost-user disks unless the QEMU of both hosts is new enough.
+//!
+//! A guest's QEMU must reconnect to the vhost-user socket when the daemon restarts. An older one fails to do so while
+//! the guest is paused, asleep or booting, and the guest loses its disk.
 
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ use crate::context::Context;
 pub(crate) struct QemuVersions(Vec<(String, Option<(u32, u32)>)>);
 
 impl QemuVersions {
-    /// The version on this machine needs no daemon.
+    /// Asks the libvirt of this host directly, and that of the other host through its daemon.
     pub(crate) fn ask(context: &Context, config: &Config) -> Self {
         let here = local::node_name(&context.here(), "guest").ok();
         let of_host = |name: &str| {
@@ -31,21 +34,13 @@ impl QemuVersions {
             let source = client::query_within(&context.at(name), Duration::ZERO, request);
             source.ok()?.host.qemu_version
         };
-        let hosts = [NodeId::A, NodeId::B]
-            .into_iter()
-            .filter_map(|id| config.node(id));
-        Self(
-            hosts
-                .map(|node| (node.name.clone(), of_host(&node.name)))
-                .collect(),
-        )
+        let hosts = [NodeId::A, NodeId::B].map(|id| config.node_name(id));
+        Self(hosts.map(|name| (name.to_owned(), of_host(name))).into())
     }
 
     pub(crate) fn refuse_old(&self) -> Result<(), ErrorReport> {
-        let mut known = self
-            .0
-            .iter()
-            .filter_map(|(host, version)| Some((host, (*version)?)));
+        let hosts = self.0.iter();
+        let mut known = hosts.filter_map(|(host, version)| Some((host, (*version)?)));
         let Some((host, (major, minor))) = known.find(|(_, found)| *found < QEMU_RECONNECTS_SINCE)
         else {
             return Ok(());
@@ -60,7 +55,7 @@ impl QemuVersions {
         )))
     }
 
-    /// For a guest that would run on both hosts without a further step.
+    /// Refuses if a host's version is unknown. This is for commands after which the guest may run on either host.
     pub(crate) fn refuse_unknown(&self) -> Result<(), ErrorReport> {
         let Some((host, _)) = self.0.iter().find(|(_, version)| version.is_none()) else {
             return Ok(());

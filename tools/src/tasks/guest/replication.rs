@@ -1,5 +1,7 @@
-//! Finds out how a guest's disks are replicated: over which link, and to disks with or without a write cache. What no
-//! daemon tells is unknown, and no error.
+//! Finds out how a guest's disks are replicated: over which link, and to disks with or without a write cache.
+//!
+//! [`super::fit`] chooses each disk's queue length and cache mode from this. A daemon that does not answer causes no
+//! error: its facts stay unknown, and the disk then keeps its settings.
 
 use std::time::Duration;
 
@@ -18,8 +20,9 @@ use crate::tasks::resource::find;
 pub(crate) struct Replication {
     /// `None` if its rate is unknown. An unknown round trip counts as that of a direct cable.
     pub(crate) link: Option<Link>,
+    /// The round trip of `link` was measured.
     pub(super) has_round_trip: bool,
-    /// Of this host, and of its peer.
+    /// The status of this host, and that of its peer.
     statuses: [Option<Status>; 2],
 }
 
@@ -54,12 +57,13 @@ impl Replication {
         suitable_cache(own.protocol, self.replicas(resource))
     }
 
-    /// Whether both daemons are known to have sockets for write-through disks. Version 0.5.0 has none, and does not tell
-    /// the mode of its replica.
+    /// Whether both daemons are known to have sockets for write-through disks. Version 0.5.0 has none, and does not
+    /// tell the mode of its replica.
     pub(super) fn has_all_sockets(&self, resource: &str) -> bool {
         self.replicas(resource).iter().all(Option::is_some)
     }
 
+    /// Whether the replica of this host, and that of its peer, has a write cache; `None` if unknown.
     fn replicas(&self, resource: &str) -> [Option<CacheMode>; 2] {
         let mode = |status: &ResourceStatus| match status.write_through? {
             true => Some(CacheMode::WriteThrough),

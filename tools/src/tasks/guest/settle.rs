@@ -33,10 +33,7 @@ pub(crate) fn settle(
     if context.dry_run {
         return Ok(());
     }
-    if halted_domains(context)
-        .iter()
-        .any(|halted| halted == domain)
-    {
+    if halted_domains(context).contains(&domain.to_owned()) {
         let why = "it is frozen, or paused until it has its disks again";
         return Err(Code::GuestHalted
             .error(format!("{domain} is left as it is"), why)
@@ -72,8 +69,8 @@ pub(crate) fn settle(
     }
 }
 
-/// The guests that the daemon has frozen, or keeps paused for their disks. libvirt may report them as running, and waits
-/// for ever if it has to ask their QEMU.
+/// The guests that the daemon has frozen, or keeps paused for their disks. libvirt may report them as running, and
+/// waits for ever if it has to ask their QEMU.
 pub(crate) fn halted_domains(context: &Context) -> Vec<String> {
     let Ok(status) = client::query_within(context, Duration::ZERO, rpc::status(None)) else {
         return Vec::new();

@@ -113,7 +113,8 @@ pub(crate) fn check_copy(found: &LibvirtDisk<'_>) -> Result<(), ErrorReport> {
     )))
 }
 
-/// Refuses to unset `vhost-user` while a guest may need the sockets: without the key, QEMU's group may lose access to them.
+/// Refuses to unset `vhost-user` while a guest may need the sockets: without the key, QEMU's group may lose access to
+/// them.
 pub(crate) fn check_unused(
     context: &Context,
     config: &Config,
@@ -122,29 +123,25 @@ pub(crate) fn check_unused(
     let (name, here) = (&resource.name, snapshot(context, None)?);
     let what = format!("{name} keeps `vhost-user`, which gives QEMU's group access to its sockets");
     if let Some(guest) = super::libvirt_table(resource) {
-        let libvirt = Libvirt::of(config.node_id(&here.node).and_then(|it| config.node(it)));
+        let libvirt = Libvirt::of(config.node_id(&here.node).and_then(|id| config.node(id)));
         if is_defined(&libvirt, resource)? {
-            return Err(
-                unfit(&what, "its guest would not start without them").next(format!(
-                    "to switch it back: twinadm guest transport {} nbd",
-                    quoted(&guest.domain)
-                )),
-            );
+            let domain = quoted(&guest.domain);
+            let next = format!("to switch it back: twinadm guest transport {domain} nbd");
+            return Err(unfit(&what, "its guest would not start without them").next(next));
         }
     }
     // A running guest may use the sockets although its definition no longer does, so ask the Primary.
     let primary = find(&here, name).and_then(|own| own.view_primary.as_ref());
     let there = status_of(&context.at(primary.unwrap_or(&here.node)), name)?;
     let runs = there.guest.is_some_and(|guest| guest.pid.is_some());
-    let mut volumes = there.volumes.iter();
-    match volumes
-        .any(|volume| volume.export_vhost_user.is_some() && (runs || volume.nbd_clients > 0))
-    {
-        true => Err(unfit(
-            &what,
-            "a guest runs on it, and may have been started with them",
-        )
-        .next("leave them, since they do no harm; or stop the guest, and run the command again")),
-        false => Ok(()),
+    let mut served = there
+        .volumes
+        .iter()
+        .filter(|own| own.export_vhost_user.is_some());
+    if !served.any(|volume| runs || volume.nbd_clients > 0) {
+        return Ok(());
     }
+    let why = "a guest runs on it, and may have been started with them";
+    let next = "leave them, since they do no harm; or stop the guest, and run the command again";
+    Err(unfit(&what, why).next(next))
 }

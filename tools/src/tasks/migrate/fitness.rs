@@ -30,13 +30,13 @@ use crate::tasks::guest::is_blank;
 use crate::tasks::replica::create_md::{
     check_no_writer, failed as path_failed, first_byte, is_device, is_same,
 };
-use crate::tasks::replica::whose::{NewOwner, Overwrite, RecordedDisks, check};
+use crate::tasks::replica::ownership::{NewOwner, Overwrite, RecordedDisks, check};
 
 /// The name of the first resource with a guest for which `is_wanted(resource, domain)` holds.
 ///
 /// The local files are searched first, and then the configuration that each daemon has in force, since the two may
 /// differ. An unreachable node is skipped.
-pub(crate) fn starter(
+pub(crate) fn resource_with_guest(
     context: &Context,
     config: &Config,
     is_wanted: impl Fn(&str, &str) -> bool,
@@ -67,7 +67,7 @@ pub(crate) fn check_may_leave_resource(
 ) -> Result<(), ErrorReport> {
     let what = format!("{} stays as it is", found.name());
     let domain = &found.disk.domain;
-    if let Some(name) = starter(context, config, |_, started| started == domain)? {
+    if let Some(name) = resource_with_guest(context, config, |_, started| started == domain)? {
         let why = format!(
             "twinblk starts this guest where {name} is served, with the data that {name} has then"
         );
@@ -81,8 +81,8 @@ pub(crate) fn check_may_leave_resource(
             )));
     }
     for resource in &config.resources {
-        let replicas = resource.volumes.iter().flat_map(|it| &it.replicas);
-        let mut paths = replicas.flat_map(|it| it.all());
+        let replicas = resource.volumes.iter().flat_map(|volume| &volume.replicas);
+        let mut paths = replicas.flat_map(|replica| replica.all());
         if paths.any(|theirs| theirs == path || is_same(theirs, path)) {
             let why = format!(
                 "{} is configured as a disk of {}",
@@ -125,14 +125,14 @@ pub(crate) fn check_export_unused(
     volume: VolumeName<'_>,
 ) -> Result<(), ErrorReport> {
     let (resource, export) = (volume.resource, volume.export());
-    let is_it = |source: &Source| match source {
+    let is_same_volume = |source: &Source| match source {
         Source::Export { name, .. } => {
-            VolumeName::parse(name).is_ok_and(|it| it.export() == export)
+            VolumeName::parse(name).is_ok_and(|other| other.export() == export)
         }
         Source::Path(_) | Source::Volume { .. } => false,
     };
     let others = sources(&found.other_disks()).unwrap_or_default();
-    match others.iter().any(is_it) {
+    match others.iter().any(is_same_volume) {
         true => Err(used_twice(found, &export)
             .next(format!("or name another volume: --into {resource}/VOL"))),
         false => Ok(()),
@@ -169,14 +169,15 @@ pub(crate) fn check_resource(
     let (name, len) = (&resource.name, found.len()?);
     let export = named
         .number
-        .map_or(name.clone(), |it| format!("{name}/{it}"));
+        .map_or(name.clone(), |number| format!("{name}/{number}"));
     let what = format!("{} is not copied into {export}", found.name());
     let (domain, target) = (quoted(&found.disk.domain), quoted(&found.disk.target));
     if named.number.is_none() && resource.volumes.len() > 1 {
         let report = unfit(&what, &format!("{name} has several volumes"));
         return Err(report.next(format!("name one of them: --into {name}/VOL")));
     }
-    let volume = &resource.volumes[named.index_in(resource.volumes.iter().map(|it| it.volume))?];
+    let volume =
+        &resource.volumes[named.index_in(resource.volumes.iter().map(|own| own.volume))?];
     if resource.role != Some(Role::Primary) {
         let report = unfit(&what, "it is not Primary on this node");
         return Err(report.next(format!("twinadm primary {name}")));
@@ -188,11 +189,7 @@ pub(crate) fn check_resource(
     }
     let size = volume.size_bytes.unwrap_or(0);
     if size != len {
-        return Err(size_mismatch_error(
-            &what,
-            (&export, size),
-            (found.disk, len),
-        ));
+        return Err(size_mismatch_error(&what, &export, size, found.disk, len));
     }
     if volume.nbd_clients > 0 {
         return Err(unfit(&what, "another client has it open").next(format!(
@@ -231,7 +228,7 @@ fn bypass_error(
     let why = format!(
         "it is the disk of {name}: the guest writes to it directly, and the other node does not get these writes"
     );
-    let peer = resource.peers.first().map_or("NODE", |it| &it.node);
+    let peer = resource.peers.first().map_or("NODE", |peer| &peer.node);
     unfit(what, &why)
         .next("shut the guest down at once")
         .next(format!("then: {}", RelatedCommands::of(found, export).bind))
@@ -240,11 +237,13 @@ fn bypass_error(
         ))
 }
 
-/// The error for a resource of `size` bytes, and a guest's disk of `len`.
+/// The error for a volume `name` of `size` bytes, and a guest's `disk` of `len` bytes.
 fn size_mismatch_error(
     what: &str,
-    (name, size): (&str, u64),
-    (disk, len): (&GuestDisk, u64),
+    name: &str,
+    size: u64,
+    disk: &GuestDisk,
+    len: u64,
 ) -> ErrorReport {
     let (has, wants) = (size_text(size), size_text(len));
     let why = format!(
@@ -278,7 +277,10 @@ pub(crate) fn check_bind_target(
 ) -> Result<(), ErrorReport> {
     let (name, domain) = (&resource.name, &found.disk.domain);
     let what = format!("{} does not become {name}", found.name());
-    let other = resource.guest.as_ref().filter(|it| it.domain != *domain);
+    let other = resource
+        .guest
+        .as_ref()
+        .filter(|guest| guest.domain != *domain);
     if let Some(other) = other {
         let why = format!(
             "according to its file, {name} is the disk of {}",
@@ -290,7 +292,10 @@ pub(crate) fn check_bind_target(
     let Some(file) = found.path().filter(|_| !context.yes) else {
         return Ok(());
     };
-    let mut disks = resource.volumes.iter().map(|it| &it.replica(node).disk);
+    let mut disks = resource
+        .volumes
+        .iter()
+        .map(|volume| &volume.replica(node).disk);
     let Some(disk) = disks.find(|disk| lies_on(&file, disk)) else {
         return Ok(());
     };
@@ -334,11 +339,8 @@ pub(super) fn inspect_destination(
     let (own, data) = look().map_err(|error| path_failed(path, &error))?;
     let what = format!("the guest is not copied to {shown}");
     if own != len {
-        let why = format!(
-            "it has {}, but the disk has {}",
-            size_text(own),
-            size_text(len)
-        );
+        let [own, len] = [own, len].map(size_text);
+        let why = format!("it has {own}, but the disk has {len}");
         return Err(unfit(&what, &why));
     }
     let GuestDisk { domain, target } = &order.to.disk;

@@ -11,17 +11,18 @@ mod plan;
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 use serde_json::json;
 use twinblk_api::text::quoted;
-use twinblk_api::{ErrorReport, TaskKind, TaskRecord, TaskState, exit};
+use twinblk_api::{ErrorReport, ResourceStatus, TaskKind, TaskRecord, TaskState, exit};
 use twinblk_host::config::Config;
 use twinblk_host::files::{make_private, sync_parent};
 use twinblk_policy::guests::definition::Backing;
 
 use self::fitness::{
     check_export_unused, check_may_leave_resource, check_no_other_guest, check_path_unused,
-    check_resource, inspect_destination, starter,
+    check_resource, inspect_destination, resource_with_guest,
 };
 use self::plan::{Destination, Step, plan};
 use crate::cli::selector::VolumeName;
@@ -38,7 +39,7 @@ use crate::tasks::guest::{
 use crate::tasks::hosts::Hosts;
 use crate::tasks::old_disks;
 use crate::tasks::replica::create_md::failed as path_failed;
-use crate::tasks::task::{self, Intent, Task};
+use crate::tasks::task::{self, Intent, Task, with_texts};
 
 /// `guest migrate-in`.
 ///
@@ -122,33 +123,8 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     found.check_guest_running(&format!(
         "or, without a copy, only if {export} has its newest data: {bind}"
     ))?;
-    // Refuse a resource for which twinblk starts a guest at a failover.
-    if starter(context, &config, |starter, _| starter == name)?.is_some() {
-        let what = format!("{} is not copied into {name}", found.name());
-        let why = format!(
-            "{name} has a guest already: after a failure that guest would be started from an incomplete copy"
-        );
-        let domain = &arguments.disk.domain;
-        if resource
-            .guest
-            .as_ref()
-            .is_some_and(|it| it.domain == *domain)
-            && named.number > Some(0)
-        {
-            let next = format!(
-                "to copy it to a new volume: twinadm guest protect {}",
-                quoted(domain)
-            );
-            return Err(unfit(&what, &why).next(next).into());
-        }
-        return Err(unfit(&what, &why)
-            .next(format!(
-                "twinadm down {name} on both nodes, take [resource.{name}.guest] out of its files"
-            ))
-            .next(format!(
-                "then on both: twinadm adjust, twinadm up {name}; here: twinadm primary {name}, and this command again"
-            ))
-            .into());
+    if resource_with_guest(context, &config, |resource, _| resource == name)?.is_some() {
+        return Err(has_guest_error(&found, resource, named).into());
     }
     let node = config.node(found.node);
     let other = defined_with_export(node, name, &arguments.disk.domain)?;
@@ -163,28 +139,31 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     let backing = backing("raw");
     let steps = steps(Destination::Unused, &found, &format!("into {export}"));
     task.perform(&steps, |step| {
-        if *step == Step::Define {
-            found.define_copy(context, &backing)?;
-            return Ok(retire()?);
-        }
-        // Record the old disk for its later rename, unless it is a twinblk volume itself.
-let is_volume = found.defined.top.source.as_ref().and_then(local_export).is_some();
-        old_disks::note(task, (!is_volume).then(|| (arguments.disk.target.clone(), found.path())))?;
-        context.tell(&format!("{}: copying it into {export}; the guest keeps running", found.name()));
-        let next = format!(
-            "the guest continues on its old disk; the copy in {export} is incomplete: never `bind` it, but run this \
+    if *step == Step::Define {
+        found.define_copy(context, &backing)?;
+        return Ok(retire()?);
+    }
+    // Record the old disk for its later rename, unless it is a twinblk volume itself.
+    let source = found.defined.top.source.as_ref();
+    if source.and_then(local_export).is_none() {
+        old_disks::note(task, [(arguments.disk.target.clone(), found.path())])?;
+    }
+    let disk = found.name();
+    context.tell(&format!("{disk}: copying it into {export}; the guest keeps running"));
+    let next = format!(
+        "the guest continues on its old disk; the copy in {export} is incomplete: never `bind` it, but run this \
              command again"
-        );
-        let copy = Endpoint::nbd_for_pivot(&path, export).backing("raw", EXPORT_TUNING);
-        found.copy_to(&copy, next).map_err(|report| {
-            // A record with data would count as interrupted, although nothing is left to finish.
-            let now = LibvirtDisk::look(context, &config, &status.node, &arguments.disk);
-            if now.is_ok_and(|now| !now.is_export(export, &path)) {
-                old_disks::forget(task).ok();
-            }
-            report.into()
-        })
-    })?;
+    );
+    let copy = Endpoint::nbd_for_pivot(&path, export).backing("raw", EXPORT_TUNING);
+    found.copy_to(&copy, next).map_err(|report| {
+        // A record with data would count as interrupted, although nothing is left to finish.
+        let now = LibvirtDisk::look(context, &config, &status.node, &arguments.disk);
+        if now.is_ok_and(|now| !now.is_export(export, &path)) {
+            old_disks::forget(task).ok();
+        }
+        report.into()
+    })
+})?;
     context.tell_result(&format!(
         "{} is {export} now\n\
          next: when it suits, shut the guest down and start it (a reboot from within is not enough): only then it \
@@ -194,6 +173,30 @@ let is_volume = found.defined.top.source.as_ref().and_then(local_export).is_some
     Ok(exit::OK)
 }
 
+/// The refusal of a resource for which twinblk starts a guest at a failover.
+fn has_guest_error(
+    found: &LibvirtDisk<'_>,
+    resource: &ResourceStatus,
+    named: VolumeName<'_>,
+) -> ErrorReport {
+    let (name, domain) = (named.resource, &found.disk.domain);
+    let what = format!("{} is not copied into {name}", found.name());
+    let why = format!(
+        "{name} has a guest already: after a failure that guest would be started from an incomplete copy"
+    );
+    let is_own = resource.guest.iter().any(|guest| guest.domain == *domain);
+    if is_own && named.number > Some(0) {
+        let protect = format!("twinadm guest protect {}", quoted(domain));
+        return unfit(&what, &why).next(format!("to copy it to a new volume: {protect}"));
+    }
+    unfit(&what, &why).steps([
+        format!("twinadm down {name} on both nodes, take [resource.{name}.guest] out of its files"),
+        format!(
+            "then on both: twinadm adjust, twinadm up {name}; here: twinadm primary {name}, and this command again"
+        ),
+    ])
+}
+
 /// `guest migrate-out`.
 ///
 /// # Errors
@@ -201,19 +204,22 @@ let is_volume = found.defined.top.source.as_ref().and_then(local_export).is_some
 pub(crate) fn migrate_out(context: &Context, order: &CopyTo) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
     let (disk, subject) = (&order.to.disk, subject(&order.to.disk));
-    let source = LibvirtDisk::here(context, &config, disk)?
-        .defined
-        .top
-        .source;
-    let mut names = config.resources.iter().map(|it| it.name.clone());
-    let name = names.find(|name| source.as_ref().is_some_and(|it| is_export_of(it, name)));
+    let found = LibvirtDisk::here(context, &config, disk)?;
+    let source = found.defined.top.source;
+    let mut names = config
+        .resources
+        .iter()
+        .map(|resource| resource.name.clone());
+    let name = names.find(|name| {
+        source
+            .as_ref()
+            .is_some_and(|source| is_export_of(source, name))
+    });
     // A task is filed under a resource. After the pivot, only the record of the interrupted task names it. For a disk
     // that is on no resource, the disk's own name is used.
     let recorded = || {
-        task::unfinished(context)
-            .ok()?
-            .into_iter()
-            .find(|it| it.subject == subject)
+        let mut records = task::unfinished(context).ok()?.into_iter();
+        records.find(|record| record.subject == subject)
     };
     let name = name
         .or_else(|| Some(recorded()?.resource))
@@ -255,24 +261,19 @@ fn copy_out(
     }
     let len = found.len()?;
     let destination = inspect_destination(config, &found, order, len)?;
-    let carry_out = |step| {
-        match step {
-        Step::CreateFile => {
-            let mut options = OpenOptions::new();
-            let file = options.write(true).create_new(true).mode(0o600).open(&arguments.path);
-            let made = file.and_then(|it| it.set_len(len)).and_then(|()| sync_parent(&arguments.path));
-            made.map_err(|error| path_failed(&arguments.path, &error))
-        }
-        Step::CopyAndPivot => make_private(&arguments.path).map_err(|error| path_failed(&arguments.path, &error)).and_then(|()| found.copy_to(
-            &backing("raw"),
-            format!(
+    let failed = |error| path_failed(&arguments.path, &error);
+    let carry_out = |step| match step {
+        Step::CreateFile => create_image(&arguments.path, len).map_err(failed),
+        Step::CopyAndPivot => {
+            make_private(&arguments.path).map_err(failed)?;
+            let if_incomplete = format!(
                 "the guest continues on its old disk; the copy in {path} is incomplete: never `unbind` to it, but \
                  run this command again with --yes-overwrite={}",
                 quoted(&path)
-            ),
-        )),
+            );
+            found.copy_to(&backing("raw"), if_incomplete)
+        }
         Step::Define => found.define_copy(context, &backing("raw")),
-    }
     };
     let steps = steps(destination, &found, &format!("to {path}"));
     task.perform(&steps, |step| Ok(carry_out(*step)?))?;
@@ -280,19 +281,23 @@ fn copy_out(
     Ok(exit::OK)
 }
 
+/// Creates a sparse file that only its owner can read. Fails if the path exists.
+fn create_image(path: &Path, len: u64) -> std::io::Result<()> {
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create_new(true).mode(0o600).open(path);
+    file?.set_len(len)?;
+    sync_parent(path)
+}
+
 /// The steps of a copy, each with its line for a dry run. `place` reads `into VOLUME` or `to PATH`.
 fn steps(destination: Destination, found: &LibvirtDisk<'_>, place: &str) -> Vec<(Step, String)> {
-    let text = |step| match step {
+    with_texts(plan(destination), |step| match step {
         Step::CopyAndPivot => format!("{}: copied {place} while it runs", found.name()),
         Step::Define if destination == Destination::InUse => {
             format!("{}: complete its definition", found.name())
         }
         Step::CreateFile | Step::Define => String::new(),
-    };
-    plan(destination)
-        .into_iter()
-        .map(|it| (it, text(it)))
-        .collect()
+    })
 }
 
 /// Rewrites the definition for a disk that is already on `place`, as after a command that was killed after the pivot.

@@ -1,9 +1,11 @@
-//! `volume add --attach`: gives a managed guest a further disk.
+//! `twinadm volume add --attach`: adds a volume to a resource, and gives it as a further disk to the resource's libvirt
+//! guest.
 //!
 //! ```text
-//! the volume joins → the definition here → the definition on the peer → the running guest
+//! the volume joins its resource → the definition here → the definition on the peer → the running guest
 //! ```
-//! In this order the guest writes only to a disk that it also has after a failover. Each step may have been done before.
+//! In this order the guest writes only to a disk that it also has after a failover. Each step is idempotent, so an
+//! interrupted command is resumed by running it again.
 
 use replicator::types::VolumeId;
 use twinblk_api::text::quoted;
@@ -95,7 +97,7 @@ fn run(
     }
     settle(context, &hosts.libvirt, domain, Action::AttachVolume)?;
     let facts = survey::facts(&hosts, domain)?;
-    let resource = facts.resource(name).filter(|it| it.is_primary);
+    let resource = facts.resource(name).filter(|resource| resource.is_primary);
     let resource =
         resource.ok_or_else(|| ProtectRefusal::NotPrimary(name.to_owned()).report(domain))?;
     let sized = |size| Addition::of(context, task, arguments, size);
@@ -107,15 +109,8 @@ fn run(
     let volume = format!("{name}/{number}");
     let target = target_for(&facts.domain, name, number)?;
     let configured = local::resource(&hosts.config, name)?;
-    let endpoint = |transport| {
-        Endpoint::of(
-            context,
-            &hosts.config,
-            configured,
-            VolumeId(number),
-            transport,
-        )
-    };
+    let (config, id) = (&hosts.config, VolumeId(number));
+    let endpoint = |transport| Endpoint::of(context, config, configured, id, transport);
     let by_nbd = endpoint(Transport::Nbd)?;
     let as_defined = match VhostUse::of(&facts.domain.definition).on(name).is_used() {
         true => endpoint(Transport::VhostUser)?,
@@ -123,7 +118,7 @@ fn run(
     };
     let is_new = !resource.sizes.contains_key(&number);
     let mut inventories = facts.domain.live.iter().chain([&facts.domain.defined]);
-    let changes = inventories.any(|it| it.disk(&target).is_none());
+    let changes = inventories.any(|inventory| inventory.disk(&target).is_none());
     let mut steps = Vec::new();
     let is_defined = facts.domain.defined.disk(&target).is_some();
     for step in plan(is_new || addition.size.is_some(), is_defined) {
@@ -143,9 +138,8 @@ fn run(
                 let cache =
                     Replication::survey(context, &hosts.config, Some(name)).suitable_cache(name);
                 let disk = new_disk(&facts.domain, &as_defined, &target, cache);
-                hosts
-                    .libvirt
-                    .domain(facts.domain.uuid())
+                let guest = hosts.domain(facts.domain.uuid());
+                guest
                     .attach(Scope::Config, &target, &disk)
                     .map_err(ErrorReport::from)
             }
@@ -153,7 +147,7 @@ fn run(
             Step::Plug => plug(&hosts, &facts.domain, &target, &by_nbd),
         };
         let next = format!("{volume} exists; to continue: twinadm volume add {volume} --attach");
-        Ok(done.map_err(|it| it.next(next))?)
+        Ok(done.map_err(|report| report.next(next))?)
     })?;
     let record = serde_json::json!({ "resource": name, "changed": is_new || changes });
     context.tell_as(record, &format!("{volume} is {target} of {domain}"))
@@ -194,11 +188,14 @@ fn libvirt_guest<'a>(hosts: &'a Hosts<'_>, name: &str) -> Result<&'a GuestConfig
 /// The name that the volume has in the guest, or the first free one.
 fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, ErrorReport> {
     let volume = format!("{resource}/{number}");
-    let is_it = |disk: &WritableDisk| matches!(&disk.source, Some(Source::Export { name, .. }) if *name == volume || number == 0 && name == resource);
+    let is_volume = |disk: &WritableDisk| match &disk.source {
+        Some(Source::Export { name, .. }) => *name == volume || number == 0 && name == resource,
+        _ => false,
+    };
     let disks = || domain.disks().iter().chain(&domain.defined.disks);
-    if let Some(WritableDisk { target, .. }) = disks().find(|it| is_it(it)) {
+    if let Some(WritableDisk { target, .. }) = disks().find(|disk| is_volume(disk)) {
         // The running guest and its definition must agree that this target, and no other, is the volume.
-        return match disks().all(|it| (it.target == *target) == is_it(it)) {
+        return match disks().all(|disk| (disk.target == *target) == is_volume(disk)) {
             true => Ok(target.clone()),
             false => Err(ProtectRefusal::Edited(target.clone()).report(domain.name())),
         };
@@ -206,14 +203,18 @@ fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, Er
     // SATA and IDE disks cannot be plugged into a running guest.
     let first = disks()
         .next()
-        .and_then(|it| disk_with(&domain.live_definition, &it.target));
-    let first = match first.is_some_and(|it| it.contains(" bus='scsi'")) {
+        .and_then(|disk| disk_with(&domain.live_definition, &disk.target));
+    let first = match first.is_some_and(|xml| xml.contains(" bus='scsi'")) {
         true if !VhostUse::of(&domain.definition).on(resource).is_used() => "sda",
         _ => "vda",
     };
     let definitions = [&domain.definition, &domain.live_definition];
     let mut targets = (0..TARGETS_MAX).map(|nr| target_after(first, nr));
-    let free = targets.find(|target| definitions.iter().all(|it| disk_with(it, target).is_none()));
+    let free = targets.find(|target| {
+        definitions
+            .iter()
+            .all(|xml| disk_with(xml, target).is_none())
+    });
     free.ok_or_else(|| no_further_disk(domain.name(), format!("it has {TARGETS_MAX} or more")))
 }
 
@@ -242,11 +243,8 @@ fn plug(
     let mut disk = existing(disk_with(&now.definition, target))?.to_owned();
     // The definition was switched to vhost-user after the guest's start, so its memory is not shared yet.
     if VhostUse::of(&disk).is_used() && !shares_memory(&now.live_definition) {
-        disk = existing(with_storage(
-            &disk,
-            target,
-            &by_nbd.backing("raw", EXPORT_TUNING),
-        ))?;
+        let backing = by_nbd.backing("raw", EXPORT_TUNING);
+        disk = existing(with_storage(&disk, target, &backing))?;
         hosts.context.tell_result(&format!(
             "{}: {target} uses NBD until the next start, like its other disks",
             domain.name()

@@ -34,7 +34,7 @@ pub(super) struct Checkpoint {
     #[serde(default)]
     pub(super) added: Vec<AddedDisk>,
     /// Whether the resource has nothing but a partial copy: `protect` creates it, and has not begun to switch the guest
-    /// to it. 0.5.0 does not say.
+    /// to it. `None` in a checkpoint of version 0.5.0.
     #[serde(default)]
     pub(super) is_partial: Option<bool>,
 }
@@ -44,11 +44,8 @@ impl Checkpoint {
     /// hold if this process dies.
     pub(super) fn save(&self, task: &Task) -> Result<(), ErrorReport> {
         task.set_data(KEY, self)?;
-        task.set_undo(
-            self.hold
-                .map(|_| Undo::new(UndoAction::Recover, &self.resource))
-                .as_slice(),
-        )
+        let recover = |_| Undo::new(UndoAction::Recover, &self.resource);
+        task.set_undo(self.hold.map(recover).as_slice())
     }
 
     /// Where a `release` puts the disks.
@@ -59,9 +56,13 @@ impl Checkpoint {
         }
     }
 
+    /// Whether the guest's disk `target` is among those that are copied.
     pub(super) fn copies(&self, target: &str) -> bool {
-        let added = self.added.iter().map(|it| &it.target);
-        self.disks.iter().chain(added).any(|it| it == target)
+        let added = self.added.iter().map(|disk| &disk.target);
+        self.disks
+            .iter()
+            .chain(added)
+            .any(|copied| copied == target)
     }
 }
 
@@ -109,7 +110,7 @@ impl LegacyFile {
 
     pub(super) fn read(&self) -> Result<Option<Checkpoint>, ErrorReport> {
         let bytes = read_bytes(&self.0, LEGACY_LEN_MAX).map_err(io::Error::from);
-        match bytes.and_then(|it| Ok(serde_json::from_slice(&it)?)) {
+        match bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
             Ok(checkpoint) => Ok(Some(checkpoint)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failed(&self.0, &error)),

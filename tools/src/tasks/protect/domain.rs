@@ -74,21 +74,18 @@ impl Domain {
     }
 
     pub(super) fn disk(&self, target: &str) -> Option<&WritableDisk> {
-        self.disks().iter().find(|it| it.target == target)
+        self.disks().iter().find(|disk| disk.target == target)
     }
 
     /// [`Self::disks`], and then those that it gets only at its next start.
     pub(super) fn all_disks(&self) -> impl Iterator<Item = &WritableDisk> {
-        let later = self
-            .defined
-            .disks
-            .iter()
-            .filter(|it| self.disk(&it.target).is_none());
+        let defined = self.defined.disks.iter();
+        let later = defined.filter(|disk| self.disk(&disk.target).is_none());
         self.disks().iter().chain(later)
     }
 
     pub(super) fn any_disk(&self, target: &str) -> Option<&WritableDisk> {
-        self.all_disks().find(|it| it.target == target)
+        self.all_disks().find(|disk| disk.target == target)
     }
 
     /// The ids of the QEMU processes that have the domain's UUID on their command line; none while the domain is off.
@@ -144,9 +141,13 @@ fn inventory(libvirt: &Libvirt, xml: &str) -> Result<Inventory, ErrorReport> {
     if inventory.uuid.is_empty() {
         return Err(unreadable("libvirt has not printed it"));
     }
-    for disk in inventory.disks.iter_mut().filter(|it| it.is_pool_volume) {
+    for disk in inventory
+        .disks
+        .iter_mut()
+        .filter(|disk| disk.is_pool_volume)
+    {
         let path = libvirt.paths_of(disk.source.as_slice())?.pop();
-        if let Some(path) = path.filter(|it| it.is_absolute()) {
+        if let Some(path) = path.filter(|path| path.is_absolute()) {
             disk.source = Some(Source::Path(path.to_string_lossy().into_owned()));
         }
     }

@@ -24,6 +24,7 @@ use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::tasks::hosts::Hosts;
 
+/// The transfer of the definition of `domain`, the guest of `resource`, to the peer.
 #[derive(Clone, Copy)]
 pub(super) struct Handoff<'a> {
     pub(super) hosts: &'a Hosts<'a>,
@@ -62,24 +63,16 @@ impl Handoff<'_> {
     pub(super) fn command(self) -> Vec<OsString> {
         let Hosts { context, here, .. } = self.hosts;
         let program = std::env::current_exe().unwrap_or_else(|_| "twinadm".into());
-        let paths = [
-            program,
-            "--config".into(),
-            context.config_dir.clone(),
-            "--run-dir".into(),
-            context.run_dir.clone(),
-        ];
+        let mut words = vec![program.into_os_string()];
+        words.extend(["--config".into(), context.config_dir.clone().into()]);
+        words.extend(["--run-dir".into(), context.run_dir.clone().into()]);
         let job = Job::Handoff {
             resource: self.resource.to_owned(),
             domain: self.domain.to_owned(),
         };
         let job = serde_json::json!(job).to_string();
-        let words = ["--node", here, "worker", &job];
-        paths
-            .map(OsString::from)
-            .into_iter()
-            .chain(words.map(OsString::from))
-            .collect()
+        words.extend(["--node", here, "worker", &job].map(OsString::from));
+        words
     }
 }
 
@@ -90,7 +83,7 @@ pub(super) fn keep_off_if_off(
     resource: &str,
     domain: &str,
 ) -> Result<(), ErrorReport> {
-    let condition = hosts.libvirt.domain(domain).condition()?;
+    let condition = hosts.domain(domain).condition()?;
     if matches!(condition, Condition::Off | Condition::Exiting) {
         let request = Verb::Power(PowerRequest::KeepOff {
             resource: resource.to_owned(),
@@ -114,11 +107,10 @@ pub(crate) fn run_handoff(context: &Context, resource: &str, domain: &str) -> Re
     }
     // libvirt only tries to follow a pivot in the definition.
     let now = Domain::read(&hosts.libvirt, domain)?;
-    for disk in now.disks().iter().filter(|it| is_on(it, resource)) {
+    for disk in now.disks().iter().filter(|disk| is_on(disk, resource)) {
         if !is_defined_on(&now, &disk.target, resource) {
-            return Err(ProtectRefusal::Edited(disk.target.clone())
-                .report(domain)
-                .into());
+            let refusal = ProtectRefusal::Edited(disk.target.clone());
+            return Err(refusal.report(domain).into());
         }
     }
     let handoff = Handoff {

@@ -24,6 +24,7 @@ pub(super) struct Image {
 }
 
 impl Image {
+    /// The image behind the disk `target`; `None` if it is encrypted, on a server, or needs further settings.
     pub(super) fn of(domain: &Domain, target: &str) -> Option<Self> {
         let Some(Source::Path(path)) = domain.any_disk(target)?.source.clone() else {
             return None;
@@ -47,17 +48,15 @@ impl Image {
         self.number(&["measure", "-O", "qcow2"], "required")
     }
 
+    /// Runs a `verb` of `qemu-img` on the image, and returns the field `key` of its JSON output.
     fn number(&self, verb: &[&str], key: &str) -> Result<u64, ErrorReport> {
-        let program = Program::new("qemu-img").args(verb).args([
-            "--force-share",
-            "--output=json",
-            "-f",
-            &self.format,
-            &self.path,
-        ]);
+        let program = Program::new("qemu-img")
+            .args(verb)
+            .args(["--force-share", "--output=json"])
+            .args(["-f", &self.format, &self.path]);
         let said = program
             .run(Timeout::Storage)
-            .map_err(|it| self.not_run(&it))?;
+            .map_err(|error| self.not_run(&error))?;
         let report: Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
         report[key]
             .as_u64()
@@ -76,28 +75,30 @@ impl Image {
         let server = json!({ "type": "unix", "path": socket });
         let volume = json!({ "file": { "driver": "nbd", "export": export, "server": server } });
         // With a write-back cache, a failure of the last flush would not show in the exit code.
-        let program = Program::new("qemu-img").args([
-            "convert",
-            "-p",
-            "-n",
-            "-W",
-            "-t",
-            "writethrough",
-            "-O",
-            "raw",
-        ]);
-        let mut running = program
+        let mut running = Program::new("qemu-img")
+            .args([
+                "convert",
+                "-p",
+                "-n",
+                "-W",
+                "-t",
+                "writethrough",
+                "-O",
+                "raw",
+            ])
             .args(["-f", &self.format, &self.path, &format!("json:{volume}")])
             .stdin(lock.map_or_else(Stdio::null, Stdio::from))
             .spawn_with(spawn_interruptible)
-            .map_err(|it| self.not_run(&it))?;
+            .map_err(|error| self.not_run(&error))?;
         let lines = BufReader::new(&mut running)
             .split(b'\r')
             .map_while(Result::ok);
         lines
-            .filter_map(|it| percent_in(&it))
+            .filter_map(|line| percent_in(&line))
             .for_each(&mut progress);
-        let output = running.finish(NO_TIMEOUT).map_err(|it| self.not_run(&it))?;
+        let output = running
+            .finish(NO_TIMEOUT)
+            .map_err(|error| self.not_run(&error))?;
         match output.status.success() {
             true => Ok(()),
             false => Err(self.failed(&String::from_utf8_lossy(&output.stderr))),

@@ -10,19 +10,19 @@
 //! position in the state of the guest and the resource, and in its checkpoint, which the daemons store. The disks that
 //! a guest leaves are only read, and then renamed.
 
+mod added_disks;
 mod attach;
 mod checkpoint;
-mod delays;
 mod domain;
 mod handoff;
 mod image;
-mod intake;
 mod mover;
-mod operation;
 mod plan;
 mod preparation;
+mod reconnect_delay;
 mod refusal;
 mod rename;
+mod runner;
 mod steps;
 mod survey;
 mod switchover;
@@ -41,10 +41,10 @@ use twinblk_policy::guests::definition::VhostUse;
 pub(crate) use self::attach::attach_volume;
 use self::domain::Domain;
 pub(crate) use self::handoff::run_handoff;
-pub(crate) use self::operation::{copied_disks, end_copies, may_copy, recover, take_back_command};
 use self::plan::{Facts, Plan, Step, is_on};
 use self::preparation::Preparation;
 pub(crate) use self::rename::check_new_name;
+pub(crate) use self::runner::{copied_disks, end_copies, may_copy, recover, take_back_command};
 use self::steps::Executor;
 use self::survey::NoMigration;
 use crate::cli::{Protect, Release};
@@ -65,7 +65,7 @@ use crate::tasks::transport::with_transport_of_other_disks;
 pub(crate) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Failure> {
     let (name, named) = (&arguments.domain, arguments.resource.as_deref());
     let work = |hosts: &Hosts<'_>, task: &Task, facts| run_protect(hosts, task, facts, arguments);
-    operation::run(context, TaskKind::Protect, name, named, None, work)
+    runner::run(context, TaskKind::Protect, name, named, None, work)
 }
 
 /// Surveys the guest and both hosts, plans, offers to prepare the hosts, executes the plan, and reports the result.
@@ -79,13 +79,10 @@ fn run_protect(
     let (context, name) = (hosts.context, &arguments.domain);
     survey::for_added_disks(hosts, &mut facts)?;
     let mut preparation = Preparation::survey(hosts, name)?;
-    let (protect_facts, no_migration) = survey::for_protect(
-        hosts,
-        &mut facts,
-        arguments,
-        preparation.migration_blockers(),
-    )?;
-    let plan = plan::protect(&facts, &protect_facts).map_err(|it| it.report(name))?;
+    let blockers = preparation.migration_blockers();
+    let (protect_facts, no_migration) =
+        survey::for_protect(hosts, &mut facts, arguments, blockers)?;
+    let plan = plan::protect(&facts, &protect_facts).map_err(|refusal| refusal.report(name))?;
     let resource = &plan.checkpoint.resource;
     let uses_pools = |step: &Step| matches!(step, Step::CreateResource(_) | Step::AddVolumes(_));
     if !plan.steps.iter().any(uses_pools) {
@@ -114,10 +111,8 @@ fn run_protect(
     if context.dry_run {
         let policy = policy();
         let queues = policy.lines(&policy.fit("", &facts.domain.definition, &targets));
-        return put_plan(
-            context,
-            &[preparation.steps()?, lines_of(&preview), queues].concat(),
-        );
+        let lines = [preparation.steps()?, lines_of(&preview), queues];
+        return put_plan(context, &lines.concat());
     }
     let remedies = preparation.steps()?;
     preparation.offer(&lines_of(&preview))?;
@@ -145,14 +140,13 @@ fn run_protect(
             .map_err(|failure| amend(failure, |report| report.next(continue_hint)))?;
         tell_protected(hosts, &facts, &plan, &preparation);
         if let Err(report) = fit_disks(hosts, &policy(), &facts.domain, resource, &targets) {
-            let transport = match VhostUse::of(&facts.domain.definition)
+            let is_vhost_user = VhostUse::of(&facts.domain.definition)
                 .on(resource)
-                .is_used()
-            {
-                true => " vhost-user",
-                false => "",
-            };
-            context.tell_warning(&report.next(format!("{name} is protected; to fit its disks to the link: twinadm guest transport {typed}{transport} --queue auto")));
+                .is_used();
+            let transport = if is_vhost_user { " vhost-user" } else { "" };
+            let command = format!("twinadm guest transport {typed}{transport} --queue auto");
+            let next = format!("{name} is protected; to fit its disks to the link: {command}");
+            context.tell_warning(&report.next(next));
         }
     }
     if let Some(why) = no_migration {
@@ -163,7 +157,8 @@ fn run_protect(
 }
 
 /// Gives the copied disks the transport of the guest's other volumes, and fits them to their replication. This comes
-/// last, since the guest is safe with any queue, cache and transport. If it is interrupted, `doctor` notes what is left.
+/// last, since the guest is safe with any queue, cache and transport. If it is interrupted, `doctor` notes what is
+/// left.
 fn fit_disks(
     hosts: &Hosts<'_>,
     policy: &DiskPolicy,
@@ -174,14 +169,11 @@ fn fit_disks(
     if !policy.may_change_disks() && !VhostUse::of(&domain.definition).is_used() {
         return Ok(());
     }
-    let defined = hosts.libvirt.domain(domain.uuid()).xml(Xml::Editable)?;
+    let defined = hosts.domain(domain.uuid()).xml(Xml::Editable)?;
     let copied = domain.all_disks().filter(|disk| !is_on(disk, resource));
     let copied = Vec::from_iter(copied.map(|disk| disk.target.clone()));
-    let fitted = policy.fit(
-        &defined,
-        &with_transport_of_other_disks(hosts, resource, &defined, &copied)?,
-        targets,
-    );
+    let switched = with_transport_of_other_disks(hosts, resource, &defined, &copied)?;
+    let fitted = policy.fit(&defined, &switched, targets);
     policy.tell(hosts.context, &fitted);
     if fitted.xml != defined {
         hosts.libvirt.define(&fitted.xml)?;
@@ -197,14 +189,8 @@ fn fit_disks(
 pub(crate) fn release(context: &Context, arguments: &Release) -> Result<u8, Failure> {
     let name = &arguments.domain;
     let work = |hosts: &Hosts<'_>, task: &Task, facts| run_release(hosts, task, facts, arguments);
-    operation::run(
-        context,
-        TaskKind::Release,
-        name,
-        None,
-        arguments.directory.as_deref(),
-        work,
-    )
+    let directory = arguments.directory.as_deref();
+    runner::run(context, TaskKind::Release, name, None, directory, work)
 }
 
 /// Plans and executes the copy back to local files, and says what is left to the administrator. The resource is kept.
@@ -216,7 +202,7 @@ fn run_release(
 ) -> Result<u8, Failure> {
     let (context, name) = (hosts.context, &arguments.domain);
     let release_facts = survey::for_release(hosts, &mut facts, arguments)?;
-    let plan = plan::release(&facts, &release_facts).map_err(|it| it.report(name))?;
+    let plan = plan::release(&facts, &release_facts).map_err(|refusal| refusal.report(name))?;
     let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
     if !arguments.decrypt.yes_decrypt {
@@ -235,10 +221,7 @@ fn run_release(
         hosts.here,
         quoted(name)
     ));
-    if matches!(
-        hosts.libvirt.domain(name).condition(),
-        Ok(Condition::IoError)
-    ) {
+    if matches!(hosts.domain(name).condition(), Ok(Condition::IoError)) {
         context.tell_result(&format!(
             "{name} is paused on an I/O error, and twinblk no longer resumes it: virsh resume {}",
             quoted(name)
@@ -260,14 +243,14 @@ fn run_release(
 /// The reason, as a phrase for the user, why this configuration does not fail the guest over automatically.
 fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
     let resource = config.resource(resource);
-    let guest = resource.and_then(|it| it.guest.as_ref());
+    let guest = resource.and_then(|resource| resource.guest.as_ref());
     if config.arbitrator().is_none() {
         Some(
             "the cluster has no arbitrator, so its disks also wait for you if the other host fails",
         )
-    } else if resource.is_some_and(|it| it.failover == Failover::Manual) {
+    } else if resource.is_some_and(|resource| resource.failover == Failover::Manual) {
         Some("its resource has failover = \"manual\"")
-    } else if guest.is_some_and(|it| !it.start_on_failover) {
+    } else if guest.is_some_and(|guest| !guest.start_on_failover) {
         Some("its table has on-failover = \"leave\"")
     } else {
         None
@@ -315,9 +298,13 @@ fn without_migration(hosts: &Hosts<'_>, name: &str, why: &NoMigration) -> String
     let Hosts { here, peer, .. } = hosts;
     let remedy = match why {
         NoMigration::Blocked(blockers) => {
-            let lines = blockers
-                .iter()
-                .map(|it| format!("\n  why    {}\n  next   {}", it.what, it.next.join("; ")));
+            let lines = blockers.iter().map(|blocker| {
+                format!(
+                    "\n  why    {}\n  next   {}",
+                    blocker.what,
+                    blocker.next.join("; ")
+                )
+            });
             return format!(
                 "{name}: live migration is off, so a move restarts it. To turn it on, fix this; then run this command again{}",
                 String::from_iter(lines)

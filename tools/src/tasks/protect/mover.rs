@@ -69,9 +69,9 @@ impl<'a> Mover<'a> {
             nbd_socket: facts.socket(&checkpoint.resource),
             task,
             checkpoint,
-            handoff: resource.map(|it| Handoff {
+            handoff: resource.map(|resource| Handoff {
                 hosts,
-                resource: &it.name,
+                resource: &resource.name,
                 domain: facts.domain.name(),
             }),
             progress: None,
@@ -102,10 +102,9 @@ impl<'a> Mover<'a> {
         let mut attempts: Vec<(Action, Result<(), ErrorReport>)> = Vec::new();
         loop {
             let domain = Domain::read(self.libvirt, self.uuid)?;
-            let is_defined =
-                was_defined || attempts.iter().any(|it| it.0 == define_all && it.1.is_ok());
+            let is_defined = was_defined || attempts.contains(&(define_all.clone(), Ok(())));
             let action = next_action(&domain, transfers, self.checkpoint.hold, is_defined);
-            let Some(action) = action.map_err(|it| it.report(domain.name()))? else {
+            let Some(action) = action.map_err(|refusal| refusal.report(domain.name()))? else {
                 return Ok(());
             };
             // The guest has powered itself off, which could not be foreseen. Its copies restart, as for a guest that
@@ -114,15 +113,15 @@ impl<'a> Mover<'a> {
                 && domain.has_shut_down
                 && self.checkpoint.hold.is_none()
             {
-                attempts.retain(|it| it.0 == Action::StartPaused);
+                attempts.retain(|(tried, _)| *tried == Action::StartPaused);
                 self.progress = None;
             }
             let has_copied = || {
-                let mut actions = attempts.iter().filter(|it| it.1.is_ok()).map(|it| &it.0);
-                actions.any(|it| matches!(it, Action::StartMirror(_) | Action::Wait(_)))
+                let mut done = attempts.iter().filter(|(_, result)| result.is_ok());
+                done.any(|(tried, _)| matches!(tried, Action::StartMirror(_) | Action::Wait(_)))
             };
-            let earlier = attempts.iter().rfind(|it| it.0 == action);
-            match (&action, earlier.map(|it| &it.1)) {
+            let earlier = attempts.iter().rfind(|(tried, _)| *tried == action);
+            match (&action, earlier.map(|(_, result)| result)) {
                 (_, Some(Err(report))) => return Err(report.clone()),
                 (Action::StartPaused, _) if has_copied() => {
                     return Err(copy_ended(&domain, "the guest was stopped, or has crashed"));
@@ -149,21 +148,18 @@ impl<'a> Mover<'a> {
             Action::UseNbd { target, export } => {
                 let backing =
                     Endpoint::nbd(self.nbd_socket.as_ref(), export).backing("raw", EXPORT_TUNING);
-                Ok(self
-                    .libvirt
-                    .define(&with_copy(&domain.definition, target, &backing)?)?)
+                let new = with_copy(&domain.definition, target, &backing)?;
+                Ok(self.libvirt.define(&new)?)
             }
             Action::Persist(target) => {
                 let disk = existing(disk_with(&domain.live_definition, target))?;
                 Ok(self.guest().attach(Scope::Config, target, disk)?)
             }
             Action::CopyImage(transfer, image) => self.copy_image(domain, transfer, image),
-            Action::AwaitOff => settle(
-                self.context,
-                self.libvirt,
-                domain.name(),
-                condition::Action::Protect,
-            ),
+            Action::AwaitOff => {
+                let action = condition::Action::Protect;
+                settle(self.context, self.libvirt, domain.name(), action)
+            }
             Action::StartPaused => {
                 self.context.tell(&format!(
                     "{}: it is off; starting its QEMU paused, only to copy",
@@ -227,7 +223,11 @@ impl<'a> Mover<'a> {
         // Check before the pause that the peer accepts a definition.
         self.inform_peer()?;
         if self.checkpoint.hold != Some(Hold::Started) {
-            super::delays::extend_for_pivot(&self.guest(), domain, &self.checkpoint.resource);
+            super::reconnect_delay::extend_for_pivot(
+                &self.guest(),
+                domain,
+                &self.checkpoint.resource,
+            );
         }
         let pauses = domain.condition.runs();
         if pauses {
@@ -312,15 +312,7 @@ impl<'a> Mover<'a> {
         let len = domain.capacity(self.libvirt, target)?;
         if let Source::Path(path) = to {
             let path = Path::new(path);
-            create_dir_all(path.parent().unwrap_or(path), 0o777)
-                .map_err(|error| failed(path, &error))?;
-            let mut options = OpenOptions::new();
-            let file = options.write(true).create(true).mode(0o600).open(path);
-            let made = file.and_then(|it| it.set_len(len).and_then(|()| it.sync_all()));
-            let made = made
-                .and_then(|()| make_private(path))
-                .and_then(|()| sync_parent(path));
-            made.map_err(|error| failed(path, &error))?;
+            ensure_image(path, len).map_err(|error| failed(path, &error))?;
         }
         let Backing {
             kind,
@@ -338,12 +330,8 @@ impl<'a> Mover<'a> {
             }
             // A marker file for the QEMU process tells the daemon that the zeroes of this copy may stay unallocated.
             if !is_preallocated(domain, target, len) {
-                markers.extend(
-                    domain
-                        .processes()
-                        .into_iter()
-                        .map(|pid| sparse_marker(socket, pid)),
-                );
+                let pids = domain.processes().into_iter();
+                markers.extend(pids.map(|pid| sparse_marker(socket, pid)));
             }
         }
         for marker in &markers {
@@ -367,7 +355,8 @@ impl<'a> Mover<'a> {
         })
     }
 
-    /// A mirror can have all data and still never become ready, or never finish its pivot.
+    /// Whether a mirror is not ready yet. One can have all data and still never become ready, or never finish its
+    /// pivot.
     fn has_unready_mirror(&self, targets: &[String]) -> bool {
         Domain::read(self.libvirt, self.uuid).is_ok_and(|now| {
             let mirror = |target: &String| now.disk(target)?.mirror.as_ref();
@@ -382,12 +371,23 @@ impl<'a> Mover<'a> {
     }
 }
 
+/// Durably makes `path` a private file of `len` bytes. An interrupted command may have created it.
+fn ensure_image(path: &Path, len: u64) -> std::io::Result<()> {
+    create_dir_all(path.parent().unwrap_or(path), 0o777)?;
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create(true).mode(0o600).open(path)?;
+    file.set_len(len)?;
+    file.sync_all()?;
+    make_private(path)?;
+    sync_parent(path)
+}
+
 /// Whether the disk is a file that has space for all its `len` bytes.
 fn is_preallocated(domain: &Domain, target: &str, len: u64) -> bool {
-    let Some(Source::Path(path)) = domain.disk(target).and_then(|it| it.source.as_ref()) else {
+    let Some(Source::Path(path)) = domain.disk(target).and_then(|disk| disk.source.as_ref()) else {
         return false;
     };
-    fs::metadata(path).is_ok_and(|it| it.blocks().saturating_mul(512) >= len)
+    fs::metadata(path).is_ok_and(|file| file.blocks().saturating_mul(512) >= len)
 }
 
 /// The disk XML for the destination `place`. With a volume, an I/O error pauses the guest, which resumes once the

@@ -20,12 +20,13 @@ use twinblk_policy::guests::definition::{
     Source, WritableDisk, allows_snapshots, check_disk, sources, state_files,
 };
 
+use super::added_disks::{added_disks, further_disks};
 use super::checkpoint::{Checkpoint, Direction};
 use super::domain::Domain;
-use super::intake::{added_disks, further_disks};
 use super::refusal::ProtectRefusal;
 use super::switchover::{Transfer, next_action};
 use crate::tasks::guest::defined::{is_export_of, local_export};
+use crate::tasks::guest::export_name;
 use crate::tasks::provision::NewVolume;
 
 /// Longest part of a domain's name in that of its resource. The path of the socket has to fit into 107 bytes.
@@ -131,12 +132,15 @@ pub(super) struct Plan {
 impl Facts {
     /// Name of the resource that the guest has, or is getting.
     pub(super) fn own_name(&self) -> Option<&str> {
-        let manages = |it: &&Resource| self.table_in(it).is_some();
-        let has_disk = |it: &&Resource| self.domain.all_disks().any(|disk| is_on(disk, &it.name));
+        let manages = |resource: &&Resource| self.table_in(resource).is_some();
+        let has_disk = |resource: &&Resource| self.has_disk_on(&resource.name);
         let all = || self.resources.iter();
         let found = all().find(manages).or_else(|| all().find(has_disk));
-        let begun = self.checkpoint.as_ref().map(|it| it.resource.as_str());
-        begun.or(found.map(|it| it.name.as_str()))
+        let begun = self
+            .checkpoint
+            .as_ref()
+            .map(|begun| begun.resource.as_str());
+        begun.or(found.map(|resource| resource.name.as_str()))
     }
 
     /// Name of the resource that `protect` works on. `named`: `--resource`.
@@ -154,11 +158,8 @@ impl Facts {
         }
         let hash = format!("{:06x}", ResourceId::of_name(domain).0 & 0xff_ffff);
         let words = kept[..kept.len().min(NAME_LEN_MAX - 1 - hash.len())].split('-');
-        let words = String::from_iter(
-            words
-                .filter(|word| !word.is_empty())
-                .flat_map(|word| [word, "-"]),
-        );
+        let words = words.filter(|word| !word.is_empty());
+        let words = String::from_iter(words.flat_map(|word| [word, "-"]));
         format!("vm-{words}{hash}")
     }
 
@@ -173,19 +174,20 @@ impl Facts {
                 // The release has compared the generations, which its deletion then erases.
                 Direction::Release { .. } => true,
             };
-            let is_used = self
-                .domain
-                .all_disks()
-                .any(|disk| is_on(disk, &begun.resource));
             begun.is_partial == Some(true)
                 && is_same
-                && !is_used
+                && !self.has_disk_on(&begun.resource)
                 && self.guest_of(&begun.resource).is_none()
         })
     }
 
+    /// Whether a disk of the guest is a volume of `resource`, now or from its next start on.
+    pub(super) fn has_disk_on(&self, resource: &str) -> bool {
+        self.domain.all_disks().any(|disk| is_on(disk, resource))
+    }
+
     pub(super) fn resource(&self, name: &str) -> Option<&Resource> {
-        self.resources.iter().find(|it| it.name == name)
+        self.resources.iter().find(|resource| resource.name == name)
     }
 
     pub(super) fn guest_of(&self, resource: &str) -> Option<&GuestConfig> {
@@ -195,20 +197,18 @@ impl Facts {
     /// The resource's `[guest]` table, if it names this libvirt domain.
     fn table_in<'a>(&self, resource: &'a Resource) -> Option<&'a GuestConfig> {
         let table = resource.guest.as_ref();
-        table.filter(|it| it.domain == self.domain.name() && it.qemu.is_none())
+        table.filter(|table| table.domain == self.domain.name() && table.qemu.is_none())
     }
 
     /// Whether the guest fails over with this resource.
     pub(super) fn is_managed_by(&self, resource: &str) -> bool {
         self.resource(resource)
-            .is_some_and(|it| self.table_in(it).is_some())
+            .is_some_and(|resource| self.table_in(resource).is_some())
     }
 
     pub(super) fn socket(&self, resource: &str) -> String {
-        self.socket_dir
-            .join(format!("{resource}.sock"))
-            .display()
-            .to_string()
+        let path = self.socket_dir.join(format!("{resource}.sock"));
+        path.display().to_string()
     }
 
     /// The move of the disk `target` to a volume of `resource`.
@@ -216,10 +216,7 @@ impl Facts {
         Transfer {
             target: target.to_owned(),
             to: Source::Export {
-                name: match volume {
-                    0 => resource.to_owned(),
-                    _ => format!("{resource}/{volume}"),
-                },
+                name: export_name(resource, volume),
                 socket: Some(self.socket(resource)),
             },
         }
@@ -233,7 +230,10 @@ impl Facts {
 
     /// Refuses now what the switch would refuse later, and what a copy would lose.
     fn check_copy(&self, transfers: &[Transfer]) -> Result<(), ProtectRefusal> {
-        if transfers.iter().all(|it| it.is_done(&self.domain)) {
+        if transfers
+            .iter()
+            .all(|transfer| transfer.is_done(&self.domain))
+        {
             return Ok(());
         }
         refuse_if(self.has_snapshots, || ProtectRefusal::Snapshots)?;
@@ -270,12 +270,12 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
     let generation = generation.clone();
     let name = checkpoint.resource.clone();
     let resource = facts.resource(&name);
-    let table = resource.and_then(|it| facts.table_in(it));
-    let is_primary = resource.is_some_and(|it| it.is_primary);
+    let table = resource.and_then(|resource| facts.table_in(resource));
+    let is_primary = resource.is_some_and(|resource| resource.is_primary);
     let is_already_protected =
-        facts.checkpoint.is_none() && table.is_some_and(|it| it.replicate_state);
+        facts.checkpoint.is_none() && table.is_some_and(|table| table.replicate_state);
     let migration = more.migration.clone();
-    let migration = migration.filter(|_| table.is_none_or(|it| it.migration.is_none()));
+    let migration = migration.filter(|_| table.is_none_or(|table| table.migration.is_none()));
     // On the Secondary there is nothing to do for a protected guest, unless it has gained a disk.
     if is_already_protected && !is_primary && further_disks(facts, &name, &[]).next().is_none() {
         let steps = Vec::new();
@@ -286,7 +286,8 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
     // guest has gained join its first disks. Afterwards they become additional volumes.
     let must_create = generation.is_none() && !checkpoint.disks.is_empty();
     if must_create {
-        let further = further_disks(facts, &name, &checkpoint.disks).map(|it| it.target.clone());
+        let further =
+            further_disks(facts, &name, &checkpoint.disks).map(|disk| disk.target.clone());
         let further: Vec<_> = further.collect();
         checkpoint.disks.extend(further);
     } else if let Some(resource) = resource {
@@ -300,7 +301,7 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
     }
     check_guest(domain, &checkpoint)?;
     if !must_create {
-        let is_same = |made: &String| resource.is_some_and(|it| it.generation == *made);
+        let is_same = |made: &String| resource.is_some_and(|resource| resource.generation == *made);
         let is_not_served_here = resource.is_some() && !is_primary;
         refuse_if(is_not_served_here, || {
             ProtectRefusal::NotPrimary(name.clone())
@@ -312,8 +313,8 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
     // Refuse a resource whose `[guest]` table names another guest, or that another domain is defined with.
     let named = facts.guest_of(&name).filter(|_| table.is_none());
     let other = named
-        .map(|it| &it.domain)
-        .or(resource.and_then(|it| it.other_user.as_ref()));
+        .map(|guest| &guest.domain)
+        .or(resource.and_then(|resource| resource.other_user.as_ref()));
     if let Some(other) = other.cloned() {
         return Err(ProtectRefusal::OtherGuest {
             resource: name,
@@ -330,12 +331,13 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
         peer: more.peer.clone(),
         unmet: more.unmet.clone(),
     })?;
-    let allowing_snapshots = domain
+    let on_volumes = domain
         .defined
         .disks
         .iter()
-        .filter(|it| is_on(it, &name) && allows_snapshots(&domain.definition, &it.target));
-    let allowing_snapshots: Vec<_> = allowing_snapshots.map(|it| it.target.clone()).collect();
+        .filter(|disk| is_on(disk, &name));
+    let mut allowing_snapshots = Vec::from_iter(on_volumes.map(|disk| disk.target.clone()));
+    allowing_snapshots.retain(|target| allows_snapshots(&domain.definition, target));
     let must_switch = !transfers.is_empty() || checkpoint.hold.is_some();
     let is_needed = !is_already_protected
         || must_switch
@@ -372,7 +374,7 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Protec
 /// go beside that resource's disks.
 fn protect_checkpoint(facts: &Facts, more: &ProtectFacts) -> Result<Checkpoint, ProtectRefusal> {
     let own = facts.own_name();
-    if let Some(own) = own.filter(|own| more.name.as_ref().is_some_and(|it| it != own)) {
+    if let Some(own) = own.filter(|own| more.name.as_ref().is_some_and(|named| named != own)) {
         return Err(ProtectRefusal::OtherResource(own.to_owned()));
     }
     if let Some(checkpoint) = &facts.checkpoint {
@@ -382,16 +384,12 @@ fn protect_checkpoint(facts: &Facts, more: &ProtectFacts) -> Result<Checkpoint, 
     let is_taken = own.is_none() && facts.resource(&resource).is_some();
     refuse_if(is_taken, || ProtectRefusal::NameTaken(resource.clone()))?;
     let disks = facts.domain.all_disks().filter(|_| own.is_none());
+    let pool = more.default_pool.clone().filter(|_| own.is_none());
     Ok(Checkpoint {
         resource,
-        disks: disks.map(|it| it.target.clone()).collect(),
+        disks: disks.map(|disk| disk.target.clone()).collect(),
         direction: Direction::Protect {
-            pools: more
-                .default_pool
-                .iter()
-                .filter(|_| own.is_none())
-                .map(|it| (None, it.clone()))
-                .collect(),
+            pools: Vec::from_iter(pool.map(|place| (None, place))),
             generation: None,
         },
         hold: None,
@@ -407,7 +405,10 @@ pub(super) fn check_guest(domain: &Domain, checkpoint: &Checkpoint) -> Result<()
     refuse_if(!domain.is_persistent, || ProtectRefusal::Transient)?;
     refuse_if(domain.has_saved_state, || ProtectRefusal::SavedState)?;
     let inventories = || domain.live.iter().chain([&domain.defined]);
-    if let Some(device) = inventories().flat_map(|it| &it.local_devices).next() {
+    if let Some(device) = inventories()
+        .flat_map(|inventory| &inventory.local_devices)
+        .next()
+    {
         return Err(ProtectRefusal::LocalDevice(device.clone()));
     }
     state_files(&domain.definition).map_err(ProtectRefusal::State)?;
@@ -416,10 +417,8 @@ pub(super) fn check_guest(domain: &Domain, checkpoint: &Checkpoint) -> Result<()
     })?;
     for disk in domain.all_disks() {
         let target = &disk.target;
-        let is_renamed = disk.source.is_some()
-            && domain
-                .all_disks()
-                .any(|it| it.source == disk.source && it.target != *target);
+        let mut others = domain.all_disks().filter(|other| other.target != *target);
+        let is_renamed = disk.source.is_some() && others.any(|other| other.source == disk.source);
         refuse_if(is_renamed, || ProtectRefusal::Edited(target.clone()))?;
         if checkpoint.copies(target) {
             continue;
@@ -435,7 +434,10 @@ pub(super) fn check_guest(domain: &Domain, checkpoint: &Checkpoint) -> Result<()
 
 /// The disks that `protect` copies, with the numbers of their volumes.
 pub(super) fn numbered_disks(checkpoint: &Checkpoint) -> impl Iterator<Item = (u16, &String)> {
-    let added = checkpoint.added.iter().map(|it| (it.volume, &it.target));
+    let added = checkpoint
+        .added
+        .iter()
+        .map(|disk| (disk.volume, &disk.target));
     (0..).zip(&checkpoint.disks).chain(added)
 }
 
@@ -448,18 +450,15 @@ fn new_volumes(
 ) -> Result<Vec<NewVolume>, ProtectRefusal> {
     let mut volumes = Vec::new();
     for (number, target) in numbered_disks(checkpoint) {
-        if facts
-            .transfer(&checkpoint.resource, number, target)
-            .is_done(&facts.domain)
-        {
+        let transfer = facts.transfer(&checkpoint.resource, number, target);
+        if transfer.is_done(&facts.domain) {
             continue;
         }
         let size_bytes = facts.volume_size(target);
         // An added volume is marked `is_scratch` only once it is fully created.
-        let is_unfinished = checkpoint
-            .added
-            .iter()
-            .any(|it| it.volume == number && !it.is_scratch);
+        let mut added = checkpoint.added.iter();
+        let is_unfinished = added.any(|disk| disk.volume == number && !disk.is_scratch);
+        let data_bytes = facts.data_bytes.get(target);
         match existing.filter(|_| !is_unfinished) {
             Some(resource) => refuse_if(resource.sizes.get(&number) != Some(&size_bytes), || {
                 ProtectRefusal::Resized {
@@ -470,10 +469,7 @@ fn new_volumes(
             None => volumes.push(NewVolume {
                 number,
                 size_bytes,
-                data_bytes: facts
-                    .data_bytes
-                    .get(target)
-                    .map_or(size_bytes, |it| size_bytes.min(*it)),
+                data_bytes: data_bytes.map_or(size_bytes, |bytes| size_bytes.min(*bytes)),
             }),
         }
     }
@@ -483,33 +479,29 @@ fn new_volumes(
 /// The remaining steps of `guest release`. It also undoes an interrupted `protect`.
 pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, ProtectRefusal> {
     let domain = &facts.domain;
-    let name = facts
-        .own_name()
-        .ok_or(ProtectRefusal::NotProtected)?
-        .to_owned();
+    let name = facts.own_name().map(str::to_owned);
+    let name = name.ok_or(ProtectRefusal::NotProtected)?;
     let resource = facts.resource(&name);
     let interrupted = facts.checkpoint.as_ref();
     let interrupted =
         interrupted.and_then(|interrupted| Some((interrupted.directory()?, &interrupted.disks)));
     let directory = &more.directory;
-    let mut disks = interrupted.map(|it| it.1.clone()).unwrap_or_default();
-    disks.retain(|it| domain.disk(it).is_some());
+    let mut disks = interrupted.map_or_else(Vec::new, |(_, disks)| disks.clone());
+    disks.retain(|target| domain.disk(target).is_some());
     // The files of an earlier attempt in another directory, such as one that ran out of space.
     let mut abandoned = Vec::new();
-    if let Some((earlier, _)) = interrupted.filter(|it| it.0 != directory) {
-        let has_left = |it: &String| domain.disk(it).is_some_and(|disk| !is_on(disk, &name));
+    if let Some((earlier, _)) = interrupted.filter(|(earlier, _)| *earlier != directory) {
+        let has_left =
+            |target: &String| domain.disk(target).is_some_and(|disk| !is_on(disk, &name));
         refuse_if(disks.iter().any(has_left), || {
             ProtectRefusal::OtherDirectory(earlier.clone())
         })?;
-        let place = |it: String| Source::Path(file_of(earlier, &name, &it).display().to_string());
+        let place =
+            |target: String| Source::Path(file_of(earlier, &name, &target).display().to_string());
         abandoned.extend(disks.drain(..).map(place));
     }
     let mut needed = 0;
-    let volumes: Vec<_> = domain
-        .disks()
-        .iter()
-        .filter(|it| is_on(it, &name))
-        .collect();
+    let volumes = Vec::from_iter(domain.disks().iter().filter(|disk| is_on(disk, &name)));
     for WritableDisk { target, .. } in &volumes {
         if !disks.contains(target) {
             let file = file_of(directory, &name, target);
@@ -521,15 +513,18 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Protec
         }
     }
     // Refuse if the definition has a volume of the resource that none of the copies replaces.
-    let copied = disks.iter().filter_map(|it| domain.defined.disk(it));
-    let copied: Vec<_> = copied.filter_map(|it| it.source.as_ref()).collect();
+    let copied = disks
+        .iter()
+        .filter_map(|target| domain.defined.disk(target));
+    let copied: Vec<_> = copied.filter_map(|disk| disk.source.as_ref()).collect();
     let defined = sources(&domain.definition).unwrap_or_default();
-    let is_left_on_volume = |it: &Source| is_local_export(Some(it), &name) && !copied.contains(&it);
+    let is_left_on_volume =
+        |source: &Source| is_local_export(Some(source), &name) && !copied.contains(&source);
     refuse_if(defined.iter().any(is_left_on_volume), || {
         ProtectRefusal::VolumeStays(name.clone())
     })?;
     let is_managed = facts.is_managed_by(&name);
-    let is_primary = resource.is_some_and(|it| it.is_primary);
+    let is_primary = resource.is_some_and(|resource| resource.is_primary);
     let must_be_primary = is_managed || !volumes.is_empty();
     refuse_if(must_be_primary && !is_primary, || {
         ProtectRefusal::NotPrimary(name.clone())
@@ -543,12 +538,21 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Protec
     // Cancel the mirrors of an interrupted `protect`, and those into an abandoned directory. The new copies are checked
     // against the state after that.
     let is_cancelled = |disk: &WritableDisk| {
-        let destination = disk.mirror.as_ref().and_then(|it| it.destination.as_ref());
-        is_local_export(destination, &name) || destination.is_some_and(|it| abandoned.contains(it))
+        let destination = disk
+            .mirror
+            .as_ref()
+            .and_then(|mirror| mirror.destination.as_ref());
+        is_local_export(destination, &name)
+            || destination.is_some_and(|place| abandoned.contains(place))
     };
     let mut after = facts.clone();
     let mut cancels = Vec::new();
-    for disk in after.domain.live.iter_mut().flat_map(|it| &mut it.disks) {
+    for disk in after
+        .domain
+        .live
+        .iter_mut()
+        .flat_map(|live| &mut live.disks)
+    {
         if is_cancelled(disk) {
             disk.mirror = None;
             cancels.push(Step::CancelCopy(disk.target.clone()));
@@ -556,8 +560,8 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Protec
     }
     after.check_copy(&transfers)?;
     // An interrupted run may have removed the `[guest]` table from the local file, while the daemons still have it.
-    let may_have_table =
-        is_managed || !volumes.is_empty() && resource.is_some_and(|it| it.guest.is_none());
+    let may_have_table = is_managed
+        || !volumes.is_empty() && resource.is_some_and(|resource| resource.guest.is_none());
     let mut steps = Vec::from_iter(may_have_table.then_some(Step::Unmanage));
     steps.extend(cancels);
     steps.push(Step::Switch(transfers));
@@ -568,7 +572,7 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Protec
         direction: Direction::Release {
             directory: directory.clone(),
         },
-        hold: facts.checkpoint.as_ref().and_then(|it| it.hold),
+        hold: facts.checkpoint.as_ref().and_then(|begun| begun.hold),
         resource: name,
         disks,
         added: Vec::new(),
@@ -577,7 +581,7 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Protec
     Ok(Plan { checkpoint, steps })
 }
 
-/// Where the operation moves each disk.
+/// Where the command moves each disk.
 pub(super) fn transfers_of(facts: &Facts, checkpoint: &Checkpoint) -> Vec<Transfer> {
     let name = &checkpoint.resource;
     match &checkpoint.direction {
@@ -602,8 +606,8 @@ fn file_of(directory: &Path, resource: &str, target: &str) -> PathBuf {
 
 /// A name of libvirt as a part of that of a resource or a file.
 fn sanitized(name: &str) -> String {
-    let kept = |it: char| match it.is_ascii_alphanumeric() || it == '_' {
-        true => it,
+    let kept = |letter: char| match letter.is_ascii_alphanumeric() || letter == '_' {
+        true => letter,
         false => '-',
     };
     name.chars().map(kept).take(NAME_LEN_MAX).collect()

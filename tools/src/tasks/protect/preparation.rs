@@ -6,55 +6,56 @@
 
 use twinblk_api::{Code, ErrorReport, Problem, ReadinessReport};
 
-use crate::client;
-use crate::tasks::hosts::Hosts;
-use twinblk_host::rpc::{self, RpcError};
+use crate::tasks::hosts::{Hosts, ask};
+use twinblk_host::rpc;
 
 /// A remedy can bring up the next one, as the copy of an image does for its backing file.
 const ROUNDS_MAX: usize = 16;
 
-/// Of this host, and of its peer.
-type Reports = [ReadinessReport; 2];
-
+/// The newest reports of both hosts about the guest `domain`.
 pub(super) struct Preparation<'a> {
     hosts: &'a Hosts<'a>,
     domain: &'a str,
-    reports: Reports,
+    here: ReadinessReport,
+    peer: ReadinessReport,
 }
 
 impl<'a> Preparation<'a> {
     /// Changes nothing.
     pub(super) fn survey(hosts: &'a Hosts<'a>, domain: &'a str) -> Result<Self, ErrorReport> {
-        let reports = ask_both(hosts, domain, &[])?;
+        Self::ask_both(hosts, domain, &[])
+    }
+
+    /// Has both daemons apply the `agreed` remedies, and report again.
+    fn ask_both(
+        hosts: &'a Hosts<'a>,
+        domain: &'a str,
+        agreed: &[String],
+    ) -> Result<Self, ErrorReport> {
+        let request = || rpc::prepare_host(domain, &hosts.here, agreed.to_vec());
         Ok(Self {
             hosts,
             domain,
-            reports,
+            here: ask(hosts.context, &hosts.here, request())?,
+            peer: ask(hosts.context, &hosts.peer, request())?,
         })
-    }
-
-    fn reports(&self) -> impl Iterator<Item = &ReadinessReport> {
-        self.reports.iter()
     }
 
     /// Why live migration should stay off; `None` if that is unknown.
     pub(super) fn migration_blockers(&self) -> Option<&[Problem]> {
-        let [_, there] = &self.reports;
-        there.migration_blockers.as_deref()
+        self.peer.migration_blockers.as_deref()
     }
 
     /// Drops the warnings about live migration, for a guest that is not going to use it.
     pub(super) fn ignore_migration(&mut self) {
-        let [_, there] = &mut self.reports;
-        there
+        self.peer
             .warnings
             .retain(|problem| !problem.is(Code::MigrationBlocked));
     }
 
     /// Whether a move of the running guest would be refused for now, unless it restarts the guest.
     pub(super) fn move_needs_restart(&self) -> bool {
-        let [_, there] = &self.reports;
-        there
+        self.peer
             .warnings
             .iter()
             .any(|problem| problem.is(Code::MigrationBlocked))
@@ -62,7 +63,7 @@ impl<'a> Preparation<'a> {
 
     /// The directories and devices that keep the guest on this host, although its disks are replicated.
     pub(super) fn local_storage(&self) -> &[String] {
-        &self.reports[0].local_storage
+        &self.here.local_storage
     }
 
     /// The remedies, as the first steps of the plan.
@@ -70,9 +71,9 @@ impl<'a> Preparation<'a> {
     /// # Errors
     /// If the peer could not start the guest even after them.
     pub(super) fn steps(&self) -> Result<Vec<String>, ErrorReport> {
-        match &self.reports {
-            [_, there] if there.needs_operator => Err(self.refusal(there, None)),
-            _ => Ok(self.reports().flat_map(|it| it.remedies.clone()).collect()),
+        match self.peer.needs_operator {
+            true => Err(self.refusal(None)),
+            false => Ok([&self.here.remedies[..], &self.peer.remedies].concat()),
         }
     }
 
@@ -101,22 +102,20 @@ impl<'a> Preparation<'a> {
                 ));
                 break;
             }
-            self.reports = ask_both(self.hosts, self.domain, &steps)?;
+            *self = Self::ask_both(self.hosts, self.domain, &steps)?;
             offered = steps;
         }
-        match &self.reports {
-            [_, there] if !there.obstacles.is_empty() => Err(self.refusal(there, declined)),
-            _ => Ok(()),
+        match self.peer.obstacles.is_empty() {
+            true => Ok(()),
+            false => Err(self.refusal(declined)),
         }
     }
 
-    /// Names what `status` will report about the guest.
+    /// Prints the warnings that `status` will show for the guest.
     pub(super) fn tell_problems(&self) {
         let mut told: Vec<&Problem> = Vec::new();
-        for problem in self
-            .reports()
-            .flat_map(|it| it.obstacles.iter().chain(&it.warnings))
-        {
+        let reports = [&self.here, &self.peer].into_iter();
+        for problem in reports.flat_map(|report| report.obstacles.iter().chain(&report.warnings)) {
             if !told.contains(&problem) {
                 let Problem { id, what, next, .. } = problem;
                 self.hosts.context.tell_result(&format!(
@@ -128,29 +127,23 @@ impl<'a> Preparation<'a> {
         }
     }
 
-    fn refusal(&self, there: &ReadinessReport, offer: Option<String>) -> ErrorReport {
+    /// The refusal for the peer's obstacles. `offer` is the advice to accept the remedies, if they were declined; it
+    /// replaces the first step of each obstacle.
+    fn refusal(&self, offer: Option<String>) -> ErrorReport {
+        let obstacles = &self.peer.obstacles;
         let what = format!("{} could not run {}", self.hosts.peer, self.domain);
-        let why: Vec<_> = there.obstacles.iter().map(|it| it.what.as_str()).collect();
-        let mut advice = there.obstacles.iter().map(|obstacle| &obstacle.next);
-        let by_hand = advice
-            .clone()
-            .filter_map(|steps| steps.first().map(String::from));
-        let mut steps = offer.map_or_else(|| by_hand.collect(), |offer| vec![offer]);
-        steps.extend(
-            advice
-                .next()
-                .and_then(|steps| steps.last().map(String::from)),
-        );
+        let why = Vec::from_iter(obstacles.iter().map(|obstacle| obstacle.what.as_str()));
+        let by_hand = obstacles
+            .iter()
+            .filter_map(|obstacle| obstacle.next.first());
+        let mut steps =
+            offer.map_or_else(|| by_hand.map(String::from).collect(), |offer| vec![offer]);
+        let last_resort = obstacles.first().and_then(|first| first.next.last());
+        steps.extend(last_resort.map(String::from));
         let mut seen = std::collections::BTreeSet::new();
         steps.retain(|step| seen.insert(step.clone()));
         Code::PeerCannotRunGuest
             .error(what, why.join("; "))
             .steps(steps)
     }
-}
-
-fn ask_both(hosts: &Hosts<'_>, domain: &str, agreed: &[String]) -> Result<Reports, RpcError> {
-    let request = || rpc::prepare_host(domain, &hosts.here, agreed.to_vec());
-    let ask = |node: &str| client::send(hosts.context, Some(node), request());
-    Ok([ask(&hosts.here)?, ask(&hosts.peer)?])
 }

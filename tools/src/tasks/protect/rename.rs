@@ -34,40 +34,31 @@ pub(super) fn follow(
     action: Action,
 ) -> Result<(), Failure> {
     let (context, new) = (hosts.context, facts.domain.name());
-    if facts
-        .guest_of(resource)
-        .is_none_or(|table| table.qemu.is_some() || table.service.is_some())
-    {
+    let table = facts.guest_of(resource);
+    if table.is_none_or(|table| table.qemu.is_some() || table.service.is_some()) {
         return Ok(());
     }
     let status = hosts.status_on(&hosts.here, resource)?;
     let old = status.guest.as_ref().map_or(new, |guest| &guest.domain);
-    let has_volume = facts.domain.all_disks().any(|disk| is_on(disk, resource));
+    let has_volume = facts.has_disk_on(resource);
     // Either this is the managed guest under its known name, or it has neither the volumes nor the name.
     if has_volume == (old == new) {
         return Ok(());
     }
+    let refuse = |refusal: ProtectRefusal| Err(refusal.report(new).into());
     let renamed = |to: &str| {
-        ProtectRefusal::Renamed {
-            from: old.to_owned(),
-            to: to.to_owned(),
-        }
-        .report(new)
-        .into()
+        let (from, to) = (old.to_owned(), to.to_owned());
+        refuse(ProtectRefusal::Renamed { from, to })
     };
-    // The second value is another domain of this host that has the resource's volumes. This guest was renamed only if
-    // it is the sole domain with them. Only `protect`, on the Primary, follows the rename.
-    match (
-        has_volume,
-        defined_with_export(hosts.config.node(hosts.node), resource, new)?,
-    ) {
-        (false, Some(other)) => return Err(renamed(&other)),
+    // This guest was renamed only if no other domain of this host has the resource's volumes. Only `protect`, on the
+    // Primary, follows the rename.
+    let other = defined_with_export(hosts.config.node(hosts.node), resource, new)?;
+    match (has_volume, other) {
+        (false, Some(other)) => return renamed(&other),
         (false, None) | (true, Some(_)) => return Ok(()),
-        (true, None) if action != Action::Protect => return Err(renamed(new)),
+        (true, None) if action != Action::Protect => return renamed(new),
         (true, None) if !is_primary(&status) => {
-            return Err(ProtectRefusal::NotPrimary(resource.to_owned())
-                .report(new)
-                .into());
+            return refuse(ProtectRefusal::NotPrimary(resource.to_owned()));
         }
         (true, None) => {}
     }
@@ -97,12 +88,7 @@ pub(super) fn follow(
     }
     // Other resources whose settings refer to this guest by name are edited too.
     let others = guest_rules::naming(&hosts.config, &[old, new]);
-    let files = || {
-        others
-            .iter()
-            .map(|other| other.name.as_str())
-            .chain([resource])
-    };
+    let files = || others.iter().map(|other| &*other.name).chain([resource]);
     if task.previous().is_none() {
         files().try_for_each(|name| check_resource(context, name))?;
     }

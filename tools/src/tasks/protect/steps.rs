@@ -32,6 +32,7 @@ use crate::tasks::clear_text::{cipher_of_disk, replicas_of};
 use crate::tasks::config::apply::{self, apply_resource};
 use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::exposure::{Location, check_stays_encrypted};
+use crate::tasks::guest::defined::source_name;
 use crate::tasks::guest::is_blank;
 use crate::tasks::hosts::Hosts;
 use crate::tasks::old_disks;
@@ -92,7 +93,8 @@ impl<'a> Executor<'a> {
         described(self.steps.to_vec(), |step| self.check(step))
     }
 
-    /// Refuses to copy an encrypted disk into clear text. A repeated command asks again, since it may name another place.
+    /// Refuses to copy an encrypted disk into clear text. A repeated command asks again, since it may name another
+    /// place.
     pub(super) fn check_encryption(&self) -> Result<(), ErrorReport> {
         let (hosts, domain) = (self.hosts, &self.facts.domain);
         let mut pending = transfers_of(self.facts, &self.checkpoint);
@@ -110,7 +112,7 @@ impl<'a> Executor<'a> {
                 (Source::Export { .. }, Some((number, _))) => {
                     replicas_of(hosts, &self.checkpoint.resource, number, &self.pools())?.to_vec()
                 }
-                _ => vec![Location::here(place(to))],
+                _ => vec![Location::here(source_name(to))],
             };
             let subject = format!("{target} of {}", domain.name());
             check_stays_encrypted(hosts.context, &subject, Some(cipher), copies)?;
@@ -179,18 +181,15 @@ impl<'a> Executor<'a> {
     /// One line of description for each disk that is still to be copied.
     fn copies(&self, transfers: &[Transfer]) -> Vec<String> {
         let domain = &self.facts.domain;
-        let pending = transfers.iter().filter(|it| !it.is_done(domain));
+        let pending = transfers
+            .iter()
+            .filter(|transfer| !transfer.is_done(domain));
         let line = |Transfer { target, to }: &Transfer| {
-            let mut line = format!(
-                "{}: copy {target} to {}, and switch to that",
-                domain.name(),
-                place(to)
-            );
-            let (old, new) = (
-                self.facts.capacities.get(target),
-                self.facts.volume_size(target),
-            );
-            if let Some(old) = old.filter(|it| **it < new) {
+            let (name, to) = (domain.name(), source_name(to));
+            let mut line = format!("{name}: copy {target} to {to}, and switch to that");
+            let old = self.facts.capacities.get(target);
+            let new = self.facts.volume_size(target);
+            if let Some(old) = old.filter(|old| **old < new) {
                 line += &format!(
                     "; at the next start it grows by {} bytes, to a multiple of 4 KiB",
                     new - old
@@ -218,11 +217,13 @@ impl<'a> Executor<'a> {
         if matches!(step, Step::SendState | Step::Manage(_)) {
             // The copy may have taken hours, in which the guest may have got another disk.
             let checked = check_guest(&Domain::read(libvirt, uuid)?, &self.checkpoint);
-            checked.map_err(|it| it.report(domain))?;
+            checked.map_err(|refusal| refusal.report(domain))?;
         }
         match step {
             Step::CreateResource(volumes) => self.create_resource(volumes)?,
-            Step::AddVolumes(volumes) => volumes.iter().try_for_each(|it| self.add_volume(*it))?,
+            Step::AddVolumes(volumes) => volumes
+                .iter()
+                .try_for_each(|volume| self.add_volume(*volume))?,
             Step::ForbidSnapshots(targets) => {
                 let mut definition = Domain::read(libvirt, uuid)?.definition;
                 for target in targets {
@@ -261,22 +262,17 @@ impl<'a> Executor<'a> {
     }
 
     fn pools(&self) -> Vec<Pool> {
-        let pools = match &self.checkpoint.direction {
-            Direction::Protect { pools, .. } => pools.clone(),
-            Direction::Release { .. } => Vec::new(),
+        let Direction::Protect { pools, .. } = &self.checkpoint.direction else {
+            return Vec::new();
         };
-        pools
-            .into_iter()
-            .map(|(node, place)| Pool { node, place })
-            .collect()
+        let pools = pools.iter().cloned();
+        pools.map(|(node, place)| Pool { node, place }).collect()
     }
 
     /// The resource, and the bytes of data in each volume.
     fn new_resource(&self, volumes: &[NewVolume]) -> (NewResource, Vec<u64>) {
-        let (sizes, data_bytes) = volumes
-            .iter()
-            .map(|it| (it.size_bytes, it.data_bytes))
-            .unzip();
+        let both = volumes.iter().map(|new| (new.size_bytes, new.data_bytes));
+        let (sizes, data_bytes) = both.unzip();
         let new = NewResource {
             name: self.checkpoint.resource.clone(),
             sizes,
@@ -288,12 +284,8 @@ impl<'a> Executor<'a> {
 
     /// Creates an additional volume, and records that it may be overwritten until the guest is switched to it.
     fn add_volume(&mut self, volume: NewVolume) -> Result<(), Failure> {
-        provision::ensure_volume(
-            self.hosts.context,
-            &self.checkpoint.resource,
-            &self.pools(),
-            volume,
-        )?;
+        let (context, resource) = (self.hosts.context, &self.checkpoint.resource);
+        provision::ensure_volume(context, resource, &self.pools(), volume)?;
         for added in &mut self.checkpoint.added {
             added.is_scratch |= added.volume == volume.number;
         }
@@ -304,7 +296,10 @@ impl<'a> Executor<'a> {
     fn create_resource(&mut self, volumes: &[NewVolume]) -> Result<(), Failure> {
         let context = self.hosts.context;
         let (new, data_bytes) = self.new_resource(volumes);
-        let found = self.facts.resource(&new.name).map(|it| it.is_primary);
+        let found = self
+            .facts
+            .resource(&new.name)
+            .map(|resource| resource.is_primary);
         // `found` is `Some` if the resource exists already, which must then be blank. Only a Primary can read it, so
         // the check comes first if this host serves it, and otherwise after it is served.
         if found == Some(true) {
@@ -343,12 +338,9 @@ impl<'a> Executor<'a> {
         let (resource, uuid) = (&self.checkpoint.resource, self.facts.domain.uuid());
         let list = self.pivoted_file();
         // These are only candidates: the daemon verifies each process id.
-        let lines: Vec<_> = Domain::read(&self.hosts.libvirt, uuid)?
-            .processes()
-            .iter()
-            .map(|pid| format!("{pid}\n"))
-            .collect();
-        fs::write(&list, lines.concat()).map_err(|error| failed(&list, &error))?;
+        let pids = Domain::read(&self.hosts.libvirt, uuid)?.processes();
+        let lines = String::from_iter(pids.iter().map(|pid| format!("{pid}\n")));
+        fs::write(&list, lines).map_err(|error| failed(&list, &error))?;
         if self.facts.guest_of(resource).is_none() {
             super::handoff::keep_off_if_off(self.hosts, resource, uuid)?;
         }
@@ -364,10 +356,12 @@ impl<'a> Executor<'a> {
         self.wait_for_guest(&self.hosts.peer, |guest| Ok(guest.is_some()))?;
         let Hosts { here, libvirt, .. } = self.hosts;
         // Unless the guest is off, the local daemon must have found its process, and have a guardian watch it.
-        self.wait_for_guest(here, |guest| match guest.filter(|it| !it.is_unknown()) {
-            None => Ok(false),
-            Some(guest) if guest.pid.is_some() => Ok(guest.phase() != GuestPhase::Unguarded),
-            Some(_) => Ok(Domain::read(libvirt, uuid)?.condition == Condition::Off),
+        self.wait_for_guest(here, |guest| {
+            match guest.filter(|guest| !guest.is_unknown()) {
+                None => Ok(false),
+                Some(guest) if guest.pid.is_some() => Ok(guest.phase() != GuestPhase::Unguarded),
+                Some(_) => Ok(Domain::read(libvirt, uuid)?.condition == Condition::Off),
+            }
         })
     }
 
@@ -409,9 +403,10 @@ impl<'a> Executor<'a> {
             if wait.pause().is_err() {
                 let what =
                     format!("{node} has not followed the change of [resource.{resource}.guest]");
-                let why = guest.map_or("it knows no guest".to_owned(), |it| {
-                    it.why
-                        .unwrap_or(format!("it reports the guest as {}", it.state))
+                let why = guest.map_or("it knows no guest".to_owned(), |guest| {
+                    guest
+                        .why
+                        .unwrap_or(format!("it reports the guest as {}", guest.state))
                 });
                 return Err(Code::TimedOut.error(what, why));
             }
@@ -435,15 +430,7 @@ pub(super) fn retire_old_disks(
     })
 }
 
-/// The path, export or pool volume of a disk, for messages.
-pub(super) fn place(source: &Source) -> &str {
-    match source {
-        Source::Path(name) | Source::Export { name, .. } | Source::Volume { volume: name, .. } => {
-            name
-        }
-    }
-}
-
+/// Adds each hint whose flag could avoid this failure.
 fn with_advice(failure: Failure, advice: &[Advice]) -> Failure {
     amend(failure, |mut report| {
         for (text, ids) in advice {

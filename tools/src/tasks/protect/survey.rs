@@ -15,18 +15,17 @@ use twinblk_host::lvm::{self, Volume};
 use twinblk_host::rpc;
 use twinblk_policy::guests::definition::{Source, WritableDisk};
 
+use super::added_disks::further_disks;
 use super::checkpoint::Checkpoint;
 use super::domain::Domain;
 use super::image::Image;
-use super::intake::further_disks;
 use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
 use crate::cli::{Protect, Release};
-use crate::client;
 use crate::client::orders::snapshot;
 use crate::context::Failure;
 use crate::tasks::guest::defined::defined_with_export;
 use crate::tasks::guest::{is_blank, socket_of};
-use crate::tasks::hosts::Hosts;
+use crate::tasks::hosts::{Hosts, ask};
 use crate::tasks::provision::next_volume;
 use crate::tasks::replica::create_md::failed;
 use crate::tasks::resource::{find, is_primary, status_of};
@@ -50,13 +49,13 @@ pub(super) fn facts(hosts: &Hosts<'_>, name: &str) -> Result<Facts, ErrorReport>
     let status = snapshot(hosts.context, None)?;
     let resources = hosts.config.resources.iter().map(|configured| {
         let known = find(&status, &configured.name);
-        let volumes = known.iter().flat_map(|it| &it.volumes);
+        let volumes = known.iter().flat_map(|status| &status.volumes);
         Resource {
             name: configured.name.clone(),
             guest: configured.guest.clone(),
             is_primary: known.is_some_and(is_primary),
             generation: known
-                .and_then(|it| it.data_generation.clone())
+                .and_then(|status| status.data_generation.clone())
                 .unwrap_or_default(),
             sizes: sizes_of(volumes),
             ..Resource::default()
@@ -70,36 +69,49 @@ pub(super) fn facts(hosts: &Hosts<'_>, name: &str) -> Result<Facts, ErrorReport>
         domain,
         resources: resources.collect(),
         socket_dir,
-        has_snapshots: hosts.libvirt.domain(name).has_snapshots()?,
-        has_checkpoints: hosts.libvirt.domain(name).has_checkpoints()?,
+        has_snapshots: hosts.domain(name).has_snapshots()?,
+        has_checkpoints: hosts.domain(name).has_checkpoints()?,
         ..Facts::default()
     })
 }
 
-/// Adds the capacities of the disks that are (`are_volumes`) or are not volumes of the guest's resource, and returns
-/// those disks.
+/// The disks that a command copies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Copied {
+    /// `protect`: those that are not volumes of the guest's resource.
+    LocalDisks,
+    /// `release`: those that are.
+    Volumes,
+}
+
+/// Adds the sizes of the `copied` disks to `facts`, and returns those disks.
 fn measure(
     hosts: &Hosts<'_>,
     facts: &mut Facts,
-    are_volumes: bool,
+    copied: Copied,
 ) -> Result<Vec<WritableDisk>, ErrorReport> {
-    let own = facts.own_name();
+    let (own, are_volumes) = (facts.own_name(), copied == Copied::Volumes);
     // Measure nothing for a managed guest that is not served here: the plan refuses that, and this host may lack
     // the disks.
     let is_not_served_here = own
-        .and_then(|it| facts.resource(it))
-        .is_some_and(|it| it.guest.is_some() && !it.is_primary);
+        .and_then(|name| facts.resource(name))
+        .is_some_and(|resource| resource.guest.is_some() && !resource.is_primary);
     let disks = facts.domain.all_disks().filter(|_| !is_not_served_here);
-    let disks = disks.filter(|disk| own.is_some_and(|it| is_on(disk, it)) == are_volumes);
+    let disks = disks.filter(|disk| own.is_some_and(|name| is_on(disk, name)) == are_volumes);
     let disks: Vec<_> = disks.cloned().collect();
-    for disk in disks.iter().filter(|it| are_volumes || !it.is_vhost_user) {
+    for disk in disks
+        .iter()
+        .filter(|disk| are_volumes || !disk.is_vhost_user)
+    {
         let bytes = match &disk.source {
             // libvirt cannot measure the export of a guest that is off.
             Some(Source::Export { name, .. }) if are_volumes => size_of_export(hosts, name)?,
             _ => facts.domain.capacity(&hosts.libvirt, &disk.target)?,
         };
         facts.capacities.insert(disk.target.clone(), bytes);
-        if let Some(Ok(bytes)) = Image::of(&facts.domain, &disk.target).map(|it| it.data_bytes()) {
+        if let Some(Ok(bytes)) =
+            Image::of(&facts.domain, &disk.target).map(|image| image.data_bytes())
+        {
             facts.data_bytes.insert(disk.target.clone(), bytes);
         }
     }
@@ -109,8 +121,8 @@ fn measure(
 fn size_of_export(hosts: &Hosts<'_>, export: &str) -> Result<u64, ErrorReport> {
     let (resource, number) = export.split_once('/').unwrap_or((export, ""));
     let mut volumes = status_of(hosts.context, resource)?.volumes.into_iter();
-    let volume = volumes.find(|it| number.is_empty() || it.volume.to_string() == number);
-    Ok(volume.and_then(|it| it.size_bytes).unwrap_or(0))
+    let volume = volumes.find(|volume| number.is_empty() || volume.volume.to_string() == number);
+    Ok(volume.and_then(|volume| volume.size_bytes).unwrap_or(0))
 }
 
 /// If the guest has gained disks since its resource was created, adds what is needed to choose volumes for them: the
@@ -121,23 +133,25 @@ pub(super) fn for_added_disks(hosts: &Hosts<'_>, facts: &mut Facts) -> Result<()
     };
     let (name, checkpoint) = (&facts.resources[nr].name, facts.checkpoint.as_ref());
     let further: Vec<_> =
-        further_disks(facts, name, checkpoint.map_or(&[], |it| &it.disks)).collect();
+        further_disks(facts, name, checkpoint.map_or(&[], |begun| &begun.disks)).collect();
     if further.is_empty() {
         return Ok(());
     }
     let next = next_volume(hosts.context, name)?;
     let is_waiting = |target: &str| {
-        further
-            .iter()
-            .any(|it| it.target == target && it.mirror.is_none())
+        let mut disks = further.iter();
+        disks.any(|disk| disk.target == target && disk.mirror.is_none())
     };
     let socket = PathBuf::from(facts.socket(name));
     let is_blank = |volume: &u16| is_blank(&socket, &format!("{name}/{volume}")).unwrap_or(false);
-    let added = checkpoint.iter().flat_map(|it| &it.added);
+    let added = checkpoint.iter().flat_map(|begun| &begun.added);
     // An interrupted run may have created a volume without recording that. It may be reused only if it is all zeroes.
     let unconfirmed =
-        added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
-    let blank = unconfirmed.map(|it| it.volume).filter(is_blank).collect();
+        added.filter(|disk| !disk.is_scratch && disk.volume < next && is_waiting(&disk.target));
+    let blank = unconfirmed
+        .map(|disk| disk.volume)
+        .filter(is_blank)
+        .collect();
     let status = status_of(hosts.context, name)?;
     let resource = &mut facts.resources[nr];
     // The volume of an interrupted command may have joined only now.
@@ -155,8 +169,7 @@ pub(super) fn for_protect(
     blockers: Option<&[Problem]>,
 ) -> Result<(ProtectFacts, Option<NoMigration>), ErrorReport> {
     let node = hosts.config.node(hosts.node);
-    // `false`: the disks that are not volumes yet.
-    let copied = measure(hosts, facts, false)?;
+    let copied = measure(hosts, facts, Copied::LocalDisks)?;
     let domain = arguments.domain.as_str();
     if let Some(own) = own_index(facts).map(|nr| &mut facts.resources[nr]) {
         own.other_user = defined_with_export(node, &own.name, domain)?;
@@ -166,26 +179,23 @@ pub(super) fn for_protect(
         Some(other.map(|other| (disk.target.clone(), other)))
     });
     let shared = shared.transpose()?;
-    let (name, uuid) = (
-        facts.domain.defined.name.clone(),
-        facts.domain.defined.uuid.clone(),
-    );
-    let there = check(
-        hosts,
-        &hosts.peer,
-        vec![HostRequirement::Identity { name, uuid }],
-    )?;
-    let here = check(hosts, &hosts.here, Vec::new())?;
+    let identity = HostRequirement::Identity {
+        name: facts.domain.name().to_owned(),
+        uuid: facts.domain.uuid().to_owned(),
+    };
+    // Each answer also has its host's CPU model and migration URIs.
+    let there = ask(hosts.context, &hosts.peer, rpc::guest_check(vec![identity]))?;
+    let here = ask(hosts.context, &hosts.here, rpc::guest_check(Vec::new()))?;
     let migration = migration(&facts.domain, blockers, &here, &there);
     let pools = arguments.pools.iter();
     let more = ProtectFacts {
         name: arguments.resource.clone(),
         pools: pools
-            .map(|it| (it.node.clone(), it.place.clone()))
+            .map(|pool| (pool.node.clone(), pool.place.clone()))
             .collect(),
         default_pool: copied
             .first()
-            .map(|it| path_of(it).and_then(pool_of).unwrap_or_else(usual_pool)),
+            .map(|disk| path_of(disk).and_then(pool_of).unwrap_or_else(usual_pool)),
         is_insecure: hosts.config.is_insecure(),
         shared,
         peer: hosts.peer.clone(),
@@ -193,20 +203,6 @@ pub(super) fn for_protect(
         migration: migration.clone().ok(),
     };
     Ok((more, migration.err()))
-}
-
-/// Asks the daemon of `node` whether its host meets the `requirements`. The answer also has its CPU model and migration
-/// URIs.
-fn check(
-    hosts: &Hosts<'_>,
-    node: &str,
-    requirements: Vec<HostRequirement>,
-) -> Result<GuestCheckReport, ErrorReport> {
-    Ok(client::send(
-        hosts.context,
-        Some(node),
-        rpc::guest_check(requirements),
-    )?)
 }
 
 /// Measures the guest's volumes, and lists the files and the free space of the destination directory.
@@ -222,8 +218,7 @@ pub(super) fn for_release(
     };
     let mut more = ReleaseFacts::default();
     let unusable = |error| failed(&directory, &error);
-    // `true`: the disks that are volumes.
-    if !measure(hosts, facts, true)?.is_empty() {
+    if !measure(hosts, facts, Copied::Volumes)?.is_empty() {
         if directory.try_exists().map_err(unusable)? {
             for entry in fs::read_dir(&directory).map_err(unusable)? {
                 more.files.push(entry.map_err(unusable)?.path());
@@ -234,6 +229,7 @@ pub(super) fn for_release(
     Ok(ReleaseFacts { directory, ..more })
 }
 
+/// The position of the guest's resource in `facts.resources`.
 fn own_index(facts: &Facts) -> Option<usize> {
     let name = facts.own_name()?;
     facts.resources.iter().position(|own| own.name == name)
@@ -241,7 +237,7 @@ fn own_index(facts: &Facts) -> Option<usize> {
 
 fn sizes_of<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> BTreeMap<u16, u64> {
     volumes
-        .filter_map(|it| Some((it.volume, it.size_bytes?)))
+        .filter_map(|own| Some((own.volume, own.size_bytes?)))
         .collect()
 }
 

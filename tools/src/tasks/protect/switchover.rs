@@ -30,7 +30,7 @@ impl Transfer {
     pub(super) fn is_done(&self, domain: &Domain) -> bool {
         domain
             .any_disk(&self.target)
-            .is_some_and(|it| self.is_destination_of(it))
+            .is_some_and(|disk| self.is_destination_of(disk))
     }
 
     fn is_destination_of(&self, disk: &WritableDisk) -> bool {
@@ -50,7 +50,8 @@ pub(super) enum Action {
         target: String,
         export: String,
     },
-    /// Add this disk of the running guest to its definition. That comes last: until the pivot, the peer cannot start it.
+    /// Add this disk of the running guest to its definition. That comes last: until the pivot, the peer cannot start
+    /// it.
     Persist(String),
     /// Copy a disk that the running guest gets only at its next start, and put the copy into the definition.
     CopyImage(Transfer, Image),
@@ -78,10 +79,12 @@ pub(super) fn next_action(
     hold: Option<Hold>,
     is_defined: bool,
 ) -> Result<Option<Action>, ProtectRefusal> {
-    let (done, pending): (Vec<_>, Vec<_>) = transfers.iter().partition(|it| it.is_done(domain));
-    let is_stale = |it: &&Transfer| {
-        let defined = domain.defined.disk(&it.target);
-        defined.is_some_and(|disk| !it.is_destination_of(disk))
+    let (done, pending): (Vec<_>, Vec<_>) = transfers
+        .iter()
+        .partition(|transfer| transfer.is_done(domain));
+    let is_stale = |transfer: &&Transfer| {
+        let defined = domain.defined.disk(&transfer.target);
+        defined.is_some_and(|disk| !transfer.is_destination_of(disk))
     };
     let define = || Action::Define(done.iter().copied().cloned().collect());
     Ok(if done.iter().any(is_stale) {
@@ -101,10 +104,18 @@ fn export_of(disk: &WritableDisk) -> Option<&str> {
     Some(local_export(disk.source.as_ref()?)?.0)
 }
 
+/// A disk that QEMU is to mirror.
+struct MirroredDisk<'a> {
+    transfer: &'a Transfer,
+    /// The disk as the guest uses it now.
+    present: &'a WritableDisk,
+    /// The same disk in the definition, if that has it.
+    defined: Option<&'a WritableDisk>,
+}
+
 /// The next action for the `pending` transfers, in this order: fix the definition or copy an unattached image, get a
 /// QEMU running, start the mirrors, wait for them, and pivot.
 fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, ProtectRefusal> {
-    // Each entry of `disks` has a transfer, the disk that the guest uses now, and that disk in the definition, if any.
     let (mut disks, mut preparation) = (Vec::new(), None);
     for transfer in pending {
         let target = &transfer.target;
@@ -112,8 +123,8 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Protec
             (Some(disk), defined) => (disk, defined),
             (None, Some(_)) => {
                 // `qemu-img` would follow the backing chain in the image, which the definition may override.
-                let has_chain =
-                    disk_of(&domain.definition, target).is_some_and(|it| !it.beneath.is_empty());
+                let has_chain = disk_of(&domain.definition, target)
+                    .is_some_and(|disk| !disk.beneath.is_empty());
                 let is_target_in_use = disk_of(&domain.live_definition, target).is_some();
                 let image = Image::of(domain, target).filter(|_| !has_chain && !is_target_in_use);
                 let image = image.ok_or_else(|| ProtectRefusal::Edited(target.clone()))?;
@@ -135,14 +146,18 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Protec
             continue;
         }
         match &disk.mirror {
-            _ if defined.is_some_and(|it| it.source != disk.source) => {
+            _ if defined.is_some_and(|next| next.source != disk.source) => {
                 return Err(ProtectRefusal::Edited(target.clone()));
             }
             _ if disk.is_vhost_user => return Err(ProtectRefusal::VhostUser(target.clone())),
             Some(job) if job.destination.as_ref() != Some(&transfer.to) => {
                 return Err(ProtectRefusal::BlockJob(target.clone()));
             }
-            _ => disks.push((*transfer, disk, defined)),
+            _ => disks.push(MirroredDisk {
+                transfer,
+                present: disk,
+                defined,
+            }),
         }
     }
     if domain.has_saved_state {
@@ -150,29 +165,31 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Protec
     }
     // `release` treats the guest's condition as `protect` does.
     let treatment = treatment(domain.condition, condition::Action::Protect);
-    for defined in disks
-        .iter()
-        .filter_map(|it| it.2)
-        .filter(|it| it.is_pool_volume)
-    {
+    let defined_disks = disks.iter().filter_map(|disk| disk.defined);
+    for defined in defined_disks.filter(|disk| disk.is_pool_volume) {
         let target = defined.target.clone();
         let Some(Source::Path(path)) = defined.source.clone() else {
             return Err(ProtectRefusal::VolumeWithoutPath(target));
         };
         preparation.get_or_insert(Action::ResolveVolume { target, path });
     }
-    let unmirrored = disks.iter().find(|it| it.1.mirror.is_none());
-    let mut mirrors = disks.iter().filter_map(|it| it.1.mirror.as_ref());
-    let targets = pending.iter().map(|it| it.target.clone()).collect();
+    let unmirrored = disks.iter().find(|disk| disk.present.mirror.is_none());
+    let mut mirrors = disks.iter().filter_map(|disk| disk.present.mirror.as_ref());
+    let targets = pending
+        .iter()
+        .map(|transfer| transfer.target.clone())
+        .collect();
     Ok(match (preparation, unmirrored) {
         (Some(action), _) => action,
         _ if treatment == Treatment::AwaitOff => Action::AwaitOff,
         _ if treatment == Treatment::Offline => Action::StartPaused,
-        (_, Some((transfer, ..))) => Action::StartMirror((*transfer).clone()),
-        _ if mirrors.all(|it| it.is_ready) => match disks.iter().find(|it| it.2.is_none()) {
-            Some((transfer, ..)) => Action::Persist(transfer.target.clone()),
-            None => Action::Pivot(targets),
-        },
+        (_, Some(disk)) => Action::StartMirror(disk.transfer.clone()),
+        _ if mirrors.all(|mirror| mirror.is_ready) => {
+            match disks.iter().find(|disk| disk.defined.is_none()) {
+                Some(disk) => Action::Persist(disk.transfer.target.clone()),
+                None => Action::Pivot(targets),
+            }
+        }
         _ => Action::Wait(targets),
     })
 }

@@ -16,22 +16,15 @@ pub(super) struct VolumeDisk {
     pub(super) index: usize,
 }
 
+/// The writable disks in `definition` that are volumes of `resource`.
 pub(super) fn volumes_in(definition: &str, resource: &ResourceConfig) -> Vec<VolumeDisk> {
-    let disks = Inventory::of(definition)
-        .unwrap_or_default()
-        .disks
-        .into_iter();
-    let volumes = disks.filter_map(|disk| {
-        let (name, _) = local_export(disk.source.as_ref()?)?;
-        let named = VolumeName::parse(name)
-            .ok()
-            .filter(|it| it.resource == resource.name)?;
-        Some(VolumeDisk {
-            index: named
-                .index_in(resource.volumes.iter().map(|it| it.id.0))
-                .ok()?,
-            target: disk.target,
-        })
+    let inventory = Inventory::of(definition).unwrap_or_default();
+    let volumes = inventory.disks.into_iter().filter_map(|disk| {
+        let (export, _) = local_export(disk.source.as_ref()?)?;
+        let named = VolumeName::parse(export).ok()?;
+        let numbers = resource.volumes.iter().map(|volume| volume.id.0);
+        let (index, target) = (named.index_in(numbers).ok()?, disk.target);
+        (named.resource == resource.name).then_some(VolumeDisk { target, index })
     });
     volumes.collect()
 }

@@ -1,8 +1,8 @@
-//! `guest transport`: switches a guest's volumes between NBD and vhost-user, and sets their queue and cache mode, for its
-//! next start.
+//! `twinadm guest transport`: changes how a libvirt guest reaches its replicated volumes from its next start on: over
+//! NBD, or over vhost-user. It also sets the disks' queue length and cache mode. Only the guest's definition is edited.
 //!
-//! Invariant: at each step both hosts can run the old definition and the new one. So the key that gives QEMU's
-//! group access to the vhost-user sockets is set first, and stays.
+//! Invariant: at each step both hosts can run the old definition and the new one. So the resource's key `vhost-user`,
+//! which gives QEMU's group access to the vhost-user sockets, is set first, and is never removed here.
 
 mod definition;
 
@@ -22,7 +22,7 @@ use crate::tasks::backup::can_snapshot;
 use crate::tasks::config::apply::{apply_resource, check_resource};
 use crate::tasks::config::edit::{ConfigFile, Table};
 use crate::tasks::guest::disk::unfit;
-use crate::tasks::guest::fit::DiskPolicy;
+use crate::tasks::guest::fit::{DiskPolicy, Fitted};
 use crate::tasks::guest::replication::Replication;
 use crate::tasks::guest::vhost_user::{Unfit, is_defined};
 use crate::tasks::guest::{Endpoint, QemuVersions};
@@ -42,10 +42,17 @@ struct Switch<'a> {
     hosts: &'a Hosts<'a>,
     domain: &'a str,
     resource: &'a ResourceConfig,
-    /// `None` if only the queue or the cache mode changes.
-    transport: Option<Transport>,
-    queue: Option<QueueChoice>,
-    cache: Option<CacheChoice>,
+    /// Its `transport` is `None` if only the queue or the cache mode changes.
+    arguments: &'a GuestTransport,
+}
+
+/// The guest's new definition, and how it differs from the present one.
+struct NewDefinition {
+    fitted: Fitted,
+    /// The transport of a disk changes.
+    switches: bool,
+    /// Anything changes.
+    differs: bool,
 }
 
 /// Runs `guest transport`. The guest's volumes must all belong to one resource.
@@ -56,18 +63,14 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
     if is_ambiguous_domain_name(domain) {
         return Err(refusal("that is an id or UUID, and no name").into());
     }
-    let defined = hosts.libvirt.domain(domain).xml(Xml::Editable)?;
-    let used: Vec<_> = config
-        .resources
-        .iter()
-        .filter(|it| !volumes_in(&defined, it).is_empty())
-        .collect();
+    let defined = hosts.domain(domain).xml(Xml::Editable)?;
+    let all = config.resources.iter();
+    let used = Vec::from_iter(all.filter(|resource| !volumes_in(&defined, resource).is_empty()));
     let resource = match used[..] {
         [only] => only,
         [] => {
-            return Err(refusal("none of its disks is a volume")
-                .next(format!("twinadm guest protect {}", quoted(domain)))
-                .into());
+            let next = format!("twinadm guest protect {}", quoted(domain));
+            return Err(refusal("none of its disks is a volume").next(next).into());
         }
         _ => {
             return Err(refusal("it has volumes of several resources")
@@ -79,22 +82,18 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
         hosts,
         domain,
         resource,
-        transport: arguments.transport,
-        queue: arguments.queue,
-        cache: arguments.cache,
+        arguments,
     };
     switch.run()
 }
 
 fn has_no_vhost_sockets(status: &ResourceStatus) -> bool {
-    status
-        .volumes
-        .iter()
-        .all(|volume| volume.export_vhost_user.is_none())
+    let mut volumes = status.volumes.iter();
+    volumes.all(|volume| volume.export_vhost_user.is_none())
 }
 
-/// `definition` with vhost-user for the new volumes `targets`, if the guest's other disks use that. QEMU can copy a disk
-/// only to NBD.
+/// `definition` with vhost-user for the new volumes `targets`, if the guest's other disks use that. QEMU can copy a
+/// disk only to NBD.
 pub(super) fn with_transport_of_other_disks(
     hosts: &Hosts<'_>,
     name: &str,
@@ -106,23 +105,13 @@ pub(super) fn with_transport_of_other_disks(
         return Ok(new);
     }
     // Load the configuration again, since `hosts.config` was read before the new volumes were added.
-    let config = context
-        .load_config()
-        .map_err(|_| missing("a valid configuration"))?
-        .config;
+    let loaded = context.load_config();
+    let config = loaded.map_err(|_| missing("a valid configuration"))?.config;
     let resource = local::resource(&config, name)?;
-    for disk in volumes_in(definition, resource)
-        .iter()
-        .filter(|disk| targets.contains(&disk.target))
-    {
+    let disks = volumes_in(definition, resource).into_iter();
+    for disk in disks.filter(|disk| targets.contains(&disk.target)) {
         let volume = resource.volumes[disk.index].id;
-        let to = Endpoint::of(
-            context,
-            &hosts.config,
-            resource,
-            volume,
-            Transport::VhostUser,
-        )?;
+        let to = Endpoint::of(context, &config, resource, volume, Transport::VhostUser)?;
         match switched(&new, &disk.target, &to) {
             Ok(xml) => {
                 new = xml;
@@ -141,7 +130,7 @@ impl Switch<'_> {
     /// `definition` with each volume on the requested transport.
     fn switched(&self, definition: &str) -> Result<String, ErrorReport> {
         let (mut new, disks) = (definition.to_owned(), volumes_in(definition, self.resource));
-        let Some(transport) = self.transport else {
+        let Some(transport) = self.arguments.transport else {
             return Ok(new);
         };
         // The daemons recognize a vhost-user guest by the socket of the resource's first volume.
@@ -149,9 +138,7 @@ impl Switch<'_> {
         if transport == Transport::VhostUser && lacks_first {
             return Err(Unfit::NoFirstVolume.report(self.domain));
         }
-        let Hosts {
-            context, config, ..
-        } = self.hosts;
+        let (context, config) = (self.hosts.context, &self.hosts.config);
         for disk in disks {
             let volume = self.resource.volumes[disk.index].id;
             let to = Endpoint::of(context, config, self.resource, volume, transport)?;
@@ -160,36 +147,42 @@ impl Switch<'_> {
         Ok(new)
     }
 
+    /// Reads the guest's present definition, switches its disks, and fits them by `policy`.
+    fn new_definition(&self, policy: &DiskPolicy) -> Result<NewDefinition, ErrorReport> {
+        self.check_host()?;
+        let defined = self.hosts.domain(self.domain).xml(Xml::Editable)?;
+        let new = self.switched(&defined)?;
+        let volumes = volumes_in(&new, self.resource).into_iter();
+        let targets = Vec::from_iter(volumes.map(|disk| disk.target));
+        let fitted = policy.fit(&defined, &new, &targets);
+        policy.check(&fitted, &targets)?;
+        Ok(NewDefinition {
+            switches: !is_same_definition(&new, &defined),
+            differs: !is_same_definition(&fitted.xml, &defined),
+            fitted,
+        })
+    }
+
     fn run(&self) -> Result<u8, Failure> {
         let (context, name) = (self.hosts.context, self.resource.name.as_str());
         let replication = Replication::survey(context, &self.hosts.config, Some(name));
-        let policy = DiskPolicy::chosen(&replication, name, self.queue, self.cache);
-        if self.cache.is_some() && policy.cache.is_none() {
+        let policy = DiskPolicy::chosen(
+            &replication,
+            name,
+            self.arguments.queue,
+            self.arguments.cache,
+        );
+        if self.arguments.cache.is_some() && policy.cache.is_none() {
             let what = format!("{} stays as it is", self.domain);
             let why = "it is unknown whether the replicas have a write cache";
             let next =
                 "run the command again when both are connected, and both hosts have this version";
             return Err(unfit(&what, why).next(next).into());
         }
-        // Returns whether the transport changes, whether the definition changes at all, and the new definition.
-        let new_definition = || -> Result<_, ErrorReport> {
-            self.check_host()?;
-            let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
-            let new = self.switched(&defined)?;
-            let volumes = volumes_in(&new, self.resource).into_iter();
-            let targets = Vec::from_iter(volumes.map(|disk| disk.target));
-            let fitted = policy.fit(&defined, &new, &targets);
-            policy.check(&fitted, &targets)?;
-            Ok((
-                !is_same_definition(&new, &defined),
-                !is_same_definition(&fitted.xml, &defined),
-                fitted,
-            ))
-        };
         let intent = Intent::new(TaskKind::Transport, name);
         task::run(context, intent, |task| {
-            let (switches, changes, mut fitted) = new_definition()?;
-            let steps = self.plan(switches, changes)?;
+            let mut new = self.new_definition(&policy)?;
+            let steps = self.plan(&new)?;
             let executed = task.execute(&steps, |(action, text)| {
                 context.tell(text);
                 match action {
@@ -201,51 +194,51 @@ impl Switch<'_> {
                     }
                     // Somebody may have edited the guest meanwhile.
                     Action::Define => {
-                        (_, _, fitted) = new_definition()?;
-                        self.define(&fitted.xml)?;
+                        new.fitted = self.new_definition(&policy)?.fitted;
+                        self.define(&new.fitted.xml)?;
                     }
                 }
                 Ok(())
             })?;
-            policy.tell(context, &fitted);
+            policy.tell(context, &new.fitted);
             if let Executed::DryRun(code) = executed {
                 return Ok(code);
             }
-            self.tell_result(changes);
+            self.tell_result(new.differs);
             context.record(&json!({
-                "domain": self.domain, "resource": name, "transport": self.word(),
+                "domain": self.domain, "resource": name, "transport": self.transport_word(),
                 "changed": !steps.is_empty(), "restarted": [],
             }))
         })
     }
 
-    fn word(&self) -> Option<&'static str> {
-        self.transport.map(|transport| match transport {
+    fn transport_word(&self) -> Option<&'static str> {
+        self.arguments.transport.map(|transport| match transport {
             Transport::Nbd => "nbd",
             Transport::VhostUser => "vhost-user",
         })
     }
 
+    /// This command as it is typed, for advice.
     fn command(&self) -> String {
-        let queue = self.queue.map(|choice| match choice {
+        let queue = self.arguments.queue.map(|choice| match choice {
             QueueChoice::Auto => "--queue auto",
             QueueChoice::Short => "--queue short",
             QueueChoice::Long => "--queue long",
         });
-        let cache = self.cache.map(|choice| match choice {
+        let cache = self.arguments.cache.map(|choice| match choice {
             CacheChoice::Auto => "--cache auto",
             CacheChoice::WriteBack => "--cache write-back",
         });
-        let words = Vec::from_iter([self.word(), queue, cache].into_iter().flatten()).join(" ");
+        let words =
+            Vec::from_iter([self.transport_word(), queue, cache].into_iter().flatten()).join(" ");
         format!("twinadm guest transport {} {words}", quoted(self.domain))
     }
 
     /// Whether the daemons replicate this guest's definition.
     fn is_replicated(&self) -> bool {
-        self.resource
-            .guest
-            .iter()
-            .any(|it| it.domain == self.domain && it.replicate_state)
+        let table = self.resource.guest.as_ref();
+        table.is_some_and(|table| table.domain == self.domain && table.replicate_state)
     }
 
     /// Refuses to edit a replicated definition on the Secondary, where the Primary's would replace it.
@@ -261,26 +254,21 @@ impl Switch<'_> {
         Err(unfit(&what, &why).next(format!("on the Primary: {}", self.command())))
     }
 
-    /// The actions with their descriptions, after all checks. `switches` means that a disk's transport changes, and
-    /// `needs_definition` that the definition changes at all.
-    fn plan(
-        &self,
-        switches: bool,
-        needs_definition: bool,
-    ) -> Result<Vec<(Action, String)>, Failure> {
+    /// The actions with their descriptions, after all checks.
+    fn plan(&self, new: &NewDefinition) -> Result<Vec<(Action, String)>, Failure> {
         let (name, mut steps) = (&self.resource.name, Vec::new());
-        if self.transport == Some(Transport::VhostUser) {
+        if self.arguments.transport == Some(Transport::VhostUser) {
             let nodes = [&self.hosts.here, &self.hosts.peer];
             let status = |node: &str| self.hosts.status_on(node, name);
             let statuses = [status(nodes[0])?, status(nodes[1])?];
-            if switches
+            if new.switches
                 && !is_defined(&self.hosts.libvirt, self.resource)?
                 && !can_snapshot(&statuses[0])
             {
                 self.check_backups()?;
             }
             // Check QEMU's version on both hosts, unless the guest has vhost-user disks already.
-            let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
+            let defined = self.hosts.domain(self.domain).xml(Xml::Editable)?;
             if !VhostUse::of(&defined).on(name).is_used() {
                 let versions = QemuVersions::ask(self.hosts.context, &self.hosts.config);
                 versions.refuse_old()?;
@@ -288,23 +276,17 @@ impl Switch<'_> {
             }
             if !self.resource.vhost_user || statuses.iter().any(has_no_vhost_sockets) {
                 check_resource(self.hosts.context, name)?;
-                steps.push((
-                    Action::SetKey,
-                    format!("{name}: set vhost-user = true on both hosts"),
-                ));
+                let text = format!("{name}: set vhost-user = true on both hosts");
+                steps.push((Action::SetKey, text));
             }
         }
-        if needs_definition {
-            steps.push((
-                Action::Define,
-                match self.word().filter(|_| switches) {
-                    Some(word) => format!("{}: define it with {word} disks", self.domain),
-                    None => format!(
-                        "{}: define it with another queue or cache mode",
-                        self.domain
-                    ),
-                },
-            ));
+        if new.differs {
+            let domain = self.domain;
+            let text = match self.transport_word().filter(|_| new.switches) {
+                Some(word) => format!("{domain}: define it with {word} disks"),
+                None => format!("{domain}: define it with another queue or cache mode"),
+            };
+            steps.push((Action::Define, text));
         }
         Ok(steps)
     }
@@ -313,29 +295,17 @@ impl Switch<'_> {
     /// disks. Refuses if backups are scheduled, and warns otherwise.
     fn check_backups(&self) -> Result<(), Failure> {
         let (context, name) = (self.hosts.context, self.resource.name.as_str());
-        let is_scheduled = context
-            .load_config()?
-            .config
-            .backup_of(name)
-            .plan(name)
-            .is_some();
-        let what = format!(
-            "with vhost-user, {} cannot be backed up while it runs",
-            self.domain
-        );
-        let report = unfit(
-            &what,
-            "its disks cannot have snapshots, and its data no longer pass through QEMU",
-        )
-        .next(
-            "to keep such backups, move its disks to LVM, XFS or Btrfs: twinadm help replace-disk",
-        );
-        if is_scheduled {
-            return Err(report
-                .next(format!(
-                    "or end its scheduled backups first: twinadm set {name}.backup.schedule="
-                ))
-                .into());
+        let backup = context.load_config()?.config.backup_of(name);
+        let domain = self.domain;
+        let what = format!("with vhost-user, {domain} cannot be backed up while it runs");
+        let why = "its disks cannot have snapshots, and its data no longer pass through QEMU";
+        let next =
+            "to keep such backups, move its disks to LVM, XFS or Btrfs: twinadm help replace-disk";
+        let report = unfit(&what, why).next(next);
+        if backup.plan(name).is_some() {
+            let next =
+                format!("or end its scheduled backups first: twinadm set {name}.backup.schedule=");
+            return Err(report.next(next).into());
         }
         context.tell_warning(&report);
         Ok(())
@@ -346,41 +316,33 @@ impl Switch<'_> {
         if self.is_replicated()
             && let Err(error) = self.hosts.send_state(&self.resource.name, self.domain)
         {
-            let what = format!(
-                "{} still has the old definition, which works, too",
-                self.hosts.peer
-            );
-            let warning = Code::GuestStateRefused.error(what, error.why);
-            self.hosts
-                .context
-                .tell_warning(&warning.next("none; the daemon keeps trying to send the new one"));
+            let peer = &self.hosts.peer;
+            let what = format!("{peer} still has the old definition, which works, too");
+            let next = "none; the daemon keeps trying to send the new one";
+            let warning = Code::GuestStateRefused.error(what, error.why).next(next);
+            self.hosts.context.tell_warning(&warning);
         }
         Ok(())
     }
 
     fn tell_result(&self, has_changed: bool) {
-        let (domain, word) = (self.domain, self.word().unwrap_or("the new settings"));
-        if self.transport.is_none() && !has_changed {
-            return self
-                .hosts
-                .context
-                .tell(&format!("{domain} keeps the disks that it is defined with"));
+        let (context, domain) = (self.hosts.context, self.domain);
+        if self.arguments.transport.is_none() && !has_changed {
+            return context.tell(&format!("{domain} keeps the disks that it is defined with"));
         }
-        self.hosts.context.tell(&format!(
+        let (name, word) = (
+            &self.resource.name,
+            self.transport_word().unwrap_or("the new settings"),
+        );
+        context.tell(&format!(
             "{domain} uses {word} from its next start on; a reboot from within is no new start"
         ));
-        if self.resource.guest.iter().any(|it| it.domain == domain) {
-            self.hosts.context.tell(&format!(
-                "to start it anew now: twinadm restart {}",
-                self.resource.name
-            ));
+        if self.resource.guest.iter().any(|own| own.domain == domain) {
+            context.tell(&format!("to start it anew now: twinadm restart {name}"));
         }
         if !self.is_replicated() {
-            self.hosts.context.tell(&format!(
-                "if {} defines it, too, run there: {}",
-                self.hosts.peer,
-                self.command()
-            ));
+            let (peer, command) = (&self.hosts.peer, self.command());
+            context.tell(&format!("if {peer} defines it, too, run there: {command}"));
         }
     }
 }

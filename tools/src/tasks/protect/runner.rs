@@ -19,6 +19,7 @@ use super::steps::retire_old_disks;
 use super::{rename, survey};
 use crate::client;
 use crate::context::{Context, Failure};
+use crate::tasks::guest::defined::source_name;
 use crate::tasks::guest::disk::check_name;
 use crate::tasks::guest::settle;
 use crate::tasks::hosts::Hosts;
@@ -53,8 +54,8 @@ pub(super) fn run(
     let legacy = LegacyFile::of(Path::new(&host.state_dir), initial.domain.uuid());
     let subject = format!("{}{SUBJECT_SEPARATOR}{}", initial.domain.uuid(), hosts.here);
     initial.checkpoint = legacy.read()?;
-    for it in active_tasks(context, &subject)? {
-        initial.checkpoint = task::data_of(&it, KEY)?.or(initial.checkpoint);
+    for record in active_tasks(context, &subject)? {
+        initial.checkpoint = task::data_of(&record, KEY)?.or(initial.checkpoint);
     }
     let others = task::unfinished(context)?.into_iter();
     let others = others.filter(|other| other.kind == TaskKind::Protect && other.subject != subject);
@@ -98,14 +99,12 @@ pub(super) fn run(
         // The exclusion covers one resource, and another command may have chosen a different one for this guest.
         let has_rival = active_tasks(context, &subject)?
             .iter()
-            .any(|it| it.resource != resource);
+            .any(|record| record.resource != resource);
         if has_rival || resource_of(&facts)? != resource {
             let what = format!("{domain} is left to another command");
             let report = Code::Busy.error(what, "that one has chosen another resource for it");
-            return Err(report
-                .next("twinadm tasks")
-                .next("then run the command again")
-                .into());
+            let steps = ["twinadm tasks", "then run the command again"];
+            return Err(report.steps(steps).into());
         }
         work(&hosts, task, facts)
     })
@@ -114,26 +113,28 @@ pub(super) fn run(
 /// The tasks on this subject that still run, or were interrupted and have a checkpoint.
 fn active_tasks(context: &Context, subject: &str) -> Result<Vec<TaskRecord>, ErrorReport> {
     let mut all = task::unfinished(context)?;
-    all.retain(|it| it.subject == subject && (!it.is_interrupted() || it.data.contains_key(KEY)));
+    all.retain(|record| {
+        record.subject == subject && (!record.is_interrupted() || record.data.contains_key(KEY))
+    });
     Ok(all)
 }
 
-/// Resumes the guest that an interrupted operation has paused, or stops the QEMU that it has started only to copy.
+/// Resumes the guest that an interrupted task has paused, or stops the QEMU that it has started only to copy.
 ///
 /// # Errors
 /// If the guest has to stay paused for now.
-pub(crate) fn recover(context: &Context, operation: &TaskRecord) -> Result<u8, Failure> {
-    task::run(context, Intent::recovery(operation), |task| {
+pub(crate) fn recover(context: &Context, record: &TaskRecord) -> Result<u8, Failure> {
+    task::run(context, Intent::recovery(record), |task| {
         let Some(mut checkpoint) = task.data::<Checkpoint>(KEY)? else {
             task.set_undo(&[])?;
             return Ok(exit::OK);
         };
         let hosts = Hosts::find(context, "guest")?;
-        let uuid = uuid_of(operation);
+        let uuid = uuid_of(record);
         match survey::facts(&hosts, uuid) {
             Ok(facts) => {
                 let mut pivoted = transfers_of(&facts, &checkpoint);
-                pivoted.retain(|it| it.is_done(&facts.domain));
+                pivoted.retain(|transfer| transfer.is_done(&facts.domain));
                 Mover::new(&hosts, task, &facts, &mut checkpoint).recover(&pivoted)?;
                 // The guest runs again, so a failed rename is ignored here. The repeated command reports it.
                 retire_old_disks(&hosts, task, uuid, &checkpoint.resource).ok();
@@ -146,30 +147,27 @@ pub(crate) fn recover(context: &Context, operation: &TaskRecord) -> Result<u8, F
     })
 }
 
-/// The names, in the guest, of the disks that an interrupted operation was copying.
-pub(crate) fn copied_disks(operation: &TaskRecord) -> Result<Vec<String>, ErrorReport> {
-    Ok(task::data_of::<Checkpoint>(operation, KEY)?.map_or_else(Vec::new, |begun| begun.disks))
+/// The names, in the guest, of the disks that an interrupted task was copying.
+pub(crate) fn copied_disks(record: &TaskRecord) -> Result<Vec<String>, ErrorReport> {
+    Ok(task::data_of::<Checkpoint>(record, KEY)?.map_or_else(Vec::new, |begun| begun.disks))
 }
 
-fn uuid_of(operation: &TaskRecord) -> &str {
-    operation
-        .subject
-        .split(SUBJECT_SEPARATOR)
-        .next()
-        .unwrap_or_default()
+fn uuid_of(record: &TaskRecord) -> &str {
+    let mut parts = record.subject.split(SUBJECT_SEPARATOR);
+    parts.next().unwrap_or_default()
 }
 
-/// Whether `operation` is an interrupted `protect` or `release` whose copies may go on in libvirt, and whose host can end
-/// them. That of 0.5.0 cannot.
-pub(crate) fn may_copy(operation: &TaskRecord) -> bool {
-    let begun = task::data_of::<Checkpoint>(operation, KEY).ok().flatten();
-    operation.is_interrupted() && begun.is_some_and(|begun| begun.is_partial.is_some())
+/// Whether `record` is an interrupted `protect` or `release` whose copies may go on in libvirt, and whose host can end
+/// them. A host of version 0.5.0 cannot; its checkpoints lack `is_partial`.
+pub(crate) fn may_copy(record: &TaskRecord) -> bool {
+    let begun = task::data_of::<Checkpoint>(record, KEY).ok().flatten();
+    record.is_interrupted() && begun.is_some_and(|begun| begun.is_partial.is_some())
 }
 
-/// The facts about the guest of an interrupted operation of this host; `None` if libvirt no longer has it.
-fn facts_of(hosts: &Hosts<'_>, operation: &TaskRecord) -> Result<Option<Facts>, ErrorReport> {
-    let checkpoint = task::data_of(operation, KEY)?;
-    match survey::facts(hosts, uuid_of(operation)) {
+/// The facts about the guest of an interrupted task of this host; `None` if libvirt no longer has it.
+fn facts_of(hosts: &Hosts<'_>, record: &TaskRecord) -> Result<Option<Facts>, ErrorReport> {
+    let checkpoint = task::data_of(record, KEY)?;
+    match survey::facts(hosts, uuid_of(record)) {
         Err(report) if report.id == Code::NoSuchGuest => Ok(None),
         facts => Ok(Some(Facts {
             checkpoint,
@@ -181,9 +179,9 @@ fn facts_of(hosts: &Hosts<'_>, operation: &TaskRecord) -> Result<Option<Facts>, 
 /// The arguments of twinadm that take back an interrupted `protect` of this host, if its guest still has its old disks.
 pub(crate) fn take_back_command(
     context: &Context,
-    operation: &TaskRecord,
+    record: &TaskRecord,
 ) -> Result<Option<Vec<String>>, Failure> {
-    let facts = facts_of(&Hosts::find(context, "tasks --abandon")?, operation)?;
+    let facts = facts_of(&Hosts::find(context, "tasks --abandon")?, record)?;
     let command = |facts: Facts| {
         let name = facts.domain.name();
         let end_of_options = name.starts_with('-').then_some("--");
@@ -193,25 +191,19 @@ pub(crate) fn take_back_command(
     Ok(facts.filter(Facts::has_partial_resource).map(command))
 }
 
-/// Ends the copies that an interrupted operation of this host has left running in libvirt.
-pub(crate) fn end_copies(context: &Context, operation: &TaskRecord) -> Result<(), Failure> {
+/// Ends the copies that an interrupted task of this host has left running in libvirt.
+pub(crate) fn end_copies(context: &Context, record: &TaskRecord) -> Result<(), Failure> {
     let hosts = Hosts::find(context, "tasks --abandon")?;
-    let Some(facts) = facts_of(&hosts, operation)? else {
+    let Some(facts) = facts_of(&hosts, record)? else {
         return Ok(());
     };
-    for transfer in facts
-        .checkpoint
-        .iter()
-        .flat_map(|begun| transfers_of(&facts, begun))
-    {
+    let checkpoint = facts.checkpoint.iter();
+    for transfer in checkpoint.flat_map(|begun| transfers_of(&facts, begun)) {
         let (target, domain) = (&transfer.target, &facts.domain);
         let mirror = domain.disk(target).and_then(|disk| disk.mirror.as_ref());
         if mirror.is_some_and(|mirror| mirror.destination.as_ref() == Some(&transfer.to)) {
-            hosts
-                .libvirt
-                .domain(domain.uuid())
-                .cancel_block_job(target)?;
-            let copy = super::steps::place(&transfer.to);
+            hosts.domain(domain.uuid()).cancel_block_job(target)?;
+            let copy = source_name(&transfer.to);
             context.tell_result(&format!(
                 "the copy of {target} is ended; {copy} is incomplete and unused"
             ));

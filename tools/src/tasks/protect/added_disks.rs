@@ -22,7 +22,7 @@ pub(super) fn further_disks<'a>(
     first_disks: &'a [String],
 ) -> impl Iterator<Item = &'a WritableDisk> {
     let disks = facts.domain.all_disks();
-    disks.filter(|it| !is_on(it, resource) && !first_disks.contains(&it.target))
+    disks.filter(|disk| !is_on(disk, resource) && !first_disks.contains(&disk.target))
 }
 
 /// The volume for each additional disk: the one in the checkpoint if it is safe to reuse, and otherwise the next unused
@@ -33,10 +33,10 @@ pub(super) fn added_disks(
     resource: &Resource,
 ) -> Vec<AddedDisk> {
     let mut added = checkpoint.added.clone();
-    added.retain(|it| can_reuse_volume(facts, resource, it));
+    added.retain(|disk| can_reuse_volume(facts, resource, disk));
     let mut volume = resource.next_volume;
     for WritableDisk { target, .. } in further_disks(facts, &resource.name, &checkpoint.disks) {
-        if added.iter().all(|it| it.target != *target) {
+        if added.iter().all(|disk| disk.target != *target) {
             added.push(AddedDisk {
                 target: target.clone(),
                 volume,
