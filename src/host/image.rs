@@ -131,16 +131,21 @@ pub fn next_data(file: &File, from: u64) -> io::Result<Option<u64>> {
     }
 }
 
-/// The next range from `from` on that a copy of the file has to read. It ends at a hole that is known.
-pub fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
+/// The next range with data in a file that may just have been written or cloned. Several releases of ZFS report holes
+/// in place of such data, so there all of the file counts as data.
+pub fn next_extent_of_fresh(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
     next_extent_on(fstatfs(file)?.filesystem_type(), file, from)
 }
 
 fn next_extent_on(filesystem: FsType, file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
-    // Several releases of ZFS report holes in place of data that were just written or cloned.
-    if filesystem == ZFS {
-        return Ok((from < file.metadata()?.len()).then_some(from..u64::MAX));
+    match filesystem {
+        ZFS => Ok((from < file.metadata()?.len()).then_some(from..u64::MAX)),
+        _ => next_extent(file, from),
     }
+}
+
+/// From [`next_data`] to the next hole that is known.
+fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
     let hole = |start: u64| lseek(file, start.cast_signed(), Whence::SeekHole);
     Ok(next_data(file, from)?.map(|start| start..hole(start).map_or(u64::MAX, i64::cast_unsigned)))
 }

@@ -155,9 +155,10 @@ fn dump_md_says_the_same_in_json_and_every_key_is_documented() {
     assert_documented(&value);
 }
 
-/// Every key of `value` is named in docs/metadata.md.
+/// Every key of `value` is named in docs/dev/on-disk-format.md.
 fn assert_documented(value: &Value) {
-    let doc = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metadata.md");
+    let doc =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/dev/on-disk-format.md");
     let doc = fs::read_to_string(doc).unwrap();
     let mut open = vec![value];
     while let Some(value) = open.pop() {

@@ -1,5 +1,5 @@
 //! The report of `twinadm show-gi`: which replica has the newest data, and why. Its JSON schema,
-//! `twinblk.generations/1`, is documented in docs/metadata.md. Does no I/O.
+//! `twinblk.generations/1`, is documented in docs/dev/on-disk-format.md. Does no I/O.
 //!
 //! DRBD infers the answer from two sets of UUIDs. Here it is decided by the *view*: the numbered record of the Primary
 //! and the in-sync replicas, on which the two hosts and the arbitrator (the *voters*) agree. The identifiers in the

@@ -125,10 +125,13 @@ impl Chain {
             clusters,
             |(one, _), (next, _)| one.is_adjacent(next),
             |run: &[(Location, _)], data| run[0].0.read_through(&run[run.len() - 1].0, data),
-            |(location, expected), data, found| {
+            |(location, expected), hashed| {
                 let len = (size - location.cluster * CLUSTER).min(CLUSTER);
-                let checked = location.check(found, expected);
-                take(location.cluster, checked.map(|()| &data[..index(len)]))
+                let checked = hashed.and_then(|(data, found)| {
+                    location.check(found, expected)?;
+                    Ok(&data[..index(len)])
+                });
+                take(location.cluster, checked)
             },
         )
     }

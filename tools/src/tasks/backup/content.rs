@@ -11,7 +11,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nix::fcntl::OFlag;
 use twinblk_api::{Code, ErrorReport};
@@ -48,7 +48,7 @@ impl Disk {
     }
 
     fn next_data(&self, from: u64) -> Result<Option<Range<u64>>> {
-        image::next_extent(&self.file, from).map_err(unreadable(&self.path))
+        image::next_extent_of_fresh(&self.file, from).map_err(unreadable(&self.path))
     }
 }
 
@@ -77,6 +77,8 @@ pub(super) struct Export {
     /// At least one. A range is skipped only if each connection, asked in turn, reports a hole: QEMU's answer can be
     /// wrong once, if it races with a discard of the guest.
     connections: Mutex<Vec<Nbd>>,
+    /// The first error of a read. The reads that were queued behind it get it, too, instead of a timeout each.
+    failure: OnceLock<ErrorReport>,
 }
 
 impl Export {
@@ -84,6 +86,7 @@ impl Export {
         Self {
             volume,
             connections: Mutex::new(connections),
+            failure: OnceLock::new(),
         }
     }
 
@@ -124,8 +127,12 @@ impl Content for Export {
     }
 
     fn read_at(&self, offset: u64, data: &mut [u8]) -> Result<()> {
-        self.connections()[0]
-            .read_at(offset, data)
-            .map_err(|it| self.unreadable(&it))
+        let mut connections = self.connections();
+        if self.failure.get().is_none()
+            && let Err(error) = connections[0].read_at(offset, data)
+        {
+            self.failure.get_or_init(|| self.unreadable(&error));
+        }
+        self.failure.get().cloned().map_or(Ok(()), Err)
     }
 }

@@ -14,7 +14,7 @@ use super::directory::{Directory, Part, VolumeRecord};
 use super::error::Result;
 use super::extents::{Extent, Extents};
 use super::qcow2::{self, CLUSTER, index};
-use super::read_ahead::{ALIGNMENT, aligned, read_ahead};
+use super::read_ahead::{ALIGNMENT, Hashed, aligned, read_ahead};
 use super::verifier::Advance;
 
 /// The content of a volume at the instant of the backup.
@@ -106,9 +106,10 @@ impl Source<'_> {
                 Ok(())
             }
         };
-        let take = |step, data: &[u8], digest| match step {
+        let take = |step, hashed: Result<Hashed<'_>>| match step {
             Step::Keep(clusters) => target.keep(clusters),
             Step::Read(cluster) => {
+                let (data, digest) = hashed?;
                 target.put(cluster, data, digest)?;
                 read_bytes += CLUSTER;
                 advance(CLUSTER)

@@ -27,25 +27,30 @@ pub(super) fn aligned(buffer: &mut Vec<u8>, len: usize) -> &mut [u8] {
     &mut buffer[start..][..len]
 }
 
-/// Calls `take` with each of `clusters`, its data and its digest (`None` for zeroes), and ends at the first error.
+/// The data of a cluster, and their digest; `None` if they are zeroes.
+pub(super) type Hashed<'a> = (&'a [u8], Option<Digest>);
+
+/// Calls `take` with each of `clusters` and the result of reading it, until `take` or `clusters` fails.
 ///
-/// `read` runs on other threads. It fills a buffer with a run of clusters, each of which `is_adjacent` to the next.
+/// `read` runs on other threads. It fills a buffer with a run of clusters, each of which `is_adjacent` to the next. Its
+/// error is the result for the whole run.
 pub(super) fn read_ahead<C: Send>(
     clusters: impl Iterator<Item = Result<C>>,
     is_adjacent: impl Fn(&C, &C) -> bool + Sync,
     read: impl Fn(&[C], &mut [u8]) -> Result<()> + Sync,
-    mut take: impl FnMut(C, &[u8], Option<Digest>) -> Result<()>,
+    mut take: impl FnMut(C, Result<Hashed<'_>>) -> Result<()>,
 ) -> Result<()> {
-    let read_batch = &|batch: Vec<C>, mut buffer: Vec<u8>| -> Result<_> {
+    let read_batch = &|batch: Vec<C>, mut buffer: Vec<u8>| {
         let mut rest = aligned(&mut buffer, batch.len() * CLUSTER_LEN);
         let mut digests = Vec::new();
         for run in batch.chunk_by(&is_adjacent) {
             let data;
             (data, rest) = rest.split_at_mut(run.len() * CLUSTER_LEN);
-            read(run, data)?;
-            digests.extend(data.chunks(CLUSTER_LEN).map(digest));
+            let result = read(run, data);
+            let hashed = |cluster| result.clone().map(|()| digest(cluster));
+            digests.extend(data.chunks(CLUSTER_LEN).map(hashed));
         }
-        Ok((batch, buffer, digests))
+        (batch, buffer, digests)
     };
     let mut clusters = clusters.fuse();
     let mut batches = iter::from_fn(|| {
@@ -70,10 +75,10 @@ pub(super) fn read_ahead<C: Send>(
             };
             let (batch, mut buffer, digests) = oldest
                 .join()
-                .unwrap_or_else(|cause| panic::resume_unwind(cause))?;
+                .unwrap_or_else(|cause| panic::resume_unwind(cause));
             let data = aligned(&mut buffer, batch.len() * CLUSTER_LEN).chunks(CLUSTER_LEN);
             for ((cluster, data), digest) in batch.into_iter().zip(data).zip(digests) {
-                take(cluster, data, digest)?;
+                take(cluster, digest.map(|digest| (data, digest)))?;
             }
             free.push(buffer);
         }
@@ -103,7 +108,8 @@ mod tests {
                 false => Ok(()),
             }
         };
-        let take = |number, data: &[u8], found| {
+        let take = |number, hashed: Result<Hashed<'_>>| {
+            let (data, found) = hashed?;
             assert!(data == [number; CLUSTER_LEN] && found == digest(data));
             taken.push(number);
             Ok(())

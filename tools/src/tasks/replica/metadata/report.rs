@@ -1,6 +1,7 @@
 //! The JSON report of `twinadm dump-md`, and the wording of problems with a replica's metadata. No I/O.
 //!
-//! The schema is `twinblk.metadata/1`, documented in docs/metadata.md. Within `/1` fields are only added. `null` means
+//! The schema is `twinblk.metadata/1`, documented in docs/dev/on-disk-format.md. Within `/1` fields are only added.
+//! `null` means
 //! unknown or not applicable. Ids are 32 hexadecimal digits, sizes are bytes, and offsets count from the start of the
 //! metadata area.
 //!
