@@ -17,7 +17,7 @@ fn shown(after: &str) -> Vec<String> {
 
 /// A line without its time, the numbers of views, and the user.
 fn masked(line: &str) -> String {
-    if let Some((_, decision)) = line.split_once("Z  ") {
+    if let Some((_, decision)) = line.split_once("Z  ").or(line.split_once("TIME  ")) {
         let user = format!("user {}: ", nix::unistd::geteuid());
         return format!("TIME  {}", masked(&decision.replace(&user, "root: ")));
     }

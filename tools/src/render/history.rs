@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn the_page_for_operators_shows_what_is_printed() {
         let report = serde_json::from_str(include_str!("samples/history.json")).unwrap();
-        let shown = history_text(&report);
+        let shown = crate::render::samples::undated(&history_text(&report));
         let page = include_str!("../../../docs/operations.md");
         assert!(page.contains(&shown), "{shown}");
     }

@@ -76,3 +76,9 @@ fn resource(name: &str, role: Role, primary: &str) -> ResourceStatus {
         ..shared::resource(name, role, primary)
     }
 }
+
+/// The text as the manual shows it, with `TIME` for each timestamp.
+pub(crate) fn undated(text: &str) -> String {
+    let timestamps = text.split_whitespace().filter(|word| word.ends_with('Z'));
+    timestamps.fold(text.to_owned(), |text, time| text.replace(time, "TIME"))
+}

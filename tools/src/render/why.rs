@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn the_page_for_operators_shows_what_is_printed() {
         let report = serde_json::from_str(include_str!("samples/why.json")).unwrap();
-        let shown = why_text(&report, false);
+        let shown = crate::render::samples::undated(&why_text(&report, false));
         let page = include_str!("../../../docs/operations.md");
         assert!(page.contains(&shown), "{shown}");
     }
