@@ -4,6 +4,7 @@
 //! which refuses to copy encrypted data to unencrypted storage. The whole backing chain of an image is examined: an
 //! unencrypted overlay may have an encrypted backing file, and the copy contains the data of both.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use twinblk_api::ErrorReport;
@@ -60,12 +61,34 @@ pub(super) fn cipher_of_disk(
     Ok(paths.iter().find_map(cipher_of))
 }
 
-/// dm-crypt, if `node` says that it lies below one of its replicas of `resource`.
-pub(crate) fn cipher_of_replica(context: &Context, node: &str, resource: &str) -> Option<Cipher> {
-    let volumes = client::send(context, Some(node), rpc::encryption()).ok()?;
+/// dm-crypt, if `node` says that it lies below one of its replicas of `resource`. Refuses if `node` does not answer.
+pub(crate) fn cipher_of_replica(
+    context: &Context,
+    node: &str,
+    resource: &str,
+) -> Result<Option<Cipher>, ErrorReport> {
+    let answer = client::send(context, Some(node), rpc::encryption());
+    cipher_in(answer.map_err(ErrorReport::from), resource)
+}
+
+/// The cipher of `resource` in a host's `answer`, which tells for each of its volumes whether it is encrypted.
+fn cipher_in(
+    answer: Result<BTreeMap<String, Option<bool>>, ErrorReport>,
+    resource: &str,
+) -> Result<Option<Cipher>, ErrorReport> {
+    let volumes = answer.map_err(|mut report| {
+        report.what = format!(
+            "it is not known whether {resource} is encrypted: {}",
+            report.what
+        );
+        report
+            .next
+            .push("or, if its copy may be in clear text: add --yes-decrypt".to_owned());
+        report
+    })?;
     let mut own =
         (volumes.into_iter()).filter(|(name, _)| name.split('/').next() == Some(resource));
-    own.find_map(|(_, is_encrypted)| Cipher::if_seen(is_encrypted))
+    Ok(own.find_map(|(_, is_encrypted)| Cipher::if_seen(is_encrypted)))
 }
 
 /// Refuses to copy an encrypted `resource` into a `new` one in `pools` that are not. Without pools, the copy is made
@@ -80,7 +103,8 @@ pub(crate) fn check_clone(
         return Ok(());
     }
     let disks = disks_of_volume(&context.load_config()?.config, pools, new, 0)?;
-    let cipher = (disks.iter()).find_map(|disk| cipher_of_replica(context, &disk.node, resource));
+    let ask = |node: &str| cipher_of_replica(context, node, resource);
+    let cipher = ask(&disks[0].node)?.or(ask(&disks[1].node)?);
     let targets = disks.map(|disk| Location::on(&disk.node, disk.path));
     Ok(check_stays_encrypted(context, resource, cipher, targets)?)
 }
@@ -90,9 +114,9 @@ pub(crate) fn check_clone(
 /// the resync.
 pub(crate) fn cipher_of_replaced(
     old: Option<bool>,
-    of_peer: impl FnOnce() -> Option<Cipher>,
-) -> Option<Cipher> {
-    old.map_or_else(of_peer, |_| Cipher::if_seen(old))
+    of_peer: impl FnOnce() -> Result<Option<Cipher>, ErrorReport>,
+) -> Result<Option<Cipher>, ErrorReport> {
+    old.map_or_else(of_peer, |_| Ok(Cipher::if_seen(old)))
 }
 
 #[cfg(test)]
@@ -108,7 +132,22 @@ mod tests {
             (None, crypt, crypt),
             (None, None, None),
         ] {
-            assert_eq!(cipher_of_replaced(old, || of_peer), expected, "{old:?}");
+            assert_eq!(
+                cipher_of_replaced(old, || Ok(of_peer)),
+                Ok(expected),
+                "{old:?}"
+            );
         }
+    }
+
+    #[test]
+    fn a_silent_host_does_not_count_as_unencrypted() {
+        let code = twinblk_api::Code::NodeUnreachable;
+        let refusal = cipher_in(Err(code.error("no answer", "")), "web").unwrap_err();
+        assert_eq!(refusal.id, code);
+        assert!(refusal.next.last().unwrap().contains("--yes-decrypt"));
+        let volumes = || BTreeMap::from([("web/0".to_owned(), Some(true))]);
+        assert_eq!(cipher_in(Ok(volumes()), "web"), Ok(Some(Cipher::DmCrypt)));
+        assert_eq!(cipher_in(Ok(volumes()), "db"), Ok(None));
     }
 }

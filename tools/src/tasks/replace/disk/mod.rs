@@ -245,7 +245,8 @@ impl<'a> Replacement<'a> {
             let old = old
                 .filter(|old| old != new)
                 .and_then(disk_encryption::of_disk);
-            let cipher = cipher_of_replaced(old, || cipher_of_replica(context, peer, &wanted.name));
+            let cipher =
+                cipher_of_replaced(old, || cipher_of_replica(context, peer, &wanted.name))?;
             check_stays_encrypted(context, &wanted.name, cipher, [Location::here(new)])?;
         }
         Ok(())

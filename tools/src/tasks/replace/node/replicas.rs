@@ -82,7 +82,7 @@ fn check_encryption(
     pool: Option<&NodePool>,
 ) -> Result<(), Failure> {
     let context = nodes.context;
-    let Some(cipher) = cipher_of_replica(context, nodes.remaining, name) else {
+    let Some(cipher) = cipher_of_replica(context, nodes.remaining, name)? else {
         return Ok(());
     };
     let config = context.load_config()?.config;
