@@ -98,7 +98,9 @@ pub(crate) fn problem(finding: &GuestFinding, subject: &Subject<'_>) -> Problem 
                 Lack::Differs => format!("{node} would start {domain} with other data"),
                 Lack::OtherZone { .. } => format!("{node} would start {domain} with a wrong clock"),
                 Lack::NoLink => format!("{domain} has no network on {node}"),
-                Lack::LinkUnknown => format!("{domain} may have no network on {node}"),
+                Lack::Unknown if matches!(need, Need::Interface(_)) => {
+                    format!("{domain} may have no network on {node}")
+                }
                 _ => format!("{node} may be unable to start {domain}"),
             };
             let what = format!("{effect}: {} {}", name(need), state(need, lack));
@@ -229,7 +231,8 @@ pub(crate) fn state(need: &Need, lack: &Lack) -> String {
         (Lack::LostAtBoot, Need::HugePages { .. }) => "is not reserved at boot".to_owned(),
         (Lack::LostAtBoot, _) => "has no autostart".to_owned(),
         (Lack::NoLink, _) => "is down or has no carrier".to_owned(),
-        (Lack::LinkUnknown, _) => "has a state that cannot be read".to_owned(),
+        (Lack::Unknown, Need::Interface(_)) => "has a state that cannot be read".to_owned(),
+        (Lack::Unknown, _) => "cannot be checked".to_owned(),
         (Lack::Differs, _) => "differs between the hosts".to_owned(),
         (Lack::OtherZone { here, home }, _) => {
             let zone = |offsets: &[String]| {
@@ -321,9 +324,10 @@ fn manual_step(need: &Need, lack: &Lack, subject: &Subject<'_>) -> String {
         ),
         (Need::Program("swtpm_setup"), _) => format!("on {node}: apt install swtpm-tools"),
         (Need::Program(name), _) => format!("on {node}: apt install {name}"),
-        (Need::Interface(name), Lack::NoLink | Lack::LinkUnknown) => {
+        (Need::Interface(name), Lack::NoLink | Lack::Unknown) => {
             format!("bring {name} up on {node}, and check its cables")
         }
+        (_, Lack::Unknown) => format!("let the daemon on {node} read /proc, and call sysinfo"),
         (Need::Port(_), _) => format!("free that port on {node}"),
         (_, Lack::Silent) => format!("repair that mount on {node}"),
         _ => format!("provide it on {node}"),

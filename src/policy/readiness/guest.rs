@@ -62,8 +62,8 @@ pub enum Lack {
     LostAtBoot,
     /// Down, or without carrier.
     NoLink,
-    /// It exists, but the kernel does not say whether it has a link.
-    LinkUnknown,
+    /// The kernel does not say whether the need is met, such as whether an interface has a link.
+    Unknown,
     /// It is already in use.
     InUse,
     /// The host that runs the guest has other content under this name.
@@ -352,7 +352,7 @@ fn prevents_start(need: &Need, lack: &Lack, host: &Host) -> bool {
     match lack {
         Lack::LostAtBoot
         | Lack::NoLink
-        | Lack::LinkUnknown
+        | Lack::Unknown
         | Lack::Differs
         | Lack::OtherZone { .. }
         | Lack::Unreachable { .. }
@@ -626,6 +626,15 @@ mod tests {
                 let finding = GuestFinding::Unmet { need: need(at), lack: Lack::Missing, prevents_start: !has_start_hook };
                 prop_assert!(found.contains(&finding));
             }
+        }
+    }
+
+    #[test]
+    fn an_unknown_supply_is_reported_but_prevents_no_start() {
+        for need in [Need::Port(5900), Need::Memory { bytes: 1 }] {
+            let host = host(&[(&need, Supply::Lacking(Lack::Unknown))]);
+            let found = assess(&guest(&[need], &[]), &[], &host);
+            assert_eq!(lacks(found), [(Lack::Unknown, false)]);
         }
     }
 }

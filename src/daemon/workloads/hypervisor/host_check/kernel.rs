@@ -40,12 +40,9 @@ pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Sup
         false => Supply::Lacking(lack),
     };
     Some(match need {
-        Need::Memory { .. } => {
-            let installed = sysinfo().map_or(u64::MAX, |info| info.ram_total());
-            Supply::Bytes {
-                available: installed.min(memory_limit_bytes.unwrap_or(u64::MAX)),
-                survives_boot: true,
-            }
+        Need::Memory { bytes } => {
+            let installed = sysinfo().ok().map(|info| info.ram_total());
+            memory_supply(*bytes, installed, memory_limit_bytes)
         }
         Need::HugePages {
             page_bytes, nodes, ..
@@ -63,7 +60,10 @@ pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Sup
         }
         Need::Interface(name) => link_supply(has_link(name)),
         Need::Address(address) => present_if(UdpSocket::bind((*address, 0)).is_ok(), Lack::Missing),
-        Need::Port(port) => present_if(!is_listening(*port), Lack::InUse),
+        Need::Port(port) => match is_listening("/proc/net".as_ref(), *port) {
+            Some(is_used) => present_if(!is_used, Lack::InUse),
+            None => Supply::Lacking(Lack::Unknown),
+        },
         Need::Usb { vendor, product } => {
             let has = |device: &Path, file, id| {
                 u32::from_str_radix(text(device.join(file)).trim(), 16) == Ok(id)
@@ -87,6 +87,18 @@ pub(crate) fn processor() -> Processor {
 /// The content of a file; empty if it cannot be read.
 pub(super) fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
+}
+
+/// The memory for a guest that needs `needed` bytes. If the `installed` bytes are unknown, the configured `limit` can
+/// show only that the guest does not fit.
+fn memory_supply(needed: u64, installed: Option<u64>, limit: Option<u64>) -> Supply {
+    match installed.or(limit.filter(|limit| *limit < needed)) {
+        Some(bytes) => Supply::Bytes {
+            available: bytes.min(limit.unwrap_or(u64::MAX)),
+            survives_boot: true,
+        },
+        None => Supply::Lacking(Lack::Unknown),
+    }
 }
 
 fn has_hugetlbfs(mounts: &[MountEntry], page_bytes: Option<u64>) -> bool {
@@ -151,7 +163,7 @@ fn link_supply(has_link: Option<bool>) -> Supply {
     match has_link {
         Some(true) => Supply::Present,
         Some(false) => Supply::Lacking(Lack::NoLink),
-        None => Supply::Lacking(Lack::LinkUnknown),
+        None => Supply::Lacking(Lack::Unknown),
     }
 }
 
@@ -201,16 +213,20 @@ fn has_link_in(
     }
 }
 
-/// Reads the kernel's table, since a test by `bind` could take the port from a guest that starts.
-fn is_listening(port: u16) -> bool {
+/// Reads the kernel's tables in `proc_net`, since a test by `bind` could take the port from a guest that starts. `None`
+/// if they cannot be read.
+fn is_listening(proc_net: &Path, port: u16) -> Option<bool> {
     const LISTEN: &str = "0A";
     let suffix = format!(":{port:04X}");
-    (text("/proc/net/tcp") + &text("/proc/net/tcp6"))
-        .lines()
-        .any(|line| {
-            let fields: Vec<_> = line.split_whitespace().take(4).collect();
-            matches!(fields[..], [_, local, _, LISTEN] if local.ends_with(&suffix))
-        })
+    let mut table = fs::read_to_string(proc_net.join("tcp")).ok()?;
+    // A kernel without IPv6 has no such file.
+    if fs::exists(proc_net.join("tcp6")).ok()? {
+        table += &fs::read_to_string(proc_net.join("tcp6")).ok()?;
+    }
+    Some(table.lines().any(|line| {
+        let fields: Vec<_> = line.split_whitespace().take(4).collect();
+        matches!(fields[..], [_, local, _, LISTEN] if local.ends_with(&suffix))
+    }))
 }
 
 #[cfg(test)]
@@ -319,5 +335,26 @@ mod tests {
         assert!(has_hugetlbfs(&table("2M"), None) && has_hugetlbfs(&table("2M"), Some(2 << 20)));
         assert!(!has_hugetlbfs(&table("2M"), Some(1 << 30)) && !has_hugetlbfs(&[], None));
         assert!(has_hugetlbfs(&table("1024M"), Some(1 << 30)));
+    }
+
+    #[test]
+    fn ports_and_memory_that_cannot_be_read_are_unknown() {
+        let net = test_common::TestDir::new("proc-net");
+        assert_eq!(is_listening(&net, 80), None);
+        fs::write(net.join("tcp"), "").unwrap();
+        assert_eq!(is_listening(&net, 80), Some(false), "IPv6 is off");
+        fs::create_dir(net.join("tcp6")).unwrap();
+        assert_eq!(is_listening(&net, 80), None);
+
+        for limit in [None, Some(8)] {
+            assert_eq!(
+                memory_supply(8, None, limit),
+                Supply::Lacking(Lack::Unknown)
+            );
+        }
+        assert!(matches!(
+            memory_supply(8, None, Some(7)),
+            Supply::Bytes { available: 7, .. }
+        ));
     }
 }
