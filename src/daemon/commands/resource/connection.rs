@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use replicator::engine::AdminRequest;
+use replicator::protocol::SessionRefusal;
 use replicator::types::ConnectionState;
-use twinblk_api::Code;
+use twinblk_api::{Code, ErrorReport};
 
 use crate::commands::checks::check_running;
 use crate::commands::disk::attach::{check_not_serving_from_peer, check_peer_does_not_need_disk};
@@ -47,9 +48,25 @@ pub(crate) fn set_connected(
     }
     let refused = local.snapshot().and_then(|engine| engine.refused);
     let what = format!("{name} is not {word} {peer}");
-    let why = refused.map_or_else(
-        || "the engine did not answer".to_owned(),
-        status::refusal_words,
-    );
-    Err(Code::Unrelated.error(what, why))
+    // A refused session cannot keep the engine from disconnecting.
+    Err(failure(what, refused.filter(|_| connect)))
+}
+
+fn failure(what: String, refused: Option<SessionRefusal>) -> ErrorReport {
+    match refused {
+        Some(refusal) => Code::Unrelated.error(what, status::refusal_words(refusal)),
+        None => Code::TimedOut.error(what, "the engine did not answer"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refused_session_is_blamed_on_the_data() {
+        let ids = [None, Some(SessionRefusal::Diverged)]
+            .map(|refused| failure(String::new(), refused).id);
+        assert_eq!(ids, [Code::TimedOut, Code::Unrelated]);
+    }
 }

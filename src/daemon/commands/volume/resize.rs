@@ -432,11 +432,16 @@ fn measure(local: Local<'_>, shards: &Shards) -> Result<Room, ErrorReport> {
         let is_attached = engine.is_some_and(|engine| engine.disk != DiskState::Diskless);
         (room.is_some() || !is_attached).then_some(room)
     });
-    measured.flatten().ok_or_else(|| {
-        let what = format!("the devices of {} could not be measured", local.name());
-        let why = format!("no backing device is attached on {}", local.node_name());
-        Code::NotAttached.error(what, why)
-    })
+    let is_timeout = measured.is_none();
+    (measured.flatten()).ok_or_else(|| not_measured(local.name(), local.node_name(), is_timeout))
+}
+
+fn not_measured(name: &str, node: &str, is_timeout: bool) -> ErrorReport {
+    let what = format!("the devices of {name} could not be measured");
+    match is_timeout {
+        true => Code::TimedOut.error(what, format!("they did not answer in time on {node}")),
+        false => Code::NotAttached.error(what, format!("no backing device is attached on {node}")),
+    }
 }
 
 // --- The end -----------------------------------------------------------------------------
@@ -620,5 +625,11 @@ mod tests {
         assert!(told(NOW, NOW * 2).unwrap().contains("/d/a on kvm-a"));
         assert_eq!(told(NOW, NOW), None);
         assert_eq!(told(NOW + BLOCK_LEN - 1, NOW), None, "no whole block");
+    }
+
+    #[test]
+    fn a_slow_device_is_not_reported_as_detached() {
+        let ids = [true, false].map(|is_timeout| not_measured("web", "kvm-a", is_timeout).id);
+        assert_eq!(ids, [Code::TimedOut, Code::NotAttached]);
     }
 }
