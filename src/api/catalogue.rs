@@ -210,7 +210,7 @@ catalogue! {
         "on the one that stays: systemctl stop twinblk-arbitrator, then rm /var/lib/twinblk/voter-store, then \
          systemctl start twinblk-arbitrator",
         "if it is the arbitrator of several clusters, use the state directory of this one \
-         (/usr/share/doc/twinblk/installing.md)",
+         (/usr/share/doc/twinblk/arbitrator.md)",
         "on a data node: twinadm voter readmit NODE",
     ];
     /// The node cannot record its votes, so it has no vote.

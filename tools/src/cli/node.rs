@@ -11,7 +11,7 @@ use crate::cli::selector::{Selector, whole_resource};
 /// `node`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum NodeSubcommand {
-    /// Put NODE in standby and move everything it serves to the other node, one resource after the other
+    /// Put NODE in standby and move everything it serves to the other node, one guest after the other
     ///
     /// In standby NODE takes nothing over automatically until `node resume`, also after restarts; its
     /// replicas are kept in sync. It first says for each guest whether it migrates live, reboots, stays off or

@@ -87,7 +87,7 @@ fn arbitrator_copied(node: &str, arbitrator: &ArbitratorStatus) -> Option<Proble
         advice!("on {name}: " [name.as_str() => "systemctl stop twinblk-arbitrator && rm /var/lib/twinblk/voter-store && \
                                                  systemctl start twinblk-arbitrator"]
             "; if it serves several clusters, use the state directory of this one \
-             (/usr/share/doc/twinblk/installing.md)"),
+             (/usr/share/doc/twinblk/arbitrator.md)"),
         advice!("then, on a data node: " [Place::Chosen => "twinadm voter readmit {name}"]),
     ];
     Some(

@@ -249,7 +249,7 @@ tables! {
         /// Limit for reading, such as 100MiB/s.
         MAX_RATE "max-rate" maybe max_rate: Rate = Quantity("a rate such as \"100MiB/s\"", parse_limit, rate_text),
             printed_default(|| Rate::Unlimited);
-        /// Room of each thick LVM snapshot; absent: a fifth of the volume.
+        /// Initial size of each thick LVM snapshot, which grows as needed; absent: a fifth of the volume.
         SNAPSHOT_SIZE "snapshot-size" maybe snapshot_size: u64 = BYTE_COUNT;
         /// On disks without snapshots: where the data go that the guest overwrites during a backup.
         SCRATCH_DIR "scratch-dir" maybe scratch_dir: PathBuf = Text("a path", parse_path, path_text);
