@@ -26,7 +26,7 @@ use twinblk_host::config::{ResourceConfig, duration_text};
 use twinblk_host::disk_users;
 use twinblk_host::system_error::remedy;
 use twinblk_policy::guests::condition::Condition;
-use twinblk_policy::guests::{Blocked, Fault, KillReason, State};
+use twinblk_policy::guests::{Blocked, Fault, IoErrors, KillReason, State};
 use twinblk_quorum::controller::{Blocker, Command, Done, OrderRefusal};
 
 /// The last line of advice about a disk that is lost, or belongs to another replica.
@@ -494,7 +494,7 @@ pub(crate) fn guest_why(state: &State, noun: &str) -> Option<String> {
         State::Ended => "it stopped on its own, and automation is frozen".to_owned(),
         State::WaitingForFence { .. } => format!("the {noun} on the other host may still run"),
         State::Unfenced(why) => format!("it may still run on the other host: {why}"),
-        State::DiskFails { astray, error } => disk_fails(astray.as_ref(), error.as_deref()),
+        State::DiskFails { astray, error } => disk_fails(astray.as_ref(), error.as_ref()),
         State::Frozen => "the volume is not served here, or its lease is over".to_owned(),
         State::Killing(KillReason::Superseded) => "the other node serves the volume now".to_owned(),
         State::Killing(KillReason::LeaseOver) => "the lease is over".to_owned(),
@@ -532,10 +532,9 @@ pub(crate) fn guest_obstacle(state: &State) -> Option<GuestObstacle> {
         }
         State::OffByHand => Some(GuestObstacle::SwitchedOff),
         State::Unfenced(_) => Some(GuestObstacle::NotFenced),
-        // These are the hypervisor's words.
         State::DiskFails {
             error: Some(error), ..
-        } if error.contains(": no space") => Some(GuestObstacle::NoSpace),
+        } if error.is_out_of_space => Some(GuestObstacle::NoSpace),
         _ => None,
     }
 }
@@ -601,8 +600,8 @@ pub(crate) fn guest_fault(fault: &Fault) -> String {
 
 /// Explains a guest that QEMU pauses for an I/O error after each resume. `wrong_disk` is set if its disk is not the
 /// replicated volume.
-fn disk_fails(wrong_disk: Option<&Fault>, error: Option<&str>) -> String {
-    let error = error.unwrap_or("the same error");
+fn disk_fails(wrong_disk: Option<&Fault>, error: Option<&IoErrors>) -> String {
+    let error = error.map_or("the same error", |error| &error.text);
     let fails =
         format!("the volume is served, but the guest stops each time it continues: {error}");
     match wrong_disk {

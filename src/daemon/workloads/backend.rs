@@ -10,7 +10,7 @@ use replicator::types::Instant;
 use super::service::Failure;
 use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::condition::DomainStatus;
-use twinblk_policy::guests::{DomainState, Ended, Fault};
+use twinblk_policy::guests::{DomainState, Ended, Fault, IoErrors};
 
 /// What a driver needs from whatever runs its workload. Each call may take long, and finally ends with a [`Fault`].
 pub(super) trait Backend: Send {
@@ -28,7 +28,7 @@ pub(super) trait Backend: Send {
         None
     }
     /// Which disk of a paused guest has which error.
-    fn disk_error(&self) -> Result<Option<String>, Fault>;
+    fn disk_error(&self) -> Result<Option<IoErrors>, Fault>;
     /// The guest's definition: as it runs, or as it is started next.
     fn definition(&self, which: Xml) -> Result<String, Fault>;
     /// What would keep it from starting on this host, apart from its definition.

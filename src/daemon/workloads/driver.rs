@@ -543,7 +543,7 @@ mod tests {
             Some(Ended::ByOthers)
         }
 
-        fn disk_error(&self) -> Result<Option<String>, Fault> {
+        fn disk_error(&self) -> Result<Option<twinblk_policy::guests::IoErrors>, Fault> {
             Ok(None)
         }
 

@@ -12,7 +12,7 @@ use super::{Launcher, Libvirt, LibvirtError, Result, field, flag, words};
 use crate::qemu_disks::QemuMonitor;
 use crate::wait::{Timeout, detached};
 use twinblk_policy::guests::condition::{Condition, DomainStatus};
-use twinblk_policy::guests::{DomainState, Fault, PauseReason};
+use twinblk_policy::guests::{DomainState, Fault, IoErrors, PauseReason};
 
 /// Prints state and reason as numbers, which no locale or release words differently. It needs no answer from QEMU.
 pub(super) const STATUS: &str = "domstats --state";
@@ -126,7 +126,7 @@ impl Domain {
     }
 
     /// Which disks have which error, such as `vda: no space`.
-    pub fn disk_error(&self) -> Result<Option<String>> {
+    pub fn disk_error(&self) -> Result<Option<IoErrors>> {
         Ok(disk_error_in(&self.query("domblkerror", &[])?))
     }
 
@@ -332,9 +332,12 @@ pub(super) fn status_in(reply: &str) -> Result<DomainStatus> {
 }
 
 /// `domblkerror` prints a line like `vda: no space` for each disk that has an error.
-fn disk_error_in(reply: &str) -> Option<String> {
+fn disk_error_in(reply: &str) -> Option<IoErrors> {
     let errors: Vec<&str> = reply.lines().filter(|line| line.contains(": ")).collect();
-    (!errors.is_empty()).then(|| errors.join(", "))
+    (!errors.is_empty()).then(|| IoErrors {
+        text: errors.join(", "),
+        is_out_of_space: errors.iter().any(|line| line.contains(": no space")),
+    })
 }
 
 #[cfg(test)]
@@ -352,10 +355,13 @@ mod tests {
     #[test]
     fn the_disk_that_stopped_a_guest_is_named() {
         assert_eq!(disk_error_in("No errors found\n"), None);
-        let errors = disk_error_in("vda: no space\nvdb: unspecified error\n\n");
-        assert_eq!(
-            errors.as_deref(),
-            Some("vda: no space, vdb: unspecified error")
+        let errors = disk_error_in("vda: no space\nvdb: unspecified error\n\n").unwrap();
+        assert_eq!(errors.text, "vda: no space, vdb: unspecified error");
+        assert!(errors.is_out_of_space);
+        assert!(
+            !disk_error_in("vdb: unspecified error")
+                .unwrap()
+                .is_out_of_space
         );
     }
 }

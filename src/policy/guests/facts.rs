@@ -110,8 +110,17 @@ pub struct Seen {
     /// Set if the guest's disk is not the resource, or is unusable. This describes the running guest or, if none runs,
     /// the one that would be started.
     pub astray: Option<Fault>,
-    /// If the guest is paused for a disk error: which disk has which error, in the hypervisor's words.
-    pub disk_error: Option<String>,
+    /// Set if the guest is paused for a disk error.
+    pub disk_error: Option<IoErrors>,
+}
+
+/// The errors of a guest's disks, according to the hypervisor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IoErrors {
+    /// Which disk has which error, for people.
+    pub text: String,
+    /// Whether one of the disks is out of space.
+    pub is_out_of_space: bool,
 }
 
 /// State of a domain according to the hypervisor.
@@ -411,7 +420,7 @@ pub enum State {
         /// Set if the disk may not be the resource at all.
         astray: Option<Fault>,
         /// Which disk has which error, if that is known.
-        error: Option<String>,
+        error: Option<IoErrors>,
     },
     /// Its process is frozen, because the lease has expired or this node has stepped down.
     Frozen,

@@ -46,8 +46,8 @@ mod watchdog;
 
 pub use facts::{
     ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, Fence, GuestAction, Hold,
-    KillReason, OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, Shortage,
-    State, Stop, StopStep,
+    IoErrors, KillReason, OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen,
+    Shortage, State, Stop, StopStep,
 };
 pub use failed_start::{Attempt, MoveBackAnswer, MoveBackBlocker, MoveBackFacts, SETTLED, Trial};
 pub use machine::{CRASHES_MAX, ExitMemo, Guest, GuestSettings, Memo, STARTS_MAX};

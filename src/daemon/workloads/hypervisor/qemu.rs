@@ -33,7 +33,7 @@ use twinblk_os::process_stat::ProcessStat;
 use twinblk_os::subprocess;
 use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
 use twinblk_policy::guests::condition::DomainStatus;
-use twinblk_policy::guests::{DomainState, Ended, Fault, PauseReason};
+use twinblk_policy::guests::{DomainState, Ended, Fault, IoErrors, PauseReason};
 use twinblk_policy::workloads::START_TIME_MAX;
 
 /// A QEMU that has used no CPU time for this long is not busy.
@@ -104,7 +104,7 @@ impl Backend for Qemu {
         })
     }
 
-    fn disk_error(&self) -> Result<Option<String>, Fault> {
+    fn disk_error(&self) -> Result<Option<IoErrors>, Fault> {
         self.run_command("query-block")
             .map(|disks| disk_error_in(&disks))
     }
@@ -403,8 +403,9 @@ fn status_of(status: &str, was_asked: bool) -> DomainStatus {
 }
 
 /// The disks with errors in an answer to `query-block`.
-fn disk_error_in(disks: &Value) -> Option<String> {
-    let errors = disks.as_array().into_iter().flatten().filter_map(|disk| {
+fn disk_error_in(disks: &Value) -> Option<IoErrors> {
+    let disks = disks.as_array()?;
+    let errors = disks.iter().filter_map(|disk| {
         let error = match disk["io-status"].as_str()? {
             "ok" => return None,
             "nospace" => "no space",
@@ -414,7 +415,10 @@ fn disk_error_in(disks: &Value) -> Option<String> {
         Some(format!("{name}: {error}"))
     });
     let errors: Vec<_> = errors.collect();
-    (!errors.is_empty()).then(|| errors.join(", "))
+    (!errors.is_empty()).then(|| IoErrors {
+        text: errors.join(", "),
+        is_out_of_space: disks.iter().any(|disk| disk["io-status"] == "nospace"),
+    })
 }
 
 #[cfg(test)]
@@ -598,6 +602,18 @@ mod tests {
         let drive = json!({ "device": "cd", "removable": true });
         assert_eq!(disk_error_in(&json!([disk("ok", "root"), drive])), None);
         let output = disk_error_in(&json!([disk("nospace", "root"), disk("failed", "data")]));
-        assert_eq!(output.as_deref(), Some("root: no space, data: I/O error"));
+        let IoErrors {
+            text,
+            is_out_of_space,
+        } = output.unwrap();
+        assert_eq!(
+            (&*text, is_out_of_space),
+            ("root: no space, data: I/O error", true)
+        );
+        assert!(
+            !disk_error_in(&json!([disk("failed", "data")]))
+                .unwrap()
+                .is_out_of_space
+        );
     }
 }

@@ -12,7 +12,7 @@ use twinblk_host::libvirt::{Domain, Start, Xml};
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::{Timeout, within};
 use twinblk_policy::guests::condition::{Condition, DomainStatus};
-use twinblk_policy::guests::{Ended, Fault};
+use twinblk_policy::guests::{Ended, Fault, IoErrors};
 
 pub(crate) struct Virsh {
     pub(crate) domain: Domain,
@@ -35,7 +35,7 @@ impl Backend for Virsh {
         self.domain.logged_end(&self.root)
     }
 
-    fn disk_error(&self) -> Result<Option<String>, Fault> {
+    fn disk_error(&self) -> Result<Option<IoErrors>, Fault> {
         Ok(self.domain.disk_error()?)
     }
 

@@ -53,7 +53,7 @@ use twinblk_os::greeting::await_greeting;
 use twinblk_os::nbd_device;
 use twinblk_os::threads::{STACK_LEN, WAITER_STACK_LEN, spawn_named};
 use twinblk_policy::guests::condition::DomainStatus;
-use twinblk_policy::guests::{DomainState, Ended, Fault, PauseReason, ProcessId};
+use twinblk_policy::guests::{DomainState, Ended, Fault, IoErrors, PauseReason, ProcessId};
 
 /// How often [`Backend::resume`] checks whether the service runs.
 const START_POLL_MILLIS: u8 = 50;
@@ -111,7 +111,7 @@ impl Backend for Service {
         None
     }
 
-    fn disk_error(&self) -> Result<Option<String>, Fault> {
+    fn disk_error(&self) -> Result<Option<IoErrors>, Fault> {
         Ok(None)
     }
 

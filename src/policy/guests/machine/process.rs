@@ -18,7 +18,8 @@ use replicator::types::Instant;
 use super::{PROBE_INTERVAL, RECHECK_INTERVAL};
 use crate::guests::condition::{Condition, DomainStatus};
 use crate::guests::facts::{
-    ActivationFacts, DomainState, Fault, GuestAction, KillReason, PauseReason, ProcessId, State,
+    ActivationFacts, DomainState, Fault, GuestAction, IoErrors, KillReason, PauseReason, ProcessId,
+    State,
 };
 
 /// A process that still exists this long after it was killed is killed again, so that `status` stays current.
@@ -89,7 +90,7 @@ pub(super) struct Process {
     /// When the last of those attempts was made.
     io_tried_at: Instant,
     /// Which disk has which error, in the hypervisor's words.
-    disk_error: Option<String>,
+    disk_error: Option<IoErrors>,
 }
 
 impl Process {
@@ -283,7 +284,7 @@ impl Process {
         };
     }
 
-    pub(super) fn note_disk_error(&mut self, error: Option<String>) {
+    pub(super) fn note_disk_error(&mut self, error: Option<IoErrors>) {
         self.disk_error = error;
     }
 

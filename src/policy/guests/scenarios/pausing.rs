@@ -12,7 +12,12 @@ use super::*;
 /// repeats it whenever it is resumed.
 #[test]
 fn a_guest_whose_disk_fails_each_time_is_tried_less_and_less() {
-    let said = || Some("vda: unspecified error".to_owned());
+    let said = || {
+        Some(IoErrors {
+            text: "vda: unspecified error".to_owned(),
+            is_out_of_space: false,
+        })
+    };
     let fails = || State::DiskFails {
         astray: None,
         error: said(),
