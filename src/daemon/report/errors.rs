@@ -20,13 +20,13 @@ use twinblk_api::{Code, ErrorReport, GuestObstacle};
 use super::refusals::{MAY_TAKE_EFFECT, Names};
 use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
-use crate::state::newer_there::UNKNOWN_PLACE;
+use crate::state::newer_there::{NEWEST_ELSEWHERE, place_words};
 use twinblk_datapath::snapshot::AttachFailure;
 use twinblk_host::config::{ResourceConfig, duration_text};
 use twinblk_host::disk_users;
 use twinblk_host::system_error::remedy;
 use twinblk_policy::guests::condition::Condition;
-use twinblk_policy::guests::{Blocked, Fault, IoErrors, KillReason, State};
+use twinblk_policy::guests::{Blocked, DataPlace, Fault, IoErrors, KillReason, State};
 use twinblk_quorum::controller::{Blocker, Command, Done, OrderRefusal};
 
 /// The last line of advice about a disk that is lost, or belongs to another replica.
@@ -520,10 +520,6 @@ pub(crate) fn given_up(why: &Blocked) -> String {
 pub(crate) const STILL_LEAVING: &str =
     "it was taken down, but operations on its disk have not ended and could still change the disk";
 
-/// Begins the reason for not starting a guest whose newest data are in a file of the other host. Stored records of
-/// failed starts have these words, too.
-pub(crate) const NEWEST_ELSEWHERE: &str = "what it wrote last is only on ";
-
 /// The reason of [`guest_why`] as a value, for clients that must not parse text.
 pub(crate) fn guest_obstacle(state: &State) -> Option<GuestObstacle> {
     match state {
@@ -542,9 +538,7 @@ pub(crate) fn guest_obstacle(state: &State) -> Option<GuestObstacle> {
 /// The obstacle for a guest whose newest data are outside the volume, on the other host. `None` for any other fault.
 pub(crate) fn newer_data_obstacle(fault: &Fault) -> Option<GuestObstacle> {
     match fault {
-        Fault::NewerThere(place) if place == UNKNOWN_PLACE => {
-            Some(GuestObstacle::NewerDataPlaceLost)
-        }
+        Fault::NewerThere(DataPlace::Lost) => Some(GuestObstacle::NewerDataPlaceLost),
         Fault::NewerThere(_) => Some(GuestObstacle::NewerDataElsewhere),
         _ => None,
     }
@@ -561,7 +555,7 @@ pub(crate) fn guest_fault(fault: &Fault) -> String {
         Fault::BypassesReplication { target, file } => {
             format!("{target} is {file}, not the volume, so what is written there is not mirrored")
         }
-        Fault::NewerThere(place) => format!("{NEWEST_ELSEWHERE}{place}"),
+        Fault::NewerThere(place) => format!("{NEWEST_ELSEWHERE}{}", place_words(place)),
         Fault::ForeignStorage {
             resource,
             places,

@@ -21,6 +21,7 @@ use std::path::Path;
 use twinblk_os::guarded::Guarded;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_os::stored::Stored;
+use twinblk_policy::guests::DataPlace;
 
 /// Name of the file in the state directory.
 pub(crate) const NAME: &str = "newer-there";
@@ -28,17 +29,21 @@ pub(crate) const NAME: &str = "newer-there";
 /// First line of the file.
 const HEAD: &str = "twinblk-newer-there 1";
 
-/// Stands in for each place of an unreadable file.
-pub(crate) const UNKNOWN_PLACE: &str =
+/// Begins the reason for not starting a guest whose newest data are in a file of the other host. Stored records of
+/// failed starts have these words, too.
+pub(crate) const NEWEST_ELSEWHERE: &str = "what it wrote last is only on ";
+
+/// [`DataPlace::Lost`] in messages and in the file, whose format has only words for a place.
+const UNKNOWN_PLACE: &str =
     "the other host if it has an external snapshot there; the record of that is lost";
 
-const KIND: Kind<BTreeMap<String, String>> =
+const KIND: Kind<BTreeMap<String, DataPlace>> =
     Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Retry);
 
 /// Where the newest data are, by resource.
 #[derive(Debug, Default)]
 pub(crate) struct NewerThere {
-    places: Stored<BTreeMap<String, String>>,
+    places: Stored<BTreeMap<String, DataPlace>>,
     reports: Guarded<ReportCount>,
 }
 
@@ -50,7 +55,7 @@ pub(crate) struct ReportCount(u64);
 impl NewerThere {
     /// Reads the file. An unreadable one may have named any of the resources in `with_guest`.
     pub(crate) fn open<'a>(dir: &Path, with_guest: impl IntoIterator<Item = &'a str>) -> Self {
-        let unknown = |name: &str| (name.to_owned(), UNKNOWN_PLACE.to_owned());
+        let unknown = |name: &str| (name.to_owned(), DataPlace::Lost);
         let assume = || with_guest.into_iter().map(unknown).collect();
         Self {
             places: Stored::open(KIND.at(dir, NAME), assume),
@@ -78,7 +83,7 @@ impl NewerThere {
     }
 
     /// Where the newest data of the resource's guest are, if that is not the volume.
-    pub(crate) fn place(&self, resource: &str) -> Option<String> {
+    pub(crate) fn place(&self, resource: &str) -> Option<DataPlace> {
         self.places.get().get(resource).cloned()
     }
 
@@ -89,6 +94,7 @@ impl NewerThere {
 
     /// Notes where the newest data of the resource's guest are; `None`: in the volume. Returns whether that is news.
     pub(crate) fn note(&self, resource: &str, place: Option<String>) -> bool {
+        let place = place.map(DataPlace::Known);
         if self.place(resource) == place {
             self.places.save().ok();
             return false;
@@ -109,7 +115,7 @@ impl NewerThere {
     pub(crate) fn note_started(&self, resource: &str) {
         let place = self.place(resource);
         self.note(resource, None);
-        if let Some(place) = place.filter(|place| place != UNKNOWN_PLACE) {
+        if let Some(DataPlace::Known(place)) = place {
             tracing::warn!(
                 resource,
                 "somebody started its guest here without its newest data, which are only on {place}"
@@ -118,18 +124,29 @@ impl NewerThere {
     }
 }
 
-fn text(known: &BTreeMap<String, String>) -> String {
+pub(crate) fn place_words(place: &DataPlace) -> &str {
+    match place {
+        DataPlace::Known(words) => words,
+        DataPlace::Lost => UNKNOWN_PLACE,
+    }
+}
+
+fn text(known: &BTreeMap<String, DataPlace>) -> String {
     let mut text = format!("{HEAD}\n");
     for (resource, place) in known {
-        text += &format!("{resource} {place}\n");
+        text += &format!("{resource} {}\n", place_words(place));
     }
     text
 }
 
-fn parse(text: &str) -> Option<BTreeMap<String, String>> {
+fn parse(text: &str) -> Option<BTreeMap<String, DataPlace>> {
     let entry = |line: &str| {
         let (resource, place) = line.split_once(' ')?;
-        Some((resource.to_owned(), place.to_owned()))
+        let place = match place {
+            UNKNOWN_PLACE => DataPlace::Lost,
+            words => DataPlace::Known(words.to_owned()),
+        };
+        Some((resource.to_owned(), place))
     };
     super::lines_after(HEAD, text)?.map(entry).collect()
 }
@@ -162,14 +179,19 @@ mod tests {
         assert!(open().note("vm-web", Some(PLACE.to_owned())));
         assert!(!open().note("vm-web", Some(PLACE.to_owned())));
         open().note("vm-db", Some("kvm-a, where vdb is /b".to_owned()));
-        assert_eq!(open().place("vm-web").as_deref(), Some(PLACE));
+        assert_eq!(
+            open().place("vm-web"),
+            Some(DataPlace::Known(PLACE.to_owned()))
+        );
         assert!(open().note("vm-web", None));
         assert_eq!(open().place("vm-web"), None);
         assert!(open().place("vm-db").is_some());
         // Half a line could name another resource.
         fs::write(dir.join(NAME), format!("{HEAD}\nvm-w")).unwrap();
         assert_eq!(open().place("vm-w"), None);
-        assert_eq!(open().place("vm-web").as_deref(), Some(UNKNOWN_PLACE));
+        assert_eq!(open().place("vm-web"), Some(DataPlace::Lost));
+        let lost = BTreeMap::from([("vm-web".to_owned(), DataPlace::Lost)]);
+        assert_eq!(parse(&text(&lost)), Some(lost));
         open().note_started("vm-web");
         assert!(open().is_empty());
     }
@@ -185,7 +207,7 @@ mod tests {
         fs::create_dir(&state).unwrap();
         assert!(!notes.note("vm-web", Some(PLACE.to_owned())), "no news");
         let kept = NewerThere::open(&state, []).place("vm-web");
-        assert_eq!(kept.as_deref(), Some(PLACE));
+        assert_eq!(kept, Some(DataPlace::Known(PLACE.to_owned())));
 
         let obstacle = state.join(format!("{NAME}.new"));
         fs::create_dir(&obstacle).unwrap();

@@ -259,6 +259,13 @@ impl PlacementFile {
         known.unwrap_or_default()
     }
 
+    /// Whether the resource's guest was not started here because of newer data on the other host. A `failed` line has
+    /// only the words of the reason, and 0.5.0 would distrust a file with a further kind of line.
+    pub(crate) fn failed_for_newer_data(&self, resource: &str) -> bool {
+        let failed = self.trial(resource).failed;
+        failed.is_some_and(|why| why.contains(newer_there::NEWEST_ELSEWHERE))
+    }
+
     /// Replaces what is remembered of the resource's guest.
     pub(crate) fn note_trial(&self, resource: &str, trial: &Trial) {
         let saved = self.known.update(|known| {
@@ -577,5 +584,16 @@ mod tests {
             file.record_failback("vm-web", second);
         }
         assert_eq!(file.went("vm-web"), [7, 8, 9]);
+    }
+
+    #[test]
+    fn a_stored_refusal_for_newer_data_is_told_from_other_failures() {
+        let dir = TestDir::new("placement-newer");
+        let lines = "failed web what it wrote last is only on kvm-a\nfailed db no br7\n";
+        let file = PlacementFile::open(&dir, &[]);
+        for (name, trial) in parse(&format!("{HEAD}\n{lines}")).unwrap().trials {
+            file.note_trial(&name, &trial);
+        }
+        assert!(file.failed_for_newer_data("web") && !file.failed_for_newer_data("db"));
     }
 }

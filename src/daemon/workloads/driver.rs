@@ -618,7 +618,7 @@ mod tests {
         let mut driver = driver(&dir, &made);
         driver.matcher = ProcessMatcher::new("newest-elsewhere", Path::new(SOCKET));
         let place = "kvm-a, where vda is /images/web.b".to_owned();
-        let newer_data = Fault::NewerThere(place.clone());
+        let newer_data = Fault::NewerThere(twinblk_policy::guests::DataPlace::Known(place.clone()));
         driver.newer_data.note("vm-web", Some(place.clone()));
         assert_eq!(driver.probe(false).1.astray, Some(newer_data.clone()));
         assert_eq!(driver.carry_out(GuestAction::Create), Err(newer_data));

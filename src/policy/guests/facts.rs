@@ -114,6 +114,15 @@ pub struct Seen {
     pub disk_error: Option<IoErrors>,
 }
 
+/// Where on the other host a guest has its newest data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DataPlace {
+    /// The host and the file, for people.
+    Known(String),
+    /// The record is lost, so it is not known whether there are such data at all.
+    Lost,
+}
+
 /// The errors of a guest's disks, according to the hypervisor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IoErrors {
@@ -188,9 +197,8 @@ pub enum Fault {
         /// Where the writes go.
         file: String,
     },
-    /// The volume is stale: the guest's latest writes bypassed replication, and are only on the other host. The text
-    /// says where.
-    NewerThere(String),
+    /// The volume is stale: the guest's latest writes bypassed replication, and are only on the other host.
+    NewerThere(DataPlace),
     /// The guest writes to unreplicated disks or directories whose data this host does not have.
     ForeignStorage {
         /// The name of its resource.

@@ -45,8 +45,8 @@ mod timing;
 mod watchdog;
 
 pub use facts::{
-    ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, Fence, GuestAction, Hold,
-    IoErrors, KillReason, OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen,
+    ActivationFacts, Arrival, Blocked, DataPlace, DomainState, Ended, Fault, Fence, GuestAction,
+    Hold, IoErrors, KillReason, OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen,
     Shortage, State, Stop, StopStep,
 };
 pub use failed_start::{Attempt, MoveBackAnswer, MoveBackBlocker, MoveBackFacts, SETTLED, Trial};

@@ -341,7 +341,11 @@ fn a_guest_beside_the_mirror_is_told_of_and_never_started() {
 /// old, and the guest booted from it. Now somebody has to decide that.
 #[test]
 fn a_guest_that_has_newer_data_elsewhere_is_started_by_people_alone() {
-    let newer = || Fault::NewerThere("kvm-a, where vda is /images/web.b".to_owned());
+    let newer = || {
+        Fault::NewerThere(DataPlace::Known(
+            "kvm-a, where vda is /images/web.b".to_owned(),
+        ))
+    };
     let mut host = Host::new(true);
     host.astray = Some(newer());
     host.answers(GuestAction::Look);

@@ -11,8 +11,7 @@ use twinblk_api::Status;
 
 use crate::commands::role::move_resource::peer_claim;
 use crate::monitors::scheduler::Node;
-use crate::report::errors::NEWEST_ELSEWHERE;
-use crate::state::newer_there::ReportCount;
+use crate::state::newer_there::{NEWEST_ELSEWHERE, ReportCount};
 use crate::state::placement::PlacementFile;
 use twinblk_host::config::ResourceConfig;
 use twinblk_policy::evidence::Fact;
@@ -25,12 +24,6 @@ fn has_no_problems(status: &Status) -> bool {
     status.cluster.problems == 0
 }
 
-/// Whether the guest was not started here because of newer data on the other host.
-fn failed_for_newer_data(trial: &Trial) -> bool {
-    // The stored record has only the words.
-    (trial.failed.iter()).any(|why| why.contains(NEWEST_ELSEWHERE))
-}
-
 /// Asks the peer, for the guests that it runs, where their newest data are.
 pub(crate) fn look_for_newer_data(node: &Node) {
     let mut theirs = node.daemon.resources().all();
@@ -41,11 +34,9 @@ pub(crate) fn look_for_newer_data(node: &Node) {
     let Some(first) = theirs.first() else {
         return;
     };
-    let mut trials = theirs
-        .iter()
-        .map(|resource| node.placement_file.trial(&resource.name));
     let is_noted = !node.placement_file.newer_there().is_empty()
-        || trials.any(|trial| failed_for_newer_data(&trial));
+        || (theirs.iter())
+            .any(|resource| node.placement_file.failed_for_newer_data(&resource.name));
     // The whole status of hundreds of resources costs much more.
     if !is_noted && node.peers.view(Some(&first.name)).fact(has_no_problems) != Fact::No {
         return;
@@ -85,9 +76,8 @@ fn end_note(placement_file: &PlacementFile, name: &str, asked: ReportCount) {
     if placement_file.newer_there().end(name, asked) {
         tracing::info!(resource = name, "its guest may be started here again");
     }
-    let trial = placement_file.trial(name);
-    if failed_for_newer_data(&trial) {
-        let failed = None;
+    if placement_file.failed_for_newer_data(name) {
+        let (trial, failed) = (placement_file.trial(name), None);
         placement_file.note_trial(name, &Trial { failed, ..trial });
     }
 }

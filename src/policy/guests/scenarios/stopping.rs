@@ -351,7 +351,7 @@ fn a_guest_that_ran_through_a_new_activation_starts_again_after_a_refused_move()
 #[test]
 fn a_guest_that_was_given_up_is_not_started_by_a_failed_move_of_a_frozen_node() {
     let mut host = Host::primary(PrimaryChange::Planned);
-    let fault = Fault::NewerThere("kvm-b".to_owned());
+    let fault = Fault::NewerThere(DataPlace::Known("kvm-b".to_owned()));
     host.answers_with(GuestAction::Create, Err(fault));
     assert!(matches!(host.guest.state(), State::Blocked(_)));
     host.guest.set_automation_frozen(true);

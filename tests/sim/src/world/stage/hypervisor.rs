@@ -265,7 +265,8 @@ impl World {
     fn wrong_disk(&self, nr: usize, node: NodeId) -> Option<Fault> {
         let tenant = &self.stage.guests[nr];
         if tenant.newer_there[node.index()] && tenant.domains[node.index()].vm.is_none() {
-            return Some(Fault::NewerThere("the other host".into()));
+            let place = twinblk_policy::guests::DataPlace::Known("the other host".into());
+            return Some(Fault::NewerThere(place));
         }
         (tenant.snapshot_on == Some(node)).then(|| Fault::BypassesReplication {
             target: "vda".into(),
