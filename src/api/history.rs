@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::Verb;
+
 /// Value of [`HistoryReport::schema`].
 pub const HISTORY_SCHEMA: &str = "twinblk.history/1";
 
@@ -37,4 +39,23 @@ pub struct HistoryEntry {
     pub by: Option<String>,
     /// What was decided and why: a sentence without a full stop.
     pub text: String,
+}
+
+// The history files and nodes of 0.5.0 have these facts only in `text`, which begins with a heading and ": ".
+impl HistoryEntry {
+    /// Whether it records that an operator's `command` was carried out.
+    pub fn records(&self, command: &Verb) -> bool {
+        let heading = self.text.split_once(": ").map(|(heading, _)| heading);
+        self.kind == "order"
+            && command
+                .words()
+                .is_some_and(|words| heading == Some(&*words))
+    }
+
+    /// What a new view has changed, and its number. The text is like `view 7 (TookOver), Primary kvm-b: kvm-b serves
+    /// instead of kvm-a`.
+    pub fn view_change(&self) -> Option<(&str, u64)> {
+        let number = self.view.filter(|_| self.kind == "view")?;
+        Some((self.text.split_once(": ")?.1, number))
+    }
 }

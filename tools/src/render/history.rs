@@ -75,7 +75,7 @@ pub(crate) fn history_of_all_text(reports: &[HistoryReport], last: usize) -> Str
 
 /// One decision, such as `2026-11-21T20:04:11.402Z  takeover   kvm-b: taking over, because …`.
 pub(crate) fn entry_line(entry: &HistoryEntry) -> String {
-    match view_in_words(entry) {
+    match entry.view_change() {
         Some((happened, number)) => line(entry, &format!("{happened}  (view {number})")),
         None => line(entry, &words(entry)),
     }
@@ -91,18 +91,11 @@ fn line(entry: &HistoryEntry, words: &str) -> String {
 
 /// What happened, without the number of a view.
 fn words(entry: &HistoryEntry) -> String {
-    match (view_in_words(entry), &entry.by) {
+    match (entry.view_change(), &entry.by) {
         (Some((happened, _)), _) => happened.to_owned(),
         (None, Some(by)) => format!("{}: {}", person(by), entry.text),
         (None, None) => entry.text.clone(),
     }
-}
-
-/// For a text such as `view 7 (TookOver), Primary kvm-b: kvm-b serves instead of kvm-a`: what happened, and the number
-/// of the view.
-fn view_in_words(entry: &HistoryEntry) -> Option<(&str, u64)> {
-    let number = entry.view.filter(|_| entry.kind == "view")?;
-    Some((entry.text.split_once(": ")?.1, number))
 }
 
 /// Shows user 0 as `root`.

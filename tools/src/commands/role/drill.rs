@@ -210,9 +210,11 @@ enum Outcome {
 /// What the history shows since the newest request to isolate `isolated`. A `primary` entry is a takeover. A view that
 /// this node decided without one means that it dropped its peer and went on.
 fn outcome(history: &HistoryReport, isolated: &str) -> Outcome {
-    let request = format!("drill isolate {isolated}");
-    let is_request =
-        |entry: &HistoryEntry| entry.kind == "order" && entry.text.starts_with(&request);
+    let request = Verb::DrillIsolate {
+        isolated: isolated.to_owned(),
+        time_ms: 0,
+    };
+    let is_request = |entry: &HistoryEntry| entry.records(&request);
     let Some(request_index) = history.entries.iter().rposition(is_request) else {
         return Outcome::Unaffected;
     };
@@ -302,6 +304,12 @@ mod tests {
             (0, "order", "user 0", ORDER),
             (900, "primary", "kvm-b", "Primary here in view 3"),
             (9_000, "order", "user 0", ORDER),
+            (
+                9_100,
+                "order",
+                "user 0",
+                "drill isolate kvm-a refused, E1: one runs",
+            ),
             (9_980, "takeover", "kvm-b", "taking over, because"),
             (10_000, "view", "kvm-b", "view 7 (TookOver)"),
             (10_010, "primary", "kvm-b", "Primary here in view 7"),
@@ -309,6 +317,7 @@ mod tests {
         let after_seconds = 0.71;
         assert_eq!(outcome(&told, "kvm-a"), Outcome::TookOver { after_seconds });
         assert_eq!(outcome(&told, "kvm-c"), Outcome::Unaffected);
+        assert_eq!(outcome(&told, "kvm"), Outcome::Unaffected);
     }
 
     #[test]
