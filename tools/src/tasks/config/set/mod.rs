@@ -367,23 +367,14 @@ fn revert_edits(context: &Context, edits: &[FileChange], refusal: ErrorReport) -
     }
 }
 
-/// Rewords a daemon's refusal, whose advice assumes that the files have the edits.
+/// Adds to a daemon's refusal that the files do not have the edits.
 fn without_edits(refusal: ErrorReport) -> ErrorReport {
     ErrorReport {
         what: format!("no key is changed: {}", refusal.what),
-        next: Vec::from_iter(refusal.next.iter().map(|step| step_for_set(step))),
         ..refusal
     }
 }
 
 fn with_edits_kept_hint(report: ErrorReport) -> ErrorReport {
     report.next("the files here have the new values; to finish: twinadm apply")
-}
-
-/// Turns a step of a refused `apply` into one for `set`, which has taken its edits back.
-fn step_for_set(step: &str) -> String {
-    match step.strip_suffix("then: twinadm apply") {
-        Some(first) => first.replace("the file", "the value") + "then run the command again",
-        None => step.to_owned(),
-    }
 }
