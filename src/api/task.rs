@@ -53,6 +53,12 @@ pub enum TaskKind {
     Qualify,
     /// The daemon has paused or frozen the guest for a moment.
     Cleanup,
+    // These five occur only as background tasks, whose kind is the words of their command.
+    Start,
+    Stop,
+    Restart,
+    ClusterStart,
+    NodeDrain,
     /// A kind of a later version.
     #[serde(untagged)]
     Other(String),
@@ -330,8 +336,26 @@ impl TaskKind {
             Self::Backup => "backup",
             Self::Qualify => "qualify",
             Self::Cleanup => "cleanup",
+            Self::Start => "start",
+            Self::Stop => "stop",
+            Self::Restart => "restart",
+            Self::ClusterStart => "cluster-start",
+            Self::NodeDrain => "node-drain",
             Self::Other(word) => word,
         }
+    }
+
+    /// Whether it only waits for a start or a shutdown, which the daemon completes even without its process.
+    pub fn is_irrevocable(&self) -> bool {
+        matches!(
+            self,
+            Self::Start | Self::Stop | Self::Restart | Self::ClusterStart
+        )
+    }
+
+    /// Whether it only waits for moves.
+    pub fn waits_for_moves(&self) -> bool {
+        matches!(self, Self::Move | Self::NodeDrain)
     }
 
     /// Whether it is resumed on the present Primary, wherever it began.

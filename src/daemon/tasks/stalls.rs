@@ -23,16 +23,6 @@ use crate::state::daemon::Daemon;
 use twinblk_os::process_activity::MainThread;
 use twinblk_policy::tasks::stall::{Signs, StallTimer, ThreadState};
 
-/// The background tasks that only wait for a command of the daemon. That has its own timeouts, and its own problems.
-const WAITING_KINDS: [&str; 6] = [
-    "start",
-    "stop",
-    "restart",
-    "move",
-    "node-drain",
-    "cluster-start",
-];
-
 pub(crate) struct StallWatch {
     daemon: Arc<Daemon>,
     /// By the id of the task.
@@ -87,8 +77,10 @@ impl StallWatch {
 fn is_watched(running: &RunningTask, all: &[RunningTask]) -> bool {
     let is_its_operation =
         |it: &RunningTask| matches!(it.runner, Runner::Operation(_)) && it.pid() == running.pid();
+    // Such a task only waits for a command of the daemon, which has its own timeouts and its own problems.
+    let only_waits = running.task.kind.is_irrevocable() || running.task.kind.waits_for_moves();
     !matches!(running.runner, Runner::Background(_))
-        || !WAITING_KINDS.contains(&running.task.kind.word()) && !all.iter().any(is_its_operation)
+        || !only_waits && !all.iter().any(is_its_operation)
 }
 
 /// Also returns what the task waits for.

@@ -30,12 +30,6 @@ const SCHEMA: &str = "twinblk.tasks/1";
 /// How many finished operations the table has without `--verbose`.
 const RECENT_MAX: usize = 20;
 
-/// The kinds of task that the daemon completes even without their process.
-const IRREVOCABLE: [&str; 4] = ["start", "stop", "restart", "cluster-start"];
-
-/// The kinds of task that only wait for moves.
-const MOVES: [&str; 2] = ["move", "node-drain"];
-
 /// Carries out the one action that the options name, or else lists the tasks.
 pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Failure> {
     if arguments.start {
@@ -110,7 +104,7 @@ fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
             .into());
     }
     let task = find(&list, id)?;
-    if task.is_running() && IRREVOCABLE.contains(&task.kind.word()) {
+    if task.is_running() && task.kind.is_irrevocable() {
         let (what, why) = (
             format!("task {id} is not interrupted"),
             "a start or a shutdown cannot be withdrawn",
@@ -143,7 +137,7 @@ fn tell_cancelled(context: &Context, id: &str, task: Option<&TaskRecord>) {
             format!("task {id} is being interrupted; what it has changed stays")
         }
         Some(TaskState::Done) => format!("task {id} has ended already"),
-        _ if task.is_some_and(|task| MOVES.contains(&task.kind.word())) => {
+        _ if task.is_some_and(|task| task.kind.waits_for_moves()) => {
             format!("task {id} is cancelled; the daemon completes a move that has begun")
         }
         _ => format!("task {id} is cancelled; what it has changed stays"),
@@ -324,5 +318,14 @@ mod tests {
             confirmed(&task, Some("r")).command,
             ["restore", "d", "--into=r", "--yes-lose=r"]
         );
+    }
+
+    #[test]
+    fn the_words_of_a_background_command_arrive_as_its_kind() {
+        let kind = |word: &str| serde_json::from_value::<TaskKind>(json!(word)).unwrap();
+        for word in ["start", "stop", "restart", "cluster-start"] {
+            assert!(kind(word).is_irrevocable() && kind(word).word() == word);
+        }
+        assert!(kind("node-drain").waits_for_moves() && !kind("node-drain").is_irrevocable());
     }
 }
