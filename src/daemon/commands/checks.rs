@@ -12,7 +12,6 @@ use replicator::engine::Snapshot;
 use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, ResourceId, Role};
 use twinblk_api::{Code, ErrorCause, ErrorReport};
 
-use super::role::pre_promote::quote_hook;
 use crate::commands::local::Local;
 use crate::commands::query::why::controller_silent;
 use crate::commands::resync::verify::with_steps_to_sync;
@@ -165,10 +164,10 @@ pub(crate) fn order_result(
         }
         _ => None,
     };
-    let names = local.names();
+    let hook_output = local.read(|known| known.pre_promote_output.clone());
+    let mut names = local.names();
+    names.hook_output = Some(&hook_output);
     errors::order_outcome(outcome, order, timeout, names).map_err(|mut report| {
-        // If the `pre-promote` hook has refused, add its output, which the controller does not know.
-        report.why = quote_hook(local, &report.why);
         if let Some(steps) = without_copy {
             report.next = steps;
         }

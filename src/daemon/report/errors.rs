@@ -49,8 +49,10 @@ pub(crate) fn names_for<'a>(daemon: &'a Daemon, resource: &'a str) -> Names<'a> 
         workload: "guest",
         resource,
         node: daemon.name(),
+        node_id: daemon.node(),
         peer: daemon.peer_name(),
         arbitrator: daemon.config().arbitrator().map(|node| node.name.as_str()),
+        hook_output: None,
     }
 }
 
@@ -673,8 +675,10 @@ mod tests {
         workload: "guest",
         resource: "vm-web",
         node: "kvm-b",
+        node_id: NodeId::B,
         peer: "kvm-a",
         arbitrator: Some("arb"),
+        hook_output: None,
     };
 
     #[test]

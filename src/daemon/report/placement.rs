@@ -247,8 +247,10 @@ mod tests {
         workload: "guest",
         resource: "vm-web",
         node: "kvm-b",
+        node_id: replicator::types::NodeId::B,
         peer: "kvm-a",
         arbitrator: Some("arb"),
+        hook_output: None,
     };
 
     fn told(state: PlacementState) -> PlacementDescription<'static> {

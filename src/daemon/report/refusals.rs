@@ -7,7 +7,7 @@
 
 use core::time::Duration;
 
-use replicator::types::ViewNumber;
+use replicator::types::{NodeId, ViewNumber};
 
 use twinblk_quorum::controller::{Blocker, Command, Keeper, OrderRefusal, Precondition};
 
@@ -33,12 +33,16 @@ pub(crate) struct Names<'a> {
     pub(crate) resource: &'a str,
     /// This node.
     pub(crate) node: &'a str,
+    /// The id of this node.
+    pub(crate) node_id: NodeId,
     /// The other data node.
     pub(crate) peer: &'a str,
     /// The third voter, if the cluster has one.
     pub(crate) arbitrator: Option<&'a str>,
     /// What runs on the resource: `guest` or `service`.
     pub(crate) workload: &'static str,
+    /// The output with which the hook `pre-promote` has refused, if it is to be quoted.
+    pub(crate) hook_output: Option<&'a str>,
 }
 
 impl Names<'_> {
@@ -62,14 +66,25 @@ impl Names<'_> {
         )
     }
 
+    /// The name of the voter that `order` is about, or a placeholder.
+    fn voter_of(&self, order: Command) -> &str {
+        match order {
+            Command::ReadmitVoter(voter) | Command::ReplaceVoter(voter) => match voter {
+                _ if voter == self.node_id => self.node,
+                _ if voter.is_data() => self.peer,
+                _ => self.arbitrator.unwrap_or("NODE"),
+            },
+            _ => "NODE",
+        }
+    }
+
     /// The command line that gives an order again.
     fn command(&self, order: Command) -> String {
         match order {
             Command::Move => format!("twinadm move {} {}", self.resource, self.peer),
             Command::Force => format!("twinadm primary {} --force", self.resource),
-            // `voter_order` puts the voter's name in the place of NODE.
             Command::ReadmitVoter(_) | Command::ReplaceVoter(_) => {
-                format!("twinadm {} NODE", order.word())
+                format!("twinadm {} {}", order.word(), self.voter_of(order))
             }
             _ => format!("twinadm {} {}", order.word(), self.resource),
         }
@@ -135,6 +150,7 @@ impl Names<'_> {
     /// The reason in one line, and what the person who gave `order` can do about it.
     fn advice(&self, blocker: Blocker, order: Command) -> (String, Vec<String>) {
         let (resource, node, peer) = (self.resource, self.node, self.peer);
+        let voter = self.voter_of(order);
         let again = || format!("then: {}", self.command(order));
         let by_hand = || format!("twinadm primary {resource} --node {node}");
         // Steps that several reasons have in common.
@@ -424,9 +440,11 @@ impl Names<'_> {
                 ],
             ),
             Blocker::HookAsked => (format!("the hook pre-promote on {node} has not answered yet"), look()),
-            // `quote_hook` adds the hook's own words.
             Blocker::HookRefused => (
-                format!("the hook pre-promote on {node} refuses"),
+                match self.hook_output {
+                    Some(output) => format!("the hook pre-promote on {node} refuses: {output}"),
+                    None => format!("the hook pre-promote on {node} refuses"),
+                },
                 vec![
                     format!("fix what it names, {}", again()),
                     format!(
@@ -478,17 +496,18 @@ impl Names<'_> {
                 "that voter does not answer".to_owned(),
                 vec![
                     "start its daemon, then run the command again".to_owned(),
-                    "if it will be away for longer, you can end its vote now: twinadm voter replace NODE".to_owned(),
+                    format!("if it will be away for longer, you can end its vote now: twinadm voter replace {voter}"),
                 ],
             ),
             Blocker::VoterAlive => (
                 "that voter is reachable, and has not lost its vote".to_owned(),
                 vec![
                     "if its store is unchanged, there is nothing to do".to_owned(),
-                    "if an older copy of its store was restored, stop its daemon, move `voter-store` out of its state \
-                     directory, start it (on a data node, then run `twinadm up all`; its replicas are compared in \
-                     full), then: twinadm voter readmit NODE"
-                        .to_owned(),
+                    format!(
+                        "if an older copy of its store was restored, stop its daemon, move `voter-store` out of its \
+                         state directory, start it (on a data node, then run `twinadm up all`; its replicas are \
+                         compared in full), then: twinadm voter readmit {voter}"
+                    ),
                 ],
             ),
             Blocker::OthersNeeded { gone: true } => (
@@ -624,16 +643,16 @@ fn left_out(view: ViewNumber, node: &str, returns: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use replicator::types::{NodeId, ViewNumber};
-
     use super::*;
 
     const NAMES: Names<'_> = Names {
         workload: "guest",
         resource: "vm-web",
         node: "kvm-b",
+        node_id: NodeId::B,
         peer: "kvm-a",
         arbitrator: Some("arb"),
+        hook_output: None,
     };
 
     fn every_blocker() -> Vec<Blocker> {
@@ -777,7 +796,24 @@ mod tests {
     fn a_command_about_a_voter_is_repeated_with_the_voter() {
         let order = Command::ReplaceVoter(NodeId::ARBITRATOR);
         let steps = NAMES.next_steps(Blocker::NobodyServes, order);
-        assert_eq!(steps[1], "then: twinadm voter replace NODE");
+        assert_eq!(steps[1], "then: twinadm voter replace arb");
+        for (voter, name) in [(NodeId::A, "kvm-a"), (NodeId::B, "kvm-b")] {
+            let steps = NAMES.next_steps(Blocker::VoterSilent, Command::ReadmitVoter(voter));
+            assert!(steps[1].ends_with(&format!("voter replace {name}")));
+        }
+    }
+
+    #[test]
+    fn a_refusing_hook_is_quoted() {
+        let names = Names {
+            hook_output: Some("no licence"),
+            ..NAMES
+        };
+        assert!(
+            names
+                .why(Blocker::HookRefused)
+                .ends_with("kvm-b refuses: no licence")
+        );
     }
 
     #[test]

@@ -102,9 +102,6 @@ pub(crate) fn restore_vote(
             .filter(|_| undecided.is_none())
             .unwrap_or_else(|| first.clone());
         report.what = format!("the vote of {name} {}", results.join(", and "));
-        for step in &mut report.next {
-            *step = step.replace("NODE", name);
-        }
         return Err(report);
     }
     if let Some(first) = served_by_voter.first() {

@@ -27,7 +27,6 @@ use crate::commands::checks::{ask_controller, steps_without_vote};
 use crate::commands::local::Local;
 use crate::commands::role::manual_placement::place_of;
 use crate::commands::role::move_resource::peer_claim;
-use crate::commands::role::pre_promote::quote_hook;
 use crate::quorum::handle::QuorumHandle;
 use crate::report::current::moment;
 use crate::report::no_good_copy::steps_without_copy;
@@ -74,11 +73,10 @@ pub(crate) fn explain(
         met: Some(false),
         text: mismatch,
     });
-    let explanation = Explanation::of(local, &why, engine.as_ref());
+    let hook_output = local.read(|known| known.pre_promote_output.clone());
+    let mut explanation = Explanation::of(local, &why, engine.as_ref());
+    explanation.names.hook_output = Some(&hook_output);
     let mut preconditions = explanation.preconditions();
-    for row in &mut preconditions {
-        row.text = quote_hook(local, &row.text);
-    }
     preconditions.extend(not_understood);
     let loss = explanation.force_loses();
     Ok(Reply::Why(Box::new(WhyReport {
@@ -87,7 +85,7 @@ pub(crate) fn explain(
         node: local.node_name().to_owned(),
         resource: name.to_owned(),
         verdict: explanation.verdict(),
-        summary: quote_hook(local, &explanation.summary()),
+        summary: explanation.summary(),
         preconditions,
         view: why
             .view

@@ -146,10 +146,9 @@ impl PrePromoteRunner {
             return done(false, format!("{name} may come to {node}"));
         };
         let what = format!("{name} was not moved to {node}");
-        let why = format!(
-            "{}: {words}",
-            names_of(&self.daemon, resource).why(Blocker::HookRefused)
-        );
+        let mut names = names_of(&self.daemon, resource);
+        names.hook_output = Some(&words);
+        let why = names.why(Blocker::HookRefused);
         let peer = self.daemon.peer_name();
         let fix = format!("fix what it names, then: twinadm move {name} {node}");
         let bypass = format!(
@@ -229,13 +228,6 @@ pub(crate) fn waive_hook(local: Local<'_>, quorum: &QuorumHandle) {
     if local.daemon.read(|board| board.hooks.installed.pre_promote) {
         reply(quorum, local.id(), Reply::Waived);
     }
-}
-
-/// Adds the hook's own words to a text which says that it refuses: the controller does not know them.
-pub(crate) fn quote_hook(local: Local<'_>, text: &str) -> String {
-    let plain = local.names().why(Blocker::HookRefused);
-    let said = local.read(|known| known.pre_promote_output.clone());
-    text.replacen(&plain, &format!("{plain}: {said}"), 1)
 }
 
 fn reply(quorum: &QuorumHandle, resource: ResourceId, reply: Reply) {
