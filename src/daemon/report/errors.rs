@@ -262,24 +262,34 @@ pub(crate) fn disk_failure_words(error: DiskError) -> String {
     }
 }
 
+/// The commands that try a failed attach of `resource` again. `up` does not attach the disk of a Primary.
+fn attach_again(resource: &str, is_primary: bool) -> String {
+    match is_primary {
+        true => format!("twinadm adjust {resource}, twinadm attach {resource}"),
+        false => format!("twinadm up {resource}"),
+    }
+}
+
 /// Turns a failed attach into what the client sees. Finds out what uses a disk that is in use.
 pub(crate) fn attach_report(
     failure: &AttachFailure,
     resource: &ResourceConfig,
     node: NodeId,
     name: &str,
+    is_primary: bool,
 ) -> ErrorReport {
+    let again = attach_again(&resource.name, is_primary);
     let id = attach_failure_id(failure, resource, node);
     let what = format!("{} cannot be attached on {name}", resource.name);
     let (why, steps) = match failure {
         AttachFailure::Open(OpenError::InUse { path }) => {
             let (why, mut steps) = disk_users::explain_busy_disk(path);
-            steps.push(format!("then: twinadm up {}", resource.name));
+            steps.push(format!("then: {again}"));
             (format!("{} is in use: {why}", path.display()), steps)
         }
         _ => (
             attach_failure_words(failure),
-            steps_after_attach(id, failure, resource, name),
+            steps_after_attach(id, failure, resource, name, &again),
         ),
     };
     id.error(what, why).steps(steps)
@@ -336,19 +346,20 @@ fn attach_failure_id(failure: &AttachFailure, resource: &ResourceConfig, node: N
     }
 }
 
-/// What to do after an attach failed with this `id`; `node` is the name of this node.
+/// What to do after an attach failed with this `id`; `node` is the name of this node, and `again` the next attempt.
 fn steps_after_attach(
     id: Code,
     failure: &AttachFailure,
     resource: &ResourceConfig,
     node: &str,
+    again: &str,
 ) -> Vec<String> {
     let name = &resource.name;
     let is_other_replica = matches!(failure, AttachFailure::Engine(AttachError::OtherReplica));
     if let AttachFailure::Open(OpenError::WrittenTo { by, .. }) = failure {
         return vec![
             disk_users::release_advice(by),
-            format!("then: twinadm up {name}"),
+            format!("then: {again}"),
             format!(
                 "only this disk has what was written to it, so you may then have to decide which copy to keep: \
                  twinadm split-brain show {name}"
@@ -375,24 +386,19 @@ fn steps_after_attach(
                 _ => None,
             };
             let other = "name a block device or a file that allows direct I/O of 4 KiB in `disk` and `meta`";
-            vec![
-                remedy.unwrap_or(other).to_owned(),
-                format!("then: twinadm up {name}"),
-            ]
+            vec![remedy.unwrap_or(other).to_owned(), format!("then: {again}")]
         }
-        Code::OtherDisk => steps_after_other_disk(failure, name, node),
+        Code::OtherDisk => steps_after_other_disk(failure, name, node, again),
         Code::DiskOfOthers => vec![
             format!(
                 "names like /dev/sdb can change at a restart: write the right disk as `disk` of {name}, by a name that \
                  stays the same: ls -l /dev/disk/by-id"
             ),
-            format!("then: twinadm up {name}"),
+            format!("then: {again}"),
             MORE_ABOUT_DISKS.to_owned(),
         ],
         Code::OnlyCopyMissing => vec![
-            format!(
-                "bring the old disk back: name it in `disk` and `meta` again, then: twinadm up {name}"
-            ),
+            format!("bring the old disk back: name it in `disk` and `meta` again, then: {again}"),
             format!(
                 "if only its metadata is lost, and the disk is the old one: twinadm repair-md {name}"
             ),
@@ -431,11 +437,16 @@ fn steps_after_attach(
 
 /// What to do about another disk than expected. Only people know whether it is the old disk under a new name, a
 /// complete copy of it, or a new one.
-fn steps_after_other_disk(failure: &AttachFailure, name: &str, node: &str) -> Vec<String> {
+fn steps_after_other_disk(
+    failure: &AttachFailure,
+    name: &str,
+    node: &str,
+    again: &str,
+) -> Vec<String> {
     if matches!(failure, AttachFailure::Engine(AttachError::PutBack)) {
         return vec![
             format!(
-                "if the newer data still exists: put it back, disk and metadata, then: twinadm up {name}"
+                "if the newer data still exists: put it back, disk and metadata, then: {again}"
             ),
             format!(
                 "if the other node's copy may be newer than the backup, see on that node what force would lose: \
@@ -443,7 +454,7 @@ fn steps_after_other_disk(failure: &AttachFailure, name: &str, node: &str) -> Ve
             ),
             format!(
                 "to continue with the older data, and lose what was written since: twinadm repair-md {name} --yes, \
-                 then: twinadm up {name}"
+                 then: {again}"
             ),
             MORE_ABOUT_DISKS.to_owned(),
         ];
@@ -464,10 +475,8 @@ fn steps_after_other_disk(failure: &AttachFailure, name: &str, node: &str) -> Ve
         ),
     };
     vec![
-        format!("if the old disk still exists: name it in `disk` again, then: twinadm up {name}"),
-        format!(
-            "if this one holds the same data: twinadm repair-md {name} --yes, then: twinadm up {name}"
-        ),
+        format!("if the old disk still exists: name it in `disk` again, then: {again}"),
+        format!("if this one holds the same data: twinadm repair-md {name} --yes, then: {again}"),
         last,
         MORE_ABOUT_DISKS.to_owned(),
     ]

@@ -67,7 +67,8 @@ pub fn is_same(a: &Path, b: &Path) -> bool {
     matches!((identity(a), identity(b)), (Ok(a), Ok(b)) if a == b)
 }
 
-/// The advice for releasing a disk from a user that the functions here have found.
+/// The advice for releasing a disk from a user that the functions here have found. A loop device is
+/// known by its path, since the engine's `OpenError::WrittenTo` carries only the user's name.
 pub fn release_advice(user: &str) -> String {
     match user.starts_with("/dev/loop") {
         true => format!("umount {user}, if it is mounted; then: losetup -d {user}"),

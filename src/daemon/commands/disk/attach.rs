@@ -64,7 +64,7 @@ pub(crate) fn attach(
     }
     let name = local.name();
     attach_disk(local, shards, timeout)
-        .map_err(|report| with_advice_for_other_disk(report, name, local.is_primary()))?;
+        .map_err(|report| with_advice_for_other_disk(report, name))?;
     let volumes = all_volumes(local.resource);
     done(true, format!("{name}{volumes} is attached"))
 }
@@ -402,16 +402,8 @@ fn switch_guests_to_peer_disk(
     })
 }
 
-/// Adds advice on how to attach a different disk. On a Primary (`serves`), advice to run `up` becomes `adjust` and
-/// `attach`, since `up` does not attach a Primary's disk.
-fn with_advice_for_other_disk(mut report: ErrorReport, name: &str, serves: bool) -> ErrorReport {
-    if serves {
-        let up = format!("twinadm up {name}");
-        let attach = format!("twinadm adjust {name}, twinadm attach {name}");
-        for step in &mut report.next {
-            *step = step.replace(&up, &attach);
-        }
-    }
+/// Adds advice on how to attach a different disk.
+fn with_advice_for_other_disk(mut report: ErrorReport, name: &str) -> ErrorReport {
     let of_the_disk = [
         Code::DeviceUnusable,
         Code::DeviceTooSmall,
@@ -425,21 +417,4 @@ fn with_advice_for_other_disk(mut report: ErrorReport, name: &str, serves: bool)
         ));
     }
     report
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Story: the disk of a Primary was detached and mounted, and could not be attached. `up` said that all was well.
-    #[test]
-    fn a_primary_is_not_told_to_attach_its_disk_by_up() {
-        let said = |serves| {
-            let report = Code::DeviceInUse.error("", "it is mounted");
-            with_advice_for_other_disk(report.next("then: twinadm up vm"), "vm", serves).next
-        };
-        assert_eq!(said(false), ["then: twinadm up vm"]);
-        let steps = ["then: twinadm adjust vm, twinadm attach vm"];
-        assert_eq!(said(true), steps);
-    }
 }

@@ -111,25 +111,12 @@ fn problem(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
         superblock.state,
         ReplicaState::InSync { .. } | ReplicaState::Outdated
     );
-    (is_whole && Some(superblock.replica) == known.named).then(|| {
-        describe(
-            daemon,
-            &resource.name,
-            &paths,
-            known.only_copy,
-            has_successor,
-        )
-    })
+    (is_whole && Some(superblock.replica) == known.named)
+        .then(|| describe(local, &paths, known.only_copy, has_successor))
 }
 
-fn describe(
-    daemon: &Daemon,
-    name: &str,
-    paths: &Paths,
-    is_only_copy: bool,
-    has_successor: bool,
-) -> Problem {
-    let (node, peer) = (daemon.name(), daemon.peer_name());
+fn describe(local: Local<'_>, paths: &Paths, is_only_copy: bool, has_successor: bool) -> Problem {
+    let (name, node, peer) = (local.name(), local.node_name(), local.peer_name());
     let (mut keys, mut disks) = (String::new(), Vec::new());
     for (id, disk, meta) in paths {
         disks.push(disk.to_string_lossy());
@@ -159,9 +146,15 @@ fn describe(
     } else {
         String::new()
     };
+    // `up` does not attach the disk of a Primary.
+    let verb = if local.is_primary() && !has_successor {
+        "attach"
+    } else {
+        "up"
+    };
     Problem::new(Code::FormerDiskNeeded, what).about(name).why(why).steps([
-        format!("to use it again, on {node}: {down}twinadm set{keys} && twinadm up {name}"),
-        format!("if `set` is refused, write these paths into the file of {name} on {node}, then run `adjust` and `up` there"),
+        format!("to use it again, on {node}: {down}twinadm set{keys} && twinadm {verb} {name}"),
+        format!("if `set` is refused, write these paths into the file of {name} on {node}, then run `adjust` and `{verb}` there"),
     ])
 }
 

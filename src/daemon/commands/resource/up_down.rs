@@ -252,7 +252,13 @@ pub(crate) fn check_attachable(local: Local<'_>) -> Result<(), ErrorReport> {
         None if superblock_in(&meta).is_none() => AttachFailure::Engine(AttachError::NoMetadata),
         None => return Ok(()),
     };
-    let report = errors::attach_report(&failure, resource, node, local.node_name());
+    let report = errors::attach_report(
+        &failure,
+        resource,
+        node,
+        local.node_name(),
+        local.is_primary(),
+    );
     Err(former_paths::with_advice(local, report))
 }
 
@@ -490,8 +496,13 @@ pub(crate) fn attach_disk(
             }
             Err(AttachFailure::Open(error)) if error.is_transient() && busy.pause().is_ok() => {}
             Err(failure) => {
-                let report =
-                    errors::attach_report(&failure, resource, daemon.node(), local.node_name());
+                let report = errors::attach_report(
+                    &failure,
+                    resource,
+                    daemon.node(),
+                    local.node_name(),
+                    local.is_primary(),
+                );
                 let report = former_paths::with_advice(local, report);
                 let has_other_volumes = matches!(
                     failure,

@@ -260,7 +260,7 @@ fn open_volume(
     });
     checked.map_err(|error| {
         let failure = AttachFailure::Open(error);
-        errors::attach_report(&failure, resource, daemon.node(), daemon.name())
+        errors::attach_report(&failure, resource, daemon.node(), daemon.name(), false)
     })
 }
 

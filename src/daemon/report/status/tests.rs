@@ -726,13 +726,34 @@ fn the_arbitrator_has_no_resources_and_sees_itself() {
 
 /// What an operator is told if the disk of `vm` on kvm-a cannot be attached.
 fn refused(failure: &AttachFailure) -> ErrorReport {
+    refused_on(failure, false)
+}
+
+fn refused_on(failure: &AttachFailure, is_primary: bool) -> ErrorReport {
     let file = SourceFile {
         kind: FileKind::Cluster,
         path: "lab.toml".to_owned(),
         text: CONFIG.to_owned(),
     };
     let config = parse(&[file]).expect("the configuration holds").config;
-    errors::attach_report(failure, &config.resources[0], NodeId::A, "kvm-a")
+    errors::attach_report(
+        failure,
+        &config.resources[0],
+        NodeId::A,
+        "kvm-a",
+        is_primary,
+    )
+}
+
+/// Story: the disk of a Primary was detached and mounted, and could not be attached. `up` said that all was well.
+#[test]
+fn a_primary_is_not_told_to_attach_its_disk_by_up() {
+    let failure = AttachFailure::Open(OpenError::InUse {
+        path: "/d/a".into(),
+    });
+    let said = |is_primary| refused_on(&failure, is_primary).next.pop().unwrap();
+    assert_eq!(said(false), "then: twinadm up vm");
+    assert_eq!(said(true), "then: twinadm adjust vm, twinadm attach vm");
 }
 
 #[test]
