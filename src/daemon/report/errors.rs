@@ -20,13 +20,13 @@ use twinblk_api::{Code, ErrorReport, GuestObstacle};
 use super::refusals::{MAY_TAKE_EFFECT, Names};
 use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
-use crate::state::newer_there::UNKNOWN_PLACE;
+use crate::state::newer_there::{NEWEST_ELSEWHERE, place_words};
 use twinblk_datapath::snapshot::AttachFailure;
 use twinblk_host::config::{ResourceConfig, duration_text};
 use twinblk_host::disk_users;
 use twinblk_host::system_error::remedy;
 use twinblk_policy::guests::condition::Condition;
-use twinblk_policy::guests::{Blocked, Fault, KillReason, State};
+use twinblk_policy::guests::{Blocked, DataPlace, Fault, IoErrors, KillReason, State};
 use twinblk_quorum::controller::{Blocker, Command, Done, OrderRefusal};
 
 /// The last line of advice about a disk that is lost, or belongs to another replica.
@@ -49,8 +49,10 @@ pub(crate) fn names_for<'a>(daemon: &'a Daemon, resource: &'a str) -> Names<'a> 
         workload: "guest",
         resource,
         node: daemon.name(),
+        node_id: daemon.node(),
         peer: daemon.peer_name(),
         arbitrator: daemon.config().arbitrator().map(|node| node.name.as_str()),
+        hook_output: None,
     }
 }
 
@@ -260,24 +262,34 @@ pub(crate) fn disk_failure_words(error: DiskError) -> String {
     }
 }
 
+/// The commands that try a failed attach of `resource` again. `up` does not attach the disk of a Primary.
+fn attach_again(resource: &str, is_primary: bool) -> String {
+    match is_primary {
+        true => format!("twinadm adjust {resource}, twinadm attach {resource}"),
+        false => format!("twinadm up {resource}"),
+    }
+}
+
 /// Turns a failed attach into what the client sees. Finds out what uses a disk that is in use.
 pub(crate) fn attach_report(
     failure: &AttachFailure,
     resource: &ResourceConfig,
     node: NodeId,
     name: &str,
+    is_primary: bool,
 ) -> ErrorReport {
+    let again = attach_again(&resource.name, is_primary);
     let id = attach_failure_id(failure, resource, node);
     let what = format!("{} cannot be attached on {name}", resource.name);
     let (why, steps) = match failure {
         AttachFailure::Open(OpenError::InUse { path }) => {
             let (why, mut steps) = disk_users::explain_busy_disk(path);
-            steps.push(format!("then: twinadm up {}", resource.name));
+            steps.push(format!("then: {again}"));
             (format!("{} is in use: {why}", path.display()), steps)
         }
         _ => (
             attach_failure_words(failure),
-            steps_after_attach(id, failure, resource, name),
+            steps_after_attach(id, failure, resource, name, &again),
         ),
     };
     id.error(what, why).steps(steps)
@@ -334,19 +346,20 @@ fn attach_failure_id(failure: &AttachFailure, resource: &ResourceConfig, node: N
     }
 }
 
-/// What to do after an attach failed with this `id`; `node` is the name of this node.
+/// What to do after an attach failed with this `id`; `node` is the name of this node, and `again` the next attempt.
 fn steps_after_attach(
     id: Code,
     failure: &AttachFailure,
     resource: &ResourceConfig,
     node: &str,
+    again: &str,
 ) -> Vec<String> {
     let name = &resource.name;
     let is_other_replica = matches!(failure, AttachFailure::Engine(AttachError::OtherReplica));
     if let AttachFailure::Open(OpenError::WrittenTo { by, .. }) = failure {
         return vec![
             disk_users::release_advice(by),
-            format!("then: twinadm up {name}"),
+            format!("then: {again}"),
             format!(
                 "only this disk has what was written to it, so you may then have to decide which copy to keep: \
                  twinadm split-brain show {name}"
@@ -373,24 +386,19 @@ fn steps_after_attach(
                 _ => None,
             };
             let other = "name a block device or a file that allows direct I/O of 4 KiB in `disk` and `meta`";
-            vec![
-                remedy.unwrap_or(other).to_owned(),
-                format!("then: twinadm up {name}"),
-            ]
+            vec![remedy.unwrap_or(other).to_owned(), format!("then: {again}")]
         }
-        Code::OtherDisk => steps_after_other_disk(failure, name, node),
+        Code::OtherDisk => steps_after_other_disk(failure, name, node, again),
         Code::DiskOfOthers => vec![
             format!(
                 "names like /dev/sdb can change at a restart: write the right disk as `disk` of {name}, by a name that \
                  stays the same: ls -l /dev/disk/by-id"
             ),
-            format!("then: twinadm up {name}"),
+            format!("then: {again}"),
             MORE_ABOUT_DISKS.to_owned(),
         ],
         Code::OnlyCopyMissing => vec![
-            format!(
-                "bring the old disk back: name it in `disk` and `meta` again, then: twinadm up {name}"
-            ),
+            format!("bring the old disk back: name it in `disk` and `meta` again, then: {again}"),
             format!(
                 "if only its metadata is lost, and the disk is the old one: twinadm repair-md {name}"
             ),
@@ -429,11 +437,16 @@ fn steps_after_attach(
 
 /// What to do about another disk than expected. Only people know whether it is the old disk under a new name, a
 /// complete copy of it, or a new one.
-fn steps_after_other_disk(failure: &AttachFailure, name: &str, node: &str) -> Vec<String> {
+fn steps_after_other_disk(
+    failure: &AttachFailure,
+    name: &str,
+    node: &str,
+    again: &str,
+) -> Vec<String> {
     if matches!(failure, AttachFailure::Engine(AttachError::PutBack)) {
         return vec![
             format!(
-                "if the newer data still exists: put it back, disk and metadata, then: twinadm up {name}"
+                "if the newer data still exists: put it back, disk and metadata, then: {again}"
             ),
             format!(
                 "if the other node's copy may be newer than the backup, see on that node what force would lose: \
@@ -441,7 +454,7 @@ fn steps_after_other_disk(failure: &AttachFailure, name: &str, node: &str) -> Ve
             ),
             format!(
                 "to continue with the older data, and lose what was written since: twinadm repair-md {name} --yes, \
-                 then: twinadm up {name}"
+                 then: {again}"
             ),
             MORE_ABOUT_DISKS.to_owned(),
         ];
@@ -462,10 +475,8 @@ fn steps_after_other_disk(failure: &AttachFailure, name: &str, node: &str) -> Ve
         ),
     };
     vec![
-        format!("if the old disk still exists: name it in `disk` again, then: twinadm up {name}"),
-        format!(
-            "if this one holds the same data: twinadm repair-md {name} --yes, then: twinadm up {name}"
-        ),
+        format!("if the old disk still exists: name it in `disk` again, then: {again}"),
+        format!("if this one holds the same data: twinadm repair-md {name} --yes, then: {again}"),
         last,
         MORE_ABOUT_DISKS.to_owned(),
     ]
@@ -494,7 +505,7 @@ pub(crate) fn guest_why(state: &State, noun: &str) -> Option<String> {
         State::Ended => "it stopped on its own, and automation is frozen".to_owned(),
         State::WaitingForFence { .. } => format!("the {noun} on the other host may still run"),
         State::Unfenced(why) => format!("it may still run on the other host: {why}"),
-        State::DiskFails { astray, error } => disk_fails(astray.as_ref(), error.as_deref()),
+        State::DiskFails { astray, error } => disk_fails(astray.as_ref(), error.as_ref()),
         State::Frozen => "the volume is not served here, or its lease is over".to_owned(),
         State::Killing(KillReason::Superseded) => "the other node serves the volume now".to_owned(),
         State::Killing(KillReason::LeaseOver) => "the lease is over".to_owned(),
@@ -520,10 +531,6 @@ pub(crate) fn given_up(why: &Blocked) -> String {
 pub(crate) const STILL_LEAVING: &str =
     "it was taken down, but operations on its disk have not ended and could still change the disk";
 
-/// Begins the reason for not starting a guest whose newest data are in a file of the other host. Stored records of
-/// failed starts have these words, too.
-pub(crate) const NEWEST_ELSEWHERE: &str = "what it wrote last is only on ";
-
 /// The reason of [`guest_why`] as a value, for clients that must not parse text.
 pub(crate) fn guest_obstacle(state: &State) -> Option<GuestObstacle> {
     match state {
@@ -532,10 +539,9 @@ pub(crate) fn guest_obstacle(state: &State) -> Option<GuestObstacle> {
         }
         State::OffByHand => Some(GuestObstacle::SwitchedOff),
         State::Unfenced(_) => Some(GuestObstacle::NotFenced),
-        // These are the hypervisor's words.
         State::DiskFails {
             error: Some(error), ..
-        } if error.contains(": no space") => Some(GuestObstacle::NoSpace),
+        } if error.is_out_of_space => Some(GuestObstacle::NoSpace),
         _ => None,
     }
 }
@@ -543,9 +549,7 @@ pub(crate) fn guest_obstacle(state: &State) -> Option<GuestObstacle> {
 /// The obstacle for a guest whose newest data are outside the volume, on the other host. `None` for any other fault.
 pub(crate) fn newer_data_obstacle(fault: &Fault) -> Option<GuestObstacle> {
     match fault {
-        Fault::NewerThere(place) if place == UNKNOWN_PLACE => {
-            Some(GuestObstacle::NewerDataPlaceLost)
-        }
+        Fault::NewerThere(DataPlace::Lost) => Some(GuestObstacle::NewerDataPlaceLost),
         Fault::NewerThere(_) => Some(GuestObstacle::NewerDataElsewhere),
         _ => None,
     }
@@ -562,7 +566,7 @@ pub(crate) fn guest_fault(fault: &Fault) -> String {
         Fault::BypassesReplication { target, file } => {
             format!("{target} is {file}, not the volume, so what is written there is not mirrored")
         }
-        Fault::NewerThere(place) => format!("{NEWEST_ELSEWHERE}{place}"),
+        Fault::NewerThere(place) => format!("{NEWEST_ELSEWHERE}{}", place_words(place)),
         Fault::ForeignStorage {
             resource,
             places,
@@ -601,8 +605,8 @@ pub(crate) fn guest_fault(fault: &Fault) -> String {
 
 /// Explains a guest that QEMU pauses for an I/O error after each resume. `wrong_disk` is set if its disk is not the
 /// replicated volume.
-fn disk_fails(wrong_disk: Option<&Fault>, error: Option<&str>) -> String {
-    let error = error.unwrap_or("the same error");
+fn disk_fails(wrong_disk: Option<&Fault>, error: Option<&IoErrors>) -> String {
+    let error = error.map_or("the same error", |error| &error.text);
     let fails =
         format!("the volume is served, but the guest stops each time it continues: {error}");
     match wrong_disk {
@@ -680,8 +684,10 @@ mod tests {
         workload: "guest",
         resource: "vm-web",
         node: "kvm-b",
+        node_id: NodeId::B,
         peer: "kvm-a",
         arbitrator: Some("arb"),
+        hook_output: None,
     };
 
     #[test]

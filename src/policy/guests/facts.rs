@@ -110,8 +110,26 @@ pub struct Seen {
     /// Set if the guest's disk is not the resource, or is unusable. This describes the running guest or, if none runs,
     /// the one that would be started.
     pub astray: Option<Fault>,
-    /// If the guest is paused for a disk error: which disk has which error, in the hypervisor's words.
-    pub disk_error: Option<String>,
+    /// Set if the guest is paused for a disk error.
+    pub disk_error: Option<IoErrors>,
+}
+
+/// Where on the other host a guest has its newest data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DataPlace {
+    /// The host and the file, for people.
+    Known(String),
+    /// The record is lost, so it is not known whether there are such data at all.
+    Lost,
+}
+
+/// The errors of a guest's disks, according to the hypervisor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IoErrors {
+    /// Which disk has which error, for people.
+    pub text: String,
+    /// Whether one of the disks is out of space.
+    pub is_out_of_space: bool,
 }
 
 /// State of a domain according to the hypervisor.
@@ -179,9 +197,8 @@ pub enum Fault {
         /// Where the writes go.
         file: String,
     },
-    /// The volume is stale: the guest's latest writes bypassed replication, and are only on the other host. The text
-    /// says where.
-    NewerThere(String),
+    /// The volume is stale: the guest's latest writes bypassed replication, and are only on the other host.
+    NewerThere(DataPlace),
     /// The guest writes to unreplicated disks or directories whose data this host does not have.
     ForeignStorage {
         /// The name of its resource.
@@ -411,7 +428,7 @@ pub enum State {
         /// Set if the disk may not be the resource at all.
         astray: Option<Fault>,
         /// Which disk has which error, if that is known.
-        error: Option<String>,
+        error: Option<IoErrors>,
     },
     /// Its process is frozen, because the lease has expired or this node has stepped down.
     Frozen,

@@ -45,9 +45,9 @@ mod timing;
 mod watchdog;
 
 pub use facts::{
-    ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, Fence, GuestAction, Hold,
-    KillReason, OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, Shortage,
-    State, Stop, StopStep,
+    ActivationFacts, Arrival, Blocked, DataPlace, DomainState, Ended, Fault, Fence, GuestAction,
+    Hold, IoErrors, KillReason, OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen,
+    Shortage, State, Stop, StopStep,
 };
 pub use failed_start::{Attempt, MoveBackAnswer, MoveBackBlocker, MoveBackFacts, SETTLED, Trial};
 pub use machine::{CRASHES_MAX, ExitMemo, Guest, GuestSettings, Memo, STARTS_MAX};
