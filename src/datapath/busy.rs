@@ -36,9 +36,13 @@ impl BusyDisks {
         let Some(resource) = resources.get_mut(key) else {
             return;
         };
+        let is_doubted = resource
+            .engine()
+            .replica_facts()
+            .is_some_and(|facts| facts.doubtful);
         let status = disks
             .status(io, key, resource.snapshot().disk)
-            .filter(|_| resource.engine().doubts_disk());
+            .filter(|_| is_doubted);
         let Some(devices) = status.and_then(|status| status.devices) else {
             return;
         };
@@ -53,7 +57,7 @@ impl BusyDisks {
             devices.into_iter().zip(counts.iter().zip(&earlier))
         {
             if is_busy(*before, *count, inflight(number).as_deref()) {
-                resource.note_device_busy(io.now(), place);
+                resource.engine_mut().note_device_busy(io.now(), place);
             }
         }
         self.0.insert(key, counts);

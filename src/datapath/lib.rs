@@ -80,7 +80,7 @@ pub use reactor::{SHARDS_MAX, shards_for};
 pub(crate) use resources::EngineFactory;
 use resources::SharedLinkUse;
 #[cfg(test)]
-use resources::{ReplicationEngine, engines};
+use resources::engines;
 pub use router::start;
 
 /// A running shard.

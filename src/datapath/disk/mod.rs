@@ -209,7 +209,7 @@ impl Disks {
         replica.markers = found.markers;
         replica.stamp = setup.stamp.clone();
         if let Some(evidence) = found.evidence {
-            resource.set_evidence(evidence);
+            resource.engine_mut().set_evidence(evidence);
         }
         replica.open(key, resource.setup(), devices, &self.pool);
         replica.report_disks(io, resource.setup());
@@ -559,12 +559,14 @@ impl Disks {
             && queue
                 .disks()
                 .all(|disk| disk.file().fua().flush_reason().is_none());
-        resource.set_write_through(has_fua && queue.is_write_through());
+        resource
+            .engine_mut()
+            .set_write_through(has_fua && queue.is_write_through());
         // A full thin pool holds a write for a minute before it fails it. By then this may be the last replica, which
         // survives the failure of a plain write, but not that of a durable one. So thin volumes get no durable writes.
         let mut places = 0..resource.setup().row.count();
         let has_thin = places.any(|place| queue.survey(place).is_some());
-        resource.allow_durable_writes(!has_thin);
+        resource.engine_mut().allow_durable_writes(!has_thin);
         let exposes = AdminRequest::ExposesOldData(queue.exposes_old_data());
         resources.push(key, Input::Admin(exposes));
         resources.push(key, Input::Admin(AdminRequest::Unmaps(queue.unmaps())));

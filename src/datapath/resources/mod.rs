@@ -25,8 +25,6 @@ use replicator::types::{Instant, ResourceId};
 
 use super::api::{ResourceSetup, ShardSetup};
 use super::reactor::Place;
-#[cfg(test)]
-pub(crate) use engine::ReplicationEngine;
 pub(crate) use engine::{EngineFactory, engines};
 pub(super) use link_use::SharedLinkUse;
 pub(super) use resource::Resource;
@@ -78,7 +76,7 @@ impl Resources {
 
     /// Adds a resource with a new engine.
     pub(super) fn add(&mut self, setup: ResourceSetup, now: Instant) -> (Key, &ResourceSetup) {
-        let (id, engine) = (setup.resource, (self.factory)(&self.setup, &setup));
+        let (id, engine) = (setup.resource, self.factory.create(&self.setup, &setup));
         let key = self.all.insert(Entry {
             resource: Resource::new(setup, engine, now),
             is_stirred: false,

@@ -10,15 +10,14 @@ use std::sync::Arc;
 use core::time::Duration;
 
 use replicator::engine::{
-    Action, Counters, GuestError, GuestKind, HeldReason, Input, Outbox, Snapshot,
+    Action, Counters, Engine, GuestError, GuestKind, HeldReason, Input, Outbox, Snapshot,
 };
 use replicator::io::clock;
-use replicator::meta::evidence::Evidence;
 use replicator::protocol::Message;
 use replicator::types::time::earliest;
 use replicator::types::{BlockCount, Instant, Role, VolumeRow};
 
-use super::engine::ReplicationEngine;
+use super::engine::InputHandler;
 use super::lease::Lease;
 use super::link_use::SharedLinkUse;
 use super::publication::Publication;
@@ -29,7 +28,8 @@ type ClientList = Arc<[NbdClient]>;
 /// A resource on the shard that runs it.
 pub(crate) struct Resource {
     setup: ResourceSetup,
-    engine: Box<dyn ReplicationEngine>,
+    engine: Box<Engine>,
+    handler: InputHandler,
     lease: Lease,
     publication: Publication,
     /// Guests' traffic by volume, if the resource has or had several; the engine counts that of a single volume.
@@ -47,7 +47,7 @@ pub(crate) struct Resource {
 impl Resource {
     pub(super) fn new(
         setup: ResourceSetup,
-        engine: Box<dyn ReplicationEngine>,
+        (engine, handler): (Box<Engine>, InputHandler),
         now: Instant,
     ) -> Self {
         let traffic = match setup.row.is_several() {
@@ -59,6 +59,7 @@ impl Resource {
             publication: Publication::new(engine.snapshot(), now),
             setup,
             engine,
+            handler,
             traffic,
             renumbered: None,
             was_primary: false,
@@ -72,12 +73,13 @@ impl Resource {
     /// Primary.
     pub(crate) fn handle(&mut self, now: Instant, input: Input, out: &mut Outbox) {
         let (is_tick, is_keep_alive) = (matches!(input, Input::Tick), is_keep_alive(&input));
-        self.engine.handle(now, input, out);
+        (self.handler)(&mut self.engine, now, input, out);
         // A step that only exchanges keep-alives needs no new snapshot. A tick that sends nothing does not count as
         // idle, since it may have changed any part of the state.
         let may_be_idle = is_keep_alive || is_tick && !out.is_empty();
-        let is_idle =
-            may_be_idle && out.iter().all(is_ping) && self.engine.held() == self.published().held;
+        let is_idle = may_be_idle
+            && out.iter().all(is_ping)
+            && self.engine.held_reason() == self.published().held;
         self.publication.note_activity(is_idle);
         let is_primary = self.role() == Role::Primary;
         if std::mem::replace(&mut self.was_primary, is_primary) && !is_primary {
@@ -94,28 +96,17 @@ impl Resource {
     }
 
     /// The engine, for questions; inputs go through [`Resources::push`](super::Resources::push).
-    pub(crate) fn engine(&self) -> &dyn ReplicationEngine {
-        self.engine.as_ref()
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    /// The engine, to tell it facts about its devices, which cause no actions.
+    pub(crate) fn engine_mut(&mut self) -> &mut Engine {
+        &mut self.engine
     }
 
     pub(super) fn trade_link_use(&mut self, host: &SharedLinkUse) {
         host.add(self.engine.trade_link_use(host.get()));
-    }
-
-    pub(crate) fn allow_durable_writes(&mut self, is_allowed: bool) {
-        self.engine.allow_durable_writes(is_allowed);
-    }
-
-    pub(crate) fn set_write_through(&mut self, write_through: bool) {
-        self.engine.set_write_through(write_through);
-    }
-
-    pub(crate) fn note_device_busy(&mut self, now: Instant, place: Option<usize>) {
-        self.engine.note_device_busy(now, place);
-    }
-
-    pub(crate) fn set_evidence(&mut self, evidence: Evidence) {
-        self.engine.set_evidence(evidence);
     }
 
     pub(crate) fn snapshot(&self) -> Snapshot {

@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use nbd_frontend::ClientCommand;
 use replicator::engine::{
-    Action, AdminRequest, DiskCommand, Engine, Event, HeldReason, Input, Outbox, Snapshot,
+    Action, AdminRequest, DiskCommand, Engine, Event, HeldReason, Input, Outbox,
 };
 use replicator::io::{Disk, Portable};
 use replicator::types::{
@@ -17,8 +17,8 @@ use replicator::types::{
 
 use super::faulty::Faults;
 use super::rig::{Node, Register};
-use crate::api::{ResourceSetup, ShardEvent, ShardSetup};
-use crate::{ReplicationEngine, Surroundings, engines};
+use crate::api::ShardEvent;
+use crate::{EngineFactory, Surroundings, engines};
 use test_common::TestDir;
 
 fn assert_removed(node: &mut Node) {
@@ -66,41 +66,23 @@ fn a_failed_disk_that_is_taken_down_is_held_until_its_last_operation_ended() {
     node.wait_event(|event| matches!(event, Event::Attached(Ok(_))));
 }
 
-/// An engine that reports its disk as detached while a read is in flight, and then reports the end of that read.
-struct Hasty(Engine);
-
 const LATE: OpId = OpId(u64::MAX);
 
-impl ReplicationEngine for Hasty {
-    fn handle(&mut self, now: Instant, input: Input, out: &mut Outbox) {
-        match input {
-            Input::Admin(AdminRequest::Detach) => {
-                let range = BlockRange::new(BlockIndex(0), BlockCount(1));
-                let command = DiskCommand::Read(range);
-                out.push(Action::Disk { op: LATE, command });
-                out.push(Action::Event(Event::Detached));
-            }
-            Input::DiskDone { op: LATE, result } => {
-                assert!(result.is_ok());
-                out.push(Action::Event(Event::Quiesced(QuiesceId::LAST)));
-            }
-            other => self.0.handle(now, other, out),
+/// Makes an engine report its disk as detached while a read is in flight, and then report the end of that read.
+fn hasty(engine: &mut Engine, now: Instant, input: Input, out: &mut Outbox) {
+    match input {
+        Input::Admin(AdminRequest::Detach) => {
+            let range = BlockRange::new(BlockIndex(0), BlockCount(1));
+            let command = DiskCommand::Read(range);
+            out.push(Action::Disk { op: LATE, command });
+            out.push(Action::Event(Event::Detached));
         }
+        Input::DiskDone { op: LATE, result } => {
+            assert!(result.is_ok());
+            out.push(Action::Event(Event::Quiesced(QuiesceId::LAST)));
+        }
+        other => engine.handle(now, other, out),
     }
-
-    fn next_deadline(&self) -> Option<Instant> {
-        self.0.next_deadline()
-    }
-
-    fn snapshot(&self) -> Snapshot {
-        self.0.snapshot()
-    }
-}
-
-fn hasty(shard: &ShardSetup, resource: &ResourceSetup) -> Box<dyn ReplicationEngine> {
-    Box::new(Hasty(Engine::new(crate::resources::engine::config(
-        shard, resource,
-    ))))
 }
 
 #[test]
@@ -108,7 +90,11 @@ fn an_operation_of_a_disk_that_was_let_go_still_ends_at_its_engine() {
     // An engine counts its operations; one whose end never comes would block it for ever.
     let faults = Arc::new(Faults::default());
     let dir = Arc::new(TestDir::new("shard"));
-    let mut node = Node::alone_in(&dir, faults.surroundings(), Box::new(hasty));
+    let mut node = Node::alone_in(
+        &dir,
+        faults.surroundings(),
+        EngineFactory { handler: hasty },
+    );
     node.create();
     node.up();
     faults.hold(true);
