@@ -5,8 +5,10 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
+use replicator::types::ResyncRate;
 use serde::{Deserialize, Serialize};
 
 use crate::Verb;
@@ -65,11 +67,12 @@ pub fn drill_time_is_sane(time: Duration) -> bool {
     (Duration::from_millis(100)..=Duration::from_secs(60)).contains(&time)
 }
 
-/// Speed limit of resyncs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Speed limit of resyncs or backups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MaxRate {
-    /// As fast as possible without guests feeling it.
+    /// As fast as possible without raising the guests' latency, which is measured.
+    #[default]
     Auto,
     /// As fast as the disks and the link allow, whatever guests feel.
     Unlimited,
@@ -78,6 +81,15 @@ pub enum MaxRate {
 }
 
 impl MaxRate {
+    /// The limit as the engine takes it; `None` for a rate of 0.
+    pub fn resync_rate(self) -> Option<ResyncRate> {
+        match self {
+            Self::Auto => Some(ResyncRate::Auto),
+            Self::Unlimited => Some(ResyncRate::Unlimited),
+            Self::BytesPerSecond(rate) => NonZeroU64::new(rate).map(ResyncRate::BytesPerSecond),
+        }
+    }
+
     /// The limit in bytes a second, if it is one.
     pub fn limit(self) -> Option<u64> {
         match self {

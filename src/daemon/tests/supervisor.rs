@@ -10,7 +10,7 @@ use replicator::types::{Instant, NodeId, ResourceId};
 use crate::report::errors;
 use crate::runtime::handles::Handles;
 use crate::state::board::{BoardState, GuestShown};
-use crate::workloads::exit_log::{ExitLog, restart_of};
+use crate::workloads::exit_log::ExitLog;
 use crate::workloads::hypervisor::machine_settings::settings_of;
 use twinblk_policy::guests::condition::DomainStatus;
 use twinblk_policy::guests::{
@@ -143,7 +143,7 @@ impl Supervisor {
             self.machine.request_probe();
         }
         self.machine.set_preserves_crash(true);
-        self.machine.set_restart(restart_of(daemon, RESOURCE));
+        self.machine.set_restart(daemon.guest_of(RESOURCE).restart);
         self.machine.handle_role(now, role, &mut orders);
         let stop = (requests.stops.stop, requests.stops.serial);
         match std::mem::replace(&mut self.stop, stop) {

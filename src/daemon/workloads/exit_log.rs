@@ -12,18 +12,10 @@ use crate::report::exits::sentence;
 use crate::state::daemon::Daemon;
 use crate::state::exits::{ExitBoard, UnexpectedExit};
 use crate::state::history::History;
-use twinblk_host::config::{GuestConfig, RestartPolicy};
+use twinblk_host::config::GuestConfig;
 use twinblk_os::log::message_ids;
 use twinblk_policy::guests::Guest;
-use twinblk_policy::guests::exit::{Exit, Restart};
-
-/// After which exits the guest of `resource` is started again.
-pub(crate) fn restart_of(daemon: &Daemon, resource: &str) -> Restart {
-    match daemon.guest_of(resource).restart {
-        RestartPolicy::OnFailure => Restart::OnFailure,
-        RestartPolicy::Always => Restart::Always,
-    }
-}
+use twinblk_policy::guests::exit::Exit;
 
 /// Where the exits of one guest or service go.
 pub(crate) struct ExitLog<'a> {

@@ -9,14 +9,13 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Component, Path, PathBuf};
 
 use replicator::types::Zone;
-use twinblk_api::{BackupPlan, BackupTarget, Code};
+use twinblk_api::{BackupPlan, BackupTarget, Code, MaxRate};
 
 use super::diagnostic::Findings;
 use super::keys::{BackupConfig, Config, backup as keys};
 use super::quantity::parse_rate;
 use super::schedule::{Schedule, zone_of};
 use super::source::{Located, Span};
-use super::types::Rate;
 
 pub(super) fn parse_path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
@@ -28,10 +27,10 @@ pub(super) fn parse_path(text: &str) -> Result<PathBuf, String> {
     }
 }
 
-pub(super) fn parse_limit(text: &str) -> Result<Rate, String> {
+pub(super) fn parse_limit(text: &str) -> Result<MaxRate, String> {
     match parse_rate(text)? {
-        rate @ (Rate::BytesPerSecond(_) | Rate::Unlimited) => Ok(rate),
-        Rate::Auto => Err("write a rate such as \"100MiB/s\", or \"unlimited\"".to_owned()),
+        rate @ (MaxRate::BytesPerSecond(_) | MaxRate::Unlimited) => Ok(rate),
+        MaxRate::Auto => Err("write a rate such as \"100MiB/s\", or \"unlimited\"".to_owned()),
     }
 }
 
@@ -180,10 +179,10 @@ impl BackupConfig {
             time_zone: (zone != Zone::UTC).then(|| zone.name().to_owned()),
             verify_every: Some(keys::VERIFY_EVERY.or_default(self.verify_every))
                 .filter(|time| !time.is_zero()),
-            bytes_per_second_max: match keys::MAX_RATE.or_default(self.max_rate) {
-                Rate::BytesPerSecond(rate) => NonZeroU64::new(rate),
-                Rate::Auto | Rate::Unlimited => None,
-            },
+            bytes_per_second_max: keys::MAX_RATE
+                .or_default(self.max_rate)
+                .limit()
+                .and_then(NonZeroU64::new),
             snapshot_bytes: self.snapshot_size.filter(|len| *len > 0),
             scratch_dir: self.scratch_dir.clone(),
             no_freeze: !keys::FREEZE.or_default(self.freeze),

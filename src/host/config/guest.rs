@@ -7,22 +7,13 @@
 use std::net::IpAddr;
 
 use twinblk_api::Code;
+use twinblk_policy::guests::exit::Restart;
 
 use super::diagnostic::Findings;
 use super::keys::{GuestConfig, guest as keys};
 use super::reader::{Section, shown};
 use super::rules::path;
 use super::types::QemuConfig;
-
-/// The key `restart`: after which exits a guest is started again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RestartPolicy {
-    /// After a crash of its process.
-    #[default]
-    OnFailure,
-    /// After any exit that no command asked for.
-    Always,
-}
 
 /// Options of `virsh migrate` that are refused, by a part of their name, and what each would do.
 const HARMFUL_OPTIONS: [(&str, &str); 7] = [
@@ -114,7 +105,7 @@ pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Opti
     let guest = GuestConfig::read(&mut section, found);
     let qemu = read_qemu(&mut section, found);
     if let Some(at) = section.value_span("restart")
-        && guest.restart == RestartPolicy::Always
+        && guest.restart == Restart::Always
         && !guest.start_on_failover
     {
         let message = "a guest with on-failover = \"leave\" is never started automatically";

@@ -55,7 +55,7 @@ pub use difference::{
     Difference, UsedTwice, device_used_twice, is_live_cluster_key, is_same_guest,
 };
 pub use failback::{failback_text, parse_failback};
-pub use guest::{MigrationConfig, RestartPolicy, is_ambiguous_domain_name, migration_address};
+pub use guest::{MigrationConfig, is_ambiguous_domain_name, migration_address};
 pub use keys::{
     BackupConfig, Config, DiskConfig, GuestConfig, LogConfig, NetConfig, NotifyConfig,
     QuorumConfig, ResourceConfig, ResyncConfig, VerifyConfig,
@@ -80,7 +80,7 @@ pub use source::{FileKind, SourceFile, SourceSpan};
 pub use subject::{AttributeKind, CertificateSubject, NbdAllow};
 pub use types::{
     DemoteStep, LogTarget, MetricsConfig, NbdConfig, NodeConfig, NodeRole, OnNoQuorum, QemuConfig,
-    Rate, ReplicaPaths, ResyncSnapshot, TimingProfile, Tls, VolumeConfig, WatchdogMode,
+    ReplicaPaths, ResyncSnapshot, TimingProfile, Tls, VolumeConfig, WatchdogMode,
 };
 pub use units::{NAME_LEN_MAX, did_you_mean, duration_text, name_fault, size_text};
 pub use usable::{Earlier, RefusedFile, Usable};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use super::types::Rate;
 use super::units::{duration_text, size_text};
+use twinblk_api::MaxRate;
 
 const SECOND_NANOS: u64 = 1_000_000_000;
 
@@ -211,11 +211,11 @@ fn time_unit(word: &str) -> Result<u64, String> {
 ///
 /// # Errors
 /// A hint for the user.
-pub fn parse_rate(text: &str) -> Result<Rate, String> {
+pub fn parse_rate(text: &str) -> Result<MaxRate, String> {
     let text = text.trim();
     match text.to_lowercase().as_str() {
-        "auto" => return Ok(Rate::Auto),
-        "unlimited" => return Ok(Rate::Unlimited),
+        "auto" => return Ok(MaxRate::Auto),
+        "unlimited" => return Ok(MaxRate::Unlimited),
         _ => {}
     }
     let hint = || "write \"auto\", \"unlimited\" or a rate such as \"250MiB/s\"".to_owned();
@@ -253,7 +253,7 @@ pub fn parse_rate(text: &str) -> Result<Rate, String> {
     };
     match rate {
         0 => Err(hint()),
-        rate => Ok(Rate::BytesPerSecond(rate)),
+        rate => Ok(MaxRate::BytesPerSecond(rate)),
     }
 }
 
@@ -355,11 +355,11 @@ mod tests {
         ] {
             assert_eq!(
                 parse_rate(typed),
-                Ok(Rate::BytesPerSecond(bytes)),
+                Ok(MaxRate::BytesPerSecond(bytes)),
                 "{typed}"
             );
         }
-        assert_eq!(parse_rate("Auto"), Ok(Rate::Auto));
+        assert_eq!(parse_rate("Auto"), Ok(MaxRate::Auto));
         for wrong in ["0B/s", "0", "250", "fast", "1GiB/h", "1bit/s"] {
             assert!(parse_rate(wrong).is_err(), "{wrong}");
         }
@@ -377,7 +377,7 @@ mod tests {
             [1_500_000, 1_500].map(millis)
         );
         assert_eq!(offered(parse_duration, "30"), [30_000, 30].map(millis));
-        let rates = [80_000_000, 10_000_000].map(Rate::BytesPerSecond);
+        let rates = [80_000_000, 10_000_000].map(MaxRate::BytesPerSecond);
         assert_eq!(offered(parse_rate, "80Mb/s"), rates);
     }
 }

@@ -4,13 +4,12 @@
 //! table of keys; their methods are here. A resource's *row* is the single address space that holds all its volumes.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::meta::MetaOptions;
 use replicator::types::{
-    BlockCount, ByteLen, NodeId, ReplicationProtocol, ResourceId, ResyncRate, VolumeId, VolumeRow,
+    BlockCount, ByteLen, NodeId, ReplicationProtocol, ResourceId, VolumeId, VolumeRow,
 };
 use twinblk_api::text::quoted;
 
@@ -109,31 +108,6 @@ impl Tls {
             Self::Required => "required",
             Self::ControlOnly => "control-only",
             Self::Off => "off",
-        }
-    }
-}
-
-/// A rate limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Rate {
-    /// As fast as possible without raising the guests' latency, which is measured.
-    #[default]
-    Auto,
-    /// No limit.
-    Unlimited,
-    /// Bytes per second, never 0.
-    BytesPerSecond(u64),
-}
-
-impl Rate {
-    /// The limit as the engine takes it.
-    pub fn resync_rate(self) -> ResyncRate {
-        match self {
-            Self::Auto => ResyncRate::Auto,
-            Self::Unlimited => ResyncRate::Unlimited,
-            Self::BytesPerSecond(rate) => {
-                NonZeroU64::new(rate).map_or(ResyncRate::Auto, ResyncRate::BytesPerSecond)
-            }
         }
     }
 }

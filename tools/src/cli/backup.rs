@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand};
 use replicator::types::Zone;
 use twinblk_api::unix_seconds;
-use twinblk_host::config::{Rate, duration_text, parse_rate, parse_size, parse_zone};
+use twinblk_host::config::{duration_text, parse_rate, parse_size, parse_zone};
 
 use super::{BackupBoot, OneResource, duration};
 use crate::cli::selector::one_resource;
@@ -249,10 +249,7 @@ pub(super) fn resource_name_or_all(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn rate(text: &str) -> Result<NonZeroU64, String> {
-    let rate = match parse_rate(text)? {
-        Rate::BytesPerSecond(rate) => NonZeroU64::new(rate),
-        Rate::Auto | Rate::Unlimited => None,
-    };
+    let rate = parse_rate(text)?.limit().and_then(NonZeroU64::new);
     rate.ok_or_else(|| {
         "write a rate such as 100MiB/s; without the option there is no limit".to_owned()
     })

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use twinblk_api::MaxRate;
-use twinblk_host::config::Rate;
+use twinblk_host::config::parse_rate;
 
 use super::discard;
 use crate::cli::selector::{Selector, one_resource, whole_resource};
@@ -15,7 +15,7 @@ pub(crate) struct Resync {
     pub(crate) resources: Vec<Selector>,
     /// `auto` or a rate such as 250MiB/s, both slower while guests would notice; or `unlimited`, even if
     /// guests notice
-    #[arg(long, value_name = "RATE", value_parser = max_rate)]
+    #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     pub(crate) max_rate: Option<MaxRate>,
     /// Resync these resources before others, until they are up to date [default without --max-rate]
     #[arg(long)]
@@ -70,12 +70,4 @@ pub(crate) struct InvalidateRemote {
     #[arg(long, value_name = "SIZE", num_args = 0..=1, require_equals = true,
           default_missing_value = "all", value_parser = discard)]
     pub(crate) yes_discard: Option<u64>,
-}
-
-fn max_rate(text: &str) -> Result<MaxRate, String> {
-    twinblk_host::config::parse_rate(text).map(|rate| match rate {
-        Rate::Auto => MaxRate::Auto,
-        Rate::Unlimited => MaxRate::Unlimited,
-        Rate::BytesPerSecond(rate) => MaxRate::BytesPerSecond(rate),
-    })
 }

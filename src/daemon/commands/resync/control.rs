@@ -4,7 +4,6 @@
 //! command waits until the engine's status shows them. A priority is noted in the daemon's shared state, for the
 //! scheduler that limits how many resyncs run in parallel.
 
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 use replicator::engine::{AdminRequest, ResyncOrder, Snapshot};
@@ -67,12 +66,7 @@ pub(crate) fn set_resync_rate(
 ) -> Outcome {
     check_running(local)?;
     let name = local.name();
-    let rate = match max_rate {
-        MaxRate::Auto => Some(ResyncRate::Auto),
-        MaxRate::Unlimited => Some(ResyncRate::Unlimited),
-        MaxRate::BytesPerSecond(rate) => NonZeroU64::new(rate).map(ResyncRate::BytesPerSecond),
-    };
-    let rate = rate.ok_or_else(|| {
+    let rate = max_rate.resync_rate().ok_or_else(|| {
         let what = format!("the speed of resyncs of {name} is not changed");
         let why = "with a rate of 0, a resync would never end; to pause it, use pause-sync";
         Code::BadRequest

@@ -41,7 +41,7 @@ use self::memory::{Measurement, crowded_out, limit_for_all, tenants};
 use self::thaw_pause::pause_at_thaw;
 use self::watched::Watched;
 use super::GUARDIANS;
-use super::exit_log::{ExitLog, restart_of};
+use super::exit_log::ExitLog;
 use super::freezer::Freezer;
 use super::hypervisor::guest_state::StartGuard;
 use super::hypervisor::machine_settings::settings_of;
@@ -392,7 +392,7 @@ impl Supervisor {
         let config = self.daemon.resources().with_id(resource);
         let me = self.daemon.node();
         let name = &one.name;
-        one.guest.set_restart(restart_of(&self.daemon, name));
+        one.guest.set_restart(self.daemon.guest_of(name).restart);
         if one.service.is_none() {
             one.freeze.limit = self.daemon.guest_of(name).freeze_limit;
         }
