@@ -30,6 +30,11 @@ pub struct ProcessStat {
 }
 
 impl ProcessStat {
+    /// Whether the process may be a QEMU, by its name.
+    pub fn may_be_qemu(&self) -> bool {
+        self.name.contains("qemu") || self.name.contains("kvm")
+    }
+
     /// # Errors
     /// If the process is gone or not visible.
     pub fn of(pid: i32) -> io::Result<Self> {
@@ -63,13 +68,15 @@ pub struct OpenFile {
     pub link: PathBuf,
     /// The path under which the process sees the file, or a text such as `socket:[4711]`.
     pub target: PathBuf,
-    fdinfo: PathBuf,
+    /// The number of the descriptor.
+    pub fd: i32,
+    pid: i32,
 }
 
 impl OpenFile {
     /// The text of `/proc/PID/fdinfo/N`; empty if the descriptor has been closed.
     pub fn info(&self) -> String {
-        fs::read_to_string(&self.fdinfo).unwrap_or_default()
+        read(self.pid, &format!("fdinfo/{}", self.fd)).unwrap_or_default()
     }
 }
 
@@ -80,7 +87,8 @@ pub fn open_files(pid: i32) -> io::Result<impl Iterator<Item = OpenFile>> {
         Some(OpenFile {
             link: entry.path(),
             target: fs::read_link(entry.path()).ok()?,
-            fdinfo: path(pid, "fdinfo").join(entry.file_name()),
+            fd: entry.file_name().to_str()?.parse().ok()?,
+            pid,
         })
     }))
 }
@@ -111,6 +119,18 @@ pub fn read(pid: i32, name: &str) -> io::Result<String> {
 pub fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let mut lines = text.lines();
     lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
+}
+
+/// The process's `HOME`. libvirt sets that of a QEMU to the guest's private directory.
+pub fn home_of(pid: i32) -> Option<String> {
+    let environment = read(pid, "environ").ok()?;
+    let mut variables = environment.split('\0');
+    variables.find_map(|variable| Some(variable.strip_prefix("HOME=")?.to_owned()))
+}
+
+/// The signals in the line `name` of a process's `status`, such as `SigPnd`. Bit 0 is signal 1.
+pub fn signal_mask(status: &str, name: &str) -> Option<u64> {
+    u64::from_str_radix(field(status, name)?, 16).ok()
 }
 
 #[cfg(test)]

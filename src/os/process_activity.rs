@@ -36,14 +36,7 @@ impl MainThread {
 
     /// Whether the process is killed or exits. It may stay in the kernel for any time, but runs no more of its program.
     pub fn is_dying(&self) -> bool {
-        let has_kill = |name| {
-            let pending =
-                field(&self.status, name).and_then(|hex| u64::from_str_radix(hex, 16).ok());
-            pending.is_some_and(|mask| mask & (1 << (Signal::SIGKILL as u32 - 1)) != 0)
-        };
-        has_kill("SigPnd")
-            || has_kill("ShdPnd")
-            || ProcessStat::of(self.pid).is_ok_and(|stat| stat.is_ending)
+        has_pending_kill(&self.status) || ProcessStat::of(self.pid).is_ok_and(|stat| stat.is_ending)
     }
 
     /// How often it has slept, plus the clock ticks in which it has computed.
@@ -71,6 +64,13 @@ impl MainThread {
     fn thread_file(&self, name: &str) -> String {
         procfs::read(self.pid, &format!("task/{}/{name}", self.pid)).unwrap_or_default()
     }
+}
+
+/// Whether a SIGKILL waits for the process, or for its main thread, with this `/proc/PID/status`.
+pub fn has_pending_kill(status: &str) -> bool {
+    let kill = 1 << (Signal::SIGKILL as u32 - 1);
+    let has_kill = |name| procfs::signal_mask(status, name).is_some_and(|mask| mask & kill != 0);
+    has_kill("SigPnd") || has_kill("ShdPnd")
 }
 
 fn number(text: &str, name: &str) -> u64 {

@@ -6,6 +6,7 @@
 use std::{fs, io};
 
 use twinblk_host::mounts::{self, MountEntry};
+use twinblk_host::procfs::{self, field};
 use twinblk_policy::guests::freeze::FreezeObstacle;
 
 /// How the files begin through which a device or the kernel works for a guest, without a thread of QEMU.
@@ -43,19 +44,8 @@ pub(super) fn of_process(pid: i32) -> Option<FreezeObstacle> {
 fn in_open_files(pid: i32) -> io::Result<Option<FreezeObstacle>> {
     // libvirt gives each guest a mount namespace.
     let mounts = mounts::read_of(pid)?;
-    let files = fs::read_dir(format!("/proc/{pid}/fd"))?;
-    // A file that cannot be examined has just been closed.
-    Ok(files.flatten().find_map(|file| {
-        let path = fs::read_link(file.path())
-            .ok()
-            .filter(|path| path.is_absolute())?;
-        let info = format!("/proc/{pid}/fdinfo/{}", file.file_name().display());
-        in_file(
-            &path.to_string_lossy(),
-            &fs::read_to_string(info).ok()?,
-            &mounts,
-        )
-    }))
+    let mut files = procfs::open_files(pid)?.filter(|file| file.target.is_absolute());
+    Ok(files.find_map(|file| in_file(&file.target.to_string_lossy(), &file.info(), &mounts)))
 }
 
 /// `info` is the file's text in `/proc/PID/fdinfo`.
@@ -63,14 +53,13 @@ fn in_file(path: &str, info: &str, mounts: &[MountEntry]) -> Option<FreezeObstac
     if DEVICES.iter().any(|device| path.starts_with(device)) {
         return Some(FreezeObstacle::Device(path.to_owned()));
     }
-    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
-    let id: u64 = field("mnt_id:")?.trim().parse().ok()?;
+    let id: u64 = field(info, "mnt_id")?.parse().ok()?;
     let mount = mounts.iter().find(|mount| mount.id == id)?;
     let is_shared = SHARED_FILESYSTEMS
         .iter()
         .any(|kind| mount.fs_type.starts_with(kind));
     // The last octal digit is the access mode.
-    let is_written = !field("flags:")?.ends_with('0');
+    let is_written = !field(info, "flags")?.ends_with('0');
     (is_shared && is_written).then(|| FreezeObstacle::SharedStorage(path.to_owned()))
 }
 

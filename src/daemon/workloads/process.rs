@@ -20,9 +20,10 @@ use twinblk_api::PIVOTED_EXTENSION;
 
 use super::service::RecordFile;
 use crate::state::daemon::Daemon;
-use crate::state::entries;
 use twinblk_host::config::{ResourceConfig, vhost_path};
+use twinblk_host::procfs::{self, OpenFile, field};
 use twinblk_os::guarded::Guarded;
+use twinblk_os::process_activity::{MainThread, has_pending_kill};
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_os::state_file;
 use twinblk_policy::guests::definition::check_disk;
@@ -96,9 +97,8 @@ impl ProcessMatcher {
 
     /// Whether SIGSTOP has stopped the QEMU that was found last.
     pub(super) fn is_stopped(&self) -> bool {
-        let status = |id: ProcessId| fs::read_to_string(format!("/proc/{}/status", id.pid)).ok();
         let is_stopped =
-            |id: &ProcessId| status(*id).is_some_and(|text| text.contains("\nState:\tT"));
+            |id: &ProcessId| MainThread::of(id.pid).and_then(|thread| thread.state()) == Some('T');
         self.last.filter(is_stopped).and_then(hold).is_some()
     }
 
@@ -223,16 +223,15 @@ fn may_use(pid: i32, socket: &Path) -> bool {
     if program.is_ok_and(|program| program.mode() & 0o6000 != 0) {
         return false;
     }
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = procfs::read(pid, "status").unwrap_or_default();
     let ids = |name: &str| -> Vec<u32> {
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let words = line.into_iter().flat_map(str::split_whitespace);
+        let words = field(&status, name).unwrap_or_default().split_whitespace();
         words.filter_map(|id| id.parse().ok()).collect()
     };
     // The first of the four ids is the real one, which belongs to whoever started the process.
     let own = |name: &str| ids(name).first().copied();
-    let user = own("Uid:");
-    let in_group = own("Gid:") == Some(socket.gid()) || ids("Groups:").contains(&socket.gid());
+    let user = own("Uid");
+    let in_group = own("Gid") == Some(socket.gid()) || ids("Groups").contains(&socket.gid());
     let anybody = socket.mode() & 0o006 == 0o006;
     anybody || user == Some(0) || user == Some(socket.uid()) || in_group
 }
@@ -254,7 +253,7 @@ fn qemus(age_max: Duration) -> io::Result<Arc<[ProcessId]>> {
             continue;
         };
         // A process that ends meanwhile is not the one.
-        if let Some(stat) = ProcessStat::of(pid).ok().filter(may_be_qemu) {
+        if let Some(stat) = ProcessStat::of(pid).ok().filter(ProcessStat::may_be_qemu) {
             let start = stat.start;
             found.push(ProcessId { pid, start });
         }
@@ -267,14 +266,15 @@ fn qemus(age_max: Duration) -> io::Result<Arc<[ProcessId]>> {
 /// The QEMU processes that have opened `device`, such as `/dev/nbd0`, or one of its partitions. It may miss those that
 /// were started in the last half minute.
 pub(crate) fn qemus_on_device(device: &str) -> Vec<i32> {
-    let is_device = |path: PathBuf| {
-        let rest = path.to_str().and_then(|path| path.strip_prefix(device));
+    let is_device = |file: OpenFile| {
+        let rest = file
+            .target
+            .to_str()
+            .and_then(|path| path.strip_prefix(device));
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('p'))
     };
-    let has_opened = |pid: &i32| {
-        let mut files = entries(format!("/proc/{pid}/fd").as_ref());
-        files.any(|file| fs::read_link(file).is_ok_and(is_device))
-    };
+    let has_opened =
+        |pid: &i32| procfs::open_files(*pid).is_ok_and(|mut files| files.any(is_device));
     let all = qemus(SCAN_EVERY).unwrap_or_default();
     all.iter().map(|id| id.pid).filter(has_opened).collect()
 }
@@ -285,12 +285,7 @@ pub(super) fn is_qemu(pid: i32) -> bool {
         let tools = ["qemu-io", "qemu-img", "qemu-nbd", "qemu-storage"];
         tools.iter().any(|tool| stat.name.starts_with(tool))
     };
-    ProcessStat::of(pid).is_ok_and(|stat| may_be_qemu(&stat) && !is_tool(&stat))
-}
-
-/// Whether the process may be a QEMU, by the name that the kernel has for it.
-fn may_be_qemu(stat: &ProcessStat) -> bool {
-    stat.name.contains("qemu") || stat.name.contains("kvm")
+    ProcessStat::of(pid).is_ok_and(|stat| stat.may_be_qemu() && !is_tool(&stat))
 }
 
 /// Reads a process's command line from its memory. That waits while the memory is being changed: for ever, if the
@@ -313,19 +308,10 @@ pub(super) fn user_ticks(id: ProcessId) -> io::Result<u64> {
 /// Whether a SIGKILL has reached the process: it is ending, or will end before it runs any more of its own code. That
 /// the signal was sent proves nothing: the first process of a machine or of a container may not get it.
 pub(super) fn is_dying(id: ProcessId) -> io::Result<bool> {
-    /// SIGKILL among the signals of a mask.
-    const KILL: u64 = 1 << 8;
     if ProcessStat::of(id.pid)?.is_ending {
         return Ok(true);
     }
-    let status = fs::read_to_string(format!("/proc/{}/status", id.pid))?;
-    let pending = status.lines().filter_map(|line| {
-        let mask = line
-            .strip_prefix("SigPnd:")
-            .or(line.strip_prefix("ShdPnd:"))?;
-        u64::from_str_radix(mask.trim(), 16).ok()
-    });
-    Ok(pending.fold(0, |all, mask| all | mask) & KILL != 0)
+    Ok(has_pending_kill(&procfs::read(id.pid, "status")?))
 }
 
 /// Start time of a process, in clock ticks since boot.

@@ -28,6 +28,7 @@ use replicator::io::{clock, ptrace, realtime};
 use replicator::types::Instant;
 
 use super::{freeze_obstacle, process};
+use twinblk_host::procfs;
 use twinblk_os::guarded::Guarded;
 use twinblk_os::subprocess::name_process;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
@@ -46,11 +47,8 @@ const PROCESSOR_DELAY: Duration = Duration::from_millis(100);
 
 /// Whether a guardian keeps the process frozen. Never blocks.
 pub(crate) fn is_frozen(pid: i32) -> bool {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let tracer = status
-        .lines()
-        .find_map(|line| line.strip_prefix("TracerPid:"));
-    let tracer = tracer.and_then(|number| number.trim().parse().ok());
+    let status = procfs::read(pid, "status").unwrap_or_default();
+    let tracer = procfs::field(&status, "TracerPid").and_then(|number| number.parse().ok());
     tracer.is_some_and(|tracer| name_of(tracer).trim_ascii_end() == FROZEN.to_bytes())
 }
 

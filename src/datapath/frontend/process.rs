@@ -2,11 +2,11 @@
 //!
 //! Invariant: nothing here waits, although a process may not let its memory be read.
 
-use std::fs;
 use std::sync::{Arc, OnceLock};
 
 use core::fmt;
 
+use twinblk_host::procfs;
 use twinblk_net::forward::ClientKind;
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_os::threads::{WAITER_STACK_LEN, spawn_named};
@@ -60,8 +60,8 @@ impl ClientProcess {
         // On a thread: the kernel reads a command line from the process's memory, and waits while that is being
         // changed.
         let read = move || {
-            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            name_in(&String::from_utf8_lossy(&line)).map(|name| slot.set(name))
+            let line = procfs::read(pid, "cmdline").unwrap_or_default();
+            name_in(&line).map(|name| slot.set(name))
         };
         if program == Program::Guest {
             // Without this thread, messages name only the process id.

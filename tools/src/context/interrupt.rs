@@ -29,8 +29,7 @@ pub(crate) fn exit_on_interrupt() {
 /// Also treats SIGTERM and the end of the terminal like Ctrl-C, except under `nohup`.
 pub(crate) fn exit_on_termination() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    let ignored = twinblk_host::procfs::signal_mask(&status, "SigIgn");
     let mut signals = ctrl_c();
     for signal in [Signal::SIGHUP, Signal::SIGTERM] {
         // A signal that is blocked arrives even if it is ignored.

@@ -2,13 +2,13 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
-use std::{fs, io};
+use std::io;
 
 /// The arguments of the process, separated by NUL. Blocks while the process hangs in the kernel.
 pub(crate) fn read(pid: i32) -> io::Result<String> {
-    match fs::read(format!("/proc/{pid}/cmdline"))? {
+    match twinblk_host::procfs::read(pid, "cmdline")? {
         line if line.is_empty() => Err(io::Error::other("its process has ended")),
-        line => Ok(String::from_utf8_lossy(&line).into_owned()),
+        line => Ok(line),
     }
 }
 

@@ -8,12 +8,12 @@
 //! race, since it needs milliseconds, and the new libvirt some tenths of a second.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::qmp::Monitor;
 use super::running_guest::Control;
 use twinblk_host::libvirt::{Domain, Libvirt};
+use twinblk_host::procfs::home_of;
 use twinblk_os::guarded::Guarded;
 use twinblk_os::subprocess::tied_command;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
@@ -64,10 +64,7 @@ fn has_next_event(domain: &Domain) -> bool {
 
 /// libvirt keeps the socket in the guest's own directory, which is the `HOME` of its QEMU.
 fn monitor_of(pid: i32) -> Option<PathBuf> {
-    let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
-    let environment = String::from_utf8_lossy(&environment);
-    let mut variables = environment.split('\0');
-    let home = variables.find_map(|variable| variable.strip_prefix("HOME="))?;
+    let home = home_of(pid)?;
     home.contains("/domain-")
         .then(|| format!("/proc/{pid}/root{home}/monitor.sock").into())
 }

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::Path;
+use twinblk_host::procfs;
 
 /// Upper limit of the memory that is left for the host itself, which is otherwise a 32nd of its memory.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
@@ -61,7 +62,7 @@ fn free_swap(swaps: &str) -> u64 {
 
 /// The memory of a process that the kernel cannot simply drop. Reading this never waits for the process.
 pub(super) fn used_bytes(pid: i32) -> Option<u64> {
-    used_by(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?)
+    used_by(&procfs::read(pid, "status").ok()?)
 }
 
 fn used_by(status: &str) -> Option<u64> {

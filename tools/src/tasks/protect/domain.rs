@@ -3,10 +3,9 @@
 //! libvirt has two descriptions of a running guest: the live XML, and the definition for its next start. Their disks
 //! may differ, so both are kept, each as text and as a parsed [`Inventory`].
 
-use std::fs;
-
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::libvirt::Libvirt;
+use twinblk_host::procfs::{self, ProcessStat};
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::{Inventory, Source, WritableDisk};
 use twinblk_policy::guests::{DomainState, Ended};
@@ -95,20 +94,12 @@ impl Domain {
             return Vec::new();
         }
         let argument = format!("\0-uuid\0{}\0", self.uuid());
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let found = entries.filter_map(|entry| {
-            let pid = entry.file_name().to_str()?.parse().ok()?;
-            // Reading the command line of a process that hangs would hang, too.
-            let name = fs::read_to_string(entry.path().join("comm")).ok()?;
-            let is_qemu = name.contains("qemu") || name.contains("kvm");
-            let line = is_qemu
-                .then(|| fs::read(entry.path().join("cmdline")))?
-                .ok()?;
-            String::from_utf8_lossy(&line)
-                .contains(&argument)
-                .then_some(pid)
-        });
-        found.collect()
+        // Reading the command line of a process that hangs would hang, too.
+        let qemus =
+            procfs::pids().filter(|pid| ProcessStat::of(*pid).is_ok_and(|stat| stat.may_be_qemu()));
+        let has_uuid =
+            |pid: &i32| procfs::read(*pid, "cmdline").is_ok_and(|line| line.contains(&argument));
+        qemus.filter(has_uuid).collect()
     }
 
     /// Length of a disk in bytes, as the guest sees it.

@@ -4,7 +4,6 @@
 //! libvirt then keeps the source's QEMU for up to 10 s, until the console has gone over to the target. The guest may
 //! continue only after that QEMU has ended. So consoles are disconnected first, and none is handed over.
 
-use std::fs;
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -12,6 +11,7 @@ use std::os::unix::net::UnixStream;
 use crate::workloads::hypervisor::command_line;
 use replicator::io::pidfd::PidFd;
 use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
+use twinblk_host::procfs;
 
 /// libvirt hands over only consoles whose URI says SPICE. Nothing connects to this one.
 const NO_HANDOVER: [&str; 2] = ["--graphicsuri", "vnc://localhost"];
@@ -40,11 +40,9 @@ pub(super) fn without_consoles(pid: i32, arguments: &[String]) -> Vec<String> {
 /// Ends the connections of the SPICE server with these options. QEMU's monitor can do that only if it has a password.
 fn disconnect(pid: i32, server: &str) -> std::io::Result<()> {
     let process = PidFd::open(pid)?;
-    for entry in fs::read_dir(format!("/proc/{pid}/fd"))?.flatten() {
-        let is_socket = fs::read_link(entry.path())
-            .is_ok_and(|link| link.to_string_lossy().starts_with("socket:"));
-        if is_socket && let Ok(number) = entry.file_name().to_string_lossy().parse() {
-            match pidfd_getfd(process.as_fd(), number, PidfdGetfdFlags::empty()) {
+    for file in procfs::open_files(pid)? {
+        if file.target.to_string_lossy().starts_with("socket:") {
+            match pidfd_getfd(process.as_fd(), file.fd, PidfdGetfdFlags::empty()) {
                 // It was closed meanwhile.
                 Err(rustix::io::Errno::BADF) => {}
                 socket => disconnect_client(socket?, server),

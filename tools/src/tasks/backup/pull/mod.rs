@@ -12,10 +12,8 @@ mod disks;
 mod job;
 mod scratch;
 
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -25,6 +23,7 @@ use nix::errno::Errno;
 use twinblk_api::text::quoted;
 use twinblk_api::{Consistency, ErrorReport, Status};
 use twinblk_host::libvirt::Xml;
+use twinblk_host::procfs::home_of;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{rpc, system_error};
 
@@ -88,15 +87,6 @@ impl GuestPath {
     }
 }
 
-/// libvirt makes the guest's private directory QEMU's home.
-fn home_of(pid: i32) -> Option<PathBuf> {
-    let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
-    let home = environment
-        .split(|it| *it == 0)
-        .find_map(|it| it.strip_prefix(b"HOME="))?;
-    Some(OsStr::from_bytes(home).into())
-}
-
 fn no_scratch(resource: &str, dir: &Path, errno: Errno) -> ErrorReport {
     let why = format!(
         "QEMU could not save in {} what the guest overwrites meanwhile: {}",
@@ -149,7 +139,7 @@ impl<'a> Pull<'a> {
                 quoted(domain)
             )));
         }
-        let home = home_of(pid).ok_or_else(|| {
+        let home = home_of(pid).map(PathBuf::from).ok_or_else(|| {
             refused(
                 resource,
                 format!("the directory of the QEMU of {domain} is unknown"),
