@@ -356,6 +356,18 @@ mod tests {
     }
 
     #[test]
+    fn a_guest_whose_name_is_cut_within_a_character_may_use_its_socket() {
+        let dir = TestDir::new("cut-name");
+        let socket = dir.join("web.sock");
+        fs::write(&socket, "").unwrap();
+        let renamed = std::thread::spawn(move || {
+            fs::write("/proc/thread-self/comm", "qemu:buchhalt-ü").unwrap();
+            may_use(nix::unistd::gettid().as_raw(), &socket)
+        });
+        assert!(renamed.join().unwrap());
+    }
+
+    #[test]
     fn a_guest_is_its_name_and_its_disk() {
         let matcher = ProcessMatcher::new("web", Path::new(SOCKET));
         let line = |name: &str, path: &str| {
