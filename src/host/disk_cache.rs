@@ -8,9 +8,10 @@
 //! directory in sysfs.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crate::sysfs::{DEPTH_MAX, attribute, entries, slaves, whole_device};
+use crate::files::entries;
+use crate::sysfs::{DEPTH_MAX, attribute, slaves, whole_device};
 pub use crate::sysfs::{disks_of, place_below, place_of};
 
 /// Mount options with which `fsync` does not flush the disk: those of ext4, btrfs and f2fs, and of overlays.
@@ -50,8 +51,8 @@ pub fn unflushed_below(device: &Path) -> BTreeSet<UnflushedCache> {
 /// Whether the driver of the disk at `place` knows of a cache, whatever the block layer is set to assume.
 pub fn driver_has_cache(place: &Path) -> bool {
     let scsi = entries(&place.join("device/scsi_disk"));
-    let mut places = scsi.iter().map(PathBuf::as_path).chain([place]);
-    let mode = places.find_map(|place| attribute(place, "cache_type"));
+    let mut places = scsi.chain([place.to_owned()]);
+    let mode = places.find_map(|place| attribute(&place, "cache_type"));
     // NVMe has no `cache_type`, but its driver offers FUA exactly if the drive reports a volatile cache.
     let name = place.file_name().unwrap_or_default();
     let is_nvme = name.as_encoded_bytes().starts_with(b"nvme");

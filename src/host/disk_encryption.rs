@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use nix::sys::stat::major;
 
 use crate::disk_users::is_device;
-use crate::files::nearest_existing;
+use crate::files::{entries, nearest_existing};
 use crate::program::Program;
-use crate::sysfs::{DEPTH_MAX, attribute, entries, place_of, slaves, whole_device};
+use crate::sysfs::{DEPTH_MAX, attribute, place_of, slaves, whole_device};
 use crate::wait::Timeout;
 use crate::{lvm, mounts};
 
@@ -143,8 +143,8 @@ fn dataset_of_volume(name: &Path) -> Option<String> {
 /// All devices of the btrfs filesystem that has `member`. Its files have device numbers that belong to no device.
 fn btrfs_devices(sys: &Path, member: &Path) -> Vec<PathBuf> {
     let is_member = |device: &PathBuf| device.file_name() == member.file_name();
-    let filesystems = entries(&sys.join("fs/btrfs")).into_iter();
-    let mut devices = filesystems.map(|dir| entries(&dir.join("devices")));
+    let filesystems = entries(&sys.join("fs/btrfs"));
+    let mut devices = filesystems.map(|dir| Vec::from_iter(entries(&dir.join("devices"))));
     devices
         .find(|members| members.iter().any(is_member))
         .unwrap_or_default()

@@ -4,10 +4,10 @@
 //! no I/O, and asks a [`Candidate`]; [`OfferedDisk`] implements that for a file or block device. An attach and `twinadm
 //! repair-md` both use it, so they judge a disk alike.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
@@ -19,6 +19,7 @@ use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, DeviceIdentity};
 use crate::config::MetaPlace;
 use crate::disk_identity;
 use crate::disk_owner::is_blank;
+use crate::files::{entries, open_with};
 
 /// The samples that the metadata at `meta` record. A page that cannot be read counts as damaged.
 pub fn recorded(superblock: &Superblock, meta: &MetaPlace) -> Evidence {
@@ -75,10 +76,8 @@ impl Candidate for OfferedDisk<'_> {
     }
 
     fn disks_at(&self, location: u32) -> Vec<Self> {
-        let devices = fs::read_dir("/sys/class/block").into_iter().flatten();
-        let paths = devices
-            .flatten()
-            .map(|device| Path::new("/dev").join(device.file_name()));
+        let devices = entries(Path::new("/sys/class/block"));
+        let paths = devices.filter_map(|device| Some(Path::new("/dev").join(device.file_name()?)));
         paths
             .filter(|path| disk_identity::location(path) == Some(location))
             .filter_map(|path| self.in_place_of(&path))
@@ -92,13 +91,7 @@ fn read_page(path: &Path, offset: u64) -> io::Result<PageBytes> {
     struct Aligned(PageBytes);
 
     let mut page = Aligned([0; PAGE_LEN]);
-    let mut read = |flags: OFlag| {
-        let file = File::options()
-            .read(true)
-            .custom_flags(flags.bits())
-            .open(path)?;
-        file.read_exact_at(&mut page.0, offset)
-    };
+    let mut read = |flags| open_with(path, flags)?.read_exact_at(&mut page.0, offset);
     match read(OFlag::O_DIRECT) {
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => read(OFlag::empty())?,
         result => result?,

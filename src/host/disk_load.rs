@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 
 use replicator::types::disk_meter::UNIT_LEN;
 
+use crate::files::entries;
 use crate::mounts;
-use crate::sysfs::{entries, physical_disks, place_of};
+use crate::sysfs::{physical_disks, place_of};
 
 /// Filesystems that use no disk of this host, as far as its kernel knows.
 const DISKLESS: [&str; 6] = ["fuse", "nfs", "cifs", "ceph", "tmpfs", "ramfs"];
@@ -44,7 +45,7 @@ impl Backing {
         // Each subvolume of btrfs has a number of its own, which is not in the table.
         match mount.as_ref().map_or("btrfs", |mount| &mount.fs_type) {
             "btrfs" => {
-                let filesystems = entries(Path::new("/sys/fs/btrfs")).into_iter();
+                let filesystems = entries(Path::new("/sys/fs/btrfs"));
                 Self::Among(disks_below(
                     filesystems.flat_map(|place| entries(&place.join("devices"))),
                 ))
@@ -79,7 +80,7 @@ fn work_of(block: &Path, disk: &str) -> u64 {
                 let name = place.file_name().unwrap_or_default().to_string_lossy();
                 name.starts_with(&begin) && name.ends_with(&end)
             };
-            entries(block)
+            Vec::from_iter(entries(block))
                 .iter()
                 .filter(is_path)
                 .map(|path| counted(path))

@@ -1,4 +1,4 @@
-//! Atomic and durable changes of files and directories, and probes of their filesystem.
+//! Atomic and durable changes of files and directories, the usual ways to open them, and probes of their filesystem.
 //!
 //! Invariant: after a crash at any moment, a replaced file has its old content or its new one.
 
@@ -244,6 +244,40 @@ pub fn unnamed(directory: &Path) -> io::Result<File> {
     options.read(true).write(true).mode(0o600);
     options.custom_flags(OFlag::O_TMPFILE.bits());
     options.open(nearest_existing(directory))
+}
+
+/// Creates a file that only its owner can read or write. Fails if the path exists.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create_new(true).mode(0o600);
+    options.open(path)
+}
+
+/// Opens a file that serves only as a lock, and creates it for its owner alone if it is missing.
+pub fn open_lock(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    options.open(path)
+}
+
+/// Opens a file or device for reading, with these further flags.
+pub fn open_with(path: &Path, flags: OFlag) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).custom_flags(flags.bits()).open(path)
+}
+
+/// Opens a file or device for reading past the page cache, if its filesystem allows that.
+pub fn open_direct(path: &Path) -> io::Result<File> {
+    match open_with(path, OFlag::O_DIRECT) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => File::open(path),
+        opened => opened,
+    }
+}
+
+/// The paths in a directory; none if it cannot be read.
+pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
 }
 
 #[cfg(test)]

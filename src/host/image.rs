@@ -1,17 +1,17 @@
 //! Reads the disk or snapshot of a volume in chunks, past the page cache, and finds its holes.
 
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
 use nix::sys::statfs::{FsType, fstatfs};
 use nix::unistd::{Whence, lseek};
 
 use super::lvm::thin::ThinVolume;
+use crate::files::open_direct;
 
 /// The unit in which copies of a volume are read and compared.
 pub const CHUNK_LEN: usize = 1 << 20;
@@ -36,17 +36,9 @@ pub struct RawImage {
 impl RawImage {
     /// Opens the first `size` bytes for reading.
     pub fn open(path: &Path, size: u64) -> io::Result<Self> {
-        let direct = File::options()
-            .read(true)
-            .custom_flags(OFlag::O_DIRECT.bits())
-            .open(path);
-        let file = match direct {
-            Err(error) if error.kind() == ErrorKind::InvalidInput => File::open(path),
-            opened => opened,
-        }?;
         Ok(Self {
             path: path.to_owned(),
-            file,
+            file: open_direct(path)?,
             size,
             buffer: vec![0; CHUNK_LEN + ALIGNMENT],
         })

@@ -51,7 +51,7 @@ pub mod qemu_disks;
 pub mod rpc;
 pub mod snapshot;
 pub mod storage_hazards;
-mod sysfs;
+pub mod sysfs;
 pub mod system_error;
 pub mod voter_store;
 pub mod wait;

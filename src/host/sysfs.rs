@@ -3,6 +3,7 @@
 //! A device's *place* is its directory in sysfs. A stacked device, such as a logical volume or an array, lists the
 //! devices directly below it in `slaves/`. A partition is a subdirectory of its disk.
 
+use crate::files::entries;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::stat::{major, minor};
 
 /// Limit of the recursion through stacked devices; more than any real setup has.
-pub(crate) const DEPTH_MAX: usize = 16;
+pub const DEPTH_MAX: usize = 16;
 
 /// The place of the block device with this device number.
 pub fn place_of(device: u64) -> PathBuf {
@@ -52,18 +53,12 @@ pub(crate) fn physical_disks(place: &Path, depth: usize) -> Vec<String> {
 }
 
 /// The places of the devices directly below a stacked device.
-pub(crate) fn slaves(place: &Path) -> Vec<PathBuf> {
-    entries(&place.join("slaves"))
-}
-
-/// The paths in a directory; empty if it cannot be read.
-pub(crate) fn entries(directory: &Path) -> Vec<PathBuf> {
-    let all = fs::read_dir(directory).into_iter().flatten().flatten();
-    all.map(|entry| entry.path()).collect()
+pub fn slaves(place: &Path) -> Vec<PathBuf> {
+    entries(&place.join("slaves")).collect()
 }
 
 /// The place of the whole disk if `place` is a partition, or else of the device itself, with links resolved.
-pub(crate) fn whole_device(place: &Path) -> Option<PathBuf> {
+pub fn whole_device(place: &Path) -> Option<PathBuf> {
     let mut place = fs::canonicalize(place).ok()?;
     if place.join("partition").exists() {
         place.pop();
@@ -72,6 +67,6 @@ pub(crate) fn whole_device(place: &Path) -> Option<PathBuf> {
 }
 
 /// The value of the attribute `name`, without its newline.
-pub(crate) fn attribute(place: &Path, name: &str) -> Option<String> {
+pub fn attribute(place: &Path, name: &str) -> Option<String> {
     Some(fs::read_to_string(place.join(name)).ok()?.trim().to_owned())
 }

@@ -18,6 +18,7 @@ use std::{fs, io};
 
 use replicator::io::clock;
 use replicator::types::VolumeId;
+use twinblk_host::files::entries;
 
 use super::nbd_driver::Driver;
 
@@ -36,11 +37,10 @@ pub fn stable_path(resource: &str, volume: VolumeId) -> PathBuf {
 
 /// The devices of the daemon with this run directory. One that has failed is there until its last user closes it.
 pub fn all(run_dir: &Path) -> Vec<Device> {
-    let entries = fs::read_dir(SYS_BLOCK).into_iter().flatten().flatten();
-    let devices = entries.filter_map(|entry| {
-        let name = entry.file_name();
+    let devices = entries(Path::new(SYS_BLOCK)).filter_map(|entry| {
+        let name = entry.file_name()?;
         let index = name.to_str()?.strip_prefix("nbd")?.parse().ok()?;
-        let backend = fs::read_to_string(entry.path().join("backend")).ok()?;
+        let backend = fs::read_to_string(entry.join("backend")).ok()?;
         Device::parse(run_dir, index, backend.trim_end())
     });
     devices.collect()
@@ -159,11 +159,9 @@ impl Device {
 
     /// The nodes of the device and of its partitions.
     pub fn nodes(&self) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.attribute("")).into_iter().flatten();
-        let partitions = entries
-            .flatten()
-            .filter(|entry| entry.path().join("partition").exists())
-            .map(|entry| Path::new("/dev").join(entry.file_name()));
+        let partitions = entries(&self.attribute(""))
+            .filter(|entry| entry.join("partition").exists())
+            .filter_map(|entry| Some(Path::new("/dev").join(entry.file_name()?)));
         [self.node()].into_iter().chain(partitions).collect()
     }
 

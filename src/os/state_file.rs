@@ -10,6 +10,7 @@
 //! Invariants: after a crash at any moment a file has its old text or its new one. An unreadable file never reads as a
 //! missing one.
 
+use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -18,6 +19,7 @@ use nix::errno::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use twinblk_host::files;
+use twinblk_host::files::entries;
 pub use twinblk_host::files::replace_volatile;
 
 /// Longest file in bytes. The largest record has a guest's UEFI variables and TPM state.
@@ -296,14 +298,9 @@ fn is_media_error(error: &io::Error) -> bool {
 
 /// The files that [`OnDamage::SetAside`] has kept, by name.
 pub fn set_aside(state_dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(state_dir).into_iter().flatten().flatten();
-    let kept = entries.filter(|entry| {
-        entry
-            .file_name()
-            .to_string_lossy()
-            .starts_with(SET_ASIDE_PREFIX)
-    });
-    let mut paths = Vec::from_iter(kept.map(|entry| entry.path()));
+    let is_kept = |name: &OsStr| name.to_string_lossy().starts_with(SET_ASIDE_PREFIX);
+    let kept = entries(state_dir).filter(|path| path.file_name().is_some_and(is_kept));
+    let mut paths = Vec::from_iter(kept);
     paths.sort();
     paths
 }

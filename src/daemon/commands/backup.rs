@@ -13,8 +13,8 @@ mod log;
 pub(crate) mod offsite;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use replicator::io::clock;
 use twinblk_api::{BackupEvent, ErrorReport, Problem, Verb};
@@ -27,6 +27,7 @@ use crate::peer::relay::PeerClient;
 use crate::report::state_files::unreadable;
 use crate::state::daemon::Daemon;
 use twinblk_host::config::Schedule;
+use twinblk_host::files::entries;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::system_error;
 use twinblk_os::guarded::Guarded;
@@ -158,8 +159,7 @@ pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
 
 /// The resources that have a file.
 fn resources_with_backup_files(daemon: &Daemon) -> BTreeSet<String> {
-    let files = fs::read_dir(dir(daemon)).into_iter().flatten().flatten();
-    let names = files.filter_map(|it| Some(it.path().file_stem()?.to_str()?.to_owned()));
+    let names = entries(&dir(daemon)).filter_map(|it| Some(it.file_stem()?.to_str()?.to_owned()));
     names
         .filter(|it| daemon.resources().named(it).is_some())
         .collect()

@@ -5,7 +5,7 @@
 //! of its Primary and in-sync replicas. Views name the data nodes by place, first or second in the sort order of their
 //! names. The real start calls these functions, and a rehearsal of a start uses the variants that only check.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
@@ -22,7 +22,7 @@ use twinblk_api::{Code, ErrorReport};
 use super::restart_changes::swapped_node_harm;
 use crate::report::errors::directory_refusal;
 use twinblk_host::config::{Config, LogConfig, parse_log_level};
-use twinblk_host::files::nearest_existing;
+use twinblk_host::files::{nearest_existing, open_lock};
 use twinblk_host::system_error;
 use twinblk_host::voter_store::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore};
 use twinblk_host::wait::{Timeout, Wait};
@@ -155,12 +155,7 @@ pub(super) fn probe_dir(dir: &Path) -> io::Result<()> {
 }
 
 pub(super) fn open_run_lock(dir: &Path) -> io::Result<File> {
-    OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(dir.join("lock"))
+    open_lock(&dir.join("lock"))
 }
 
 /// Removes the NBD sockets that a killed daemon left behind: clients of a resource that is not up again would find

@@ -8,7 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use super::permissions::{QemuAccess, copy_owner_and_mode, create_directories, is
 use crate::peer::relay::PeerClient;
 use crate::report::outcome::{Outcome, done};
 use crate::report::progress::Progress;
-use twinblk_host::files::{check_not_wider, free_bytes};
+use twinblk_host::files::{check_not_wider, create_private, free_bytes};
 use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
 use twinblk_net::request::Answers;
@@ -114,11 +114,7 @@ pub(super) fn fetch(
     let mut wire = peers
         .open(&rpc::stream(Verb::Readiness(step)))
         .map_err(|error| refused(error.into()))?;
-    let file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&partial)?;
+    let file = create_private(&partial)?;
     let copied = check_not_wider(&file, source.mode).and_then(|()| {
         receive(&mut wire, &file, len, progress)?;
         expect_answer(&mut wire)?;

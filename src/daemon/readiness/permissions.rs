@@ -13,7 +13,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::{Group, User};
 use rustix::fs::XattrFlags;
 use twinblk_api::GuestFile;
-use twinblk_host::files::{check_not_wider, sync_parent};
+use twinblk_host::files::{check_not_wider, open_with, sync_parent};
 
 const ACL: &str = "system.posix_acl_access";
 const DEFAULT_ACL: &str = "system.posix_acl_default";
@@ -170,10 +170,7 @@ pub(super) fn create_directories(
         };
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
-        let made = File::options()
-            .read(true)
-            .custom_flags(flags.bits())
-            .open(path)?;
+        let made = open_with(path, flags)?;
         copy_owner_and_mode(&made, original.unwrap_or(&passage), is_exposed, qemu)
             // Remove it on failure, or the next attempt would accept it with the wrong permissions.
             .inspect_err(|_| drop(fs::remove_dir(path)))?;

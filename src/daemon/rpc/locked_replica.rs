@@ -3,8 +3,6 @@
 //! QEMU's locks belong to the device node, and libvirt gives each QEMU a `/dev` of its own. So a guest that is defined
 //! with a replica's logical volume would not see them, and would write past twinblk. The hook runs in the host's `/dev`.
 
-use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use nix::fcntl::OFlag;
@@ -13,6 +11,7 @@ use twinblk_api::{Code, ErrorReport};
 
 use twinblk_host::config::{self, Earlier, ResourceConfig};
 use twinblk_host::disk_users::is_same;
+use twinblk_host::files::open_with;
 use twinblk_policy::guests::definition::disks_needed;
 
 /// The refusal to start `domain`, if a disk of its `definition` is locked and belongs to a resource.
@@ -37,9 +36,7 @@ pub(super) fn refusal(config_dir: &Path, domain: &str, definition: &str) -> Opti
 
 fn is_locked(disk: &Path) -> bool {
     // Without `O_NONBLOCK`, a FIFO would wait for a writer, and an optical drive would close its tray.
-    let flags = OFlag::O_NONBLOCK.bits();
-    let file = File::options().read(true).custom_flags(flags).open(disk);
-    file.is_ok_and(|file| has_other_writer(&file))
+    open_with(disk, OFlag::O_NONBLOCK).is_ok_and(|file| has_other_writer(&file))
 }
 
 /// The hook does not know which node it runs on, so the paths of both count.

@@ -3,15 +3,14 @@
 //! The old program opens each disk once more, only to lock it, and the new one inherits these descriptors. An older
 //! program closes them at its start, like everything else that is no listening socket.
 
-use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use nix::fcntl::OFlag;
 use replicator::io::qemu_lock;
 
 use crate::state::daemon::Daemon;
+use twinblk_host::files::open_with;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_os::listeners::DISK_LOCK;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
@@ -32,9 +31,7 @@ pub(super) fn take(daemon: &Daemon) -> Vec<(String, OwnedFd)> {
 
 fn lock(path: &Path) -> Option<OwnedFd> {
     // Without `O_NONBLOCK`, a FIFO in place of the disk would wait for a writer.
-    let flags = OFlag::O_NONBLOCK.bits();
-    let file = File::options().read(true).custom_flags(flags).open(path);
-    let file = file.ok()?;
+    let file = open_with(path, OFlag::O_NONBLOCK).ok()?;
     qemu_lock::deny_writers(&file).ok()?;
     Some(file.into())
 }

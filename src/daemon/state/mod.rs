@@ -41,14 +41,7 @@ pub(crate) mod tasks;
 pub(crate) mod times;
 pub(crate) mod workload_handle;
 
-use std::fs;
-use std::path::{Path, PathBuf};
-
-/// The paths in a directory; none if it cannot be read.
-pub(crate) fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path())
-}
+pub(crate) use twinblk_host::files::entries;
 
 /// The lines of a state file after the first one. `None` if that is not `head`, or if the last line is cut off.
 fn lines_after<'a>(head: &str, text: &'a str) -> Option<impl Iterator<Item = &'a str>> {

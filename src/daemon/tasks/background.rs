@@ -23,6 +23,7 @@ use super::cancel::{Cause, cancel};
 use super::{TaskContext, store, text, worker};
 use crate::report::progress::Progress;
 use crate::state::daemon::Daemon;
+use twinblk_host::files::entries;
 use twinblk_host::wait::Timeout;
 use twinblk_host::{files, rpc};
 use twinblk_net::request::{Answers, Asker};
@@ -180,10 +181,7 @@ impl Tasks {
 
     /// The oldest comes first.
     pub(super) fn all(&self) -> Vec<TaskRecord> {
-        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        let records = entries
-            .map(|it| it.path())
-            .filter(|it| it.extension().is_some_and(|it| it == "json"));
+        let records = entries(&self.0).filter(|it| it.extension().is_some_and(|it| it == "json"));
         let mut all: Vec<_> = records
             .filter_map(|path| Some(self.with_state(read(&path)?)))
             .collect();

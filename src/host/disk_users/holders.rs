@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use super::lvm_filter::lvm_filter_step;
 use crate::disk_identity::split_lvm_uuid;
-use crate::sysfs::{attribute, block_device, entries};
+use crate::files::entries;
+use crate::sysfs::{attribute, block_device};
 
 /// A volume group that is active on a disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,8 +33,7 @@ impl Holders {
     }
 
     fn below(dir: &Path) -> Self {
-        let partitions = entries(dir).into_iter();
-        let partitions = partitions.filter(|dir| dir.join("partition").exists());
+        let partitions = entries(dir).filter(|dir| dir.join("partition").exists());
         let all = partitions.chain([dir.to_owned()]);
         let mut found = Self::default();
         for holder in all.flat_map(|dir| entries(&dir.join("holders"))) {

@@ -5,12 +5,12 @@
 
 use std::fs::{File, Permissions};
 use std::io;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use rustix::fs::{IFlags, copy_file_range, ioctl_ficlone, ioctl_getflags, ioctl_setflags};
 
-use crate::files::sync_parent;
+use crate::files::{create_private, sync_parent};
 
 /// Bytes that are cloned at once while the guest writes: at most 4,096 extents.
 const STAGE_LEN: usize = 16 << 20;
@@ -20,12 +20,7 @@ const NO_COMPRESSION: IFlags = IFlags::from_bits_retain(0x400);
 
 /// Creates `snapshot` as an inconsistent clone of `disk`.
 pub(super) fn stage(disk: &Path, snapshot: &Path) -> io::Result<()> {
-    let mut options = File::options();
-    let copy = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(snapshot)?;
+    let copy = create_private(snapshot)?;
     let disk = File::open(disk)?;
     match_nocow(&disk, &copy)?;
     while copy_file_range(&disk, None, &copy, None, STAGE_LEN)? > 0 {}

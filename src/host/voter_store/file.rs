@@ -25,7 +25,7 @@ use super::layout::{self, ENTRY_LEN, SECTOR_LEN};
 use super::origin;
 use super::record::{BadField, NodeRecord};
 use crate::bad_sectors::read_by;
-use crate::files::replace_private;
+use crate::files::{open_lock, replace_private};
 use crate::identity::files::DAEMONS_LOCK;
 use crate::input_file;
 use twinblk_quorum::controller::{CodecError, VoterRecord};
@@ -639,13 +639,7 @@ fn load_own(
 
 fn lock_dir(dir: &Path) -> Result<Flock<File>, OpenStoreError> {
     let path = dir.join(DAEMONS_LOCK);
-    let file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(&path)
-        .map_err(system_error(&path))?;
+    let file = open_lock(&path).map_err(system_error(&path))?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
         nix::errno::Errno::EWOULDBLOCK => OpenStoreError::Locked {
             dir: dir.to_owned(),

@@ -12,6 +12,7 @@ use std::{fmt, thread};
 
 use nix::fcntl::OFlag;
 use replicator::types::{Histogram, SplitMix64};
+use twinblk_host::files::open_with;
 
 use crate::context::clock::now;
 
@@ -121,11 +122,7 @@ impl Target {
     /// Opens an existing path for reading only; if there is none, creates a file of `size` bytes.
     pub(crate) fn open(path: &Path, size: u64) -> io::Result<Self> {
         let direct = OFlag::O_DIRECT.bits();
-        let existing = OpenOptions::new()
-            .read(true)
-            .custom_flags(direct)
-            .open(path);
-        match existing {
+        match open_with(path, OFlag::O_DIRECT) {
             Ok(mut file) => {
                 let len = file.seek(SeekFrom::End(0))?;
                 if len < FILL_LEN as u64 {

@@ -3,14 +3,13 @@
 //! Most of it is output of `twinadm` itself. The program is run once for each *piece*, a file of the bundle, so that a
 //! failure or a hang costs only that piece. [`scrub`] removes secrets from every piece before it is packed.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::json;
 use twinblk_api::{ErrorReport, ResourceStatus, Status, exit, rfc3339_seconds};
+use twinblk_host::files::{create_private, entries};
 use twinblk_host::program::{Program, ProgramError};
 use twinblk_host::wait::Timeout;
 use twinblk_host::{rpc, system_error};
@@ -77,7 +76,7 @@ pub(crate) fn bundle(context: &Context, file: Option<&Path>) -> Result<u8, Failu
     let target = file.map_or_else(|| PathBuf::from(format!("{name}.tar")), Path::to_owned);
     let written = match target.to_str() {
         Some("-") => pack(io::stdout().lock(), &name, &pieces),
-        _ => create(&target).and_then(|file| pack(file, &name, &pieces)),
+        _ => create_private(&target).and_then(|file| pack(file, &name, &pieces)),
     };
     written.map_err(|error| unwritable(&target, &error))?;
     if target.as_os_str() != "-" {
@@ -163,13 +162,7 @@ const CONFIG_LEN_MAX: u64 = 4 << 20;
 
 /// The configuration's own files, and nothing else of that directory.
 fn config_files(dir: &Path) -> Vec<Piece> {
-    let more = fs::read_dir(dir.join("resources.d"));
-    let mut more: Vec<PathBuf> = more
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .collect();
+    let mut more = Vec::from_iter(entries(&dir.join("resources.d")));
     more.retain(|path| path.extension().is_some_and(|it| it == "toml"));
     more.sort();
     let all = std::iter::once(dir.join("twinblk.toml")).chain(more);
@@ -185,15 +178,6 @@ fn config_files(dir: &Path) -> Vec<Piece> {
         })
     });
     read.collect()
-}
-
-/// Creates a file that only its owner can read.
-fn create(path: &Path) -> io::Result<fs::File> {
-    OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
 }
 
 /// Writes the scrubbed pieces as a tar archive, below the directory `name`.

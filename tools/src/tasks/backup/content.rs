@@ -9,12 +9,12 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nix::fcntl::OFlag;
 use twinblk_api::{Code, ErrorReport};
+use twinblk_host::files::open_direct;
 use twinblk_host::{image, system_error};
 
 use super::copy::Content;
@@ -33,15 +33,8 @@ pub(super) struct Disk {
 impl Disk {
     /// Opens it past the page cache, whose readahead would also read what has not changed.
     pub(super) fn open(path: &Path, delta: Option<Delta>) -> Result<Self> {
-        let direct = File::options()
-            .read(true)
-            .custom_flags(OFlag::O_DIRECT.bits())
-            .open(path);
-        let file = direct
-            .or_else(|_| File::open(path))
-            .map_err(unreadable(path))?;
         Ok(Self {
-            file,
+            file: open_direct(path).map_err(unreadable(path))?,
             path: path.to_owned(),
             delta,
         })

@@ -9,15 +9,13 @@
 pub(crate) mod fitness;
 mod plan;
 
-use std::fs::OpenOptions;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use serde_json::json;
 use twinblk_api::text::quoted;
 use twinblk_api::{ErrorReport, ResourceStatus, TaskKind, TaskRecord, TaskState, exit};
 use twinblk_host::config::Config;
-use twinblk_host::files::{make_private, sync_parent};
+use twinblk_host::files::{create_private, make_private, sync_parent};
 use twinblk_policy::guests::definition::Backing;
 
 use self::fitness::{
@@ -283,9 +281,7 @@ fn copy_out(
 
 /// Creates a sparse file that only its owner can read. Fails if the path exists.
 fn create_image(path: &Path, len: u64) -> std::io::Result<()> {
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create_new(true).mode(0o600).open(path);
-    file?.set_len(len)?;
+    create_private(path)?.set_len(len)?;
     sync_parent(path)
 }
 

@@ -6,22 +6,19 @@
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use twinblk_host::config::Config;
-use twinblk_host::disk_cache::place_of;
 use twinblk_host::interfaces::{card_speed, cards, interface_with};
 use twinblk_host::libvirt::Libvirt;
+use twinblk_host::sysfs::{DEPTH_MAX, place_of, slaves, whole_device};
 use twinblk_host::wait::Timeout;
 use twinblk_host::{mounts, rpc};
 
 use crate::client;
 use crate::context::Context;
-
-/// Bounds the descent through stacked block devices.
-const DEPTH_MAX: usize = 16;
 
 /// sysfs counts sectors of this size, whatever the disk's own are.
 const SECTOR_LEN: u64 = 512;
@@ -166,16 +163,14 @@ impl Hardware {
 
     /// Adds the layers and the physical disks below the block device at `sysfs_dir`, recursively.
     fn add_disks(&mut self, sysfs_dir: &Path, depth: usize) {
-        let Ok(mut sysfs_dir) = fs::canonicalize(sysfs_dir) else {
+        let Some(sysfs_dir) = whole_device(sysfs_dir) else {
             return;
         };
-        if sysfs_dir.join("partition").exists() {
-            sysfs_dir.pop();
-        }
         if let Some(layer) = layer(&sysfs_dir) {
             self.add_layer(layer);
         }
-        let below = entries(&sysfs_dir.join("slaves"));
+        let mut below = slaves(&sysfs_dir);
+        below.sort();
         for lower in below.iter().filter(|_| depth < DEPTH_MAX) {
             self.add_disks(lower, depth + 1);
         }
@@ -271,13 +266,6 @@ fn name_of(path: &Path) -> String {
         .unwrap_or_default()
         .to_string_lossy()
         .into_owned()
-}
-
-fn entries(directory: &Path) -> Vec<PathBuf> {
-    let all = fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut all: Vec<_> = all.map(|entry| entry.path()).collect();
-    all.sort();
-    all
 }
 
 #[cfg(test)]

@@ -10,11 +10,9 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use nix::fcntl::OFlag;
 use replicator::meta::MetaOptions;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -332,15 +330,6 @@ pub(super) fn socket(context: &Context) -> Result<PathBuf, ErrorReport> {
     let export = status(context)?.volumes.first().and_then(export_of);
     let (socket, _) = export.ok_or_else(|| missing("the export of the scratch volume"))?;
     Ok(socket.into())
-}
-
-/// Opens a replica's disk for reading past the page cache, if its filesystem allows that.
-pub(super) fn open_direct(path: &Path) -> io::Result<File> {
-    let flags = OFlag::O_DIRECT.bits();
-    match File::options().read(true).custom_flags(flags).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => File::open(path),
-        opened => opened,
-    }
 }
 
 /// This host's directory for the files of the stages. The cleanup removes it.

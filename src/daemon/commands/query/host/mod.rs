@@ -30,7 +30,7 @@ use crate::workloads::memory::guest_memory;
 use twinblk_host::config::ReplicaPaths;
 use twinblk_host::disk_cache::{disks_of, driver_has_cache};
 use twinblk_host::disk_users::Holders;
-use twinblk_host::files::free_bytes;
+use twinblk_host::files::{entries, free_bytes};
 use twinblk_host::interfaces::interface_with;
 use twinblk_host::libvirt::Xml;
 use twinblk_host::lvm::space::thin_pools_below;
@@ -212,10 +212,8 @@ fn read_trimmed(path: impl AsRef<Path>) -> Option<String> {
 
 /// Hardware addresses of all network interfaces, each once.
 fn cards(sys: &Path) -> Vec<String> {
-    let all = fs::read_dir(sys.join("class/net"));
-    let all = all.into_iter().flatten().flatten();
-    let cards: BTreeSet<_> = all
-        .filter_map(|it| read_trimmed(it.path().join("address")))
+    let cards: BTreeSet<_> = entries(&sys.join("class/net"))
+        .filter_map(|it| read_trimmed(it.join("address")))
         .filter(|it| !it.is_empty())
         .collect();
     cards.into_iter().collect()

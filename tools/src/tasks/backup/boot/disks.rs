@@ -6,12 +6,12 @@
 //! chain; or a full raw *copy*. A *prune* is the deletion or merging of old backups.
 
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, lchown};
-use std::path::Path;
+use std::os::unix::fs::{FileExt, PermissionsExt, lchown};
 
 use rustix::process::{FlockType, Signal, fcntl_getlk, kill_process};
 use serde_json::json;
 use twinblk_api::Code;
+use twinblk_host::files::create_private;
 use twinblk_host::program::{Output, Program, ProgramError};
 use twinblk_host::wait::Timeout;
 
@@ -26,7 +26,7 @@ use crate::tasks::backup::verifier::Advance;
 /// Creates an empty qcow2 overlay whose backing file is the NBD socket of [`serve`].
 pub(super) fn create_overlay(instance: &Instance<'_>, volume: &VolumeRecord) -> Result<()> {
     let path = instance.disk(true, volume.volume);
-    let file = create_private(&path)?;
+    let file = create_private(&path).map_err(unusable(&path))?;
     let server = json!({ "type": "unix", "path": instance.file(volume.volume, "sock") });
     let backing = json!({ "file": { "driver": "nbd", "server": server } });
     run("qemu-img", |it| {
@@ -46,7 +46,7 @@ pub(super) fn create_copy(
     advance: Advance<'_>,
 ) -> Result<()> {
     let path = instance.disk(false, volume.volume);
-    let file = create_private(&path)?;
+    let file = create_private(&path).map_err(unusable(&path))?;
     file.set_len(volume.size_bytes).map_err(unusable(&path))?;
     let chain = Chain::open(&backup.dir, backup.manifest.number, volume)?;
     chain.read_all(|cluster, data| {
@@ -95,15 +95,6 @@ pub(super) fn stop_serving(instance: &Instance<'_>, volume: u16) {
     }
     fs::remove_file(pid_file).ok();
     fs::remove_file(socket).ok();
-}
-
-fn create_private(path: &Path) -> Result<File> {
-    File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(unusable(path))
 }
 
 fn run(tool: &str, arguments: impl FnOnce(Program) -> Program) -> Result<()> {

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use twinblk_api::{Code, ErrorReport};
+use twinblk_host::files::open_direct;
 use twinblk_host::image::{CHUNK_LEN, RawImage};
 use twinblk_host::system_error;
 use twinblk_host::wait::sleep;
@@ -20,7 +21,7 @@ use crate::client::bench::load::Buffer;
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::context::clock::now;
-use crate::tasks::qualify::scratch::{NAME, open_direct};
+use crate::tasks::qualify::scratch::NAME;
 
 /// The resolution of a measured pause.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use twinblk_api::Code;
 use twinblk_host::bad_sectors;
 use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::files::open_direct;
 use twinblk_host::voter_store::VoterStore;
 
 use super::super::probe::to_value;
@@ -117,7 +118,7 @@ fn durable_vote(state_dir: &Path, config: &Config, node: NodeId) -> Result<Optio
 fn missing_records(resource: &ResourceConfig, node: NodeId, records: &Records) -> io::Result<u64> {
     let volume = resource.volumes.first().ok_or(io::ErrorKind::NotFound)?;
     // After a boot even the page cache has nothing but what it has read from the disk.
-    let disk = scratch::open_direct(&volume.replica(node).disk)?;
+    let disk = open_direct(&volume.replica(node).disk)?;
     // An unreadable sector costs only its own record.
     records.count_missing(|buffer, offset| bad_sectors::read(&disk, buffer, offset))
 }

@@ -3,10 +3,10 @@
 //!
 //! Invariant: after a crash at any moment the area holds no replica, the complete old one, or the complete new one.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use nix::errno::Errno;
@@ -15,7 +15,7 @@ use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{FormatPlan, NewReplica, PAGE_LEN, Superblock, format};
 use replicator::types::{ByteOffset, DeviceIdentity, ReplicaId};
 use twinblk_api::{Code, ErrorReport};
-use twinblk_host::files::sync_parent;
+use twinblk_host::files::{create_private, sync_parent};
 use twinblk_host::meta_area::MetaArea;
 
 use super::decide::{Recipe, Wanted};
@@ -69,16 +69,10 @@ fn superblock(wanted: &Wanted, recipe: &Recipe, replica: ReplicaId) -> Superbloc
 /// Creates the metadata file, and removes it again if writing fails.
 fn write_new(path: &Path, recipe: &Recipe, plan: &FormatPlan) -> Result<(), ErrorReport> {
     let failed = |error: io::Error| failed(path, &error);
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => no_directory(path),
-            _ => failed(error),
-        })?;
+    let file = create_private(path).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => no_directory(path),
+        _ => failed(error),
+    })?;
     let file = MetaArea::locked(lock(file, path)?, ByteOffset(0));
     let written = reserve(file.file(), recipe.needed.0).and_then(|()| {
         file.sync_all()?;

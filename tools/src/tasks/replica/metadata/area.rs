@@ -1,9 +1,8 @@
 //! Reads a replica's metadata area (the file or device range with its superblocks, activity log and bitmap) without
 //! changing it or keeping a lock. So it also works while the daemon has the replica attached, as for `dump-md`.
 
-use std::fs::OpenOptions;
 use std::io;
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -12,6 +11,7 @@ use replicator::meta::{Inspection, Inspector};
 use twinblk_api::{Code, ErrorReport};
 pub(crate) use twinblk_host::bad_sectors::read;
 use twinblk_host::config::MetaPlace;
+use twinblk_host::files::open_with;
 use twinblk_host::meta_area::MetaArea;
 
 use crate::tasks::replica::create_md::{failed, is_device};
@@ -42,11 +42,7 @@ impl Area {
         };
         check_kind(path, &std::fs::metadata(path).map_err(|e| refuse(&e))?)?;
         // If it was replaced by a pipe since the check, opening it must not wait.
-        let file = OpenOptions::new()
-            .read(true)
-            .custom_flags(OFlag::O_NONBLOCK.bits())
-            .open(path)
-            .map_err(|error| refuse(&error))?;
+        let file = open_with(path, OFlag::O_NONBLOCK).map_err(|error| refuse(&error))?;
         check_kind(path, &file.metadata().map_err(|e| refuse(&e))?)?;
         Ok(Self {
             area: MetaArea::new(file, place.origin),
