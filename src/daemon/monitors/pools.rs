@@ -155,8 +155,10 @@ impl PoolMonitor {
     fn read(&mut self, daemon: &Daemon, has_new_disks: bool) {
         let (resources, now) = (daemon.resources().all(), clock::now());
         let mut wanted = BTreeMap::<PathBuf, Vec<PathBuf>>::new();
-        for volume in resources.iter().flat_map(|resource| &resource.volumes) {
-            let disk = &volume.replica(daemon.node()).disk;
+        for disk in resources
+            .iter()
+            .flat_map(|own| own.data_disks(daemon.node()))
+        {
             let directory = disk.parent().unwrap_or(disk).to_owned();
             wanted.entry(directory).or_default().push(disk.clone());
         }

@@ -261,10 +261,7 @@ fn needs_peer(state: Replica, cause: Option<DiskError>) -> bool {
 /// Probes by path, since a disk that has returned may be another device than the one that is still open.
 fn probe_all(resource: &ResourceConfig, here: NodeId, cause: Option<DiskError>) -> Outcome {
     let meta = resource.meta(here).path;
-    let disks = resource
-        .volumes
-        .iter()
-        .map(|volume| &volume.replica(here).disk);
+    let disks = resource.data_disks(here);
     let probed = disks.chain([&meta]).try_for_each(|path| match cause {
         Some(DiskError::NoSpace) if lacks_space(path) => Err(Errno::ENOSPC),
         // An image that was truncated has lost data, even if it is long enough again.

@@ -116,10 +116,7 @@ impl TransportCheck {
                 .metadata()
                 .is_ok_and(|found| found.mode() & 0o020 == 0)
         };
-        let mut disks = resource
-            .volumes
-            .iter()
-            .map(|volume| &volume.replica(daemon.node()).disk);
+        let mut disks = resource.data_disks(daemon.node());
         let pid = daemon.read(|board| board.known(id).guest.shown.as_ref()?.pid);
         let guest_qemu = self.guest_qemus.entry(id).or_default();
         let qemu = self.qemu.map(|installed| guest_qemu.oldest(pid, installed));

@@ -20,8 +20,7 @@ pub(super) fn take(daemon: &Daemon) -> Vec<(String, OwnedFd)> {
     let (node, mut paths) = (daemon.node(), Vec::new());
     for resource in daemon.resources().all() {
         if daemon.read(|board| board.known(resource.id()).is_attached()) {
-            let volumes = resource.volumes.iter();
-            paths.extend(volumes.map(|volume| volume.replica(node).disk.clone()));
+            paths.extend(resource.data_disks(node).cloned());
             paths.push(resource.meta(node).path);
         }
     }

@@ -222,6 +222,11 @@ pub enum DemoteStep {
 }
 
 impl Config {
+    /// The node with this name.
+    pub fn node_named(&self, name: &str) -> Option<&NodeConfig> {
+        self.node(self.node_id(name)?)
+    }
+
     /// Takes those keys of the cluster from `new` that take effect without a restart.
     pub fn take_live_cluster_keys(&mut self, new: &Self) {
         self.take_live_keys(new);
@@ -310,6 +315,19 @@ pub(super) fn are_on_one_machine(nodes: &[NodeConfig]) -> bool {
 }
 
 impl ResourceConfig {
+    /// Its data disks on `node`, in the order of its volumes.
+    pub fn data_disks(&self, node: NodeId) -> impl Iterator<Item = &PathBuf> {
+        self.volumes
+            .iter()
+            .map(move |volume| &volume.replica(node).disk)
+    }
+
+    /// The paths of all its disks and of its external metadata on `node`.
+    pub fn replica_paths(&self, node: NodeId) -> impl Iterator<Item = &PathBuf> {
+        let volumes = self.volumes.iter();
+        volumes.flat_map(move |volume| volume.replica(node).all())
+    }
+
     /// Its id on the wire and on disk; unique in a checked configuration.
     pub fn id(&self) -> ResourceId {
         ResourceId::of_name(&self.name)

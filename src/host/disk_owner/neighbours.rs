@@ -37,13 +37,10 @@ pub fn neighbours<'c>(
     own: &str,
 ) -> Vec<Neighbour> {
     let others = resources.into_iter().filter(|other| other.name != own);
-    let neighbour = |other: &ResourceConfig| {
-        let replicas = other.volumes.iter().map(|volume| volume.replica(node));
-        Neighbour {
-            name: other.name.clone(),
-            meta: other.meta(node),
-            disks: replicas.map(|replica| replica.disk.clone()).collect(),
-        }
+    let neighbour = |other: &ResourceConfig| Neighbour {
+        name: other.name.clone(),
+        meta: other.meta(node),
+        disks: other.data_disks(node).cloned().collect(),
     };
     others.map(neighbour).collect()
 }

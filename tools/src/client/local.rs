@@ -52,8 +52,7 @@ pub(crate) fn named_node(context: &Context) -> String {
 fn node_name_without_daemon(context: &Context, verb: &str) -> Result<String, ErrorReport> {
     let named = context.local_node();
     let host = context.here().local_node();
-    let config = context.load_usable().ok();
-    let config = config.map(|usable| usable.checked.config);
+    let config = context.usable_config();
     let host_is_a_node = |config: &Config| !config.is_loopback() && config.node_id(&host).is_some();
     // A `--run-dir` other than the default shows that the user means a further node on this machine.
     let is_local_node = named == host || context.run_dir != Path::new(cli::RUN_DIR);

@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use twinblk_api::text::printable_lines;
 use twinblk_api::{Code, ErrorReport, exit};
-use twinblk_host::config::{Checked, Diagnostic, Earlier, Usable, load_usable};
+use twinblk_host::config::{Checked, Config, Diagnostic, Earlier, Usable, load_usable};
 
 use twinblk_host::wait::SCALE_KEY;
 
@@ -196,6 +196,11 @@ impl Context {
     /// Loads what is valid of the configuration, and prints nothing.
     pub(crate) fn load_usable(&self) -> Result<Usable, Vec<Diagnostic>> {
         load_usable(&self.config_dir, Earlier::default())
+    }
+
+    /// What is valid of the configuration; `None` if the cluster's own file is not.
+    pub(crate) fn usable_config(&self) -> Option<Config> {
+        Some(self.load_usable().ok()?.checked.config)
     }
 
     /// Prints the diagnostics of an invalid configuration. The failure has the exit code of the first error.

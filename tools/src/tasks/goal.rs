@@ -26,7 +26,7 @@ use super::hosts::Hosts;
 use super::provision::known;
 use super::provision::mirrored::{Mirrored, VOLUME_KEY};
 use super::provision::relocation::NodePool;
-use super::resource::{data_disks, is_in_sync, is_primary};
+use super::resource::{is_in_sync, is_primary};
 use super::{old_disks, protect, resize, snapshot, task, transport};
 use crate::cli::selector::VolumeName;
 use crate::cli::{
@@ -224,7 +224,7 @@ impl Goal<'_> {
     /// configured disks.
     fn is_replaced(&self, listed: &ResourceConfig, new: &cli::ReplaceDiskArgs) -> Holds {
         let (config, node) = (&self.hosts.config, self.hosts.node);
-        let disks = || data_disks(listed, node);
+        let disks = || listed.data_disks(node);
         // With `--pool`, the record holds only the number of the attempt, from which the new disks' names are derived.
         let attempt = self.task.data.values().find_map(|text| text.parse().ok());
         let is_listed = match (&new.disk, new.pool.as_ref().zip(attempt)) {

@@ -34,22 +34,12 @@ pub(super) fn is_in_sync(status: &ResourceStatus) -> bool {
     status.in_sync.len() == 2 && peers.all(|peer| peer.connection == ConnectionState::Connected)
 }
 
-/// The paths of all disks and of the external metadata that `resource` has on `node`.
-pub(super) fn replica_paths(
-    resource: &ResourceConfig,
-    node: NodeId,
-) -> impl Iterator<Item = &PathBuf> {
-    let volumes = resource.volumes.iter();
-    volumes.flat_map(move |volume| volume.replica(node).all())
-}
-
 /// The data disks that `resource` has on `node`, in the order of its volumes.
 pub(super) fn data_disks(
     resource: &ResourceConfig,
     node: NodeId,
 ) -> impl Iterator<Item = &PathBuf> {
-    let volumes = resource.volumes.iter();
-    volumes.map(move |volume| &volume.replica(node).disk)
+    resource.data_disks(node)
 }
 
 /// The superblock in the metadata area of `resource` on this `node`, if it is readable and belongs to that replica. It
@@ -60,9 +50,9 @@ pub(super) fn own_superblock(resource: &ResourceConfig, node: NodeId) -> Option<
     superblock_in(&meta).filter(|found| found.node == node && ids.contains(&found.resource))
 }
 
-/// Whether `path` is one of the [`replica_paths`], under any name.
+/// Whether `path` is one of the [`ResourceConfig::replica_paths`], under any name.
 pub(super) fn uses_path(resource: &ResourceConfig, node: NodeId, path: &Path) -> bool {
-    replica_paths(resource, node).any(|own| is_same(own, path))
+    resource.replica_paths(node).any(|own| is_same(own, path))
 }
 
 /// The resources of which `node` is Primary.

@@ -117,9 +117,8 @@ pub(crate) fn allow_overwrite_by_peer(local: Local<'_>, shards: &Shards) -> Outc
 /// What is on this node's disks of a new resource. Empty if the replica is not new or was declared equal; `None`
 /// if a disk does not answer in time.
 pub(crate) fn new_disks(daemon: &Daemon, resource: &ResourceConfig) -> Option<Vec<NewDisk>> {
-    let replicas = resource.volumes.iter().map(|it| it.replica(daemon.node()));
     let meta = resource.meta(daemon.node());
-    let disks: Vec<_> = replicas.map(|it| it.disk.clone()).collect();
+    let disks: Vec<_> = resource.data_disks(daemon.node()).cloned().collect();
     // On a thread of its own, so that this one can give up on a disk that hangs.
     let results = in_pool(
         "examine-disks",

@@ -134,7 +134,7 @@ pub(super) fn list(context: &Context, path: &Path) -> Result<u8, Failure> {
 /// Below a configured mount point, a directory may only seem to have no backups.
 fn explain_absence(context: &Context, path: &Path, absence: ErrorReport) -> ErrorReport {
     let mount_point = || {
-        let config = context.load_usable().ok()?.checked.config;
+        let config = context.usable_config()?;
         config.backup_mount_point("", &std::path::absolute(path).ok()?)
     };
     match mount_point().map(|point| hold_mount(&point)) {

@@ -331,10 +331,7 @@ pub(super) fn check_not_elsewhere(
         let path = std::path::absolute(&arguments.dir).ok()?;
         let name = path.file_name()?.to_str()?;
         let plan = context
-            .load_usable()
-            .ok()?
-            .checked
-            .config
+            .usable_config()?
             .backup_of(name)
             .plan_at_any_time(name)?;
         (plan.to == path).then(|| Some((orders::snapshot(context, Some(name)).ok()?, plan)))?

@@ -115,11 +115,7 @@ impl Backup {
         };
         if let Some(target) = target {
             facts = target.facts(self)?;
-            let config = target
-                .context
-                .load_usable()
-                .ok()
-                .map(|it| it.checked.config);
+            let config = target.context.usable_config();
             // The resource's layout (its row) also has the numbers of removed inner volumes, which cannot be used
             // again.
             let row = config

@@ -15,7 +15,7 @@ use twinblk_api::{
     BackupEvent, BackupPlan, Code, ErrorReport, Reply, Status, TaskKind, Verb, exit,
 };
 use twinblk_host::config::parse_zone;
-use twinblk_host::rpc::{self};
+use twinblk_host::rpc;
 use twinblk_host::system_error;
 use twinblk_host::wait::Deadline;
 use twinblk_policy::tasks::stall::STALL_TIMEOUT;
@@ -105,10 +105,7 @@ pub(super) fn hold_configured_mounts(
     name: &str,
     to: &Path,
 ) -> Result<Vec<fs::ReadDir>> {
-    let configuration = context
-        .load_usable()
-        .map(|usable| usable.checked.config)
-        .ok();
+    let configuration = context.usable_config();
     let is_known = configuration
         .as_ref()
         .is_some_and(|known| known.resource(name).is_some());

@@ -292,10 +292,7 @@ pub(crate) fn check_bind_target(
     let Some(file) = found.path().filter(|_| !context.yes) else {
         return Ok(());
     };
-    let mut disks = resource
-        .volumes
-        .iter()
-        .map(|volume| &volume.replica(node).disk);
+    let mut disks = resource.data_disks(node);
     let Some(disk) = disks.find(|disk| lies_on(&file, disk)) else {
         return Ok(());
     };

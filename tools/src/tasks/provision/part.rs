@@ -37,7 +37,6 @@ use crate::tasks::guest::{check_no_snapshot, check_not_saved, image_format};
 use crate::tasks::replica::create_md::{
     self, Forget, KnownContent, check_no_user, check_no_writer, data_len, is_same, open_locked,
 };
-use crate::tasks::resource::replica_paths;
 
 pub(crate) fn part_report(size_bytes: u64, steps: Vec<String>) -> PartReport {
     PartReport {
@@ -246,7 +245,7 @@ impl LocalResourceOrder<'_> {
     ) -> Result<(), ErrorReport> {
         let others = config.resources.iter();
         for other in others.filter(|other| other.name != self.order.resource) {
-            let mut paths = replica_paths(other, node);
+            let mut paths = other.replica_paths(node);
             let own = [&self.disk.path, &self.meta.path];
             if let Some(path) = paths.find(|theirs| own.iter().any(|own| is_same(own, theirs))) {
                 let what = format!("{} belongs to {}", path.display(), other.name);

@@ -128,11 +128,8 @@ pub(super) fn overcommits(
     node: NodeId,
     needs: impl Iterator<Item = (Space, u64)>,
 ) -> Vec<String> {
-    let volumes = config
-        .resources
-        .iter()
-        .flat_map(|resource| &resource.volumes);
-    let disks = Vec::from_iter(volumes.map(|volume| volume.replica(node).disk.clone()));
+    let resources = config.resources.iter();
+    let disks = Vec::from_iter(resources.flat_map(|resource| resource.data_disks(node).cloned()));
     let lines = by_space(needs).into_iter().filter_map(|(space, sizes)| {
         let pool = match space {
             Space::Group(_) => return None,

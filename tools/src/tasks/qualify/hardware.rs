@@ -87,8 +87,8 @@ pub(super) fn here(context: &Context, resource: &str) -> Hardware {
         Ok(daemon) => (daemon.node, Some(daemon.version)),
         _ => (context.local_node(), None),
     };
-    if let Ok(usable) = context.load_usable() {
-        hardware.add_configured(&usable.checked.config, resource);
+    if let Some(config) = context.usable_config() {
+        hardware.add_configured(&config, resource);
     }
     hardware
 }

@@ -152,8 +152,7 @@ fn configured_disks(context: &Context) -> Result<Option<Vec<PathBuf>>, Failure> 
         return Ok(usable.refusal_of(NAME).map(|_| Vec::new()));
     };
     let node = data_node(config, &answering(context)?)?;
-    let disks = (resource.volumes.iter()).map(|volume| volume.replica(node).disk.clone());
-    Ok(Some(disks.collect()))
+    Ok(Some(resource.data_disks(node).cloned().collect()))
 }
 
 /// The pool of this host's first resource, or else its only volume group.

@@ -26,7 +26,7 @@ use crate::tasks::guest::defined::{is_export_of, local_export, source_name};
 use crate::tasks::hosts::worker_config;
 use crate::tasks::provision::part_report;
 use crate::tasks::replica::create_md::{check_no_user, failed, is_device};
-use crate::tasks::resource::{data_disks, own_superblock, uses_path};
+use crate::tasks::resource::{own_superblock, uses_path};
 
 /// A domain, file or disk of the guest on one host. The worker reports each item as JSON in one line of its steps.
 #[derive(Serialize, Deserialize)]
@@ -241,7 +241,7 @@ impl Host<'_> {
             let identity = disk_identity::at(disk);
             identity.is_known() && own.iter().any(|own| own.devices.contains(&identity))
         };
-        let paths = data_disks(self.resource, self.node);
+        let paths = self.resource.data_disks(self.node);
         let mut disks = Vec::from_iter(paths.map(|disk| (disk.clone(), is_recorded(disk))));
         // Internal metadata are on the first disk.
         disks.reverse();

@@ -43,7 +43,7 @@ use crate::tasks::guest::defined::defined_with_export;
 use crate::tasks::provision::{answering, known, part_report, request_part};
 use crate::tasks::replica::create_md::is_device;
 use crate::tasks::replica::metadata::erase_replica;
-use crate::tasks::resource::{data_disks, own_superblock, replica_paths};
+use crate::tasks::resource::own_superblock;
 use crate::tasks::snapshot::check_no_snapshots;
 use crate::tasks::task::{self, Intent, Task, with_texts};
 
@@ -439,7 +439,7 @@ fn end_on(context: &Context, node: &str, name: &str) -> Result<(), Failure> {
 
 /// The shell commands with which the administrator can delete the disks: `remove` never runs `lvremove` or `rm` itself.
 fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
-    let paths: BTreeSet<&Path> = replica_paths(resource, node).map(AsRef::as_ref).collect();
+    let paths: BTreeSet<&Path> = resource.replica_paths(node).map(AsRef::as_ref).collect();
     let mut commands = ["lvremove", "wipefs -a", "rm"].map(|verb| vec![verb.to_owned()]);
     let [volumes, devices, files] = &mut commands;
     for path in paths {
@@ -504,7 +504,7 @@ fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
         if report.may_be_newest {
             steps.push("its disks may have data that no other disk has".to_owned());
         }
-        let disks = Vec::from_iter(data_disks(resource, node).cloned());
+        let disks = Vec::from_iter(resource.data_disks(node).cloned());
         let (libvirt, what) = (Libvirt::of(config.node(node)), "the disks are kept");
         steps.push(
             match disk_guard::check_unused(&libvirt, &disks, None, what) {

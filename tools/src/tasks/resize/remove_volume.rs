@@ -36,9 +36,8 @@ pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Resul
         return Err(Code::NeedsYes.error(what, why).next(next).into());
     }
     let volume = VolumeId(selector.volume.unwrap_or_default());
-    let usable = context.load_usable().ok();
-    let config = usable.as_ref().map(|usable| &usable.checked.config);
-    let resource = config.and_then(|config| config.resource(name));
+    let config = context.usable_config();
+    let resource = config.as_ref().and_then(|config| config.resource(name));
     let intent = Intent::new(TaskKind::VolumeDel, name).subject(volume.0);
     if resource.is_some_and(|resource| needs_tombstone(resource, volume)) {
         return task::run(context, intent, |task| {

@@ -27,7 +27,6 @@ use crate::tasks::receipt::Receipt;
 use crate::tasks::replica::create_md::check_no_writer;
 use crate::tasks::replica::metadata::report::Wanted;
 use crate::tasks::replica::metadata::{Undo, has_restore_begun, has_restore_ended};
-use crate::tasks::resource::data_disks;
 use crate::tasks::task::{self, Intent, Task, with_texts};
 
 /// Restores the replica.
@@ -87,7 +86,7 @@ impl<'a> Replica<'a> {
         let node = local::data_node(&config, &here)?;
         let resource = local::resource(&config, name)?;
         let wanted = Wanted::of(&config, resource, node);
-        let disks = Vec::from_iter(data_disks(resource, node).cloned());
+        let disks = Vec::from_iter(resource.data_disks(node).cloned());
         let known = &status_of(context, name)?;
         let is_restored = task.previous().is_some() && has_restore_ended(&wanted)?;
         let since = (!is_restored)

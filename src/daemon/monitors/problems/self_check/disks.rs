@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use replicator::io::DiskNumber;
 use replicator::meta::layout::BITMAP_OFFSET;
@@ -34,7 +34,11 @@ pub(super) fn unlinked(daemon: &Daemon, files: Option<&Config>) -> Vec<Problem> 
             .disk_places()
             .map(|place| row.size_of(place, total).bytes().0);
         let disks = open.disks.into_iter().zip(lens);
-        let mut paths: Vec<_> = disks_of(&resource, daemon).zip(disks).collect();
+        let mut paths: Vec<_> = resource
+            .data_disks(daemon.node())
+            .map(PathBuf::as_path)
+            .zip(disks)
+            .collect();
         let meta = resource.meta(daemon.node()).path;
         // Internal metadata share the path of their disk.
         if paths.iter().all(|(disk, _)| *disk != meta) {
@@ -44,7 +48,7 @@ pub(super) fn unlinked(daemon: &Daemon, files: Option<&Config>) -> Vec<Problem> 
         let next = files.and_then(|files| files.resource(&resource.name));
         let is_needed = |path: &Path| {
             next.is_none_or(|next| {
-                disks_of(next, daemon).any(|disk| disk == path)
+                next.data_disks(daemon.node()).any(|disk| disk == path)
                     || next.meta(daemon.node()).path == path
             })
         };
@@ -93,15 +97,6 @@ fn missing_socket(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem>
             .why("no guest can start or reconnect")
             .steps([format!("on {here}: twinadm reexec")])
     })
-}
-
-fn disks_of<'a>(
-    resource: &'a ResourceConfig,
-    daemon: &Daemon,
-) -> impl Iterator<Item = &'a Path> + use<'a> {
-    let here = daemon.node();
-    let volumes = resource.volumes.iter();
-    volumes.map(move |volume| volume.replica(here).disk.as_path())
 }
 
 fn problem(daemon: &Daemon, resource: &ResourceConfig, path: &Path, fate: &str) -> Problem {

@@ -106,10 +106,7 @@ impl Storage {
         let mut disks = Vec::new();
         for resource in daemon.resources().all() {
             if daemon.read(|board| board.known(resource.id()).is_attached()) {
-                let paths = resource
-                    .volumes
-                    .iter()
-                    .flat_map(|volume| volume.replica(daemon.node()).all());
+                let paths = resource.replica_paths(daemon.node());
                 disks.extend(paths.map(|path| (resource.name.clone(), path.to_path_buf())));
             }
         }

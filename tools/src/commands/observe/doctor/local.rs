@@ -24,7 +24,7 @@ const QEMU_USERS: [&str; 2] = ["libvirt-qemu", "qemu"];
 /// The configuration, and the data node of this host; `None` on the arbitrator, or if `--node` names another node.
 pub(super) fn this_host(context: &Context) -> Option<(Config, NodeId)> {
     let name = node_name(context, "doctor").ok()?;
-    let config = context.load_usable().ok()?.checked.config;
+    let config = context.usable_config()?;
     let node = data_node(&config, &name).ok()?;
     Some((config, node))
 }

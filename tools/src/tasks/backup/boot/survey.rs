@@ -339,12 +339,8 @@ fn replica_paths(context: &Context) -> Option<Vec<PathBuf>> {
         .load_usable()
         .ok()
         .filter(|usable| usable.refused.is_empty())?;
-    let volumes = usable
-        .checked
-        .config
-        .resources
-        .iter()
-        .flat_map(|resource| &resource.volumes);
+    let resources = usable.checked.config.resources.iter();
+    let volumes = resources.flat_map(|resource| &resource.volumes);
     let replicas = volumes.flat_map(|volume| &volume.replicas);
     Some(
         replicas

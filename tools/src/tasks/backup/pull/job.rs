@@ -64,9 +64,8 @@ fn name_for(directory: &str) -> String {
 
 /// The connection to libvirt as `node` configures it, with long timeouts.
 pub(crate) fn libvirt_of(context: &Context, node: &str) -> Libvirt {
-    let usable = context.load_usable().ok();
-    let config = usable.as_ref().map(|it| &it.checked.config);
-    Libvirt::of(config.and_then(|it| it.node(it.node_id(node)?))).patient()
+    let config = context.usable_config();
+    Libvirt::of(config.as_ref().and_then(|config| config.node_named(node))).patient()
 }
 
 impl Job {

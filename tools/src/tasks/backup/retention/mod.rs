@@ -196,10 +196,8 @@ impl<'a> Retention<'a> {
     /// Refuses to drop an image on which a guest of this host lies. One that reaches it only through a backup that
     /// stays reads the same after the merge.
     fn check_no_guest_needs(&self, dir: &Directory, plan: &Plan) -> Result<()> {
-        let usable = self.context.load_usable().ok();
-        let config = usable.as_ref().map(|usable| &usable.checked.config);
-        let node =
-            config.and_then(|config| config.node(config.node_id(&self.context.local_node())?));
+        let (config, name) = (self.context.usable_config(), self.context.local_node());
+        let node = config.as_ref().and_then(|config| config.node_named(&name));
         let what = format!("the old backups in {} are not dropped", dir.path.display());
         let users = |stays: bool| {
             let images =
