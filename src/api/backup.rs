@@ -54,7 +54,7 @@ impl BackupEvent {
         let short = |text: &str| text.chars().take(ERROR_LEN_MAX).collect();
         Self::Failed {
             node: node.to_owned(),
-            why: short(format!("{}: {}", report.what, report.why).trim_end_matches(": ")),
+            why: short(report.summary().trim_end_matches(": ")),
             next: short(&report.next.join("; ")),
         }
     }

@@ -86,6 +86,11 @@ impl Code {
 }
 
 impl ErrorReport {
+    /// `WHAT: WHY`, for a log or as the cause in another report.
+    pub fn summary(&self) -> String {
+        format!("{}: {}", self.what, self.why)
+    }
+
     /// Adds the cause.
     #[must_use]
     pub fn caused_by(self, cause: ErrorCause) -> Self {

@@ -92,6 +92,11 @@ pub struct Status {
 }
 
 impl Status {
+    /// The resource with this name.
+    pub fn resource(&self, name: &str) -> Option<&ResourceStatus> {
+        self.resources.iter().find(|resource| resource.name == name)
+    }
+
     /// The names of all nodes, beginning with the one that answers. 0.5.0 has no `other_nodes`.
     pub fn nodes(&self) -> impl Iterator<Item = &str> {
         let configured = self.cluster.other_nodes.iter().map(|other| &other.node);
@@ -821,6 +826,11 @@ impl VolumeStatus {
 }
 
 impl PeerStatus {
+    /// Whether the replicas are connected.
+    pub fn is_connected(&self) -> bool {
+        self.connection == ConnectionState::Connected
+    }
+
     /// The path that the data take, if it is not the preferred one.
     pub fn detour(&self) -> Option<&PathStatus> {
         self.paths.iter().skip(1).find(|path| path.used)
@@ -828,6 +838,26 @@ impl PeerStatus {
 }
 
 impl ResourceStatus {
+    /// The volume with this number.
+    pub fn volume(&self, number: u16) -> Option<&VolumeStatus> {
+        self.volumes.iter().find(|own| own.volume == number)
+    }
+
+    /// The peer, if it is Primary.
+    pub fn primary_peer(&self) -> Option<&PeerStatus> {
+        self.peers.iter().find(|peer| peer.role == Role::Primary)
+    }
+
+    /// The peer, if the replicas are connected.
+    pub fn connected_peer(&self) -> Option<&PeerStatus> {
+        self.peers.iter().find(|peer| peer.is_connected())
+    }
+
+    /// The number of NBD clients of all volumes.
+    pub fn nbd_clients(&self) -> u32 {
+        self.volumes.iter().map(|volume| volume.nbd_clients).sum()
+    }
+
     /// The first volume that is in the configuration, and waits for `volume add`.
     pub fn waiting_volume(&self) -> Option<u16> {
         let find = |disk| self.volumes.iter().find(|volume| volume.disk == Some(disk));
@@ -838,7 +868,7 @@ impl ResourceStatus {
 
     /// Disk state of volume `volume`; `None` unless up.
     pub fn disk(&self, volume: u16) -> Option<DiskState> {
-        self.volumes.iter().find(|v| v.volume == volume)?.disk
+        self.volume(volume)?.disk
     }
 }
 

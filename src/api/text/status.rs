@@ -4,7 +4,7 @@ use crate::{
     Advice, ClusterStatus, GuestStatus, MappedDevice, MappingState, PeerStatus, PeerVolumeStatus,
     Problem, ResourceStatus, Status,
 };
-use replicator::types::{ConnectionState, DiskState, GuestPhase, ReplicationState, Role};
+use replicator::types::{DiskState, GuestPhase, ReplicationState, Role};
 use std::time::Duration;
 
 use super::action::action_lines;
@@ -337,7 +337,7 @@ fn push_peer(peer: &PeerStatus, lines: &mut Vec<String>) {
     lines.push(format!("  {}", peer_words(peer, /* with_counters */ true)));
     let several = peer.volumes.len() > 1;
     for volume in &peer.volumes {
-        if several && peer.connection == ConnectionState::Connected {
+        if several && peer.is_connected() {
             let mut words = vec![format!("volume:{}", volume.volume)];
             push_peer_volume(volume, /* with_counters */ true, &mut words);
             lines.push(format!("    {}", words.join(" ")));
@@ -355,7 +355,7 @@ fn push_peer(peer: &PeerStatus, lines: &mut Vec<String>) {
 /// the time.
 fn peer_words(peer: &PeerStatus, with_counters: bool) -> String {
     let mut words = vec![peer.node.clone()];
-    if peer.connection == ConnectionState::Connected {
+    if peer.is_connected() {
         words.push(format!("role:{}", peer.role));
     } else {
         words.push(format!("connection:{}", peer.connection));
@@ -371,7 +371,7 @@ fn peer_words(peer: &PeerStatus, with_counters: bool) -> String {
         words.push("pause-sync:yes".to_owned());
     }
     if let [volume] = peer.volumes.as_slice() {
-        if peer.connection == ConnectionState::Connected {
+        if peer.is_connected() {
             push_peer_volume(volume, with_counters, &mut words);
         } else {
             push_out_of_sync(volume, with_counters, &mut words);

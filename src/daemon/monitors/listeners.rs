@@ -122,7 +122,7 @@ impl ListenerMonitor {
             Purpose::Metrics { .. } | Purpose::Nbd { .. } => Severity::Warning,
         };
         let (name, consequence) = (node.daemon.name(), need.consequence());
-        let what = format!("{name} does {consequence}: {}: {}", cause.what, cause.why);
+        let what = format!("{name} does {consequence}: {}", cause.summary());
         let problem = Problem::new(Code::ListenerClosed, what).steps(&cause.next);
         Problem {
             severity,

@@ -22,8 +22,7 @@ impl PeerView {
 
     /// `None` if the peer is silent, or does not know the resource.
     pub(crate) fn resource(&self, name: &str) -> Option<&ResourceStatus> {
-        let resources = &self.status().ok()?.resources;
-        resources.iter().find(|resource| resource.name == name)
+        self.status().ok()?.resource(name)
     }
 
     pub(crate) fn guest(&self, resource: &str) -> Option<&GuestStatus> {

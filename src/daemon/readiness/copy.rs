@@ -137,7 +137,7 @@ pub(super) fn fetch(
 }
 
 fn refused(report: ErrorReport) -> io::Error {
-    io::Error::other(format!("{}: {}", report.what, report.why))
+    io::Error::other(report.summary())
 }
 
 fn expect_answer(wire: &mut Wire) -> io::Result<()> {

@@ -117,7 +117,7 @@ impl TransportCheck {
                 .is_ok_and(|found| found.mode() & 0o020 == 0)
         };
         let mut disks = resource.data_disks(daemon.node());
-        let pid = daemon.read(|board| board.known(id).guest.shown.as_ref()?.pid);
+        let pid = daemon.read(|board| board.guest(id)?.pid);
         let guest_qemu = self.guest_qemus.entry(id).or_default();
         let qemu = self.qemu.map(|installed| guest_qemu.oldest(pid, installed));
         let around = Surroundings {

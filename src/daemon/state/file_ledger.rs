@@ -156,9 +156,7 @@ impl FileLedger {
         task.step = Some(format!(
             "deliver {files} to {name}; the daemon keeps trying"
         ));
-        task.error = self
-            .refusal(other)
-            .map(|report| format!("{}: {}", report.what, report.why));
+        task.error = self.refusal(other).map(|report| report.summary());
         Some(task)
     }
 

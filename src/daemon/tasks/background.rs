@@ -203,7 +203,7 @@ impl Tasks {
             None => Some(KILLED.to_owned()),
             Some((exit::OK, _)) => None,
             Some((_, Some(it))) if it.why.is_empty() => Some(it.what),
-            Some((_, Some(it))) => Some(format!("{}: {}", it.what, it.why)),
+            Some((_, Some(it))) => Some(it.summary()),
             Some((code, None)) => Some(format!("it ended with exit code {code}")),
         };
         task.state = match task.error {

@@ -201,7 +201,7 @@ impl Answers for OutcomeRecorder<'_, '_> {
         match serde_json::from_slice(line) {
             Ok(Reply::Progress { .. }) => {}
             Ok(Reply::Error(report)) => {
-                let error = format!("{}: {}", report.what, report.why);
+                let error = report.summary();
                 self.hold
                     .note(&[End(TaskState::after(&report), Some(error))]);
             }

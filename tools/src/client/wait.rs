@@ -1,8 +1,8 @@
 //! Polls the daemon's status until resources are connected to their peer, or in sync with it. This serves `twinadm
 //! wait-connect` and `wait-sync`, and the commands that wait for a resync as one of their steps.
 
-use replicator::types::{ConnectionState, DiskState};
-use twinblk_api::{Code, ErrorReport, ResourceStatus, Status, exit};
+use replicator::types::DiskState;
+use twinblk_api::{Code, ErrorReport, PeerStatus, ResourceStatus, Status, exit};
 use twinblk_host::wait::{FOREVER, Wait};
 
 use crate::cli::{self, selector::Selector};
@@ -146,10 +146,7 @@ fn wait_for(
 /// Whether the resource has reached the goal.
 pub(crate) fn is_reached(resource: &ResourceStatus, goal: Goal) -> bool {
     match goal {
-        Goal::Connected => resource
-            .peers
-            .iter()
-            .all(|peer| peer.connection == ConnectionState::Connected),
+        Goal::Connected => resource.peers.iter().all(PeerStatus::is_connected),
         Goal::InSync => {
             let own = resource
                 .volumes

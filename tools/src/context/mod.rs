@@ -245,10 +245,7 @@ impl Context {
         let text = message::error_text(report).replacen("error", "warning", 1);
         match self.output {
             Output::Plain => tell(&message::coloured(&text, self.color)),
-            Output::Json => tell(&message::result_json(&format!(
-                "{}: {}",
-                report.what, report.why
-            ))),
+            Output::Json => tell(&message::result_json(&report.summary())),
         }
     }
 

@@ -83,10 +83,7 @@ fn connection(resource: &ResourceStatus, peer: &PeerStatus) -> Value {
 
 fn peer_device(resource: &ResourceStatus, volume: &PeerVolumeStatus) -> Value {
     let out_of_sync = volume.out_of_sync_bytes.unwrap_or(0);
-    let own = resource
-        .volumes
-        .iter()
-        .find(|own| own.volume == volume.volume);
+    let own = resource.volume(volume.volume);
     let size = own.and_then(|own| own.size_bytes).unwrap_or(0);
     let paused = volume.resync.as_ref().is_some_and(ResyncStatus::is_paused);
     json!({

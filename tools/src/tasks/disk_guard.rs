@@ -4,8 +4,7 @@
 //! Each host has to check for itself ([`twinblk_host::disk_guard`]): a guest on the peer may have the peer's copy of a
 //! snapshot as its backing file, which this host cannot see.
 
-use replicator::types::ConnectionState;
-use twinblk_api::{ErrorReport, PeerStatus, ResourceStatus, SnapshotInfo};
+use twinblk_api::{ErrorReport, ResourceStatus, SnapshotInfo};
 use twinblk_host::rpc::{self, RpcError};
 
 use crate::client;
@@ -54,8 +53,7 @@ pub(crate) fn check_replicas(
 
 /// Whether this host's status shows that its writes do not reach the peer, whose replica then needs no check.
 fn is_peer_away(own: Option<ResourceStatus>) -> bool {
-    let is_connected = |peer: &PeerStatus| peer.connection == ConnectionState::Connected;
-    own.is_some_and(|own| !own.peers.iter().any(is_connected))
+    own.is_some_and(|own| own.connected_peer().is_none())
 }
 
 /// Refuses with the sentence `what` if one of `paths` is in use on `node`. Use by the domain `own` is allowed.
@@ -82,6 +80,8 @@ fn check_on(
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::ConnectionState;
+
     use super::*;
     use crate::render::samples::healthy;
 

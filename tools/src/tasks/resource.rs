@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use replicator::meta::Superblock;
-use replicator::types::{ConnectionState, NodeId, Role};
-use twinblk_api::{ResourceStatus, Status};
+use replicator::types::{NodeId, Role};
+use twinblk_api::{PeerStatus, ResourceStatus, Status};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::disk_users::is_same;
@@ -24,14 +24,9 @@ pub(super) fn await_goal(context: &Context, selector: Selector, goal: Goal) -> R
     wait(context, &Selected { selector }, goal).map(drop)
 }
 
-pub(super) fn find<'s>(status: &'s Status, name: &str) -> Option<&'s ResourceStatus> {
-    status.resources.iter().find(|own| own.name == name)
-}
-
 /// Whether both replicas are connected, and listed as in sync by the view, which the voters have agreed on.
 pub(super) fn is_in_sync(status: &ResourceStatus) -> bool {
-    let mut peers = status.peers.iter();
-    status.in_sync.len() == 2 && peers.all(|peer| peer.connection == ConnectionState::Connected)
+    status.in_sync.len() == 2 && status.peers.iter().all(PeerStatus::is_connected)
 }
 
 /// The data disks that `resource` has on `node`, in the order of its volumes.

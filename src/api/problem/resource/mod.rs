@@ -123,7 +123,7 @@ impl<'a> Facts<'a> {
     }
 
     fn is_connected(self) -> bool {
-        self.peer.connection == ConnectionState::Connected
+        self.peer.is_connected()
     }
 
     fn is_connecting(self) -> bool {

@@ -10,7 +10,7 @@
 use super::{Advice, Facts, Text, advice};
 use crate::Place;
 use crate::status::{PeerStatus, ResourceStatus};
-use replicator::types::{ConnectionState, ReplicationProtocol, Role, VoterSet};
+use replicator::types::{ReplicationProtocol, Role, VoterSet};
 
 /// How many voters with a vote about the resource are seen, in words; `None` if they are enough to change a view.
 pub(super) fn too_few(facts: Facts<'_>) -> Option<String> {
@@ -114,8 +114,6 @@ fn deadlocked(resource: &ResourceStatus) -> Option<(&str, &str)> {
 
 /// Whether both nodes are connected, and neither is Primary.
 pub(super) fn neither_serves(resource: &ResourceStatus) -> bool {
-    let waits = |peer: &PeerStatus| {
-        peer.connection == ConnectionState::Connected && peer.role == Role::Secondary
-    };
+    let waits = |peer: &PeerStatus| peer.is_connected() && peer.role == Role::Secondary;
     resource.role == Some(Role::Secondary) && resource.peers.iter().all(waits)
 }

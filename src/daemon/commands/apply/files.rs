@@ -224,7 +224,7 @@ fn check_start(daemon: &Daemon, new: &Config) -> Result<(), ErrorReport> {
     let (name, consequence) = (daemon.name(), setback.consequence());
     let what = format!("the files are not applied: {name} would {consequence} with them");
     let cause = setback.into_cause();
-    let why = format!("{}: {}", cause.what, cause.why);
+    let why = cause.summary();
     Err(
         match cause.exit == exit::CONFIG && daemon.node().is_data() {
             // Scripts know the ids of missing keys and certificates.

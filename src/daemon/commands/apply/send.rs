@@ -254,8 +254,8 @@ fn refusal_of(node: &str, report: ErrorReport) -> ErrorReport {
         return report;
     }
     let why = format!(
-        "{node} refuses them, perhaps because it runs an older version: {}: {}",
-        report.what, report.why
+        "{node} refuses them, perhaps because it runs an older version: {}",
+        report.summary()
     );
     Code::CannotReceiveFiles.error("the files are not applied", why)
         .next(format!("upgrade twinblk on {node}, run `twinadm reexec` there, and repeat the command; or leave the key out"))

@@ -77,7 +77,7 @@ pub(crate) fn answer_generation(
     Ok(match (changed, guest.send()) {
         (Reply::Done { changed, message }, Err(report)) => Reply::Done {
             changed,
-            message: format!("{message}\nwarning: {}: {}", report.what, report.why),
+            message: format!("{message}\nwarning: {}", report.summary()),
         },
         (changed, _) => changed,
     })

@@ -107,7 +107,7 @@ pub(crate) fn answer_hook(
             HookDecision::Guard => _ = daemon.workloads().send(id, WorkloadRequest::Started),
             HookDecision::Refuse(refusal) => {
                 let report = report(refusal, &resource.name, &action.domain);
-                let text = format!("{}: {}", report.what, report.why);
+                let text = report.summary();
                 note_history(daemon, history, id, "guest", None, None, text);
                 let local = Local::new(daemon, &resource);
                 return Err(report.next(next_step(local, &action.domain, facts.served)));

@@ -173,7 +173,7 @@ fn begin_reception<'a>(
         resource,
     };
     let noted = board.wait(Timeout::Brief, |board| {
-        let shown = board.known(id).guest.shown.as_ref()?;
+        let shown = board.guest(id)?;
         shown.awaits_incoming.then_some(())
     });
     noted.ok_or(NotReady::SupervisorSilent)?;

@@ -82,7 +82,7 @@ pub(crate) fn start_guard(
                 Ok(())
             }
             (Some(guest), None) => restore(&guest, &history, None).map(drop).map_err(|report| {
-                tracing::warn!("{}: {}", report.what, report.why);
+                tracing::warn!("{}", report.summary());
                 Fault::NoDomain
             }),
             (None, None) => Err(Fault::NoDomain),

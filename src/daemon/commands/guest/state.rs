@@ -160,7 +160,7 @@ impl<'a> Transfer<'a> {
             // The peer drops its note when it hears that the guest runs from its volume, so `status` has to know first.
             self.daemon.workloads().send(id, WorkloadRequest::Recheck);
             self.daemon.wait(Timeout::Query, |board| {
-                let phase = board.known(id).guest.shown.as_ref().map(|it| it.phase());
+                let phase = board.guest(id).map(|it| it.phase());
                 let seems_mirrored =
                     matches!(phase, Some(GuestPhase::Running | GuestPhase::Unguarded));
                 (!seems_mirrored).then_some(())

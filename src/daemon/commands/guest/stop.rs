@@ -275,14 +275,13 @@ pub(crate) fn libvirt_stop_failure(
 /// Whether the resource's guest is on this node, or has shut down only after an earlier stop request timed out
 /// (`has_shut_down_late`).
 pub(crate) fn had_guest(board: &BoardState, resource: ResourceId) -> bool {
-    let shown = board.known(resource).guest.shown.as_ref();
+    let shown = board.guest(resource);
     shown.is_some_and(|shown| shown.here || shown.has_shut_down_late)
 }
 
 /// Whether a process of the resource's guest is on this node.
 pub(crate) fn has_guest(board: &BoardState, resource: ResourceId) -> bool {
-    let shown = board.known(resource).guest.shown.as_ref();
-    shown.is_some_and(|shown| shown.here)
+    board.guest(resource).is_some_and(|shown| shown.here)
 }
 
 /// What became of the request `stop_request_id`; `None`: the guest may still stop.

@@ -20,7 +20,7 @@ use twinblk_policy::evidence::Fact;
 pub(crate) fn record_switch_off(daemon: &Daemon, resource: &ResourceConfig) -> bool {
     let (id, name) = (resource.id(), &resource.name);
     let is_due = |board: &BoardState| {
-        let shown = board.known(id).guest.shown.as_ref();
+        let shown = board.guest(id);
         shown.is_some_and(|shown| shown.is_switched_off)
             && serves(board, resource)
             && !board.power.stays_off(name)

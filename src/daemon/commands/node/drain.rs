@@ -263,7 +263,7 @@ impl Drain<'_> {
         let absent = await_guests_on_peer(self.mover, awaited, progress);
         for failure in absent.not_running {
             let (name, report) = (failure.resource.name.clone(), failure.report);
-            progress.tell(format!("{}: {}", report.what, report.why));
+            progress.tell(report.summary());
             // `is_back`: the peer has handed the resource back, because the guest did not start there.
             match failure.is_back {
                 true => {
@@ -307,7 +307,7 @@ impl Drain<'_> {
             }
             // Its migration failed after the volume had moved.
             Err(report) if attempt.stop == Stop::Migrates && !local.is_primary() => {
-                progress.tell(format!("{}: {}", report.what, report.why));
+                progress.tell(report.summary());
                 drained.moved += 1;
                 drained.off.push((name.clone(), report));
             }

@@ -329,7 +329,7 @@ impl Evacuation<'_> {
     fn record_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Ok(_) => self.moved += 1,
-            Err(report) => self.stay.push(format!("{}: {}", report.what, report.why)),
+            Err(report) => self.stay.push(report.summary()),
         }
     }
 }

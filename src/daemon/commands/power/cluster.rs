@@ -40,7 +40,7 @@ pub(crate) fn check_not_stopped(
 
 /// Whether the resource's workload may be on this host.
 pub(crate) fn may_run_here(board: &BoardState, resource: &ResourceConfig) -> bool {
-    let shown = board.known(resource.id()).guest.shown.as_ref();
+    let shown = board.guest(resource.id());
     // It may be here if the hypervisor has not been probed yet, its process is being created, or it has a process that
     // was not confirmed as stopped.
     shown.is_some_and(|it| !it.looked || it.is_being_created || it.here && it.stopped.is_none())

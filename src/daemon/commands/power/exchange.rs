@@ -16,7 +16,7 @@ use crate::commands::local::Local;
 use crate::report::survival::Candidate;
 use crate::state::power::{FILE, merge_intents};
 use crate::tasks::reconcile::{PeerError, is_peer_seen};
-use twinblk_host::rpc::{self};
+use twinblk_host::rpc;
 use twinblk_host::wait::{self, Timeout};
 use twinblk_policy::guests::footprint::MemoryUse;
 use twinblk_policy::run_intents::Intents;
@@ -33,7 +33,7 @@ pub(super) fn report(power: Power<'_>) -> Reply {
         report.stop = board.power.stop.report(clock::now());
         report.leftovers.clone_from(&board.power.leftovers);
         let workloads = resources.iter().filter_map(|resource| {
-            let shown = board.known(resource.id()).guest.shown.as_ref()?;
+            let shown = board.guest(resource.id())?;
             let mut workload = WorkloadStatus::default();
             workload.resource.clone_from(&resource.name);
             power.daemon.name().clone_into(&mut workload.node);

@@ -520,7 +520,7 @@ impl<'a> Workload<'a> {
                 .since(clock::now());
             let settled = daemon.wait(left.min(progress.silence_left()), |board| {
                 use GuestPhase::{Blocked, Off, Paused, WaitingToRetry};
-                let shown = board.known(id).guest.shown.as_ref()?;
+                let shown = board.guest(id)?;
                 let is_over =
                     shown.runs || matches!(shown.phase(), Blocked | Off | Paused | WaitingToRetry);
                 (is_over && !board.power.starts.contains(&id) || is_overruled(board))

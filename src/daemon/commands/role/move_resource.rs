@@ -593,7 +593,7 @@ pub(crate) fn recheck_guest(daemon: &Daemon, name: &str) {
         return;
     };
     let cannot_start = daemon.read(|board| {
-        let shown = board.known(id).guest.shown.as_ref();
+        let shown = board.guest(id);
         shown.is_some_and(|shown| !shown.can_start && !shown.here && shown.shortage.is_none())
     });
     if cannot_start {

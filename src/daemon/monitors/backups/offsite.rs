@@ -68,7 +68,7 @@ fn run_worker(
     // and run beside the next copy.
     let answer = worker::answer_of(process).inspect_err(|_| _ = killpg(group, Signal::SIGKILL));
     Ok(match answer? {
-        Reply::Error(report) => Some(format!("{}: {}", report.what, report.why)),
+        Reply::Error(report) => Some(report.summary()),
         _ => None,
     })
 }

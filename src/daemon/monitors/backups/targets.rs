@@ -92,7 +92,7 @@ impl BackupTargetMonitor {
     fn problem(&mut self, daemon: &Daemon, target: &BackupTarget) -> Option<Problem> {
         let (node, directory) = (daemon.name(), target.directory.display());
         let (why, next) = match self.ask(daemon, target) {
-            Ok(Reply::Error(cause)) => (format!("{}: {}", cause.what, cause.why), cause.next),
+            Ok(Reply::Error(cause)) => (cause.summary(), cause.next),
             Ok(_) => return None,
             Err(error) => (
                 error.to_string(),

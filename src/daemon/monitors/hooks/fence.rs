@@ -188,7 +188,7 @@ impl Fencer {
 /// Whether the node that made `status` has looked for the guest of `resource` and has not found it, and knows that
 /// `successor` is the Primary. It names itself as the guest's node as long as the process is there.
 fn lacks_guest(status: &Status, resource: &str, successor: &str) -> bool {
-    let shown = status.resources.iter().find(|shown| shown.name == resource);
+    let shown = status.resource(resource);
     let guest = shown.and_then(|resource| resource.guest.as_ref());
     guest.is_some_and(|guest| guest.can_start.is_some() && guest.node.as_deref() == Some(successor))
 }

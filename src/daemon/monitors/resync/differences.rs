@@ -160,10 +160,7 @@ impl KnownDifferences {
 
 /// The newest verify of a resource that a node's `status` shows, possibly from before a restart of that node.
 pub(crate) fn last_verify_in<'s>(status: &'s Status, name: &str) -> Option<&'s LastVerify> {
-    let resource = status
-        .resources
-        .iter()
-        .find(|resource| resource.name == name)?;
+    let resource = status.resource(name)?;
     let volume = resource.peers.first()?.volumes.first()?;
     volume.last_verify.as_ref()
 }

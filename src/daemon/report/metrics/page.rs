@@ -79,11 +79,7 @@ fn push_row(page: &mut String, resource: &ResourceStatus) {
     let states: Vec<_> = volumes.map(sync_text).collect();
     push_words(page, states.iter().map(String::as_str));
     page.push_str("<td>");
-    let clients: u32 = resource
-        .volumes
-        .iter()
-        .map(|volume| volume.nbd_clients)
-        .sum();
+    let clients = resource.nbd_clients();
     _ = write!(page, "{clients}<td>");
     if let Some(why) = &resource.status {
         let class = resource.problem.as_ref().map_or("small", |_| "bad");

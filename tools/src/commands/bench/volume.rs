@@ -11,7 +11,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::types::{ConnectionState, Role};
+use replicator::types::Role;
 use twinblk_api::{Code, ErrorReport, ResourceStatus, VolumeStatus, exit};
 
 use super::report::{Case, Machine, Report};
@@ -157,11 +157,7 @@ fn check(resource: &ResourceStatus, node: &str) -> Result<String, ErrorReport> {
         let report = refusing(Code::ClientsAttached, why);
         return Err(report.next("measure a volume that no guest is bound to"));
     }
-    let clients: u32 = resource
-        .volumes
-        .iter()
-        .map(|volume| volume.nbd_clients)
-        .sum();
+    let clients = resource.nbd_clients();
     if clients > 0 {
         let why = format!("{clients} NBD clients are attached");
         return Err(refusing(Code::ClientsAttached, why).next("stop them first"));
@@ -171,7 +167,7 @@ fn check(resource: &ResourceStatus, node: &str) -> Result<String, ErrorReport> {
         return Err(report.next(format!("twinadm resume-io {name}")));
     }
     let in_sync = |peer: &&twinblk_api::PeerStatus| {
-        peer.connection == ConnectionState::Connected && resource.in_sync.contains(&peer.node)
+        peer.is_connected() && resource.in_sync.contains(&peer.node)
     };
     let peer = resource.peers.iter().find(in_sync);
     peer.map(|peer| peer.node.clone()).ok_or_else(|| {

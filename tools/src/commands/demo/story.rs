@@ -330,7 +330,7 @@ impl Story<'_> {
 }
 
 fn last_resync(status: &Status) -> Option<&LastResync> {
-    let resource = status.resources.iter().find(|own| own.name == RESOURCE)?;
+    let resource = status.resource(RESOURCE)?;
     let volume = resource.peers.first()?.volumes.first()?;
     Some(&volume.last_resync)
 }

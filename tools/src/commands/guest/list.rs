@@ -53,7 +53,7 @@ impl Guest {
         let Some(name) = &self.resource else { return };
         self.survival = status.survival(name).cloned();
         self.ages = ["unknown"; 2].map(str::to_owned);
-        if let Some(resource) = status.resources.iter().find(|known| known.name == *name) {
+        if let Some(resource) = status.resource(name) {
             self.last_backup_unix_seconds = resource.last_backup_unix_seconds;
             self.last_verify_unix_seconds = resource.last_verify();
             self.ages = status.backup_and_verify_age(resource);

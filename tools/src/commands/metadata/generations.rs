@@ -176,10 +176,7 @@ impl View {
 
 impl Peer {
     fn of(wanted: &Wanted, status: &PeerStatus) -> Self {
-        let volume = status
-            .volumes
-            .iter()
-            .find(|volume| volume.volume == wanted.volume.0);
+        let volume = status.volume(wanted.volume.0);
         // The marks of all volumes are in one bitmap.
         let marked = status.volumes.iter().map(|volume| volume.out_of_sync_bytes);
         Self {

@@ -8,7 +8,7 @@
 
 use std::fmt::Write;
 
-use replicator::types::{ConnectionState, Role};
+use replicator::types::Role;
 use serde_json::{Value, json};
 use twinblk_api::{Code, DiskFault, ErrorCause, ErrorReport, ResourceStatus, Verb, exit};
 
@@ -201,7 +201,7 @@ pub(crate) fn resolve(context: &Context, arguments: &cli::Resolve) -> Result<u8,
             let status = snapshot(&context.at(keep), Some(name));
             let resources = status.iter().flat_map(|status| &status.resources);
             let mut peers = resources.flat_map(|resource| &resource.peers);
-            peers.any(|peer| peer.connection == ConnectionState::Connected)
+            peers.any(|peer| peer.is_connected())
         };
         if kept.is_primary()
             && other.status.is_ok()

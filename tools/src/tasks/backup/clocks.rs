@@ -5,7 +5,7 @@
 //! days, retention has then replaced all earlier backups. So while the clocks differ, only one host follows the
 //! schedule.
 
-use replicator::types::{ConnectionState, Role};
+use replicator::types::Role;
 use twinblk_api::text::duration;
 use twinblk_api::{Code, ContentQuery, ErrorReport, ResourceStatus};
 
@@ -19,8 +19,7 @@ const SKEW_SECONDS_MAX: u64 = 600;
 
 /// `None` if the peer is away.
 fn peer_unix_millis(context: &Context, resource: &ResourceStatus) -> Option<u64> {
-    let mut peers = resource.peers.iter();
-    let peer = peers.find(|it| it.connection == ConnectionState::Connected)?;
+    let peer = resource.connected_peer()?;
     let request = rpc::content(&resource.name, ContentQuery::UnixMillis);
     let report = client::send(context, Some(&peer.node), request).ok()?;
     Some(report.unix_millis)

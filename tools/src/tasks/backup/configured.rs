@@ -3,7 +3,6 @@
 //!
 //! Both hosts have the configured directory, so such a backup runs on the Primary if this host cannot make it.
 
-use replicator::types::Role;
 use serde_json::json;
 use twinblk_api::{BackgroundRequest, Code, TaskKind, TaskRecord, exit};
 use twinblk_host::program::NO_TIMEOUT;
@@ -57,11 +56,7 @@ fn create_one(context: &Context, given: &BackupCreateArgs) -> Result<u8, Failure
     let arguments = with_defaults(given, &schedule::arguments_of(&plan));
     let resource = orders::only_resource(&status)?;
     let is_fit = !matches!(host::duty(resource, &status.node), Duty::Unfit(_));
-    match resource
-        .peers
-        .iter()
-        .find(|peer| peer.role == Role::Primary)
-    {
+    match resource.primary_peer() {
         // A timer runs on both hosts.
         Some(primary) if given.scheduled.is_none() && !(is_fit && can_snapshot(resource)) => {
             create_on(context, &primary.node, &arguments)

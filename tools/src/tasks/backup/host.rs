@@ -4,7 +4,7 @@
 //! does it. A host is [`Unfit`] if its replica may be stale. If the hosts' clocks differ, they cannot agree on when a
 //! backup is due, so the schedule is left to one of them.
 
-use replicator::types::{ConnectionState, DiskState, Role};
+use replicator::types::{DiskState, Role};
 use twinblk_api::ResourceStatus;
 
 /// This host's part in the backups of a resource.
@@ -62,8 +62,7 @@ pub(super) fn duty<'a>(resource: &'a ResourceStatus, node: &str) -> Duty<'a> {
     let is_in_sync = |node: &str| resource.in_sync.iter().any(|it| it == node);
     // Volumes fail together, and one that is being added or removed is in no snapshot.
     let has_disks = resource.volumes.first().and_then(|it| it.disk) == Some(DiskState::UpToDate);
-    let peer = (resource.peers.iter()).find(|it| it.connection == ConnectionState::Connected);
-    match (resource.role, peer) {
+    match (resource.role, resource.connected_peer()) {
         _ if !resource.up || !has_disks => Duty::Unfit(Unfit::NoReplica),
         (Some(Role::Primary), Some(peer)) if is_in_sync(&peer.node) => Duty::Peer(&peer.node),
         (Some(Role::Primary), _) => Duty::Here,

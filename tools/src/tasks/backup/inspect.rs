@@ -112,7 +112,7 @@ impl Listing {
 
 /// The error for backups that `node` cannot look for.
 pub(super) fn unreadable(node: &str, cause: &ErrorReport) -> ErrorReport {
-    let why = format!("{}: {}", cause.what, cause.why);
+    let why = cause.summary();
     Code::BackupUnreadable.error(format!("{node} cannot read its backups"), why)
 }
 
@@ -206,7 +206,7 @@ pub(super) fn warn_of_damage(
     what: String,
     damage: &ErrorReport,
 ) {
-    let why = format!("{}: {}", damage.what, damage.why);
+    let why = damage.summary();
     let next = format!(
         "check the target's disks; to see which backups are good: twinadm backup verify {}",
         quoted(&dir.path.to_string_lossy())

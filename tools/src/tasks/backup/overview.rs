@@ -252,7 +252,7 @@ fn holdings(
         let error = match cause.id {
             Code::Permission => cause,
             _ => Code::BackupsUnknown
-                .error(what, format!("{}: {}", cause.what, cause.why))
+                .error(what, cause.summary())
                 .next(format!(
                     "run the command again once {node} and its backup storage answer"
                 ))

@@ -218,10 +218,8 @@ impl<'a> Snapshots<'a> {
             .filter(|_| resource.role == Some(Role::Primary));
         match domain(self.context, resource).zip(pid) {
             Some(guest) => {
-                self.context.tell(&format!(
-                    "reading through QEMU, since {}: {}",
-                    report.what, report.why
-                ));
+                self.context
+                    .tell(&format!("reading through QEMU, since {}", report.summary()));
                 self.pull(status, guest, freeze)
             }
             _ if is_unsupported => self.unused(&report.why, resource.role),
@@ -235,10 +233,7 @@ impl<'a> Snapshots<'a> {
             .resources
             .first()
             .filter(|resource| resource.guest.is_some())?;
-        let primary = resource
-            .peers
-            .iter()
-            .find(|peer| peer.role == Role::Primary)?;
+        let primary = resource.primary_peer()?;
         Some(
             client::send(self.context, Some(&primary.node), rpc::version())
                 .ok()?
@@ -251,8 +246,7 @@ impl<'a> Snapshots<'a> {
             return Err(failure);
         }
         let what = format!("this backup of {} is only crash-consistent", self.resource);
-        let warning =
-            Code::BackupDegraded.error(what, format!("{}: {}", failure.what, failure.why));
+        let warning = Code::BackupDegraded.error(what, failure.summary());
         self.context
             .tell_warning(&warning.next("check the agent in the guest"));
         Ok(Consistency::Crash)

@@ -204,10 +204,8 @@ impl BackupWriter<'_> {
             base.and_then(ThinVolume::of).as_ref(),
         );
         let tell = |it: &ErrorReport| {
-            self.context.tell(&format!(
-                "reading all of volume {volume}: {}: {}",
-                it.what, it.why
-            ))
+            self.context
+                .tell(&format!("reading all of volume {volume}: {}", it.summary()))
         };
         delta.inspect_err(tell).ok()
     }

@@ -43,7 +43,7 @@ pub(super) fn check(
                 "{node} {what} scheduled backups to {}",
                 target.directory.display()
             );
-            let report = id.error(what, format!("{}: {}", cause.what, cause.why));
+            let report = id.error(what, cause.summary());
             if id == Code::BackupsUnknown {
                 context.tell_warning(&report.next("see what it finds later: twinadm status"));
                 continue;

@@ -9,7 +9,7 @@ use replicator::types::GuestPhase;
 use twinblk_api::text::brief_list;
 use twinblk_api::{Code, ErrorReport, GuestObstacle, GuestStatus, Problem, ResourceStatus, Status};
 
-use crate::tasks::resource::{find, is_primary, served_on};
+use crate::tasks::resource::{is_primary, served_on};
 
 /// The names of the resources that a restart has disturbed.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,9 @@ impl Disruption {
     pub(super) fn of(before: &Status, after: &Status) -> Self {
         let moved = served_on(before).filter(|was| {
             was.in_sync.contains(&before.node)
-                && find(after, &was.name).is_some_and(|now| !is_primary(now))
+                && after
+                    .resource(&was.name)
+                    .is_some_and(|now| !is_primary(now))
         });
         let mut disruption = Self {
             moved: moved.map(|was| was.name.clone()).collect(),
@@ -114,7 +116,7 @@ fn kept_guests<'a>(
     after: &'a Status,
 ) -> impl Iterator<Item = (&'a ResourceStatus, &'a ResourceStatus)> {
     served_on(before)
-        .filter_map(|was| Some((was, find(after, &was.name)?)))
+        .filter_map(|was| Some((was, after.resource(&was.name)?)))
         .filter(|(was, now)| process(was).is_some() && is_primary(now))
 }
 

@@ -12,7 +12,7 @@ use crate::client;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::clock::{POLL, now};
 use crate::context::{Context, Failure};
-use crate::tasks::resource::{find, served_on};
+use crate::tasks::resource::served_on;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
@@ -240,7 +240,7 @@ fn unserved(status: &Status, served: &[String]) -> Vec<String> {
         resource.role == Some(Role::Primary) || by_peer
     };
     let mut waiting = served.to_vec();
-    waiting.retain(|name| !find(status, name).is_some_and(serves));
+    waiting.retain(|name| !status.resource(name).is_some_and(serves));
     waiting
 }
 

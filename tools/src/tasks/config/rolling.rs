@@ -19,7 +19,7 @@ use super::adjust::apply_files;
 use super::reexec::{self, Restarted, served_by};
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::{Context, Failure};
-use crate::tasks::resource::{find, is_in_sync, served_on};
+use crate::tasks::resource::{is_in_sync, served_on};
 use crate::tasks::task::{self, Intent};
 
 /// How often the user hears what is awaited.
@@ -333,7 +333,7 @@ fn find_blocker(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
     let mut served = before.iter().flat_map(served_on);
     served.find_map(|was| {
         let name = was.name.clone();
-        let known = now.iter().filter_map(|node| find(node, &was.name));
+        let known = now.iter().filter_map(|node| node.resource(&was.name));
         let mut replicas = known.filter(|replica| replica.role.is_some());
         let is_mirrored = replicas.clone().all(is_in_sync);
         let Some(primary) = replicas.find(|replica| {

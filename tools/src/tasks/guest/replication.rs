@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use replicator::types::{ConnectionState, NodeId};
+use replicator::types::NodeId;
 use twinblk_api::{ResourceStatus, Status};
 use twinblk_host::config::Config;
 use twinblk_host::interfaces::{interface_with, megabits_per_second};
@@ -15,7 +15,6 @@ use twinblk_policy::guests::definition::cache::{CacheMode, suitable_cache};
 
 use crate::client;
 use crate::context::Context;
-use crate::tasks::resource::find;
 
 pub(crate) struct Replication {
     /// `None` if its rate is unknown. An unknown round trip counts as that of a direct cable.
@@ -35,7 +34,7 @@ impl Replication {
         // A peer that is away would cost a timeout.
         let resources = own.iter().flat_map(|status| &status.resources);
         let mut peers = resources.flat_map(|resource| &resource.peers);
-        let peer = peers.find(|peer| peer.connection == ConnectionState::Connected);
+        let peer = peers.find(|peer| peer.is_connected());
         let peers_status = peer.and_then(|peer| ask(context.at(&peer.node)));
         let round_trip = own.as_ref().and_then(|own| round_trip(config, own));
         let interface = |id| interface_with(config.node(id)?.addresses.first()?.ip());
@@ -53,7 +52,7 @@ impl Replication {
 
     /// The mode that suits the disks of a guest of `resource`.
     pub(crate) fn suitable_cache(&self, resource: &str) -> Option<CacheMode> {
-        let own = find(self.statuses[0].as_ref()?, resource)?;
+        let own = self.statuses[0].as_ref()?.resource(resource)?;
         suitable_cache(own.protocol, self.replicas(resource))
     }
 
@@ -69,7 +68,7 @@ impl Replication {
             true => Some(CacheMode::WriteThrough),
             false => Some(CacheMode::WriteBack),
         };
-        (self.statuses.each_ref()).map(|status| mode(find(status.as_ref()?, resource)?))
+        (self.statuses.each_ref()).map(|status| mode(status.as_ref()?.resource(resource)?))
     }
 }
 

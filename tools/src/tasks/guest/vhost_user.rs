@@ -15,7 +15,7 @@ use twinblk_policy::guests::definition::{
 use super::disk::{LibvirtDisk, unfit};
 use crate::client::orders::snapshot;
 use crate::context::Context;
-use crate::tasks::resource::{find, status_of};
+use crate::tasks::resource::status_of;
 
 /// The element of a domain that lets the daemon reach the guest's buffers.
 pub(crate) const SHARED_MEMORY: &str =
@@ -131,7 +131,9 @@ pub(crate) fn check_unused(
         }
     }
     // A running guest may use the sockets although its definition no longer does, so ask the Primary.
-    let primary = find(&here, name).and_then(|own| own.view_primary.as_ref());
+    let primary = here
+        .resource(name)
+        .and_then(|own| own.view_primary.as_ref());
     let there = status_of(&context.at(primary.unwrap_or(&here.node)), name)?;
     let runs = there.guest.is_some_and(|guest| guest.pid.is_some());
     let mut served = there

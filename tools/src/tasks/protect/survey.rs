@@ -28,7 +28,7 @@ use crate::tasks::guest::{is_blank, socket_of};
 use crate::tasks::hosts::{Hosts, ask};
 use crate::tasks::provision::next_volume;
 use crate::tasks::replica::create_md::failed;
-use crate::tasks::resource::{find, is_primary, status_of};
+use crate::tasks::resource::{is_primary, status_of};
 
 /// Where disks go if nothing names a better place.
 const IMAGES: &str = "/var/lib/libvirt/images";
@@ -48,7 +48,7 @@ pub(super) enum NoMigration {
 pub(super) fn facts(hosts: &Hosts<'_>, name: &str) -> Result<Facts, ErrorReport> {
     let status = snapshot(hosts.context, None)?;
     let resources = hosts.config.resources.iter().map(|configured| {
-        let known = find(&status, &configured.name);
+        let known = status.resource(&configured.name);
         let volumes = known.iter().flat_map(|status| &status.volumes);
         Resource {
             name: configured.name.clone(),

@@ -10,8 +10,7 @@
 //! at another offset keeps its replica from being attached.
 
 use replicator::types::{
-    BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Segment, VolumeId,
-    VolumeRow,
+    BLOCK_LEN, BlockCount, BlockIndex, DiskState, NodeId, Segment, VolumeId, VolumeRow,
 };
 use twinblk_api::{
     Code, DiskOrder, ErrorReport, PartStep, ResourceStatus, SizedDisk, Verb, VolumeUse,
@@ -384,7 +383,7 @@ fn primary(
 fn is_first_volume_mirrored(status: &ResourceStatus) -> bool {
     let own = status.volumes.first().and_then(|volume| volume.disk);
     let peer = status.peers.first();
-    let peer = peer.filter(|peer| peer.connection == ConnectionState::Connected);
+    let peer = peer.filter(|peer| peer.is_connected());
     let theirs = peer
         .and_then(|peer| peer.volumes.first())
         .map(|volume| volume.disk);

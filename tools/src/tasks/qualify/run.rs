@@ -273,7 +273,7 @@ pub(super) fn is_mirrored(resource: &ResourceStatus) -> bool {
 pub(super) fn describe(failure: &Failure) -> String {
     match failure {
         Failure::Report(report) if report.why.is_empty() => report.what.clone(),
-        Failure::Report(report) => format!("{}: {}", report.what, report.why),
+        Failure::Report(report) => report.summary(),
         Failure::Told(exit::INTERRUPTED) => "it was interrupted".to_owned(),
         Failure::Told(code) => format!("a step ended with exit code {code}"),
         Failure::ReaderGone => "a connection was closed".to_owned(),

@@ -289,7 +289,7 @@ fn check_left_over(name: &str, found: &Survey<'_>) -> Result<(), ErrorReport> {
 fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), ErrorReport> {
     let again = format!("then: twinadm remove {name}");
     for (node, status) in statuses(found) {
-        let clients: u32 = status.volumes.iter().map(|volume| volume.nbd_clients).sum();
+        let clients = status.nbd_clients();
         let serves = status.role == Some(Role::Primary);
         let idle = &status.idle_clients;
         if !serves && clients == 0 && idle.is_empty() {

@@ -10,7 +10,7 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::types::{ConnectionState, DiskState, Role};
+use replicator::types::{DiskState, Role};
 use twinblk_api::{Code, ErrorReport, ResourceStatus, TaskKind, Verb, exit};
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::resync::{SUFFIX, merge, volumes_of};
@@ -269,7 +269,7 @@ fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, Er
             .volumes
             .iter()
             .all(|own| own.disk == DiskState::UpToDate);
-        peer.connection == ConnectionState::Connected && whole
+        peer.is_connected() && whole
     });
     if let Some(source) = source {
         let why = format!(
@@ -328,6 +328,8 @@ fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> Er
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::ConnectionState;
+
     use twinblk_api::ResyncSnapshotStatus;
 
     use super::*;

@@ -24,7 +24,7 @@ impl ReplicaPair {
     pub(super) fn of(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
         let status = orders::snapshot(&context.here(), Some(resource))?;
         let known = only_resource(&status)?;
-        let primary_peer = known.peers.iter().find(|peer| peer.role == Role::Primary);
+        let primary_peer = known.primary_peer();
         let primary = match known.role {
             Some(Role::Primary) => Some(status.node.clone()),
             _ => primary_peer.map(|peer| peer.node.clone()),

@@ -5,7 +5,7 @@
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ContentQuery, ErrorReport, OmittedStorage, Status};
-use twinblk_host::rpc::{self};
+use twinblk_host::rpc;
 
 use super::guest::domain;
 use crate::client;
@@ -60,7 +60,7 @@ impl Coverage {
         match answer {
             Ok(omitted) if omitted.is_empty() => Self::Complete,
             Ok(omitted) => Self::Partial(omitted.into_iter().map(describe).collect()),
-            Err(report) => Self::Unknown(format!("{}: {}", report.what, report.why)),
+            Err(report) => Self::Unknown(report.summary()),
         }
     }
 

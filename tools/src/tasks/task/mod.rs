@@ -216,7 +216,7 @@ impl Task {
     fn end(&self, intent: &Intent, failure: Option<&Failure>) {
         use TaskChange::{Discard, End, TakeOver};
         let error = failure.and_then(|failure| match failure {
-            Failure::Report(report) => Some(shortened(&format!("{}: {}", report.what, report.why))),
+            Failure::Report(report) => Some(shortened(&report.summary())),
             Failure::Told(exit::OK) => None,
             Failure::Told(code) => Some(format!("it ended with exit code {code}")),
             Failure::ReaderGone => Some("its output was closed".to_owned()),

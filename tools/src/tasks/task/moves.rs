@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use replicator::types::{ConnectionState, Role};
+use replicator::types::Role;
 use twinblk_api::{Code, ErrorReport, TaskList, exit};
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
@@ -141,7 +141,7 @@ fn await_connection(context: &Context, resource: &str) {
         let own = status_of(context, resource).ok()?;
         let peer = own.peers.first()?;
         let has_primary = own.role == Some(Role::Primary) || peer.role == Role::Primary;
-        Some(has_primary && peer.connection == ConnectionState::Connected)
+        Some(has_primary && peer.is_connected())
     };
     Wait::new(Timeout::Thread).until(|| is_settled() != Some(false));
 }

@@ -176,7 +176,7 @@ fn guests_to_start(daemon: &Daemon, definitions: &BTreeMap<String, String>) -> V
                 .guest
                 .as_ref()
                 .filter(|guest| guest.start_on_failover && guest.service.is_none())?;
-            let shown = board.known(resource.id()).guest.shown.as_ref()?;
+            let shown = board.guest(resource.id())?;
             let build = builds.get(&guest.domain).unwrap_or(&shown.build).clone();
             Some(GuestReport {
                 domain: guest.domain.clone(),

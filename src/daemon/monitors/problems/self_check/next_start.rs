@@ -157,7 +157,7 @@ fn setback_problem(node: &str, setback: Setback) -> Problem {
         Setback::Shortfall(_) => format!("after a restart {node} would {}", setback.consequence()),
     };
     let cause = setback.into_cause();
-    let what = format!("{what}: {}: {}", cause.what, cause.why);
+    let what = format!("{what}: {}", cause.summary());
     Problem::new(Code::RestartUnsafe, what).steps(cause.next)
 }
 

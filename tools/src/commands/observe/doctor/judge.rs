@@ -210,7 +210,7 @@ fn nodes(facts: &Facts) -> Check {
             false => Code::NodeUnreachable,
         };
         let what = format!("{} does not report its state", node.name);
-        Some(id.error(what, format!("{}: {}", report.what, report.why)))
+        Some(id.error(what, report.summary()))
     });
     let names = listed(facts.nodes.iter().map(|node| &node.name));
     Check::new("nodes", format!("{names} answer"), silent)

@@ -53,10 +53,7 @@ pub(super) fn check(context: &Context, status: &Status) -> Option<Check> {
         let fitted = policy.fit(&xml, &xml, &targets);
         if let Some((why, flags)) = misfit(&xml, &fitted, &targets, replication.link) {
             // A replicated definition is edited on the Primary.
-            let own = status
-                .resources
-                .iter()
-                .find(|own| own.name == resource.name);
+            let own = status.resource(&resource.name);
             let primary = own.and_then(|own| own.view_primary.as_ref());
             let host = primary
                 .filter(|_| guest.replicate_state)

@@ -275,8 +275,7 @@ fn sync_cell(resource: &ResourceStatus, theme: Theme) -> (Tone, String) {
     if behind > 0 {
         return (Tone::Warn, format!("behind {}", size_word(behind)));
     }
-    let connected = |peer: &PeerStatus| peer.connection == ConnectionState::Connected;
-    match resource.peers.iter().any(connected) {
+    match resource.connected_peer().is_some() {
         true => (Tone::Plain, "ok".to_owned()),
         false => (Tone::Quiet, "-".to_owned()),
     }

@@ -53,7 +53,7 @@ pub(crate) fn boot(context: &Context, arguments: &BackupBoot) -> Result<u8, Fail
     {
         let what =
             format!("a prune elsewhere may drop the backup of {name} while that guest is off");
-        let warning = Code::BackupNotPinned.error(what, format!("{}: {}", cause.what, cause.why));
+        let warning = Code::BackupNotPinned.error(what, cause.summary());
         // A new guest with network access is a real recovery, not a test: it will write data that exist nowhere else.
         if survey.draft.is_some() && survey.record.network.is_some() {
             let what = format!("{name} is not booted on this backup");

@@ -99,10 +99,7 @@ fn no_scratch(resource: &str, dir: &Path, errno: Errno) -> ErrorReport {
 
 /// The volume's counters of writes and discarded bytes. If they are unchanged, so is its content.
 fn write_count(status: &Status, volume: u16) -> Option<(u64, u64)> {
-    let own = status.resources[0]
-        .volumes
-        .iter()
-        .find(|it| it.volume == volume)?;
+    let own = status.resources[0].volume(volume)?;
     own.statistics
         .as_ref()
         .map(|it| (it.writes, it.discarded_bytes))

@@ -26,7 +26,6 @@ use crate::client::local;
 use crate::context::{Context, Failure};
 use crate::tasks::provision::relocation::NodePool;
 use crate::tasks::provision::{answering, is_in_pool};
-use crate::tasks::resource::find;
 use crate::tasks::task::moves::between_moves;
 use crate::tasks::task::{self, Executed, Intent, Task, described};
 use twinblk_host::rpc;
@@ -238,7 +237,9 @@ impl Replacement<'_> {
     fn provide(&self, name: &str) -> Result<Vec<String>, Failure> {
         // Check the source again, since earlier steps may have taken long.
         let remaining = self.nodes.status(self.nodes.remaining)?;
-        let source = find(&remaining, name).ok_or_else(|| local::no_such_resource(name))?;
+        let source = remaining
+            .resource(name)
+            .ok_or_else(|| local::no_such_resource(name))?;
         if !plan::is_source(&remaining.node, source) {
             return Err(self.no_source_error(name).into());
         }

@@ -6,7 +6,7 @@
 use replicator::types::{DiskState, Role};
 use twinblk_api::{ResourceStatus, Status};
 
-use crate::tasks::resource::{find, is_in_sync};
+use crate::tasks::resource::is_in_sync;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Facts {
@@ -60,7 +60,7 @@ impl Facts {
         let sources = remaining.resources.iter().filter(|_| is_host);
         let replica = |source: &ResourceStatus| Replica {
             name: source.name.clone(),
-            stage: match new.and_then(|new| find(new, &source.name)) {
+            stage: match new.and_then(|new| new.resource(&source.name)) {
                 None => Stage::Undefined,
                 Some(own) if !own.up => Stage::Down,
                 Some(own) if is_mirrored(own) && is_mirrored(source) => Stage::Mirrored,

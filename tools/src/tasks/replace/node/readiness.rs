@@ -8,7 +8,7 @@ use twinblk_api::{Code, ErrorReport, GuestStateStep, Problem, Status};
 use super::nodes::NodeRoles;
 use super::plan::{Facts, Replica, Stage};
 use crate::context::Failure;
-use crate::tasks::resource::{find, is_primary};
+use crate::tasks::resource::is_primary;
 use twinblk_host::rpc;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
@@ -34,7 +34,10 @@ pub(super) fn prepare_guest(nodes: &NodeRoles<'_>, name: &str) -> Result<(), Fai
     let mut wait = Wait::new(Timeout::Query + Timeout::Disk).slow();
     loop {
         let domain = guest.domain.clone();
-        let serves = find(&nodes.status(nodes.new)?, name).is_some_and(is_primary);
+        let serves = nodes
+            .status(nodes.new)?
+            .resource(name)
+            .is_some_and(is_primary);
         let describe = rpc::describe_guest(&domain);
         // Without `replicate-state` a host keeps its own definition.
         if serves || !guest.replicate_state && nodes.ask(nodes.new, describe).is_ok() {
@@ -62,7 +65,7 @@ pub(super) fn gaps(nodes: &NodeRoles<'_>, failed: &[String]) -> Result<Vec<Probl
             continue;
         }
         for Replica { name, .. } in replicas {
-            if find(&new, &name).is_some_and(|own| own.guest.is_some()) {
+            if new.resource(&name).is_some_and(|own| own.guest.is_some()) {
                 gaps.extend(nodes.ask(nodes.new, rpc::assess(&name))?.obstacles);
             }
         }

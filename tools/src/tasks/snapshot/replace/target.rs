@@ -6,7 +6,7 @@
 
 use std::cell::OnceCell;
 
-use replicator::types::{ConnectionState, Role};
+use replicator::types::Role;
 use twinblk_api::{Code, ErrorReport, ResourceStatus, SnapshotInfo, VolumeStatus};
 
 use super::Facts;
@@ -118,7 +118,7 @@ impl<'a> Target<'a> {
     /// A volume on this host, and on the other one if that is connected.
     pub(super) fn replicas(&self, volume: u16) -> Vec<NodeVolume<'_>> {
         let peers = self.status().peers.iter();
-        let connected = peers.filter(|peer| peer.connection == ConnectionState::Connected);
+        let connected = peers.filter(|peer| peer.is_connected());
         let nodes = self.nodes.names.iter().take(1 + connected.count());
         Vec::from_iter(nodes.map(|node| NodeVolume::new(self.context, node, self.name, volume)))
     }

@@ -54,7 +54,7 @@ pub(super) fn make_room(replacement: &Replacement<'_>) -> Result<(), ErrorReport
             };
             let room = match query(target.context, Some(node), target.name, request) {
                 Ok(mut report) => report.rooms.pop().unwrap_or(SnapshotRoom::Unlimited),
-                Err(report) => SnapshotRoom::Unknown(format!("{}: {}", report.what, report.why)),
+                Err(report) => SnapshotRoom::Unknown(report.summary()),
             };
             let needs_little =
                 has_saved && copy.used_percent.is_some_and(|used| used < FULL_PERCENT);
