@@ -81,12 +81,14 @@ pub enum MaxRate {
 }
 
 impl MaxRate {
-    /// The limit as the engine takes it; `None` for a rate of 0.
-    pub fn resync_rate(self) -> Option<ResyncRate> {
+    /// The limit as the engine takes it.
+    pub fn resync_rate(self) -> ResyncRate {
         match self {
-            Self::Auto => Some(ResyncRate::Auto),
-            Self::Unlimited => Some(ResyncRate::Unlimited),
-            Self::BytesPerSecond(rate) => NonZeroU64::new(rate).map(ResyncRate::BytesPerSecond),
+            Self::Auto => ResyncRate::Auto,
+            Self::Unlimited => ResyncRate::Unlimited,
+            Self::BytesPerSecond(rate) => {
+                NonZeroU64::new(rate).map_or(ResyncRate::Auto, ResyncRate::BytesPerSecond)
+            }
         }
     }
 

@@ -76,14 +76,13 @@ fn work_of(block: &Path, disk: &str) -> u64 {
     match (counted(&block.join(disk)), numbers) {
         (0, Some((subsystem, namespace))) => {
             let (begin, end) = (format!("nvme{subsystem}c"), format!("n{namespace}"));
-            let is_path = |place: &&PathBuf| {
+            let is_path = |place: &PathBuf| {
                 let name = place.file_name().unwrap_or_default().to_string_lossy();
                 name.starts_with(&begin) && name.ends_with(&end)
             };
-            Vec::from_iter(entries(block))
-                .iter()
+            entries(block)
                 .filter(is_path)
-                .map(|path| counted(path))
+                .map(|path| counted(&path))
                 .sum()
         }
         (work, _) => work,

@@ -126,7 +126,7 @@ fn every_rate_has_an_effect() {
         let parsed = parse(&files).unwrap();
         let about_it = |warning: &Diagnostic| warning.message.contains("max-rate");
         assert!(!parsed.warnings.iter().any(about_it), "{rate}");
-        parsed.config.resync.max_rate.resync_rate().unwrap()
+        parsed.config.resync.max_rate.resync_rate()
     };
     assert_eq!(read("auto"), ResyncRate::Auto);
     assert_eq!(read("unlimited"), ResyncRate::Unlimited);

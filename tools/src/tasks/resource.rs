@@ -54,3 +54,7 @@ pub(super) fn uses_path(resource: &ResourceConfig, node: NodeId, path: &Path) ->
 pub(super) fn served_on(node: &Status) -> impl Iterator<Item = &ResourceStatus> {
     node.resources.iter().filter(|own| is_primary(own))
 }
+
+pub(super) fn find<'s>(status: &'s Status, name: &str) -> Option<&'s ResourceStatus> {
+    status.resource(name)
+}

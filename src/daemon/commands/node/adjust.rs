@@ -379,7 +379,7 @@ fn put_resync_in_force(daemon: &Daemon, shards: &Shards, new: ResyncConfig) {
         return;
     }
     let policy = ResyncPolicy {
-        rate: new.max_rate.resync_rate().unwrap_or_default(),
+        rate: new.max_rate.resync_rate(),
         guest_latency_target: new.guest_latency_target,
         checksum_first: new.checksum_first,
     };

@@ -442,7 +442,7 @@ fn setup_of(
             .and_then(|volume| volume.disk_timeout),
         protocol,
         ahead,
-        resync_rate: resync.max_rate.resync_rate().unwrap_or_default(),
+        resync_rate: resync.max_rate.resync_rate(),
         guest_latency_target: resync.guest_latency_target,
         checksum_first: resync.checksum_first,
         error_without_quorum: daemon.config().quorum.on_no_quorum == OnNoQuorum::IoError,

@@ -66,13 +66,14 @@ pub(crate) fn set_resync_rate(
 ) -> Outcome {
     check_running(local)?;
     let name = local.name();
-    let rate = max_rate.resync_rate().ok_or_else(|| {
+    if max_rate == MaxRate::BytesPerSecond(0) {
         let what = format!("the speed of resyncs of {name} is not changed");
         let why = "with a rate of 0, a resync would never end; to pause it, use pause-sync";
-        Code::BadRequest
+        return Err(Code::BadRequest
             .error(what, why)
-            .next(format!("twinadm pause-sync {name}"))
-    })?;
+            .next(format!("twinadm pause-sync {name}")));
+    }
+    let rate = max_rate.resync_rate();
     let speed = match rate {
         ResyncRate::Unlimited => "as fast as disks and link allow".to_owned(),
         ResyncRate::Auto => "as fast as possible without slowing guests".to_owned(),
