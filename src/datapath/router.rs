@@ -6,10 +6,11 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use replicator::types::ResourceId;
+use twinblk_os::guarded::Guarded;
 
 use super::api::{ShardCommand, ShardHandle, ShardSetup, ShardSink};
 use super::handover::{Moved, MovedTo};
@@ -68,7 +69,7 @@ pub fn start(
         _ => Arc::new(Shards {
             group,
             queues,
-            rounds: Mutex::default(),
+            rounds: Guarded::default(),
         }),
     };
     Ok(RunningShards { handle, threads })
@@ -83,7 +84,7 @@ fn resource_of(socket: &Path) -> ResourceId {
 struct Shards {
     group: ShardGroup,
     queues: Vec<Arc<ShardQueue>>,
-    rounds: Mutex<Rounds>,
+    rounds: Guarded<Rounds>,
 }
 
 impl Shards {
@@ -145,7 +146,7 @@ impl ShardHandle for Shards {
     /// Number of rounds in which every shard with work has made a turn. A shard that hangs stops the count, however
     /// busy the others are.
     fn turns(&self) -> u64 {
-        let mut rounds = self.rounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rounds = self.rounds.lock();
         let turns = self.busy_queues().map(|(nr, queue)| (nr, queue.turns()));
         rounds.note(&turns.collect::<Vec<_>>())
     }

@@ -32,6 +32,7 @@ pub mod disk_load;
 pub mod disk_owner;
 pub mod disk_users;
 pub mod files;
+pub mod guarded;
 pub mod identity;
 pub mod image;
 pub mod input_file;

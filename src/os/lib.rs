@@ -3,7 +3,6 @@
 pub mod emergency_log;
 pub mod file_watch;
 pub mod greeting;
-pub mod guarded;
 pub mod listeners;
 pub mod log;
 pub mod mailbox;
@@ -21,3 +20,5 @@ pub mod stored;
 pub mod subprocess;
 pub mod thin_holes;
 pub mod threads;
+
+pub use twinblk_host::guarded;

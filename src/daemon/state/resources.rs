@@ -10,12 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use replicator::types::{Instant, ResourceId};
 
 use super::guardian_links::GuardLinks;
 use twinblk_host::config::ResourceConfig;
+use twinblk_os::guarded::Guarded;
 
 /// The configured resources and their leases. The lock is held only for lookups, since the beacon thread is among
 /// the readers.
@@ -25,7 +26,7 @@ pub(crate) struct Resources {
     /// Incremented after each change of a lease. The shards read the leases again only then.
     pub(crate) lease_changes: Arc<AtomicU64>,
     /// Resources whose data on this node is being discarded by an `invalidate` that a client waits for.
-    pub(crate) invalidating: Mutex<BTreeSet<ResourceId>>,
+    pub(crate) invalidating: Guarded<BTreeSet<ResourceId>>,
 }
 
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use core::time::Duration;
 
@@ -19,6 +19,7 @@ use replicator::io::{Disk, OpenError};
 use replicator::meta::evidence::Evidence;
 use replicator::types::slab::Key;
 use replicator::types::{Instant, NodeId, ResourceId};
+use twinblk_os::guarded::Guarded;
 
 use super::markers::Markers;
 use super::open::{Opener, Opening, first_of};
@@ -45,7 +46,7 @@ pub(super) struct Attaching {
     retry_at: Instant,
     give_up_at: Instant,
     /// Filled in by the opening thread.
-    findings: Arc<Mutex<Findings>>,
+    findings: Arc<Guarded<Findings>>,
 }
 
 /// What the opening thread has read from the disks: which volumes are half written, and whether the disks' content
@@ -62,7 +63,7 @@ impl Attaching {
     }
 
     pub(super) fn take_findings(&self) -> Findings {
-        std::mem::take(&mut *self.findings.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.findings.lock())
     }
 }
 
@@ -204,8 +205,7 @@ impl Attacher {
             });
             let devices = opened.map(|(devices, identified, evidence)| {
                 let markers = Markers::read(&row, &devices.0);
-                *findings.lock().unwrap_or_else(PoisonError::into_inner) =
-                    Findings { markers, evidence };
+                *findings.lock() = Findings { markers, evidence };
                 Box::new((devices, identified))
             });
             queue.send(ShardCommand::Opened {

@@ -5,10 +5,11 @@
 //! counters enforce limits for the whole daemon.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use replicator::types::ResourceId;
+use twinblk_os::guarded::Guarded;
 
 use super::catalog::Offer;
 use crate::reactor::{Count, LISTENER};
@@ -18,7 +19,7 @@ use crate::reactor::{Count, LISTENER};
 pub(crate) struct SharedNbd {
     /// Clients can connect by TCP.
     accepts_tcp: bool,
-    offers: Mutex<BTreeMap<ResourceId, Arc<Offer>>>,
+    offers: Guarded<BTreeMap<ResourceId, Arc<Offer>>>,
     /// Bit n: after a restart, clients wait for resources of shard n that are not back yet.
     returning: AtomicU64,
     /// Clients that are passed on to the Primary.
@@ -44,7 +45,7 @@ impl SharedNbd {
 
     /// Publishes what a resource offers to TCP clients, or withdraws it (`None`).
     pub(super) fn put_offer(&self, resource: ResourceId, offer: Option<Offer>) {
-        let mut offers = self.lock_offers();
+        let mut offers = self.offers.lock();
         match offer {
             Some(offer) => offers.insert(resource, Arc::new(offer)),
             None => offers.remove(&resource),
@@ -54,13 +55,9 @@ impl SharedNbd {
     /// What the resources of the other shards offer. Handles are copied, so that the lock is held only for a
     /// moment: all event loops take it.
     pub(super) fn offers(&self) -> Vec<(ResourceId, Arc<Offer>)> {
-        let offers = self.lock_offers();
+        let offers = self.offers.lock();
         let offers = offers.iter().map(|(id, offer)| (*id, Arc::clone(offer)));
         offers.collect()
-    }
-
-    fn lock_offers(&self) -> MutexGuard<'_, BTreeMap<ResourceId, Arc<Offer>>> {
-        self.offers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes that clients wait for a resource of this shard to come back after a restart.

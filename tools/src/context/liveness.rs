@@ -8,22 +8,18 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW, futimens};
+use twinblk_host::guarded::Guarded;
 
-static LOCK_FILES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
-
-fn lock_files() -> MutexGuard<'static, Vec<PathBuf>> {
-    LOCK_FILES.lock().unwrap_or_else(PoisonError::into_inner)
-}
+static LOCK_FILES: Guarded<Vec<PathBuf>> = Guarded::new(Vec::new());
 
 pub(crate) fn register(lock_file: &Path) {
-    lock_files().push(lock_file.to_owned());
+    LOCK_FILES.lock().push(lock_file.to_owned());
 }
 
 pub(crate) fn unregister(lock_file: &Path) {
-    lock_files().retain(|path| path != lock_file);
+    LOCK_FILES.lock().retain(|path| path != lock_file);
 }
 
 /// Notes a sign of life, such as a progress line of a daemon that works for this process.
@@ -63,7 +59,7 @@ impl Drop for Waiting {
 
 /// Applies `edit` to each lock file. Errors are ignored: they cost a false alarm at worst.
 fn change(edit: impl Fn(File) -> io::Result<()>) {
-    for path in lock_files().iter() {
+    for path in LOCK_FILES.lock().iter() {
         File::options().write(true).open(path).and_then(&edit).ok();
     }
 }

@@ -4,16 +4,17 @@
 //! object. The [`Outcome`] keeps them until the verb ends, so that a script always reads exactly one document, which
 //! says whether anything has `changed`.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use serde_json::{Map, Value, json};
 use twinblk_api::exit;
+use twinblk_host::guarded::Guarded;
 
 /// The outcome of this process; `None` unless it runs such a verb with `-o json`.
-static OUTCOME: Mutex<Option<Outcome>> = Mutex::new(None);
+static OUTCOME: Guarded<Option<Outcome>> = Guarded::new(None);
 
 pub(crate) fn current() -> MutexGuard<'static, Option<Outcome>> {
-    OUTCOME.lock().unwrap_or_else(PoisonError::into_inner)
+    OUTCOME.lock()
 }
 
 /// What a verb has reported so far.

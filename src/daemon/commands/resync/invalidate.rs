@@ -6,12 +6,12 @@
 //! invalid. `Snapshot` is a copy of the engine's status, and the board is the daemon's shared state.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceId, Role, View};
 use twinblk_api::{Code, ErrorCause, ErrorReport, Verb};
+use twinblk_os::guarded::Guarded;
 
 use crate::commands::checks::{check_peer, check_running, find_resource, is_attached};
 use crate::commands::local::Local;
@@ -28,13 +28,13 @@ use twinblk_quorum::controller::PeerClaim;
 
 /// Allows one `invalidate` at a time for a resource, so that a client that times out cancels only its own request.
 struct InvalidateGuard<'a> {
-    all: &'a Mutex<BTreeSet<ResourceId>>,
+    all: &'a Guarded<BTreeSet<ResourceId>>,
     resource: ResourceId,
 }
 
 impl<'a> InvalidateGuard<'a> {
-    fn of(all: &'a Mutex<BTreeSet<ResourceId>>, resource: ResourceId) -> Option<Self> {
-        let fresh = lock(all).insert(resource);
+    fn of(all: &'a Guarded<BTreeSet<ResourceId>>, resource: ResourceId) -> Option<Self> {
+        let fresh = all.lock().insert(resource);
         // Made only for the first client: dropping it lets the next one in.
         fresh.then(|| Self { all, resource })
     }
@@ -42,12 +42,8 @@ impl<'a> InvalidateGuard<'a> {
 
 impl Drop for InvalidateGuard<'_> {
     fn drop(&mut self) {
-        lock(self.all).remove(&self.resource);
+        self.all.lock().remove(&self.resource);
     }
-}
-
-fn lock(all: &Mutex<BTreeSet<ResourceId>>) -> MutexGuard<'_, BTreeSet<ResourceId>> {
-    all.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The state of both replicas, which decides whether this one may be discarded.
@@ -319,7 +315,7 @@ mod tests {
 
     #[test]
     fn a_client_that_is_refused_lets_no_other_one_in() {
-        let (all, resource) = (Mutex::default(), ResourceId(1));
+        let (all, resource) = (Guarded::default(), ResourceId(1));
         let first = InvalidateGuard::of(&all, resource);
         assert!(first.is_some());
         for _ in 0..2 {
@@ -351,7 +347,7 @@ mod tests {
 
     #[test]
     fn an_order_belongs_to_one_client_until_it_is_over() {
-        let all = Mutex::default();
+        let all = Guarded::default();
         let first = InvalidateGuard::of(&all, ResourceId(1)).expect("nobody else waits");
         assert!(InvalidateGuard::of(&all, ResourceId(1)).is_none());
         assert!(InvalidateGuard::of(&all, ResourceId(2)).is_some());

@@ -11,10 +11,10 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::files::open_direct;
+use twinblk_host::guarded::Guarded;
 use twinblk_host::{image, system_error};
 
 use super::copy::Content;
@@ -69,25 +69,19 @@ pub(super) struct Export {
     volume: u16,
     /// At least one. A range is skipped only if each connection, asked in turn, reports a hole: QEMU's answer can be
     /// wrong once, if it races with a discard of the guest.
-    connections: Mutex<Vec<Nbd>>,
+    connections: Guarded<Vec<Nbd>>,
 }
 
 impl Export {
     pub(super) fn new(volume: u16, connections: Vec<Nbd>) -> Self {
         Self {
             volume,
-            connections: Mutex::new(connections),
+            connections: Guarded::new(connections),
         }
     }
 
     pub(super) fn size(&self) -> u64 {
-        self.connections()[0].size()
-    }
-
-    fn connections(&self) -> MutexGuard<'_, Vec<Nbd>> {
-        self.connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.connections.lock()[0].size()
     }
 
     fn unreadable(&self, error: &io::Error) -> ErrorReport {
@@ -104,7 +98,8 @@ impl Content for Export {
     fn extents(&self, size: u64) -> Result<Extents<'_>> {
         Ok(extents::allocated(size, |from| {
             let found: io::Result<Vec<_>> = self
-                .connections()
+                .connections
+                .lock()
                 .iter_mut()
                 .map(|it| it.next_data(from))
                 .collect();
@@ -117,7 +112,7 @@ impl Content for Export {
     }
 
     fn read_at(&self, offset: u64, data: &mut [u8]) -> Result<()> {
-        self.connections()[0]
+        self.connections.lock()[0]
             .read_at(offset, data)
             .map_err(|it| self.unreadable(&it))
     }

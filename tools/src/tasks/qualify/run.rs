@@ -6,13 +6,13 @@
 //! resource is the temporary resource under test.
 
 use std::ops::Deref;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use replicator::types::Role;
 use serde::de::DeserializeOwned;
 use twinblk_api::text::{duration, resource_line};
 use twinblk_api::{Code, ResourceStatus, exit};
+use twinblk_host::guarded::Guarded;
 use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 use super::child;
@@ -35,7 +35,7 @@ pub(super) struct Run<'a> {
     pub(super) plan: &'a Plan,
     schedule: Schedule,
     began: Instant,
-    state: Mutex<State>,
+    state: Guarded<State>,
 }
 
 /// What changes during a run: the current stage, its checks so far, and the suggestions of all stages.
@@ -81,14 +81,14 @@ impl<'a> Run<'a> {
             task,
             schedule,
             began: now(),
-            state: Mutex::new(state),
+            state: Guarded::new(state),
         }
     }
 
     /// Shows what happens next, here and in `twinadm tasks`.
     pub(super) fn step(&self, what: &str) {
         let (stage, began) = {
-            let state = self.state();
+            let state = self.state.lock();
             (state.stage, state.stage_began)
         };
         let (percent, left) = self.schedule.progress(stage, now() - began);
@@ -132,32 +132,35 @@ impl<'a> Run<'a> {
 
     /// How long this stage may still take.
     pub(super) fn time_left(&self) -> Duration {
-        self.state().deadline.saturating_sub(now() - self.began)
+        self.state
+            .lock()
+            .deadline
+            .saturating_sub(now() - self.began)
     }
 
     /// Sets time aside for a check that begins now. If there is too little, records it as skipped and returns `false`.
     pub(super) fn reserve(&self, id: &str, subject: &str, time: Duration) -> bool {
         let end = now() - self.began + time;
-        let admitted = self.schedule.admit(self.state().deadline, end);
+        let admitted = self.schedule.admit(self.state.lock().deadline, end);
         match admitted {
-            Some(deadline) => self.state().deadline = deadline,
+            Some(deadline) => self.state.lock().deadline = deadline,
             None => self.record(self.out_of_time(id).about(subject)),
         }
         admitted.is_some()
     }
 
     pub(super) fn out_of_time(&self, id: &str) -> Check {
-        let next = format!("{COMMAND} --only {}", self.state().stage.word());
+        let next = format!("{COMMAND} --only {}", self.state.lock().stage.word());
         Check::skipped(id, "the time for this stage is used up").next(next)
     }
 
     /// The longest time that the guest has needed in this run, from `start` to its first record.
     pub(super) fn longest_start(&self) -> Duration {
-        self.state().longest_start
+        self.state.lock().longest_start
     }
 
     pub(super) fn note_start(&self, time: Duration) {
-        let longest = &mut self.state().longest_start;
+        let longest = &mut self.state.lock().longest_start;
         *longest = time.max(*longest);
     }
 
@@ -225,7 +228,7 @@ impl<'a> Run<'a> {
         check.next = check
             .next
             .map(|next| next.replace(COMMAND, &self.plan.command));
-        self.state().checks.push(check);
+        self.state.lock().checks.push(check);
     }
 
     pub(super) fn record_all(&self, checks: Vec<Check>) {
@@ -233,34 +236,30 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn suggest(&self, suggestion: Suggestion) {
-        let all = &mut self.state().suggestions;
+        let all = &mut self.state.lock().suggestions;
         if all.iter().all(|known| known.command != suggestion.command) {
             all.push(suggestion);
         }
     }
 
     pub(super) fn begin_stage(&self, stage: StageName) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.stage, state.stage_began) = (stage, now());
         state.deadline = self.schedule.deadline(stage);
     }
 
     pub(super) fn end_stage(&self) -> Stage {
-        let (checks, state) = (self.take_checks(), self.state());
+        let (checks, state) = (self.take_checks(), self.state.lock());
         let time = now() - state.stage_began;
         Stage::new(state.stage, time.as_secs_f64(), checks)
     }
 
     pub(super) fn take_checks(&self) -> Vec<Check> {
-        std::mem::take(&mut self.state().checks)
+        std::mem::take(&mut self.state.lock().checks)
     }
 
     pub(super) fn take_suggestions(&self) -> Vec<Suggestion> {
-        std::mem::take(&mut self.state().suggestions)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut self.state.lock().suggestions)
     }
 }
 

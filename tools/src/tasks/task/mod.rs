@@ -21,12 +21,13 @@ mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use twinblk_api::{Code, ErrorReport, TaskChange, TaskProgress, TaskRecord, TaskState, Undo, exit};
+use twinblk_host::guarded::Guarded;
 use twinblk_host::wait::Deadline;
 
 pub(crate) use self::intent::Intent;
@@ -42,7 +43,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const TEXT_LEN_MAX: usize = 400;
 
 /// The tasks of this process, outermost first.
-static RUNNING: Mutex<Vec<Task>> = Mutex::new(Vec::new());
+static RUNNING: Guarded<Vec<Task>> = Guarded::new(Vec::new());
 
 /// A step of a plan.
 pub(crate) trait Step {
@@ -85,7 +86,7 @@ struct Shared {
     resource: String,
     record: Record,
     previous: Option<TaskRecord>,
-    state: Mutex<State>,
+    state: Guarded<State>,
 }
 
 /// The local copy of the record's contents, and the state of the progress reports.
@@ -112,9 +113,11 @@ pub(crate) fn run<T>(
     }
     preamble::end();
     let task = Task::begin(context, &intent)?;
-    locked(&RUNNING).push(task.clone());
+    RUNNING.lock().push(task.clone());
     let result = work(&task);
-    locked(&RUNNING).retain(|other| !Arc::ptr_eq(&other.shared, &task.shared));
+    RUNNING
+        .lock()
+        .retain(|other| !Arc::ptr_eq(&other.shared, &task.shared));
     task.end(&intent, result.as_ref().err());
     result.map_err(|failure| task.with_abandon_advice(failure))
 }
@@ -156,7 +159,7 @@ pub(crate) fn described<A, E>(
 
 /// The task of this process on `resource`.
 pub(crate) fn current(resource: &str) -> Option<Task> {
-    let running = locked(&RUNNING);
+    let running = RUNNING.lock();
     let found = running.iter().find(|task| task.shared.resource == resource);
     found.cloned()
 }
@@ -205,7 +208,7 @@ impl Task {
             resource: new.resource.clone(),
             record,
             previous: previous.cloned().map(record::upgraded),
-            state: Mutex::new(state),
+            state: Guarded::new(state),
         });
         let context = context.clone();
         Ok(Self { context, shared })
@@ -385,7 +388,7 @@ impl Task {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        locked(&self.shared.state)
+        self.shared.state.lock()
     }
 }
 
@@ -398,7 +401,7 @@ fn is_outage(report: &ErrorReport) -> bool {
 
 /// Reports the progress of a copy to all tasks of this process, at most once in [`PROGRESS_INTERVAL`].
 fn note_progress(progress: TaskProgress) {
-    for task in locked(&RUNNING).iter() {
+    for task in RUNNING.lock().iter() {
         let mut state = task.state();
         // The daemon must learn that a copy is complete: until then, only its bytes count as progress.
         let is_complete = progress.done_bytes >= progress.total_bytes;
@@ -422,8 +425,4 @@ fn parse<T: DeserializeOwned>(text: Option<&String>) -> Result<Option<T>, ErrorR
 
 fn shortened(text: &str) -> String {
     text.chars().take(TEXT_LEN_MAX).collect()
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,23 +5,23 @@
 //! the file server hangs, the backup hangs right there, and nobody could see or cancel it. So after a few seconds a
 //! thread creates a provisional record, which lasts until the real task begins or the command ends.
 
-use std::sync::Mutex;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use twinblk_api::TaskChange;
+use twinblk_host::guarded::Guarded;
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::record::Record;
-use super::{Intent, background, locked};
+use super::{Intent, background};
 use crate::context::Context;
 
 /// The time after which the provisional record is created. Nearly all commands have begun their task by then.
 const DELAY: Duration = Duration::from_secs(10);
 
 /// The thread that keeps the provisional record. It ends when the sender is dropped.
-static RECORDER: Mutex<Option<(Sender<()>, JoinHandle<()>)>> = Mutex::new(None);
+static RECORDER: Guarded<Option<(Sender<()>, JoinHandle<()>)>> = Guarded::new(None);
 
 /// Runs `verb`, which may hang before it begins the task of `intent`.
 pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnOnce() -> T) -> T {
@@ -49,7 +49,7 @@ pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnO
         }
     };
     let thread = thread::Builder::new().name("preamble".to_owned());
-    *locked(&RECORDER) = thread.spawn(record).ok().map(|thread| (sender, thread));
+    *RECORDER.lock() = thread.spawn(record).ok().map(|thread| (sender, thread));
     let result = verb();
     end();
     result
@@ -57,7 +57,7 @@ pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnO
 
 /// Withdraws the record, if there is one.
 pub(super) fn end() {
-    let recorder = locked(&RECORDER).take();
+    let recorder = RECORDER.lock().take();
     if let Some((sender, thread)) = recorder {
         drop(sender);
         thread.join().ok();

@@ -7,11 +7,12 @@
 //! ends the job (by [`recover`]) if this process dies.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use twinblk_api::{Code, Consistency, TaskRecord, Undo, UndoAction, exit};
+use twinblk_host::guarded::Guarded;
 use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, FreezeError, Libvirt, LibvirtError};
 use twinblk_host::system_error;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
@@ -27,7 +28,7 @@ pub(super) struct Job {
     pub(super) domain: Domain,
     /// The job's name, which is also the prefix of its socket and scratch files.
     pub(super) name: String,
-    pending: Arc<Mutex<PendingUndo>>,
+    pending: Arc<Guarded<PendingUndo>>,
 }
 
 /// What has to be undone.
@@ -51,10 +52,6 @@ impl PendingUndo {
             .map(|it| Undo::new(it, &self.domain));
         self.task.set_undo(&Vec::from_iter(undo))
     }
-}
-
-fn locked(pending: &Mutex<PendingUndo>) -> MutexGuard<'_, PendingUndo> {
-    pending.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The name of the job for a backup into `directory`. That directory's lock allows only one such job at a time.
@@ -88,7 +85,7 @@ impl Job {
         let job = Self {
             domain: libvirt_of(context, node).domain(domain),
             name: name_for(&directory.to_string_lossy()),
-            pending: Arc::new(Mutex::new(pending)),
+            pending: Arc::new(Guarded::new(pending)),
         };
         job.domain.end_backup(&job.name)?;
         job.thaw(Domain::thaw_unconfirmed);
@@ -101,7 +98,7 @@ impl Job {
         if !self.domain.can_ask_agent(Action::Backup)? {
             return Ok(Consistency::Crash);
         }
-        let mut pending = locked(&self.pending);
+        let mut pending = self.pending.lock();
         let was_frozen = std::mem::replace(&mut pending.may_be_frozen, true);
         pending
             .record()
@@ -124,14 +121,14 @@ impl Job {
     /// Calls `thaw` if the guest may be frozen, and returns whether it is now known to be thawed. [`Domain::thaw`]
     /// succeeds only if the freeze has lasted until now; Windows ends one after ten seconds.
     fn thaw(&self, thaw: fn(&Domain) -> Result<(), LibvirtError>) -> bool {
-        let mut pending = locked(&self.pending);
+        let mut pending = self.pending.lock();
         pending.may_be_frozen = pending.may_be_frozen && thaw(&self.domain).is_err();
         !pending.may_be_frozen
     }
 
     /// Begins the job that this file describes.
     pub(super) fn begin(&self, xml: &Path) -> Result<()> {
-        let mut pending = locked(&self.pending);
+        let mut pending = self.pending.lock();
         pending.may_have_job = true;
         pending.record()?;
         Ok(self.domain.begin_backup(xml, pending.task.lock_handle())?)
@@ -141,13 +138,13 @@ impl Job {
     /// failed. A thread then keeps trying.
     pub(super) fn end_freeze(&self, consistency: Consistency) -> Result<Consistency> {
         if self.thaw(Domain::thaw) {
-            return locked(&self.pending).record().map(|()| consistency);
+            return self.pending.lock().record().map(|()| consistency);
         }
         // The daemon would thaw the guest only after this process has ended, which may take hours.
         let (domain, pending) = (self.domain.clone(), Arc::clone(&self.pending));
         let retry = move || {
             let thawed = Wait::new(FOREVER).slow().poll(|| domain.thaw().ok());
-            let mut pending = locked(&pending);
+            let mut pending = pending.lock();
             pending.may_be_frozen = !thawed.is_known();
             pending.record().ok();
         };
@@ -163,7 +160,7 @@ impl Drop for Job {
         // End the job before the thaw: nothing watches its scratch files any more, and the guest's agent may hang.
         let is_ended = self.domain.end_backup(&self.name).is_ok();
         self.thaw(Domain::thaw_unconfirmed);
-        let mut pending = locked(&self.pending);
+        let mut pending = self.pending.lock();
         pending.may_have_job = !is_ended;
         pending.record().ok();
     }
@@ -179,7 +176,7 @@ pub(crate) fn undo_interrupted_backup(context: &Context, task: &Task, node: &str
         return Ok(false);
     };
     let job = Job::new(context, task, node, &undo.target, previous.subject.as_ref())?;
-    Ok(locked(&job.pending).may_be_frozen)
+    Ok(job.pending.lock().may_be_frozen)
 }
 
 /// Ends the job of a backup that was killed.

@@ -13,7 +13,6 @@ mod refusal;
 mod witness;
 
 use std::sync::mpsc::sync_channel;
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use replicator::types::{DiskState, Role};
@@ -31,6 +30,7 @@ use super::scratch::NAME;
 use crate::client;
 use crate::client::orders::missing;
 use crate::context::{Context, Failure};
+use twinblk_host::guarded::Guarded;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, Timeout, fixed};
 
@@ -87,22 +87,17 @@ fn load_until_cut(run: &Run, host: &str) -> Result<Ending, Failure> {
     let mut load = Load::new(run, host)?;
     load.write_records()?;
     let before = read_store(run, host)?;
-    let confirmed_vote = Mutex::new(before.vote.clone().ok().flatten());
-    let newest_vote = || {
-        confirmed_vote
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    };
+    let confirmed_vote = Guarded::new(before.vote.clone().ok().flatten());
     thread::scope(|scope| {
         // After each vote, another thread reads the host's voter store. A read that the cut interrupts hangs for long,
         // and must not delay the disconnect.
         let (voted, votes) = sync_channel(1);
-        let (boot, newest_vote) = (before.boot, &newest_vote);
+        let (boot, confirmed_vote) = (before.boot, &confirmed_vote);
         scope.spawn(move || {
             for () in votes {
                 let store = read_store(run, host).ok().filter(|it| it.boot == boot);
                 if let Some(vote) = store.and_then(|store| store.vote.ok()?) {
-                    *newest_vote() = Some(vote);
+                    *confirmed_vote.lock() = Some(vote);
                 }
             }
         });
@@ -128,7 +123,7 @@ fn load_until_cut(run: &Run, host: &str) -> Result<Ending, Failure> {
         }
         // Without a connection there is no resync, and so no vote on adding the host to the view either.
         run.disconnect()?;
-        let vote = *newest_vote();
+        let vote = *confirmed_vote.lock();
         examine(run, host, boot, &load, vote)
     })
 }
