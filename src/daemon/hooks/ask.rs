@@ -8,11 +8,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use serde::Serialize;
-use twinblk_api::{ResourceStatus, Status};
+use serde_json::json;
+use twinblk_api::Status;
 
 use super::run::{cannot_run, is_there, stdin_line};
-use super::{DIRECTORY, SCHEMA, defect};
+use super::{DIRECTORY, defect};
 use crate::state::daemon::Daemon;
 use twinblk_host::program::{Program, ProgramError};
 use twinblk_os::subprocess;
@@ -45,21 +45,6 @@ pub(crate) struct Subject<'a> {
     pub(crate) reason: &'static str,
 }
 
-/// What such a hook reads from its standard input: one line of JSON. Later versions only add fields.
-#[derive(Serialize)]
-struct HookInput<'a> {
-    schema: &'static str,
-    hook: &'static str,
-    time: &'a str,
-    cluster: &'a str,
-    node: &'a str,
-    peer: &'a str,
-    resource: Option<&'a str>,
-    reason: &'static str,
-    /// The resource as in `status --json`; null if there is none, or if the line would be too long.
-    status: Option<&'a ResourceStatus>,
-}
-
 /// Runs a hook, and kills it with all its children after `timeout`.
 pub(crate) fn ask_hook(
     daemon: &Daemon,
@@ -83,8 +68,9 @@ pub(crate) fn ask_hook(
         ("TWINBLK_RESOURCE", subject.resource.unwrap_or("")),
         ("TWINBLK_REASON", subject.reason),
     ]);
-    let said = ask(hook, &line_for(subject, peer, status), timeout);
-    judged(&path, said)
+    let details = json!({ "peer": peer, "reason": subject.reason });
+    let line = stdin_line(subject.hook, status, subject.resource, &details);
+    judged(&path, ask(hook, &line, timeout))
 }
 
 /// A failure is the answer of the hook at `path` only if its file can be run.
@@ -100,21 +86,6 @@ fn judged(path: &Path, said: Result<Said, ProgramError>) -> Said {
         Ok(said) => said,
         Err(error) => Said::Nothing(cannot_run(error)),
     }
-}
-
-/// The line for the hook's standard input.
-fn line_for(subject: Subject<'_>, peer: &str, status: &Status) -> Vec<u8> {
-    stdin_line(status, subject.resource, |resource| HookInput {
-        schema: SCHEMA,
-        hook: subject.hook,
-        time: &status.generated,
-        cluster: &status.cluster.name,
-        node: &status.node,
-        peer,
-        resource: subject.resource,
-        reason: subject.reason,
-        status: resource,
-    })
 }
 
 fn ask(hook: Command, stdin: &[u8], timeout: Duration) -> Result<Said, ProgramError> {

@@ -102,20 +102,44 @@ pub(crate) fn run(
     }
 }
 
-/// The line of JSON for a hook's standard input. `input` builds the object around the status of `resource`, which is
-/// left out if the line would be too long with it.
-pub(crate) fn stdin_line<'a, T: Serialize>(
-    status: &'a Status,
+/// What a hook reads from its standard input: one line of JSON. Later versions only add fields.
+#[derive(Serialize)]
+struct HookInput<'a, T> {
+    schema: &'static str,
+    hook: &'a str,
+    time: &'a str,
+    cluster: &'a str,
+    node: &'a str,
+    resource: Option<&'a str>,
+    #[serde(flatten)]
+    details: &'a T,
+    /// The resource as in `status --json`; null if there is none, or if the line would not fit into a pipe.
+    status: Option<&'a ResourceStatus>,
+}
+
+/// The line of JSON for the standard input of `hook`. `details` is an object with the fields that only its kind has.
+pub(crate) fn stdin_line(
+    hook: &str,
+    status: &Status,
     resource: Option<&str>,
-    input: impl Fn(Option<&'a ResourceStatus>) -> T,
+    details: &impl Serialize,
 ) -> Vec<u8> {
-    let line = |shown: Option<&'a ResourceStatus>| {
-        let mut line = serde_json::to_vec(&input(shown)).unwrap_or_default();
+    let line = |shown| {
+        let input = HookInput {
+            schema: super::SCHEMA,
+            hook,
+            time: &status.generated,
+            cluster: &status.cluster.name,
+            node: &status.node,
+            resource,
+            details,
+            status: shown,
+        };
+        let mut line = serde_json::to_vec(&input).unwrap_or_default();
         line.push(b'\n');
         line
     };
-    let mut resources = status.resources.iter();
-    let whole = line(resources.find(|it| Some(it.name.as_str()) == resource));
+    let whole = line(resource.and_then(|name| status.resource(name)));
     match whole.len() <= STDIN_LEN_MAX {
         true => whole,
         false => line(None),

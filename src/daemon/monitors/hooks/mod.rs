@@ -20,14 +20,14 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use replicator::io::clock;
-use serde::Serialize;
-use twinblk_api::{Code, ResourceStatus, Status};
+use serde_json::json;
+use twinblk_api::{Code, Status};
 use twinblk_host::wait::{Wait, fixed};
 
 use self::fence::Fencer;
 use self::triggers::{Call, Observer};
 use crate::commands::role::pre_promote::PrePromoteRunner;
-use crate::hooks::{DIRECTORY, SCHEMA, defect, run};
+use crate::hooks::{DIRECTORY, defect, run};
 use crate::monitors::scheduler::Node;
 use crate::state::board::Board;
 use crate::state::daemon::timing;
@@ -81,21 +81,6 @@ pub(crate) struct HooksThread {
     barrier: Arc<Barrier>,
     /// Closed when the last call has ended.
     ended: Receiver<()>,
-}
-
-/// What a hook reads from its standard input: one line of JSON. Later versions only add fields.
-#[derive(Serialize)]
-struct HookInput<'a> {
-    schema: &'static str,
-    hook: &'static str,
-    time: &'a str,
-    cluster: &'a str,
-    node: &'a str,
-    resource: Option<&'a str>,
-    /// For the hook `problem`: the problem's id, or null when it is over.
-    problem: Option<&'a str>,
-    /// The resource as in `status --json`; null if it is gone, or if the line would not fit into a pipe.
-    status: Option<&'a ResourceStatus>,
 }
 
 struct QueuedCall {
@@ -337,17 +322,8 @@ impl Runner {
 /// The line for the hook's standard input.
 fn stdin_for(queued: &QueuedCall) -> Vec<u8> {
     let (status, call) = (&queued.status, &queued.call);
-    let name = call.resource.as_deref();
-    run::stdin_line(status, name, |resource| HookInput {
-        schema: SCHEMA,
-        hook: call.hook.name(),
-        time: &status.generated,
-        cluster: &status.cluster.name,
-        node: &status.node,
-        resource: name,
-        problem: call.problem.as_ref().map(Code::code),
-        status: resource,
-    })
+    let details = json!({ "problem": call.problem.as_ref().map(Code::code) });
+    run::stdin_line(call.hook.name(), status, call.resource.as_deref(), &details)
 }
 
 #[cfg(test)]
