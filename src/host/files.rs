@@ -166,8 +166,8 @@ pub fn create_dir_all(path: &Path, mode: u32) -> io::Result<()> {
     if let Some(above) = parent(path).filter(|above| !above.exists()) {
         create_dir_all(above, mode)?;
     }
-    // `recursive` accepts a directory that another process has just created.
-    DirBuilder::new().recursive(true).mode(mode).create(path)?;
+    // This accepts a directory that another process has just created.
+    create_dirs(path, mode)?;
     sync_parent(path)
 }
 
@@ -278,6 +278,11 @@ pub fn open_direct(path: &Path) -> io::Result<File> {
 pub fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries.map(|entry| entry.path())
+}
+
+/// Creates a directory and the missing ones above it, each with `mode` less the umask. Syncs nothing.
+pub fn create_dirs(path: &Path, mode: u32) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(mode).create(path)
 }
 
 #[cfg(test)]

@@ -5,10 +5,10 @@
 //! of its Primary and in-sync replicas. Views name the data nodes by place, first or second in the sort order of their
 //! names. The real start calls these functions, and a rehearsal of a start uses the variants that only check.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use twinblk_api::{Code, ErrorReport};
 use super::restart_changes::swapped_node_harm;
 use crate::report::errors::directory_refusal;
 use twinblk_host::config::{Config, LogConfig, parse_log_level};
-use twinblk_host::files::{nearest_existing, open_lock};
+use twinblk_host::files::{create_dirs, nearest_existing, open_lock};
 use twinblk_host::system_error;
 use twinblk_host::voter_store::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore};
 use twinblk_host::wait::{Timeout, Wait};
@@ -141,7 +141,7 @@ pub(super) fn exports(
 }
 
 fn make_dir(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o755).create(dir)
+    create_dirs(dir, 0o755)
 }
 
 /// Checks that a socket can be created in `dir`, or else in the directory in which `dir` would be created. Permissions

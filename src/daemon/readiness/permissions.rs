@@ -4,7 +4,7 @@
 //! directories count, too. The *original* is the file on the guest's host, and the *copy* is the one created here.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
@@ -13,7 +13,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::{Group, User};
 use rustix::fs::XattrFlags;
 use twinblk_api::GuestFile;
-use twinblk_host::files::{check_not_wider, open_with, sync_parent};
+use twinblk_host::files::{check_not_wider, create_dirs, open_with, sync_parent};
 
 const ACL: &str = "system.posix_acl_access";
 const DEFAULT_ACL: &str = "system.posix_acl_default";
@@ -168,7 +168,7 @@ pub(super) fn create_directories(
             uid: qemu_uid,
             rights: if is_output { 0o7 } else { 0o1 },
         };
-        DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+        create_dirs(path, 0o700)?;
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
         let made = open_with(path, flags)?;
         copy_owner_and_mode(&made, original.unwrap_or(&passage), is_exposed, qemu)

@@ -7,10 +7,9 @@
 //! A record also lists the volumes that its task has half overwritten. So if the file is unreadable, every volume is
 //! locked until recovery has checked it for the marker that a half-written volume has in its first block.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -24,6 +23,7 @@ use super::text;
 use crate::state::board::Board;
 use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::files::create_dirs;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_policy::tasks::lifecycle;
 
@@ -37,10 +37,7 @@ pub(super) const LOST_RECORDS: &str = "lost records";
 /// Reads the records when a data node starts.
 pub(crate) fn load(daemon: &Daemon) -> io::Result<()> {
     let locks = daemon.run_dir().join(OPERATION_LOCKS);
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(locks)?;
+    create_dirs(locks, 0o700)?;
     let file = KIND.at(daemon.state_dir(), FILE);
     let mut records = file.load(|| suspect_all(daemon)).unwrap_or_default();
     lifecycle::interrupt(&mut records, |it| is_dead(daemon, it));

@@ -7,9 +7,8 @@
 //! Pauses are not stored with the tasks, the durable records of long commands: a pause ends with its host, and must be
 //! possible when the state directory is full or hangs, and beside a daemon of an older version.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -17,6 +16,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::workloads::hypervisor::running_guest::Control;
+use twinblk_host::files::create_dirs;
 use twinblk_host::wait::Wait;
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_os::state_file::{Format, Kind, StateFile};
@@ -137,10 +137,7 @@ impl Pauses {
 
     fn create(&self) -> io::Result<()> {
         // Other users could hold the locks.
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.0)
+        create_dirs(&self.0, 0o700)
     }
 
     fn hold_file(&self, resource: &str) -> PathBuf {

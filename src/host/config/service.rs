@@ -18,7 +18,7 @@ use super::types::NodeConfig;
 /// What runs on the host that serves the resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct ServiceConfig(pub(super) ServiceDefinition);
+pub struct ServiceConfig(pub ServiceDefinition);
 
 /// The content of a [`ServiceConfig`]. Each list is in the order of the start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -268,15 +268,10 @@ pub fn service_of(resource: &ResourceConfig) -> Option<&ServiceDefinition> {
         .as_ref()?
         .service
         .as_ref()
-        .map(ServiceDefinition::of)
+        .map(|service| &service.0)
 }
 
 impl ServiceDefinition {
-    /// The content of `config`.
-    pub fn of(config: &ServiceConfig) -> &Self {
-        &config.0
-    }
-
     /// The units, mount points, volumes and addresses that no other service may use, each as messages name it.
     fn exclusive_items(&self, resource: &str) -> Vec<String> {
         let mut exclusive_items =

@@ -26,6 +26,7 @@ use thiserror::Error;
 
 use super::SECRET_LEN;
 use super::authority::{Authority, fingerprint, is_key_of};
+use crate::files::create_dirs;
 use crate::lock::{LockError, PrivilegedLock};
 
 /// Name of the directory of keys in a state directory.
@@ -164,10 +165,7 @@ impl NodeKeys {
     /// # Errors
     /// If there are keys already, or they cannot be written.
     pub fn write(&self, state_dir: &Path, authority: Option<&Authority>) -> Result<(), KeysError> {
-        let made = DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(state_dir);
+        let made = create_dirs(state_dir, 0o700);
         made.map_err(io_error_at(state_dir))?;
         let _lock = lock(state_dir)?;
         put_next_in_place(state_dir)?;

@@ -10,9 +10,9 @@
 //! lock, and the check that the file is this node's own.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -25,7 +25,7 @@ use super::layout::{self, ENTRY_LEN, SECTOR_LEN};
 use super::origin;
 use super::record::{BadField, NodeRecord};
 use crate::bad_sectors::read_by;
-use crate::files::{open_lock, replace_private};
+use crate::files::{create_dirs, open_lock, replace_private};
 use crate::identity::files::DAEMONS_LOCK;
 use crate::input_file;
 use twinblk_quorum::controller::{CodecError, VoterRecord};
@@ -483,11 +483,7 @@ impl VoterStore {
     /// # Errors
     /// If it is in use, foreign, damaged, or the system refuses; see [`OpenStoreError`].
     pub fn open(dir: &Path, identity: &StoreIdentity) -> Result<Self, OpenStoreError> {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
-            .map_err(system_error(dir))?;
+        create_dirs(dir, 0o700).map_err(system_error(dir))?;
         let lock = lock_dir(dir)?;
         let path = dir.join(STORE_FILE);
         let created = !path.try_exists().map_err(system_error(&path))?;

@@ -29,6 +29,7 @@ pub(crate) use self::request::{
 };
 use crate::context::clock::POLL;
 use crate::context::{Context, liveness, slow_host_advice};
+use twinblk_host::rpc::is_timeout;
 use twinblk_host::wait::{Timeout, Wait};
 
 /// Longest job, in bytes, that [`read_job`] accepts. A job may list all snapshots of a resource.
@@ -140,13 +141,6 @@ fn is_daemon_starting(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused | io::ErrorKind::WouldBlock
-    )
-}
-
-fn is_timeout(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
     )
 }
 

@@ -30,7 +30,7 @@ use crate::state::board::{Board, BoardState, Publisher, subject};
 use crate::state::daemon::Daemon;
 use crate::state::guest_state::is_heard;
 use crate::state::hook_state::PRE_PROMOTE;
-use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
+use twinblk_host::rpc::{self, Rpc, RpcError, Silence, is_timeout};
 use twinblk_host::wait::{Deadline, Timeout, Unknown, time_left};
 use twinblk_net::accept::ConnectionPermit;
 use twinblk_net::dial::{ATTEMPT_TIMEOUT, OTHER_TLS, OutgoingCall, open_call, words};
@@ -565,13 +565,6 @@ fn next_line(
             Err(error) => return Err(End::Cut(words(&error))),
         }
     }
-}
-
-fn is_timeout(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
-    )
 }
 
 #[cfg(test)]

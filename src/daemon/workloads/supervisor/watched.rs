@@ -54,7 +54,7 @@ use crate::workloads::service::{Failure, RecordFile, Service};
 use crate::workloads::stopped::StopMarker;
 use crate::workloads::volume_clients::VolumeClients;
 use crate::workloads::watchdog::{Registration, Warden};
-use twinblk_host::config::{GuestConfig, ResourceConfig, ServiceDefinition};
+use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_os::log::message_ids;
 use twinblk_os::process_stat::ProcessStat;
 use twinblk_policy::guests::condition::Condition;
@@ -156,7 +156,7 @@ impl Watched {
         let hypervisor: Box<dyn Backend> = match (&guest.service, &guest.qemu) {
             (Some(service), _) => Box::new(Service {
                 resource: name.clone(),
-                config: ServiceDefinition::of(service).clone(),
+                config: service.0.clone(),
                 file: record,
                 socket: matcher.socket().to_owned(),
                 mapper: Arc::clone(&supervisor.mapper),

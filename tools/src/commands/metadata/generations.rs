@@ -90,7 +90,7 @@ impl Generations {
         let peer = peer.map(|peer| Peer::of(wanted, peer));
         Self {
             schema: SCHEMA,
-            volume: wanted.label(),
+            volume: wanted.label.clone(),
             node: wanted.node_name.clone(),
             meta: wanted.place.path.display().to_string(),
             in_use: live.in_use,

@@ -43,7 +43,7 @@ pub(crate) fn dump_md(context: &Context, arguments: &cli::Volumes) -> Result<u8,
         let metadata = Metadata::new(wanted, &seen.inspection, seen.in_use);
         context.put_line_as(&metadata, &text::text(&metadata))?;
         if seen.in_use {
-            let label = wanted.label();
+            let label = &wanted.label;
             context.tell(&format!("{label}: it is in use, so this may be changing"));
         }
         let problem = report::problem(wanted, &seen.inspection);
@@ -82,7 +82,7 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
         if wanted.further {
             // The metadata belong to the whole replica, and are erased when the resource or its first volume is
             // named.
-            let (label, node) = (wanted.label(), &wanted.node_name);
+            let (label, node) = (&wanted.label, &wanted.node_name);
             context.tell_result(&format!(
                 "{label} on {node}: only its first volume has metadata, which covers all volumes"
             ));
@@ -100,7 +100,7 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
         let Some(plan) = wipe::plan(wanted, &seen, leftovers)? else {
             return nothing_to_wipe(context, wanted);
         };
-        let (label, node, shown) = (wanted.label(), &wanted.node_name, &wanted.place);
+        let (label, node, shown) = (&wanted.label, &wanted.node_name, &wanted.place);
         let name = &wanted.resource_name;
         // Refuses to erase the only up-to-date replica unless `--yes-lose` confirms that.
         let own = (local::resource(config, name)?, wanted.node);
@@ -149,7 +149,7 @@ pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<
         // `--yes-same-data` confirms that the data are unchanged, and the new metadata then get the old identity.
         let lost = same_data::lost(wanted, standing.as_ref(), &seen)?;
         steps.extend(lost.map(|lost| same_data::step(wanted, lost)));
-        let (label, node) = (wanted.label(), &wanted.node_name);
+        let (label, node) = (&wanted.label, &wanted.node_name);
         if context.dry_run {
             let step = |step: &String| format!("{label} on {node}: {step}");
             return put_plan(context, &steps.iter().map(step).collect::<Vec<_>>());
@@ -187,7 +187,7 @@ fn nothing_to_wipe(context: &Context, wanted: &Wanted) -> Result<u8, Failure> {
         return Err(area::missing(path).into());
     }
 
-    let (label, node) = (wanted.label(), &wanted.node_name);
+    let (label, node) = (&wanted.label, &wanted.node_name);
     context.tell_result(&format!("{label} on {node}: no metadata"));
     put_wiped(context, wanted, 0, None)
 }
@@ -200,7 +200,7 @@ fn put_wiped(
     lost: Option<&str>,
 ) -> Result<u8, Failure> {
     context.record(&json!({
-        "volume": wanted.label(),
+        "volume": wanted.label,
         "node": wanted.node_name,
         "meta": wanted.place.path,
         "erased_bytes": erased,

@@ -67,11 +67,6 @@ impl Wanted {
         }
     }
 
-    /// The name for messages.
-    pub(crate) fn label(&self) -> String {
-        self.label.clone()
-    }
-
     /// The bytes of all volumes and of the holes that removed ones have left; `None` if a volume has no `size`.
     pub(super) fn configured_bytes(&self) -> Option<u64> {
         let sizes = self.volumes.iter().map(|volume| Some(volume.size?.0));

@@ -6,9 +6,9 @@
 //! written under a hidden name, and renamed last, when the keys are there. A [`LocalNode`] is a cluster's configuration
 //! together with this machine's node in it.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use replicator::types::ResourceId;
@@ -16,6 +16,7 @@ use serde_json::json;
 use twinblk_api::{Code, ErrorReport};
 use twinblk_host::config::{FileKind, FurtherCluster, parse, read_source};
 use twinblk_host::config_editor::ConfigEditor;
+use twinblk_host::files::create_dirs;
 use twinblk_host::identity::token::Token;
 use twinblk_host::{input_file, system_error};
 
@@ -126,7 +127,7 @@ fn write(dir: &Path, text: &str) -> Result<(), ErrorReport> {
 /// Makes the directories from `state_dir` down to `dir`, durably, for the owner of `state_dir`: that is the user of the
 /// arbitrator, while this program may run as root.
 fn create_owned_dirs(state_dir: &Path, dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    create_dirs(dir, 0o700)?;
     let owner = fs::metadata(state_dir)?;
     let below: Vec<_> = dir.ancestors().take_while(|it| *it != state_dir).collect();
     for made in below.into_iter().rev() {

@@ -66,7 +66,7 @@ pub(crate) fn check_confirmed(
     inspection: &Inspection,
     yes: bool,
 ) -> Result<(), ErrorReport> {
-    let (label, node) = (wanted.label(), &wanted.node_name);
+    let (label, node) = (&wanted.label, &wanted.node_name);
     if is_begin_zeroed(inspection) && !yes {
         let what = format!("{} is not repaired without --yes", wanted.place);
         let why = "its beginning was zeroed, as lvcreate does: if its volumes were created again, the rest describes \

@@ -153,7 +153,7 @@ impl Metadata {
         let copy = |at: usize| copy_report(at, &inspection.copies[at], counting == Some(at));
         Self {
             schema: SCHEMA,
-            volume: wanted.label(),
+            volume: wanted.label.clone(),
             node: wanted.node_name.clone(),
             meta: wanted.place.path.display().to_string(),
             offset: wanted.place.origin.0,

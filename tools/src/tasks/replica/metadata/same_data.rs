@@ -39,7 +39,7 @@ pub(crate) fn lost<'s>(
         return Err(smaller_volume_error(wanted, now, own.size.0));
     }
     if is_lost && own.zero_proven && now.alone {
-        let (label, node) = (wanted.label(), &wanted.node_name);
+        let (label, node) = (&wanted.label, &wanted.node_name);
         let what = format!(
             "the disk of {label} on {node} is not the one that belongs to view {}",
             now.view
@@ -60,7 +60,7 @@ pub(crate) fn lost<'s>(
 /// The error for metadata that are smaller than the volume in the view, because it grew after `size` was written into
 /// the file.
 fn smaller_volume_error(wanted: &Wanted, lost: &Standing, blocks: u64) -> ErrorReport {
-    let (label, name) = (wanted.label(), &wanted.resource_name);
+    let (label, name) = (&wanted.label, &wanted.resource_name);
     let what =
         format!("the metadata of {label} is for a smaller volume than the one that was here");
     let now = lost.size_blocks.unwrap_or_default() * BLOCK_LEN;

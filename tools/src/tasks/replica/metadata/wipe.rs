@@ -127,7 +127,7 @@ pub(crate) fn check_down(
     if !status.is_some_and(|status| status.up) {
         return Ok(());
     }
-    let what = format!("the metadata of {} is not erased", wanted.label());
+    let what = format!("the metadata of {} is not erased", wanted.label);
     let why = format!("{} is up on {}", wanted.resource_name, wanted.node_name);
     let down = format!("twinadm down {}, then try again", wanted.resource_name);
     Err(Code::DeviceInUse.error(what, why).next(down))
