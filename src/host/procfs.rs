@@ -133,6 +133,9 @@ pub fn signal_mask(status: &str, name: &str) -> Option<u64> {
     u64::from_str_radix(field(status, name)?, 16).ok()
 }
 
+/// A file that reads as a new random UUID each time.
+pub const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -139,12 +139,7 @@ impl Directory {
             Err(error) => return Err(writing(path)(error)),
             Ok(()) => files::sync(&path.join(".."))?,
         }
-        let path_of_lock = path.join(LOCK);
-        let file = files::options()
-            .write(true)
-            .create(true)
-            .open(&path_of_lock);
-        let file = file.map_err(writing(&path_of_lock))?;
+        let file = open_lock(&path.join(LOCK))?;
         let mut dir = Self::open(path)?;
         dir.lock(file, FlockArg::LockExclusiveNonblock)?;
         Ok(dir)
@@ -164,12 +159,7 @@ impl Directory {
 
     /// Excludes other off-site copies, also those of the other host.
     pub(super) fn lock_for_copy(&self) -> Result<Flock<File>> {
-        let path = self.path.join(OFFSITE_LOCK);
-        let file = files::options()
-            .write(true)
-            .create(true)
-            .open(&path)
-            .map_err(writing(&path))?;
+        let file = open_lock(&self.path.join(OFFSITE_LOCK))?;
         Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|(_, errno)| not_locked(&self.path, errno))
     }
@@ -184,6 +174,10 @@ impl Directory {
 
     pub(super) fn file(&self, number: u32, part: Part) -> PathBuf {
         self.path.join(part.file_name(number))
+    }
+
+    pub(super) fn image(&self, (number, volume): (u32, u16)) -> PathBuf {
+        self.file(number, Part::Image(volume))
     }
 
     /// The files of each backup, in any state.
@@ -350,6 +344,11 @@ impl Directory {
         };
         is_private.map(|()| draft)
     }
+}
+
+fn open_lock(path: &Path) -> Result<File> {
+    let file = files::options().write(true).create(true).open(path);
+    file.map_err(writing(path))
 }
 
 fn modified(path: &Path) -> u64 {

@@ -205,11 +205,3 @@ pub(super) fn sync(path: &Path) -> Result<()> {
         synced => synced.map_err(writing(path)),
     }
 }
-
-/// A new file that has no name, and so cannot be left behind.
-pub(super) fn unnamed(dir: &Path) -> Result<File> {
-    let path = dir.join(format!("twinblk-backup.{}", std::process::id()));
-    let file = create(&path)?;
-    fs::remove_file(&path).map_err(writing(&path))?;
-    Ok(file)
-}

@@ -6,12 +6,12 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Seek};
 use std::path::Path;
 
+use twinblk_host::files::unnamed;
 use twinblk_host::lvm::LvmError;
 use twinblk_host::lvm::thin::ThinVolume;
 
-use super::error::{Result, reading};
+use super::error::{Result, reading, writing};
 use super::extents::{Extent, Extents};
-use super::files;
 use super::qcow2::CLUSTER;
 
 /// The report of `thin_delta`, in a file: the metadata snapshot is not held while the data are copied.
@@ -24,7 +24,8 @@ impl Delta {
     /// `base` must be the snapshot that the previous backup has read.
     pub(super) fn of(volume: &ThinVolume, base: Option<&ThinVolume>) -> Result<Self> {
         let base = base.filter(|it| it.is_base_for(volume));
-        let report = files::unnamed(Path::new("/var/tmp"))?;
+        let directory = Path::new("/var/tmp");
+        let report = unnamed(directory).map_err(writing(directory))?;
         // A volume compared with itself shows what is mapped.
         volume.write_delta(base.unwrap_or(volume), &report)?;
         let has_base = base.is_some();
@@ -104,6 +105,8 @@ impl Parser {
 
 #[cfg(test)]
 mod tests {
+    use super::super::files;
+
     use std::io::Write;
 
     use super::*;

@@ -68,13 +68,9 @@ impl<'a> Verifier<'a> {
 
     /// An upper bound for the bytes still to be read: the sizes of the images that were not checked yet.
     pub(super) fn unread_bytes(&self) -> Result<u64> {
-        let unread = self
-            .dir
-            .images()?
-            .into_iter()
-            .filter(|it| !self.checked_images.contains_key(it));
-        let files = unread
-            .flat_map(|(number, volume)| self.dir.file(number, Part::Image(volume)).metadata());
+        let images = self.dir.images()?.into_iter();
+        let unread = images.filter(|image| !self.checked_images.contains_key(image));
+        let files = unread.flat_map(|image| self.dir.image(image).metadata());
         Ok(files.map(|it| it.len()).fold(0, u64::saturating_add))
     }
 

@@ -12,6 +12,7 @@ use twinblk_api::{
 };
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
+use twinblk_host::procfs::RANDOM_UUID;
 use twinblk_host::rpc;
 use twinblk_policy::guests::definition::cache::{cache_of, with_cache};
 use twinblk_policy::guests::definition::isolated::{Isolation, Network};
@@ -23,8 +24,6 @@ use crate::client;
 use crate::context::Context;
 use crate::tasks::guest::defined::{is_export_of, local_export};
 use crate::tasks::guest::{EXPORT_TUNING, Endpoint, export_name, socket_of};
-
-const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
 /// The name of the resource's libvirt domain; `None` for a service, a plain QEMU guest, or no guest.
 pub(crate) fn domain<'a>(context: &Context, resource: &'a ResourceStatus) -> Option<&'a str> {

@@ -17,7 +17,7 @@ use twinblk_host::wait::Timeout;
 
 use super::instance::{Instance, unusable};
 use crate::tasks::backup::chain::Chain;
-use crate::tasks::backup::directory::{Part, VolumeRecord};
+use crate::tasks::backup::directory::VolumeRecord;
 use crate::tasks::backup::error::Result;
 use crate::tasks::backup::point::Backup;
 use crate::tasks::backup::qcow2::CLUSTER;
@@ -74,11 +74,7 @@ pub(super) fn serve(
             .arg(&socket)
             .arg("--pid-file")
             .arg(&pid_file)
-            .arg(
-                backup
-                    .dir
-                    .file(backup.manifest.number, Part::Image(volume.volume)),
-            )
+            .arg(backup.dir.image((backup.manifest.number, volume.volume)))
     })?;
     // libvirt gives files to QEMU's user, but not the sockets of disks.
     fs::set_permissions(&socket, Permissions::from_mode(0o600))

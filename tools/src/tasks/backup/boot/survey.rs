@@ -15,6 +15,7 @@ use twinblk_api::GuestStateReport;
 use twinblk_host::disk_users::is_same;
 use twinblk_host::libvirt::defined::{definitions, uses};
 use twinblk_host::libvirt::{Libvirt, Xml, if_defined, qemu_uid_in};
+use twinblk_host::procfs::RANDOM_UUID;
 use twinblk_host::wait::Timeout;
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::isolated::{Isolation, Network};
@@ -31,8 +32,6 @@ use crate::tasks::backup::directory::{Directory, Manifest, Part};
 use crate::tasks::backup::error::{Result, damaged, printable};
 use crate::tasks::backup::guest;
 use crate::tasks::backup::point::{Backup, choose};
-
-const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
 /// The files of an instance that does not exist yet.
 pub(super) struct Draft {

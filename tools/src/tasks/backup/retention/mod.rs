@@ -28,7 +28,7 @@ use twinblk_policy::evidence::Fact;
 pub(super) use self::plan::{Plan, Scope, displaced};
 pub(super) use self::policy::Policy;
 pub(super) use self::pruner::Pruner;
-use super::directory::{Directory, Part};
+use super::directory::Directory;
 use super::error::Result;
 use super::meter::metered;
 use super::verifier::Verifier;
@@ -87,8 +87,7 @@ fn prune_once(context: &Context, arguments: &cli::BackupPrune) -> Result<u8, Fai
 /// pruner refuses if it needs one of these images.
 fn wait_for_readers(context: &Context, dir: &Directory, timeout: Duration) -> Result<()> {
     let open_image = || -> Result<_> {
-        let images = dir.images()?.into_iter();
-        let mut paths = images.map(|(number, volume)| dir.file(number, Part::Image(volume)));
+        let mut paths = dir.images()?.into_iter().map(|image| dir.image(image));
         Ok(paths.find(|it| files::is_unlocked(it) == Fact::No))
     };
     let mut wait = Wait::new(timeout).slow();
@@ -198,13 +197,11 @@ impl<'a> Retention<'a> {
     fn check_no_guest_needs(&self, dir: &Directory, plan: &Plan) -> Result<()> {
         let (config, name) = (self.context.usable_config(), self.context.local_node());
         let node = config.as_ref().and_then(|config| config.node_named(&name));
-        let what = format!("the old backups in {} are not dropped", dir.path.display());
+        let what = not_dropped(dir);
         let users = |stays: bool| {
             let images =
                 (plan.links.0.keys()).filter(|(number, _)| plan.staying.contains(number) == stays);
-            let paths = Vec::from_iter(
-                images.map(|(number, volume)| dir.file(*number, Part::Image(*volume))),
-            );
+            let paths = Vec::from_iter(images.map(|image| dir.image(*image)));
             users_of(&Libvirt::of(node), &paths).map_err(|error| unknown_users(&what, &error))
         };
         // First the users of images that go (`false`). Only guests matter: the pruner finds other processes by their
@@ -241,6 +238,11 @@ impl<'a> Retention<'a> {
         self.dropped.extend(pruner.dropped);
         pruned
     }
+}
+
+/// The first line of an error that keeps retention from its work.
+fn not_dropped(dir: &Directory) -> String {
+    format!("the old backups in {} are not dropped", dir.path.display())
 }
 
 #[cfg(test)]

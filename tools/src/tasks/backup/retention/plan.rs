@@ -213,10 +213,9 @@ fn backups_to_keep(
 }
 
 fn newest_is_damaged(dir: &Directory, damage: &ErrorReport) -> ErrorReport {
-    let what = format!("the old backups in {} are not dropped", dir.path.display());
     let why = format!("the newest one is not good: {}", damage.summary());
     Code::BackupDamaged
-        .error(what, why)
+        .error(super::not_dropped(dir), why)
         .next("take another backup, which will be a full one, then run the command again")
 }
 

@@ -23,8 +23,8 @@ use super::super::directory::{Directory, Part};
 use super::super::error::{Result, WriteError};
 use super::super::files;
 use super::super::verifier::{Advance, ImageId};
-use super::Plan;
 use super::merge::{Hidden, Merge};
+use super::{Plan, not_dropped};
 
 /// On a full filesystem, backups are dropped before their merge only if punching holes frees at least this many bytes.
 const GAIN_MIN: u64 = if cfg!(test) { 1 } else { 2 << 20 };
@@ -221,8 +221,8 @@ impl<'a> Pruner<'a> {
     /// or a name that is not durable yet. Also renames the markers of an older version.
     fn sync_earlier_runs(&self) -> Result<()> {
         if !self.plan.leftovers.is_empty() {
-            for (number, volume) in self.dir.images()? {
-                let path = self.dir.file(number, Part::Image(volume));
+            for image in self.dir.images()? {
+                let path = self.dir.image(image);
                 files::open(&path).map_or(Ok(()), |it| files::sync_file(&it, &path))?;
             }
         }
@@ -248,7 +248,7 @@ impl<'a> Pruner<'a> {
             .0
             .keys()
             .filter(|it| !self.plan.staying.contains(&it.0));
-        let mut paths = going.map(|(number, volume)| self.dir.file(*number, Part::Image(*volume)));
+        let mut paths = going.map(|image| self.dir.image(*image));
         let options = mounts::holding(&self.dir.path).map(|mount| mount.super_options);
         paths.try_for_each(|path| {
             let (why, next) = match possible_reader(files::is_unlocked(&path), options.as_deref()) {
@@ -267,7 +267,7 @@ Some(Reader::HiddenBy(_) | Reader::NotChecked) if self.is_sole_user => return Ok
                     format!("repair file locking on that mount; {OR_CONFIRM}"),
                 ),
             };
-            Err(self.refusal(Code::BackupBusy, why).next(next))
+            Err(Code::BackupBusy.error(not_dropped(self.dir), why).next(next))
         })
     }
 
@@ -276,18 +276,9 @@ Some(Reader::HiddenBy(_) | Reader::NotChecked) if self.is_sole_user => return Ok
             "no space is left to merge them, which needs {} and its tables for a moment",
             size(bytes)
         );
-        self.refusal(Code::BackupUnwritable, why)
+        Code::BackupUnwritable
+            .error(not_dropped(self.dir), why)
             .next("free that much there, or drop fewer backups at once")
-    }
-
-    fn refusal(&self, id: Code, why: String) -> ErrorReport {
-        id.error(
-            format!(
-                "the old backups in {} are not dropped",
-                self.dir.path.display()
-            ),
-            why,
-        )
     }
 }
 
