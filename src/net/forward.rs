@@ -12,6 +12,7 @@
 use core::time::Duration;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use nix::sys::socket::{setsockopt, sockopt};
@@ -123,7 +124,7 @@ pub fn disable_user_timeout(stream: &TcpStream) -> io::Result<()> {
 
 /// Discards what was not sent yet when this end is closed or its process dies. The client will send it again on
 /// another connection, and the old data could arrive after newer writes.
-pub fn discard_unsent_on_close(stream: &TcpStream) -> io::Result<()> {
+pub fn discard_unsent_on_close(stream: &impl AsFd) -> io::Result<()> {
     let linger = nix::libc::linger {
         l_onoff: 1,
         l_linger: 0,

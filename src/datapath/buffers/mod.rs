@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use core::time::Duration;
 
-use replicator::io::{AlignedBuf, BUFFER_ALIGN, BufferPool};
+use replicator::io::{AlignedBuf, BUFFER_ALIGN, BufferPool, Op, Socket};
 use replicator::types::Instant;
 
 use super::reactor::{Counted, Reactor, Timer};
@@ -418,6 +418,39 @@ impl Allowance<'_> {
 impl Drop for Allowance<'_> {
     fn drop(&mut self) {
         self.buffers.tell();
+    }
+}
+
+/// The receiving side of a connection to a client or to the peer.
+pub(super) enum Incoming {
+    /// No receive is in flight; `buffer[start..end]` was received, and is not taken yet.
+    Here {
+        buffer: AlignedBuf,
+        start: usize,
+        end: usize,
+    },
+    /// A receive is in flight, into the buffer.
+    Receiving,
+    /// A receive is in flight, into a payload; the stream's buffer waits here, empty.
+    Direct { buffer: AlignedBuf },
+}
+
+impl Incoming {
+    /// No receive is in flight, and the first `end` bytes of `buffer` are not taken yet.
+    pub(super) fn holding(buffer: AlignedBuf, end: usize) -> Self {
+        let start = 0;
+        Self::Here { buffer, start, end }
+    }
+}
+
+/// A receive of whatever has arrived, into `buf` from `start` on.
+pub(super) fn receive_into(socket: Socket, buf: AlignedBuf, start: usize) -> Op {
+    Op::Recv {
+        socket,
+        end: buf.len(),
+        buf,
+        start,
+        fill: false,
     }
 }
 

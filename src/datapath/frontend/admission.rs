@@ -41,7 +41,7 @@ use crate::reactor::KeyMap;
 use crate::resources::{Resource, Resources};
 use twinblk_net::forward::ClientKind;
 use twinblk_policy::ownership::{
-    Claim, ClaimState, Loss, LossDetector, Ownership, Sharing, Staleness,
+    Claim, ClaimState, Loss, LossDetector, Ownership, Process, Sharing, Staleness,
 };
 use twinblk_policy::volume_access::AccessRefusal;
 
@@ -82,6 +82,14 @@ pub(crate) enum Denial {
 }
 
 impl Denial {
+    /// The process `holder` has a claim among `owners`.
+    fn held(owners: &VolumeOwners, holder: Process, is_connected: bool) -> Self {
+        Self::Held {
+            by: owners.describe(holder),
+            record: (!is_connected).then(|| owners.file().to_owned()),
+        }
+    }
+
     /// The reason in words for the client, which asked for `name`.
     pub(crate) fn describe(&self, name: &str) -> String {
         match self {
@@ -354,10 +362,7 @@ impl Admission {
         } = self.rules.get(key)?;
         let is_connected = |pid| clients.is_connected(key, pid);
         let holder = owners.holder(place, newcomer.id(), *sharing, is_connected)?;
-        Some(Denial::Held {
-            by: owners.describe(holder),
-            record: (!is_connected(holder.pid)).then(|| owners.file().to_owned()),
-        })
+        Some(Denial::held(owners, holder, is_connected(holder.pid)))
     }
 
     /// Why a client may not change the volume at `place` now: it is a tool, and a guest of either host has the volume.
@@ -383,10 +388,7 @@ impl Admission {
         } = self.rules.get_mut(key)?;
         let guests = || clients.guests(key, place);
         let denial = match owners.guest_blocking_tool(place, pid, *sharing) {
-            Some(guest) => Denial::Held {
-                by: owners.describe(guest),
-                record: (!clients.is_connected(key, guest.pid)).then(|| owners.file().to_owned()),
-            },
+            Some(guest) => Denial::held(owners, guest, clients.is_connected(key, guest.pid)),
             None if resource.setup().forward
                 && *sharing == Sharing::Exclusive
                 && guests().any(|guest| guest.identity.forwarded) =>
@@ -423,11 +425,8 @@ impl Admission {
         }
         let owners = self.refresh(clients, key).ok_or(Denial::NotPrimary)?;
         if let Some(process) = owners.writer(place) {
-            let is_idle = !clients.is_connected(key, process.pid);
-            return Err(Denial::Held {
-                by: owners.describe(process),
-                record: is_idle.then(|| owners.file().to_owned()),
-            });
+            let is_connected = clients.is_connected(key, process.pid);
+            return Err(Denial::held(owners, process, is_connected));
         }
         if let Some(writer) = clients.writer(key, place) {
             return Err(Denial::Open { by: writer.clone() });

@@ -18,7 +18,7 @@ use super::delivery::Delivery;
 use super::exports::Choice;
 use super::memory_waiters::Arrival;
 use super::successors::{Entry, TURNS_TO_POLL};
-use crate::buffers::{Account, Allowance, Buffers, RECEIVE_LEN, read_buffer_bytes};
+use crate::buffers::{Account, Allowance, Buffers, Incoming, RECEIVE_LEN, read_buffer_bytes};
 use crate::frontend::{Identity, Stage, Volume};
 use crate::net::Tls;
 use crate::reactor::Counted;
@@ -110,20 +110,6 @@ pub(super) struct Client {
     submitted: u64,
 }
 
-/// The receiving side.
-pub(super) enum Incoming {
-    /// No receive in flight; `buffer[start..end]` was received and not taken by the session.
-    Here {
-        buffer: AlignedBuf,
-        start: usize,
-        end: usize,
-    },
-    /// A receive is in flight, into the buffer.
-    Receiving,
-    /// A receive is in flight, into a payload; the stream's buffer waits here, empty.
-    Direct { buffer: AlignedBuf },
-}
-
 impl Client {
     pub(super) fn new(
         socket: Socket,
@@ -142,11 +128,7 @@ impl Client {
             socket,
             session,
             queue: SendQueue::default(),
-            incoming: Incoming::Here {
-                buffer,
-                start: 0,
-                end: 0,
-            },
+            incoming: Incoming::holding(buffer, 0),
             receives_since: None,
             sends_since: None,
             is_by_tcp: identity.pid.is_none(),

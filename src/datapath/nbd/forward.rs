@@ -27,6 +27,7 @@ use replicator::types::{ConnectionState, Instant, NodeId, ResourceId, Role};
 
 use super::shared::SharedNbd;
 use crate::api::{ShardCommand, ShardHandle, ShardSetup};
+use crate::buffers::receive_into;
 use crate::frontend::{Clients, Context, Frontend, Identity, Stage, kind_of};
 use crate::net::Tls;
 use crate::reactor::{Counted, NbdOp, NbdTimer, Side};
@@ -445,13 +446,7 @@ impl Forwarder {
         let Some(buf) = end.buffer.take() else {
             return;
         };
-        let receive = Op::Recv {
-            socket: end.socket.clone(),
-            end: buf.len(),
-            buf,
-            start: 0,
-            fill: false,
-        };
+        let receive = receive_into(end.socket.clone(), buf, 0);
         cx.io.submit(NbdOp::ForwardRecv(key, side), receive);
     }
 

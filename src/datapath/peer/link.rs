@@ -4,7 +4,7 @@
 //! one replication session: a header and a payload each. The *packer* may send a large payload as *pieces* of up to 64
 //! KiB, each raw, compressed or marked as zeroes; they are restored here. `PeerLinks` submits the I/O.
 
-use replicator::io::{AlignedBuf, BufferPool, OpKey, SendQueue, Socket};
+use replicator::io::{AlignedBuf, BufferPool, Op, OpKey, SendQueue, Socket};
 use replicator::protocol::frame::{FrameError, HEADER_LEN, Header};
 use replicator::protocol::packing::{self, Packer, Round, Unpacker};
 use replicator::protocol::preamble::{PREAMBLE_LEN, PREAMBLE_REPLY_LEN, Preamble, VersionRange};
@@ -15,6 +15,7 @@ use replicator::types::{Instant, Payload, SessionId, ViewNumber};
 use super::outlet::LinkOutlet;
 use super::send_limit::SendLimit;
 use super::tls::LinkTls;
+use crate::buffers::{Incoming, receive_into};
 use crate::reactor::Reactor;
 
 /// Length of the receive buffer in bytes: a batch of many small writes arrives at once.
@@ -81,21 +82,6 @@ pub(super) enum LinkPhase {
     Up { session: SessionId },
 }
 
-/// The receiving side.
-pub(super) enum Incoming {
-    /// No receive in flight; `buffer[start..end]` is not taken yet.
-    Here {
-        buffer: AlignedBuf,
-        start: usize,
-        end: usize,
-    },
-    /// A receive is in flight, into the buffer behind what is not taken yet.
-    Receiving,
-    /// A receive is in flight, into the partial frame's payload; the stream's buffer waits here,
-    /// empty.
-    Direct { buffer: AlignedBuf },
-}
-
 /// A frame whose payload is not complete.
 pub(super) struct Partial {
     header: Header,
@@ -110,14 +96,6 @@ struct Unpacking {
     unpacker: Unpacker,
     /// From the links' pool, so the plain length counts against their memory budget.
     payload: AlignedBuf,
-}
-
-/// A receive for the I/O backend, into `buf[start..end]`. With `fill` it completes only when that range is full.
-pub(super) struct Receive {
-    pub(super) buf: AlignedBuf,
-    pub(super) start: usize,
-    pub(super) end: usize,
-    pub(super) fill: bool,
 }
 
 /// A complete message from the stream.
@@ -145,11 +123,7 @@ impl Link {
             queue: SendQueue::default(),
             send_limit: SendLimit::default(),
             tls: None,
-            incoming: Incoming::Here {
-                buffer: pool.take(RECEIVE_LEN),
-                start: 0,
-                end: 0,
-            },
+            incoming: Incoming::holding(pool.take(RECEIVE_LEN), 0),
             closing: false,
             dirty: false,
             connection_seq,
@@ -328,7 +302,7 @@ impl Link {
     }
 
     /// The next receive, after `next` found nothing complete; `None` while one is in flight.
-    pub(super) fn begin_receive(&mut self) -> Option<Receive> {
+    pub(super) fn begin_receive(&mut self) -> Option<Op> {
         let Incoming::Here { .. } = self.incoming else {
             return None;
         };
@@ -350,7 +324,8 @@ impl Link {
             debug_assert_eq!(start, end, "a partial payload took everything received");
             self.incoming = Incoming::Direct { buffer };
             let end = partial.header.payload_len();
-            return Some(Receive {
+            return Some(Op::Recv {
+                socket: self.socket.clone(),
                 buf: payload,
                 start: partial.filled,
                 end,
@@ -358,35 +333,21 @@ impl Link {
             });
         }
         buffer.as_mut().copy_within(start..end, 0);
-        let (start, end) = (end - start, buffer.len());
-        Some(Receive {
-            buf: buffer,
-            start,
-            end,
-            fill: false,
-        })
+        Some(receive_into(self.socket.clone(), buffer, end - start))
     }
 
     /// Takes back the buffer of a receive that brought `count` more bytes.
     pub(super) fn end_receive(&mut self, buf: AlignedBuf, start: usize, count: usize) {
         match std::mem::replace(&mut self.incoming, Incoming::Receiving) {
             Incoming::Direct { buffer } => {
-                self.incoming = Incoming::Here {
-                    buffer,
-                    start: 0,
-                    end: 0,
-                };
+                self.incoming = Incoming::holding(buffer, 0);
                 if let Some(partial) = &mut self.partial {
                     partial.payload = Some(buf);
                     partial.filled = start + count;
                 }
             }
             Incoming::Receiving | Incoming::Here { .. } => {
-                self.incoming = Incoming::Here {
-                    buffer: buf,
-                    start: 0,
-                    end: start + count,
-                };
+                self.incoming = Incoming::holding(buf, start + count);
             }
         }
     }

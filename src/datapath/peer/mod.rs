@@ -26,7 +26,6 @@ use std::sync::atomic::Ordering;
 use core::fmt::Display;
 use core::time::Duration;
 
-use nix::sys::socket::{setsockopt, sockopt};
 use replicator::engine::{CloseReason, Input};
 use replicator::io::{Completion, Op, Socket, clock};
 use replicator::protocol::packing::Round;
@@ -35,14 +34,15 @@ use replicator::types::slab::{Key, Slab};
 use replicator::types::{Instant, NodeId, PathFault, ResourceId, SessionId};
 
 use super::api::ShardSetup;
-use super::buffers::LinkBuffers;
+use super::buffers::{Incoming, LinkBuffers};
 use super::net::HandshakeBudget;
 use super::reactor::{LinkOp, LinkTimer, Reactor};
 use super::resources::{Resource, Resources};
-use link::{Arrived, Incoming, Link, LinkPhase, Receive};
+use link::{Arrived, Link, LinkPhase};
 use link_end::{LinkEnd, close_words};
 use peering::{PathStatus, Peering, Peerings};
 use tls::{Opened, TELL_INTERVAL};
+use twinblk_net::forward::discard_unsent_on_close;
 use twinblk_net::route::{address_of_path, paired_address};
 use twinblk_net::security::LogRateLimiter;
 use twinblk_quorum::dialer::{self, Dialer};
@@ -283,20 +283,7 @@ impl PeerLinks {
         let Some(link) = self.links.get_mut(key) else {
             return;
         };
-        if let Some(Receive {
-            buf,
-            start,
-            end,
-            fill,
-        }) = link.begin_receive()
-        {
-            let receive = Op::Recv {
-                socket: link.socket.clone(),
-                buf,
-                start,
-                end,
-                fill,
-            };
+        if let Some(receive) = link.begin_receive() {
             io.submit(LinkOp::Recv(key), receive);
         }
     }
@@ -543,14 +530,10 @@ impl PeerLinks {
     fn abort_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key, end: LinkEnd) {
         let fault = end.fault();
         self.log_link_end(resources, key, &end, fault.is_some());
-        if let Some(link) = self.links.get(key).filter(|_| fault.is_some()) {
-            let at_once = nix::libc::linger {
-                l_onoff: 1,
-                l_linger: 0,
-            };
-            if let Err(errno) = setsockopt(&link.socket, sockopt::Linger, &at_once) {
-                tracing::debug!(%errno, "SO_LINGER");
-            }
+        if let Some(link) = self.links.get(key).filter(|_| fault.is_some())
+            && let Err(error) = discard_unsent_on_close(&link.socket)
+        {
+            tracing::debug!(%error, "SO_LINGER");
         }
         self.detach_link(io, resources, key, fault);
         self.drop_link(io, resources, key);

@@ -10,12 +10,13 @@
 use core::time::Duration;
 
 use nbd_frontend::{ExportIndex, ExportRefusal, Phase};
-use replicator::io::{Op, SendQueue};
+use replicator::io::SendQueue;
 use replicator::types::slab::Key;
 
 use super::Sessions;
+use crate::buffers::{Incoming, receive_into};
 use crate::frontend::{Clients, Context, Frontend, Identity, Volume};
-use crate::nbd::client::{Client, Incoming};
+use crate::nbd::client::Client;
 use crate::nbd::memory_waiters::stalled_writers;
 use crate::reactor::{NbdOp, NbdTimer};
 use crate::resources::Resource;
@@ -147,13 +148,7 @@ impl Sessions {
             client.incoming = before;
             return;
         };
-        let receive = Op::Recv {
-            socket: client.socket.clone(),
-            end: buf.len(),
-            buf,
-            start: 0,
-            fill: false,
-        };
+        let receive = receive_into(client.socket.clone(), buf, 0);
         cx.io.submit(NbdOp::Recv(key), receive);
     }
 

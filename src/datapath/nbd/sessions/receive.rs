@@ -11,9 +11,9 @@ use replicator::types::slab::Key;
 
 use super::Sessions;
 use super::closing::LEFTOVERS_MAX;
-use crate::buffers::Pressure;
+use crate::buffers::{Incoming, Pressure, receive_into};
 use crate::frontend::Context;
-use crate::nbd::client::{Incoming, SessionPool};
+use crate::nbd::client::SessionPool;
 use crate::nbd::delivery::Reading;
 use crate::nbd::memory_waiters::{Arrival, PAYLOAD_STEP};
 use crate::nbd::tcp::log_tls_failure;
@@ -36,12 +36,7 @@ impl Sessions {
         }
         // The session is over, and further bytes are discarded until the client closes, up to a limit.
         if client.lingering.is_some() {
-            let (start, end) = (0, 0);
-            client.incoming = Incoming::Here {
-                buffer: buf,
-                start,
-                end,
-            };
+            client.incoming = Incoming::holding(buf, 0);
             client.leftovers += count.unwrap_or(0);
             let keeps_discarding =
                 count.is_ok_and(|count| count > 0) && client.leftovers <= LEFTOVERS_MAX;
@@ -54,11 +49,7 @@ impl Sessions {
             Incoming::Direct { buffer } => {
                 // More may have arrived behind the payload.
                 client.was_full = true;
-                client.incoming = Incoming::Here {
-                    buffer,
-                    start: 0,
-                    end: 0,
-                };
+                client.incoming = Incoming::holding(buffer, 0);
                 let direct = DirectReceive::from_parts(buf, start);
                 let received = count.unwrap_or(0);
                 client
@@ -69,11 +60,7 @@ impl Sessions {
                 let end = count.unwrap_or(0);
                 client.was_full = end == buf.len();
                 client.needs_larger_buffer |= client.was_full;
-                client.incoming = Incoming::Here {
-                    buffer: buf,
-                    start: 0,
-                    end,
-                };
+                client.incoming = Incoming::holding(buf, end);
             }
         }
         if count.is_ok_and(|count| count > 0) {
@@ -193,17 +180,7 @@ impl Sessions {
                     fill: true,
                 }
             }
-            None => {
-                let buf = client.receive_buffer(buffer, cx.buffers);
-                let end = buf.len();
-                Op::Recv {
-                    socket,
-                    buf,
-                    start: 0,
-                    end,
-                    fill: false,
-                }
-            }
+            None => receive_into(socket, client.receive_buffer(buffer, cx.buffers), 0),
         };
         cx.io.submit(NbdOp::Recv(key), receive);
         client.receives_since = Some(cx.io.turns());
