@@ -65,11 +65,7 @@ fn check_no_writer<'d>(
 /// What the thread needs that opens the devices of an attach.
 pub(super) struct Opening {
     opener: Opener,
-    disks: Vec<PathBuf>,
-    meta: MetaPlace,
     options: MetaOptions,
-    /// The resource's NBD socket.
-    socket: PathBuf,
     expected: Expected,
 }
 
@@ -82,13 +78,13 @@ impl Opening {
     ) -> Self {
         Self {
             opener,
-            disks: setup.disks.clone(),
-            meta: setup.meta.clone(),
             options: setup.options,
-            socket: resource.nbd_socket.clone(),
             expected: Expected {
                 node,
                 resource: resource.resource,
+                paths: setup.disks.clone(),
+                meta_place: setup.meta.clone(),
+                socket: resource.nbd_socket.clone(),
                 neighbours: setup.neighbours.clone(),
                 known: setup.stored.known,
                 alone: setup.stored.alone,
@@ -104,30 +100,25 @@ impl Opening {
     /// Also returns the disks' identities, and the result of comparing them with the sample checksums in the metadata
     /// (`None` without a valid superblock).
     pub(super) fn open(&self) -> Result<(Devices, Identified, Option<Evidence>), OpenError> {
-        let (disks, meta) = (&self.disks, &self.meta);
-        let mut devices = (self.opener)(disks, meta)
-            .inspect_err(|error| self.expected.note_writer(error, disks, meta))?;
+        let (expected, disks) = (&self.expected, &self.expected.paths);
+        let mut devices = (self.opener)(disks, &expected.meta_place)
+            .inspect_err(|error| expected.note_writer(error))?;
         let mut identified = disk_identity::of_all(devices.0.iter().map(Disk::file));
-        let own = self
-            .expected
-            .check((disks, meta), &devices, &identified.devices)?;
+        let own = expected.check(&devices, &identified.devices)?;
         // Devices that are too short are closed on this thread.
-        row_len(&self.expected.row, disks, &devices.0)?;
+        row_len(&expected.row, disks, &devices.0)?;
         // `detected_change` stays `None` if no stamp can tell whether the disks have changed.
         let (mut evidence, mut detected_change) = (None, None);
         if let Some(own) = &own {
             super::postponed_merge::check(own, disks)?;
-            self.expected
-                .record_counted_writes(own, (disks, meta), &devices, &self.socket)?;
-            self.expected.protect_if_prefilled(own, meta, &devices)?;
-            detected_change = self.expected.change(own, &devices.0, &self.socket);
+            expected.record_counted_writes(own, &devices)?;
+            expected.protect_if_prefilled(own, &devices)?;
+            detected_change = expected.change(own, &devices.0);
             let change = detected_change.unwrap_or(Change::NotSeen);
-            let change = (self.expected).note_change((disks, meta), &devices.1, change)?;
-            evidence = self
-                .expected
-                .examine((disks, meta), &devices, &identified, change)?;
+            let change = expected.note_change(&devices.1, change)?;
+            evidence = expected.examine(&devices, &identified, change)?;
             // From here on this attach changes the disks itself, and it may end before its first record.
-            self.expected.stamp.remove().ok();
+            expected.stamp.remove().ok();
             devices.0.iter_mut().for_each(Disk::probe_unmapping);
             make_room(&mut devices.1, own, self.options.for_area_with(own.options));
             // A mistyped path may lead to a file that other users need.
@@ -136,7 +127,7 @@ impl Opening {
             known.for_each(|(disk, _)| keep_private(disk));
             keep_private(&devices.1);
         }
-        identified.devices = self.expected.row.by_place(identified.devices);
+        identified.devices = expected.row.by_place(identified.devices);
         // `filled` means that the content is not what the metadata imply: a new replica is no longer all zeroes,
         // the stamp shows a change, or writes to a failed replica cannot be ruled out.
         identified.filled = own.is_some_and(|own| {
@@ -145,7 +136,7 @@ impl Opening {
             let is_proven = detected_change.is_some() && devices.0.iter().all(is_file);
             is_filled(&own, &devices.0)
                 || detected_change > Some(Change::NotSeen)
-                || !is_proven && may_be_written(&self.socket, &own, &devices.0)
+                || !is_proven && may_be_written(&expected.socket, &own, &devices.0)
         });
         Ok((devices, identified, evidence))
     }

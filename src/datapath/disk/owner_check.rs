@@ -54,6 +54,12 @@ use twinblk_host::disk_users;
 pub(super) struct Expected {
     pub(super) node: NodeId,
     pub(super) resource: ResourceId,
+    /// The configured paths of the data disks.
+    pub(super) paths: Vec<PathBuf>,
+    /// The configured place of the metadata.
+    pub(super) meta_place: MetaPlace,
+    /// The resource's NBD socket, beside which the records of the run directory lie.
+    pub(super) socket: PathBuf,
     /// The other resources of this node, whose disks may appear under this resource's paths if device names have
     /// changed.
     pub(super) neighbours: Vec<Neighbour>,
@@ -68,22 +74,18 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    /// Checks opened devices, which are configured as `paths` and `place`. `found`: identities of the disks
-    /// according to the system. Returns the superblock; `None` if the engine will refuse the metadata, and say why.
+    /// Checks opened devices. `found`: identities of the disks according to the system. Returns the superblock; `None`
+    /// if the engine will refuse the metadata, and say why.
     pub(super) fn check(
         &self,
-        (paths, place): (&[PathBuf], &MetaPlace),
         (disks, meta): &Devices,
         found: &[DeviceIdentity],
     ) -> Result<Option<Superblock>, OpenError> {
-        let Some(own) = own_superblock(&place.path, meta)? else {
+        let Some(own) = own_superblock(&self.meta_place.path, meta)? else {
             return Ok(None);
         };
-        let places = self
-            .row
-            .disk_places()
-            .zip(paths.iter().zip(disks).zip(found));
-        for (place, ((path, disk), found)) in places {
+        let offered = self.paths.iter().zip(disks).zip(found);
+        for (place, ((path, disk), found)) in self.row.disk_places().zip(offered) {
             let known = own.devices.get(place);
             if known != Some(found) {
                 self.check_not_neighbours_disk(path, disk, found)?;
@@ -96,13 +98,12 @@ impl Expected {
     /// overwrite somebody's data on it; the engine deals with the others. `change`: what their stamp has shown.
     pub(super) fn examine(
         &self,
-        (paths, place): (&[PathBuf], &MetaPlace),
         (disks, meta): &Devices,
         identified: &Identified,
         change: Change,
     ) -> Result<Option<Evidence>, OpenError> {
         // Read again, since outside writes may just have been recorded.
-        let Some(mut own) = own_superblock(&place.path, meta)? else {
+        let Some(mut own) = own_superblock(&self.meta_place.path, meta)? else {
             return Ok(None);
         };
         // LVM is merging a snapshot into the volume, so the metadata no longer describe its content.
@@ -113,7 +114,7 @@ impl Expected {
         let mut evidence = recorded.clone();
         let is_same_boot = clock::boot_id().is_ok_and(|boot| boot == own.boot_id);
         let mut ambiguous = None;
-        let offered = paths.iter().zip(disks).zip(&identified.devices);
+        let offered = self.paths.iter().zip(disks).zip(&identified.devices);
         for (place, ((path, disk), found)) in self.row.disk_places().zip(offered) {
             let offered = OfferedDisk::new(path, path_of(disk.file()), found.clone());
             let verdict = evidence.examine(&own, &self.row, place, &offered);
@@ -123,7 +124,7 @@ impl Expected {
                 let (path, errno) = (path.clone(), Errno::EIO);
                 return Err(OpenError::Os { path, errno });
             }
-            let others = paths.iter().filter(|other| *other != path);
+            let others = self.paths.iter().filter(|other| *other != path);
             let others = others.chain(self.neighbours.iter().flat_map(|other| &other.disks));
             let rivals = others.filter_map(|other| offered.in_place_of(other));
             // The samples match, but the disk could be a clone: it has no identity, and is plugged in elsewhere or has
@@ -154,7 +155,7 @@ impl Expected {
             tracing::warn!(
                 "{disk} has no identity, and may be a clone of the replica's disk, so all of it is compared with the peer's"
             );
-            self.record_full_comparison(place, meta)?;
+            self.record_full_comparison(meta)?;
         }
         Ok(Some(evidence))
     }
@@ -164,27 +165,28 @@ impl Expected {
         self.known.only_copy || self.alone
     }
 
+    /// Whether both this node's own record and the newest view count on no other replica.
+    fn is_surely_only_copy(&self) -> bool {
+        self.known.only_copy && self.alone
+    }
+
     /// Records that every block must be compared with the peer's. A Primary with this flag waits for its peer before it
     /// serves. A Secondary is also marked outdated, or it could be promoted and overwrite the better copy.
-    fn record_full_comparison(&self, place: &MetaPlace, meta: &Disk) -> Result<(), OpenError> {
+    fn record_full_comparison(&self, meta: &Disk) -> Result<(), OpenError> {
         match self.was_secondary && !self.is_only_copy() {
-            true => record(place, meta, note_changed_content),
-            false => record(place, meta, require_comparison),
+            true => self.record(meta, note_changed_content),
+            false => self.record(meta, require_comparison),
         }
     }
 
     /// What has happened to the disks since the replica with the superblock `own` was last used; `None` if nothing
-    /// could tell. `socket`: the resource's NBD socket.
-    pub(super) fn change(&self, own: &Superblock, disks: &[Disk], socket: &Path) -> Option<Change> {
-        let joined = self
-            .row
-            .disk_places()
-            .filter(|at| *at < self.joined(own))
-            .count();
+    /// could tell.
+    pub(super) fn change(&self, own: &Superblock, disks: &[Disk]) -> Option<Change> {
+        let joined = self.joined_disk_count(own);
         let used = || self.row.disk_ids().take(joined).zip(disks);
         let is_known = |disk: &&Disk| own.devices.contains(&disk_identity::of(disk.file()));
         let after_crash =
-            || change_since_crash(socket, used().map(|(_, disk)| disk).filter(is_known));
+            || change_since_crash(&self.socket, used().map(|(_, disk)| disk).filter(is_known));
         // A superblock that is still marked open means a crash, which leaves no stamp.
         self.stamp
             .change(own, used())
@@ -192,20 +194,15 @@ impl Expected {
     }
 
     /// Records the [`Self::change`] of the disks, and returns it if it matters.
-    pub(super) fn note_change(
-        &self,
-        (paths, place): (&[PathBuf], &MetaPlace),
-        meta: &Disk,
-        change: Change,
-    ) -> Result<Change, OpenError> {
+    pub(super) fn note_change(&self, meta: &Disk, change: Change) -> Result<Change, OpenError> {
         // A new replica has checks of its own, and one that has failed or was restored is no base for a resync.
         let is_concerned = |own: &Superblock| {
             !own.is_new() && own.state != ReplicaState::Failed && !self.is_restored_from_backup(own)
         };
-        if !own_superblock(&place.path, meta)?.is_some_and(|own| is_concerned(&own)) {
+        if !own_superblock(&self.meta_place.path, meta)?.is_some_and(|own| is_concerned(&own)) {
             return Ok(Change::NotSeen);
         }
-        let disk = super::open::first_of(paths);
+        let disk = super::open::first_of(&self.paths);
         let disk = disk.display();
         match change {
             Change::NotSeen => {}
@@ -215,15 +212,15 @@ impl Expected {
                     "somebody wrote to the replica on {disk} while it was down, so it is outdated"
                 );
                 match self.was_secondary {
-                    true => record(place, meta, note_changed_content)?,
-                    false => record_outside_writes(place, meta, false)?,
+                    true => self.record(meta, note_changed_content)?,
+                    false => self.record(meta, |own| own.note_outside_writes(false))?,
                 }
             }
             Change::Written | Change::Touched => {
                 tracing::warn!(
                     "the replica on {disk} may have changed while it was down, so all of it is compared with the peer's"
                 );
-                self.record_full_comparison(place, meta)?;
+                self.record_full_comparison(meta)?;
             }
         }
         Ok(change)
@@ -234,7 +231,6 @@ impl Expected {
     pub(super) fn protect_if_prefilled(
         &self,
         own: &Superblock,
-        place: &MetaPlace,
         (disks, meta): &Devices,
     ) -> Result<(), OpenError> {
         let was_empty = own.state == ReplicaState::Blank && own.zero_proven;
@@ -245,45 +241,43 @@ impl Expected {
         if !was_empty || own.is_expendable() || !disks.iter().any(has_data) {
             return Ok(());
         }
-        record_outside_writes(place, meta, false)
+        self.record(meta, |own| own.note_outside_writes(false))
     }
 
-    /// Records that a guest or a loop device has a disk of this replica, if that is why the configured `disks` cannot
+    /// Records that a guest or a loop device has a disk of this replica, if that is why the configured disks cannot
     /// be opened. Otherwise the replica would count as whole afterwards, and nothing would say what was written.
-    pub(super) fn note_writer(&self, why: &OpenError, disks: &[PathBuf], meta: &MetaPlace) {
+    pub(super) fn note_writer(&self, why: &OpenError) {
         let OpenError::WrittenTo { path, by } = why else {
             return;
         };
         let note = |own: &mut Superblock| {
-            if self.is_written_to(own, disks, path) {
-                own.note_outside_writes(self.known.only_copy && self.alone);
+            if self.is_written_to(own, &self.paths, path) {
+                own.note_outside_writes(self.is_surely_only_copy());
             }
         };
-        if let Err(error) = change_superblock(meta, note) {
+        if let Err(error) = change_superblock(&self.meta_place, note) {
             let disk = path.display();
             tracing::error!(%error, "{by} writes to {disk}, and that cannot be recorded");
         }
     }
 
     /// Records that others wrote to the disks since the replica with the superblock `own` ended, if the kernel has
-    /// counted such writes. The devices, which are configured as `paths` and `place`, are locked. `socket`: the
-    /// resource's NBD socket.
+    /// counted such writes. The devices are locked.
     pub(super) fn record_counted_writes(
         &self,
         own: &Superblock,
-        (paths, place): (&[PathBuf], &MetaPlace),
         (disks, meta): &Devices,
-        socket: &Path,
     ) -> Result<(), OpenError> {
-        let joined = self.row.disk_places().filter(|it| *it < self.joined(own));
-        let joined = joined.count().min(disks.len());
-        let written = first_written_place(socket, own, &disks[..joined]);
-        let Some(disk) = written.and_then(|nr| paths.get(nr)) else {
+        let joined = self.joined_disk_count(own).min(disks.len());
+        let written = first_written_place(&self.socket, own, &disks[..joined]);
+        let Some(disk) = written.and_then(|nr| self.paths.get(nr)) else {
             return Ok(());
         };
         let disk = disk.display();
         tracing::warn!("somebody wrote to {disk} while its resource was down");
-        record_outside_writes(place, meta, self.known.only_copy && self.alone)
+        self.record(meta, |own| {
+            own.note_outside_writes(self.is_surely_only_copy())
+        })
     }
 
     /// Whether a guest has a disk that holds data of this replica. `found`: the configured path that a guest has. It
@@ -313,6 +307,17 @@ impl Expected {
     fn joined(&self, own: &Superblock) -> usize {
         let reaches = self.known.blocks.map_or(own.size, BlockCount);
         self.row.up_to(reaches).count()
+    }
+
+    /// Number of the disks of those volumes.
+    fn joined_disk_count(&self, own: &Superblock) -> usize {
+        let places = self.row.disk_places();
+        places.filter(|place| *place < self.joined(own)).count()
+    }
+
+    /// Applies `change` to the superblock on the open metadata device.
+    fn record(&self, meta: &Disk, change: impl FnOnce(&mut Superblock)) -> Result<(), OpenError> {
+        change_locked(&opened_place(meta), change).map_err(os_error(&self.meta_place.path))
     }
 
     /// Refuses a disk that belongs to another resource of this node.
@@ -351,10 +356,7 @@ impl Expected {
 /// The superblock that the engine will find in these metadata; `None` if it will refuse them, and say why. An I/O error
 /// is returned: it may have passed when the engine reads, and then nobody would have checked the disks.
 pub(super) fn own_superblock(path: &Path, meta: &Disk) -> Result<Option<Superblock>, OpenError> {
-    let unreadable = |errno| OpenError::Os {
-        path: path.to_path_buf(),
-        errno,
-    };
+    let unreadable = os_error(path);
     if meta.len().0 < BITMAP_OFFSET.0 {
         return Ok(None);
     }
@@ -368,14 +370,16 @@ pub(super) fn own_superblock(path: &Path, meta: &Disk) -> Result<Option<Superblo
             Ok(())
         })
     });
-    let [first, second] = copies.map_err(|error| unreadable(errno_of(&error)))?;
+    let [first, second] = copies.map_err(unreadable)?;
     match probe(&first, &second) {
         Ok(mut own) => {
             // As in the engine: the disk may have lost the newer copy, with the last write.
             own.sequence += u64::from(is_one_copy_lost(&first, &second));
             Ok(Some(own))
         }
-        Err(_) if [first, second].contains(&unreadable_page()) => Err(unreadable(Errno::EIO)),
+        Err(_) if [first, second].contains(&unreadable_page()) => {
+            Err(unreadable(Errno::EIO.into()))
+        }
         Err(_) => Ok(None),
     }
 }
@@ -398,6 +402,13 @@ fn copies_by(
     Ok(copies)
 }
 
+fn os_error(path: &Path) -> impl Fn(io::Error) -> OpenError + Copy {
+    move |error| OpenError::Os {
+        path: path.to_path_buf(),
+        errno: errno_of(&error),
+    }
+}
+
 fn errno_of(error: &io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }
@@ -417,10 +428,7 @@ fn check_empty(
     (expected, found): (&DeviceIdentity, &DeviceIdentity),
     verdict: DiskTrust,
 ) -> Result<(), OpenError> {
-    let failed = |error| OpenError::Os {
-        path: path.to_path_buf(),
-        errno: errno_of(&error),
-    };
+    let failed = os_error(path);
     let content = match content_of(opened).map_err(failed)? {
         Content::Known(content) => content,
         _ if verdict == DiskTrust::Related || is_blank(opened, len).map_err(failed)? => {
@@ -443,28 +451,6 @@ fn opened_place(meta: &Disk) -> MetaPlace {
     }
 }
 
-/// Records writes that bypassed twinblk. `is_only_copy`: both this node's own record and the newest view count on no
-/// other replica.
-fn record_outside_writes(
-    place: &MetaPlace,
-    meta: &Disk,
-    is_only_copy: bool,
-) -> Result<(), OpenError> {
-    record(place, meta, |own| own.note_outside_writes(is_only_copy))
-}
-
-/// Applies `change` to the superblock on the open metadata device.
-fn record(
-    place: &MetaPlace,
-    meta: &Disk,
-    change: impl FnOnce(&mut Superblock),
-) -> Result<(), OpenError> {
-    change_locked(&opened_place(meta), change).map_err(|error| OpenError::Os {
-        path: place.path.clone(),
-        errno: errno_of(&error),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use replicator::meta::MetaOptions;
@@ -482,6 +468,9 @@ mod tests {
         Expected {
             node: NodeId::A,
             resource: ResourceId(7),
+            paths: Vec::new(),
+            meta_place: MetaPlace::external(PathBuf::new()),
+            socket: PathBuf::new(),
             neighbours: Vec::new(),
             known: KnownReplicas {
                 blocks: Some(64),
@@ -537,12 +526,12 @@ mod tests {
         // The node remembers the copy that is lost.
         expected.known.written = 2;
         let devices = (vec![Disk::open(&disk).unwrap()], Disk::open(&meta).unwrap());
-        let (paths, meta) = ([disk], MetaPlace::external(meta));
+        (expected.paths, expected.meta_place) = (vec![disk], MetaPlace::external(meta));
         let check = |expected: &Expected, found| {
-            let (places, mut identified) = ((&paths[..], &meta), Identified::default());
+            let mut identified = Identified::default();
             identified.devices.push(lv(found));
-            let refused = expected.check(places, &devices, &identified.devices).err();
-            let examine = || expected.examine(places, &devices, &identified, Change::NotSeen);
+            let refused = expected.check(&devices, &identified.devices).err();
+            let examine = || expected.examine(&devices, &identified, Change::NotSeen);
             refused.or_else(|| examine().err())
         };
         assert_eq!(check(&expected, "web"), None);

@@ -105,7 +105,7 @@ impl Parser {
 
 #[cfg(test)]
 mod tests {
-    use super::super::files;
+    use crate::tasks::backup::files;
 
     use std::io::Write;
 
