@@ -51,6 +51,13 @@ impl Shards {
         &self.silent_paths
     }
 
+    /// Has the shards read again what they share with other threads.
+    pub(crate) fn wake(&self) {
+        if let Some(shard) = self.get() {
+            shard.wake();
+        }
+    }
+
     /// Queues a command. The arbitrator's controller commands no engines.
     pub(crate) fn send(&self, command: ShardCommand) {
         if let Some(shard) = self.get() {

@@ -366,9 +366,7 @@ impl Beacon {
                 false => "it has ended: the other nodes are heard again",
             }
         );
-        if let Some(shard) = self.handles.shards.get() {
-            shard.wake();
-        }
+        self.handles.shards.wake();
     }
 
     /// Notes when a drill of a single resource begins or ends.
@@ -382,9 +380,7 @@ impl Beacon {
             // host. No lease renewal follows that would tell it.
             self.handles.warden.tell(&[(resource, Instant::NEVER)]);
         }
-        if let Some(shard) = self.handles.shards.get() {
-            shard.wake();
-        }
+        self.handles.shards.wake();
     }
 
     /// Whether a shard's thread is stuck; then the process ends. As long as it sent beacons, the peer would not take
@@ -698,10 +694,8 @@ impl Beacon {
             let timing = timing(self.handles.daemon.config().quorum.timing);
             self.margin.note(before, until, clock::now(), &timing);
         }
-        if before.is_some_and(|before| before < until && before < clock::now())
-            && let Some(shard) = self.handles.shards.get()
-        {
-            shard.wake();
+        if before.is_some_and(|before| before < until && before < clock::now()) {
+            self.handles.shards.wake();
         }
     }
 
@@ -709,18 +703,12 @@ impl Beacon {
     /// paths.
     fn publish_silent_paths(&self, seen: &NodeSnapshot) {
         let node = self.handles.daemon.node();
-        let Some(shard) = self.handles.shards.get().filter(|_| node.is_data()) else {
-            return;
-        };
-        let silent = seen.voters[node.peer().index()].paths_silent;
-        if self
-            .handles
-            .shards
-            .silent_paths()
-            .swap(silent, Ordering::AcqRel)
-            != silent
-        {
-            shard.wake();
+        let shards = &self.handles.shards;
+        if let Some(shard) = shards.get().filter(|_| node.is_data()) {
+            let silent = seen.voters[node.peer().index()].paths_silent;
+            if shards.silent_paths().swap(silent, Ordering::AcqRel) != silent {
+                shard.wake();
+            }
         }
     }
 
@@ -729,9 +717,8 @@ impl Beacon {
         let (paths, shards) = (self.prober.qualities(now), &self.handles.shards);
         if let Some((_, to_peer)) = paths.iter().find(|(node, _)| node.is_data())
             && shards.path_grades.store(to_peer)
-            && let Some(shard) = shards.get()
         {
-            shard.wake();
+            shards.wake();
         }
         paths
     }

@@ -175,8 +175,7 @@ fn ipmi(sys: &Path) -> Option<Candidate> {
 
 /// An attribute in sysfs; empty if it is missing.
 fn attribute(dir: &Path, name: &str) -> String {
-    let text = fs::read_to_string(dir.join(name)).unwrap_or_default();
-    text.trim().to_owned()
+    twinblk_host::sysfs::attribute(dir, name).unwrap_or_default()
 }
 
 /// Opens a watchdog, disables its pretimeout, and sets a timeout of at most `timeout` seconds.

@@ -28,9 +28,8 @@ use crate::tasks::guest::{EXPORT_TUNING, Endpoint, export_name, socket_of};
 /// The name of the resource's libvirt domain; `None` for a service, a plain QEMU guest, or no guest.
 pub(crate) fn domain<'a>(context: &Context, resource: &'a ResourceStatus) -> Option<&'a str> {
     let guest = resource.guest.as_ref().filter(|guest| !guest.service)?;
-    let usable = context.load_usable().ok();
-    let config = usable.as_ref().map(|usable| &usable.checked.config);
-    let table = config.and_then(|config| config.resource(&resource.name)?.guest.as_ref());
+    let config = context.usable_config();
+    let table = config.and_then(|config| config.resource(&resource.name)?.guest.clone());
     table
         .is_none_or(|table| table.qemu.is_none())
         .then_some(&guest.domain)
