@@ -826,6 +826,11 @@ impl VolumeStatus {
 }
 
 impl PeerStatus {
+    /// The volume with this number.
+    pub fn volume(&self, number: u16) -> Option<&PeerVolumeStatus> {
+        self.volumes.iter().find(|own| own.volume == number)
+    }
+
     /// Whether the replicas are connected.
     pub fn is_connected(&self) -> bool {
         self.connection == ConnectionState::Connected
@@ -841,6 +846,16 @@ impl ResourceStatus {
     /// The volume with this number.
     pub fn volume(&self, number: u16) -> Option<&VolumeStatus> {
         self.volumes.iter().find(|own| own.volume == number)
+    }
+
+    /// Whether this node is its Primary.
+    pub fn is_primary(&self) -> bool {
+        self.role == Some(Role::Primary)
+    }
+
+    /// The peer's side of each volume.
+    pub fn peer_volumes(&self) -> impl Iterator<Item = &PeerVolumeStatus> {
+        self.peers.iter().flat_map(|peer| &peer.volumes)
     }
 
     /// The peer, if it is Primary.

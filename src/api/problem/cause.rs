@@ -3,7 +3,7 @@
 //! Problems with the same [`Cause`] are shown as one, whatever their words (`group.rs`). A monitor names the cause
 //! where only it knows it. The others follow from the status, by the table here.
 
-use replicator::types::{ConnectionState, Role};
+use replicator::types::ConnectionState;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -77,7 +77,7 @@ pub(super) fn of(
         }
         Code::Flapping => Some(link(&resource?.peers.first()?.node)),
         // On a Secondary, a silent peer may also mean an outage, which needs its own words.
-        Code::PeerAway | Code::GuestStateStale if resource?.role == Some(Role::Primary) => {
+        Code::PeerAway | Code::GuestStateStale if resource?.is_primary() => {
             let peer = resource?.peers.first()?;
             let other = cluster.other_node(&peer.node)?;
             match blocked(other) {

@@ -10,8 +10,6 @@
 
 use std::collections::BTreeMap;
 
-use replicator::types::Role;
-
 use super::{GuestNames, Problem, Severity, by_cause, cause, node, rules};
 use crate::{Code, ResourceStatus, Status};
 
@@ -87,7 +85,7 @@ impl Status {
             all.retain(|problem| problem.is(Code::ClusterStopped));
             return all;
         }
-        let serves = (self.resources.iter()).any(|resource| resource.role == Some(Role::Primary));
+        let serves = (self.resources.iter()).any(|resource| resource.is_primary());
         for problem in &mut all {
             // Clients by TCP can still reach their volumes on the other host.
             if problem.is(Code::CertificateExpired) && !serves {

@@ -37,7 +37,7 @@ pub(super) const LOST_RECORDS: &str = "lost records";
 /// Reads the records when a data node starts.
 pub(crate) fn load(daemon: &Daemon) -> io::Result<()> {
     let locks = daemon.run_dir().join(OPERATION_LOCKS);
-    create_dirs(locks, 0o700)?;
+    create_dirs(&locks, 0o700)?;
     let file = KIND.at(daemon.state_dir(), FILE);
     let mut records = file.load(|| suspect_all(daemon)).unwrap_or_default();
     lifecycle::interrupt(&mut records, |it| is_dead(daemon, it));

@@ -137,8 +137,9 @@ fn wait_for(
             ));
             told = Some(command);
         }
-        let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-        let resync = volumes.find_map(|volume| volume.resync.as_ref());
+        let resync = resource
+            .peer_volumes()
+            .find_map(|volume| volume.resync.as_ref());
         progress.draw(&resync.map_or_else(|| resource_line(resource), resync_line));
     }
 }
@@ -152,8 +153,9 @@ pub(crate) fn is_reached(resource: &ResourceStatus, goal: Goal) -> bool {
                 .volumes
                 .iter()
                 .all(|v| v.disk == Some(DiskState::UpToDate));
-            let mut theirs = resource.peers.iter().flat_map(|peer| &peer.volumes);
-            own && theirs.all(|volume| volume.disk == DiskState::UpToDate)
+            own && resource
+                .peer_volumes()
+                .all(|volume| volume.disk == DiskState::UpToDate)
         }
     }
 }

@@ -28,11 +28,7 @@ pub(crate) fn dstate(resource: &ResourceStatus) -> String {
             .unwrap_or(DiskState::Diskless)
             .to_string();
         let peers = resource.peers.iter().map(|peer| {
-            let theirs = peer
-                .volumes
-                .iter()
-                .find(|theirs| theirs.volume == volume.volume);
-            theirs
+            peer.volume(volume.volume)
                 .map_or(DiskState::DUnknown, |theirs| theirs.disk)
                 .to_string()
         });

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use replicator::meta::Superblock;
-use replicator::types::{NodeId, Role};
+use replicator::types::NodeId;
 use twinblk_api::{PeerStatus, ResourceStatus, Status};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
@@ -17,7 +17,7 @@ use crate::client::wait::{Goal, wait};
 use crate::context::{Context, Failure};
 
 pub(super) fn is_primary(status: &ResourceStatus) -> bool {
-    status.role == Some(Role::Primary)
+    status.is_primary()
 }
 
 pub(super) fn await_goal(context: &Context, selector: Selector, goal: Goal) -> Result<(), Failure> {

@@ -96,7 +96,7 @@ impl<'a> Facts<'a> {
     }
 
     fn is_primary(self) -> bool {
-        self.resource.role == Some(Role::Primary)
+        self.resource.is_primary()
     }
 
     fn is_view_primary(self, node: &str) -> bool {

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use replicator::types::Role;
 use twinblk_api::{Code, CommandPlan, ErrorReport, Reply, Status};
 
 use crate::commands::guest::arrival::{AwaitedGuest, await_guest, await_guests_on_peer};
@@ -454,7 +453,7 @@ fn serving(daemon: &Daemon) -> Vec<Arc<ResourceConfig>> {
 /// Whether the peer is in standby, too, while either node serves something: then this node must not be drained.
 fn needs_this_node(daemon: &Daemon, peer: &Status) -> bool {
     let mut theirs = peer.resources.iter();
-    let serves = theirs.any(|it| it.role == Some(Role::Primary));
+    let serves = theirs.any(|it| it.is_primary());
     peer.cluster.standby && (serves || !serving(daemon).is_empty())
 }
 

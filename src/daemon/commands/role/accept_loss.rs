@@ -6,7 +6,7 @@
 //! kept only in memory: after a restart the Primary needs a new view anyway, and a Secondary learns of the acceptance
 //! from the Primary's status.
 
-use replicator::types::{ResourceId, Role, ViewNumber};
+use replicator::types::{ResourceId, ViewNumber};
 use twinblk_api::{Code, Reply, Verb};
 
 use crate::commands::checks::{find_resource, note_command};
@@ -86,7 +86,7 @@ pub(crate) fn follow_accepted_losses(daemon: &Daemon, losses: &AcceptedLosses, p
     for (id, view) in lossy {
         let shown = theirs.resource(&daemon.resource_name(id));
         if shown.is_some_and(|shown| {
-            shown.role == Some(Role::Primary) && shown.view == Some(view.number.0) && !shown.lossy
+            shown.is_primary() && shown.view == Some(view.number.0) && !shown.lossy
         }) {
             losses.accept(id, view.number);
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::io::clock;
-use replicator::types::{Instant, NodeId, Role};
+use replicator::types::{Instant, NodeId};
 use twinblk_api::{Code, Problem, Status};
 
 use super::shared_problems;
@@ -204,7 +204,7 @@ fn compare(own: &Status, theirs: &Status, seen: bool, is_mismatched: bool) -> Pr
     let mut other_nodes = own.cluster.other_nodes.iter();
     let is_ignored = other_nodes.any(|other| other.ignores_this_node);
     let served = theirs.resources.iter();
-    let served = served.filter(|resource| resource.role == Some(Role::Primary));
+    let served = served.filter(|resource| resource.is_primary());
     Probed {
         udp_blocked: !(seen || ignores_this_node || is_ignored || is_explained),
         ignores_this_node,

@@ -6,7 +6,7 @@
 //! Invariant: a problem never returns to its origin. Its repetition has an id in `NOT_REPEATED`, or it is repeated in
 //! one direction only.
 
-use replicator::types::{Failover, Role};
+use replicator::types::Failover;
 use twinblk_api::{Code, Problem, ResourceStatus, Severity, Status};
 
 use crate::state::board::Probed;
@@ -118,8 +118,7 @@ fn served<'a>(
     problem: &'a Problem,
 ) -> impl Iterator<Item = &'a ResourceStatus> {
     status.resources.iter().filter(|resource| {
-        resource.role == Some(Role::Primary)
-            && problem.resource.iter().all(|name| *name == resource.name)
+        resource.is_primary() && problem.resource.iter().all(|name| *name == resource.name)
     })
 }
 
@@ -150,6 +149,8 @@ fn as_peer_problem(mut problem: Problem, node: &str) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use twinblk_api::samples::healthy;
 
     use super::*;

@@ -167,8 +167,7 @@ impl ResourceCalls {
 }
 
 fn resyncs(resource: &ResourceStatus) -> bool {
-    let mut pairs = resource.peers.iter().flat_map(|peer| &peer.volumes);
-    pairs.any(|pair| {
+    resource.peer_volumes().any(|pair| {
         matches!(
             pair.replication,
             ReplicationState::SyncSource

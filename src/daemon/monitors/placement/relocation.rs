@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::io::clock;
-use replicator::types::{Failback, Instant, ResourceId, Role};
+use replicator::types::{Failback, Instant, ResourceId};
 use twinblk_api::Reply;
 
 use super::{CHANGED, Placer, clocks, facts};
@@ -168,7 +168,7 @@ impl Placer<'_> {
             if guest.moved_by_hand || self.rules(other).departure == Some(Departure::ByHand) {
                 return Some(Separation::Overruled);
             }
-            let node = match there.role == Some(Role::Primary) && guest.phase().is_running() {
+            let node = match there.is_primary() && guest.phase().is_running() {
                 true => self.daemon.peer(),
                 false if self.runs_here(other) => self.daemon.node(),
                 false => continue,

@@ -75,8 +75,7 @@ fn push_row(page: &mut String, resource: &ResourceStatus) {
         push_words(page, peer.volumes.iter().map(|volume| volume.disk.word()));
     }
     page.push_str("<td>");
-    let volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-    let states: Vec<_> = volumes.map(sync_text).collect();
+    let states: Vec<_> = resource.peer_volumes().map(sync_text).collect();
     push_words(page, states.iter().map(String::as_str));
     page.push_str("<td>");
     let clients = resource.nbd_clients();

@@ -172,7 +172,7 @@ fn of_problems(out: &Series<'_>, status: &Status) {
 fn of_resource(out: &Series<'_>, resource: &ResourceStatus, node: &str) {
     out.flag("twinblk_resource_up", resource.up);
     let has_role = |role| resource.role.map(|own| own == role);
-    let is_primary = resource.role == Some(Role::Primary);
+    let is_primary = resource.is_primary();
     out.flag("twinblk_resource_primary", is_primary);
     for role in Role::ALL {
         out.with("role", role)
@@ -235,8 +235,9 @@ fn of_resource(out: &Series<'_>, resource: &ResourceStatus, node: &str) {
 
 /// Number of up-to-date copies of a volume: what operators care about most.
 fn copies(resource: &ResourceStatus, volume: &VolumeStatus) -> Option<usize> {
-    let peers = resource.peers.iter().flat_map(|peer| &peer.volumes);
-    let theirs = peers.filter(|theirs| theirs.volume == volume.volume);
+    let theirs = resource
+        .peer_volumes()
+        .filter(|theirs| theirs.volume == volume.volume);
     let disks = theirs.map(|theirs| theirs.disk).chain([volume.disk?]);
     Some(disks.filter(|disk| *disk == DiskState::UpToDate).count())
 }

@@ -70,11 +70,7 @@ fn primary_elsewhere(resource: &ResourceStatus) -> Option<String> {
 
 /// The result for each volume number; `None` while the verify runs.
 fn ended(resource: &ResourceStatus) -> Option<Vec<(u16, LastVerify)>> {
-    let volumes: Vec<&PeerVolumeStatus> = resource
-        .peers
-        .iter()
-        .flat_map(|peer| &peer.volumes)
-        .collect();
+    let volumes: Vec<&PeerVolumeStatus> = resource.peer_volumes().collect();
     let runs = |volume: &&PeerVolumeStatus| {
         volume.verify.is_some() || volume.replication == ReplicationState::VerifyS
     };

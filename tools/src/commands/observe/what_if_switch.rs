@@ -5,7 +5,6 @@
 //! sync. This command fetches the status of both hosts, and reports each resource's *fate*: whether its requests wait
 //! or fail, and whether its guest is frozen or killed.
 
-use replicator::types::Role;
 use twinblk_api::text::duration;
 use twinblk_api::{FateKind, FateReport, ResourceStatus, Status, WHAT_IF_SCHEMA, WhatIfReport};
 use twinblk_host::config::OnNoQuorum;
@@ -32,7 +31,7 @@ pub(crate) fn run(context: &Context) -> Result<u8, Failure> {
             continue;
         };
         let all = host.resources.iter();
-        let served = all.filter(|resource| resource.role == Some(Role::Primary));
+        let served = all.filter(|resource| resource.is_primary());
         resources.extend(served.map(|resource| fate(&host, resource, policy)));
     }
     resources.sort_by(|one, other| one.resource.cmp(&other.resource));

@@ -8,7 +8,6 @@
 
 use std::fmt::Write;
 
-use replicator::types::Role;
 use serde_json::{Value, json};
 use twinblk_api::{Code, DiskFault, ErrorCause, ErrorReport, ResourceStatus, Verb, exit};
 
@@ -29,16 +28,14 @@ impl Side {
     /// it does not.
     fn marked_bytes(&self) -> Option<u64> {
         let status = self.status.as_ref().ok()?;
-        let volumes = status.peers.iter().flat_map(|peer| &peer.volumes);
-        volumes
+        status
+            .peer_volumes()
             .map(|volume| volume.out_of_sync_bytes)
             .try_fold(0_u64, |sum, bytes| Some(sum.saturating_add(bytes?)))
     }
 
     fn is_primary(&self) -> bool {
-        self.status
-            .as_ref()
-            .is_ok_and(|status| status.role == Some(Role::Primary))
+        self.status.as_ref().is_ok_and(|status| status.is_primary())
     }
 
     fn is_diverged(&self) -> bool {
@@ -268,6 +265,8 @@ fn in_own_words(failure: Failure, name: &str, keep: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use super::*;
     use crate::render::samples::healthy;
 

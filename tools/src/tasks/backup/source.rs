@@ -198,9 +198,7 @@ impl<'a> Snapshots<'a> {
             return Err(report);
         }
         let resource = &status.resources[0];
-        if let Some(domain) =
-            domain(self.context, resource).filter(|_| resource.role == Some(Role::Primary))
-        {
+        if let Some(domain) = domain(self.context, resource).filter(|_| resource.is_primary()) {
             settle(
                 self.context,
                 &pull::libvirt_of(self.context, &status.node),
@@ -215,7 +213,7 @@ impl<'a> Snapshots<'a> {
             .guest
             .as_ref()
             .and_then(|it| it.pid)
-            .filter(|_| resource.role == Some(Role::Primary));
+            .filter(|_| resource.is_primary());
         match domain(self.context, resource).zip(pid) {
             Some(guest) => {
                 self.context

@@ -105,7 +105,6 @@ impl Parser {
 
 #[cfg(test)]
 mod tests {
-    use crate::tasks::backup::files;
 
     use std::io::Write;
 
@@ -123,7 +122,7 @@ mod tests {
 
     fn extents(text: &str, has_base: bool) -> Result<Vec<(u64, u64, bool)>> {
         let dir = test_common::TestDir::new("thin-delta");
-        let mut report = files::unnamed(&dir).unwrap();
+        let mut report = unnamed(&dir).unwrap();
         report.write_all(text.as_bytes()).unwrap();
         let delta = Delta { report, has_base };
         let short = |it: Extent| (it.clusters.start, it.clusters.end, it.is_unchanged);

@@ -237,7 +237,7 @@ fn not_served(missing: &[String]) -> ErrorReport {
 fn unserved(status: &Status, served: &[String]) -> Vec<String> {
     let serves = |resource: &ResourceStatus| {
         let by_peer = resource.peers.iter().any(|peer| peer.role == Role::Primary);
-        resource.role == Some(Role::Primary) || by_peer
+        resource.is_primary() || by_peer
     };
     let mut waiting = served.to_vec();
     waiting.retain(|name| !status.resource(name).is_some_and(serves));

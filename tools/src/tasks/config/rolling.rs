@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use replicator::types::{GuestPhase, Role};
+use replicator::types::GuestPhase;
 use serde_json::json;
 use twinblk_api::{Code, ConfigChange, ErrorReport, Problem, Status, TaskKind};
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
@@ -336,9 +336,9 @@ fn find_blocker(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
         let known = now.iter().filter_map(|node| node.resource(&was.name));
         let mut replicas = known.filter(|replica| replica.role.is_some());
         let is_mirrored = replicas.clone().all(is_in_sync);
-        let Some(primary) = replicas.find(|replica| {
-            is_mirrored && replica.role == Some(Role::Primary) && replica.suspended.is_none()
-        }) else {
+        let Some(primary) = replicas
+            .find(|replica| is_mirrored && replica.is_primary() && replica.suspended.is_none())
+        else {
             return Some(RestartBlocker::NotInSync(name));
         };
         let (ran, guest) = (

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use replicator::types::{GuestPhase, Role};
+use replicator::types::GuestPhase;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, ErrorReport, GuestStatus, ResourceStatus};
 use twinblk_host::libvirt::{Libvirt, Xml};
@@ -114,9 +114,7 @@ fn with_status(condition: Condition, domain: &str, resources: &[ResourceStatus])
 
 /// Whether `export` is a volume that this host serves, and that has no client.
 fn is_unconnected(export: &Export, resources: &[ResourceStatus]) -> bool {
-    let mut served = resources
-        .iter()
-        .filter(|resource| resource.role == Some(Role::Primary));
+    let mut served = resources.iter().filter(|resource| resource.is_primary());
     served.any(|resource| {
         let first = resource.volumes.first().map_or(0, |volume| volume.volume);
         let number = export.volume_in(&resource.name, first);
@@ -166,6 +164,8 @@ fn reconnect(context: &Context, libvirt: &Libvirt, domain: &str) -> Result<(), E
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use twinblk_api::VolumeStatus;
 
     use super::*;

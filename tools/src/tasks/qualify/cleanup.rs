@@ -14,7 +14,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::types::Role;
 use twinblk_api::{
     ErrorReport, RemoveStep, ResourceStatus, TaskRecord, TaskRequest, Undo, UndoAction, Verb, exit,
 };
@@ -148,7 +147,7 @@ fn send_verb(
 
 /// Makes `node` Secondary if it is Primary, which kills the test guest.
 fn demote(hosts: &ClusterUnderTest, node: &str) -> Result<(), Failure> {
-    if status(hosts, node)?.is_some_and(|status| status.role == Some(Role::Primary)) {
+    if status(hosts, node)?.is_some_and(|status| status.is_primary()) {
         let force = true;
         send_verb(hosts, node, |resource| Verb::Secondary { resource, force })?;
     }

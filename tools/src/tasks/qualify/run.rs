@@ -207,7 +207,7 @@ impl<'a> Run<'a> {
         loop {
             let scratch = self.scratch(&self.node)?;
             let is_mirrored = is_mirrored(&scratch);
-            if is_mirrored && scratch.role == Some(Role::Primary) {
+            if is_mirrored && scratch.is_primary() {
                 return Ok(());
             }
             if wait.pause().is_err() {

@@ -18,7 +18,7 @@ mod plan;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use replicator::types::{NodeId, Role};
+use replicator::types::NodeId;
 use twinblk_api::text::quoted;
 use twinblk_api::{
     Code, ErrorReport, PartReport, RemoveStep, ResourceStatus, TaskKind, Verb, exit,
@@ -290,7 +290,7 @@ fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), E
     let again = format!("then: twinadm remove {name}");
     for (node, status) in statuses(found) {
         let clients = status.nbd_clients();
-        let serves = status.role == Some(Role::Primary);
+        let serves = status.is_primary();
         let idle = &status.idle_clients;
         if !serves && clients == 0 && idle.is_empty() {
             continue;
@@ -555,6 +555,8 @@ fn forget(context: &Context, name: &str) -> Result<PartReport, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use replicator::meta::MetaOptions;
     use std::fs::File;
     use std::os::unix::fs::FileExt;

@@ -10,7 +10,7 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::types::{DiskState, Role};
+use replicator::types::DiskState;
 use twinblk_api::{Code, ErrorReport, ResourceStatus, TaskKind, Verb, exit};
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::resync::{SUFFIX, merge, volumes_of};
@@ -250,7 +250,7 @@ fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, Er
             "copy damaged files out of the snapshots from before the resync: {snapshots}"
         )));
     }
-    if known.role == Some(Role::Primary) {
+    if known.is_primary() {
         let why = format!("{here} serves it, so it is not the target of a resync");
         return Err(not_restored_error(name, &why));
     }
@@ -328,6 +328,8 @@ fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> Er
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use replicator::types::ConnectionState;
 
     use twinblk_api::ResyncSnapshotStatus;

@@ -140,7 +140,7 @@ fn await_connection(context: &Context, resource: &str) {
     let is_settled = || {
         let own = status_of(context, resource).ok()?;
         let peer = own.peers.first()?;
-        let has_primary = own.role == Some(Role::Primary) || peer.role == Role::Primary;
+        let has_primary = own.is_primary() || peer.role == Role::Primary;
         Some(has_primary && peer.is_connected())
     };
     Wait::new(Timeout::Thread).until(|| is_settled() != Some(false));

@@ -18,8 +18,9 @@ use crate::render::event::{EventForm, EventPrinter};
 
 fn verifies(resource: &ResourceStatus) -> bool {
     use ReplicationState::{VerifyS, VerifyT};
-    let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-    volumes.any(|volume| matches!(volume.replication, VerifyS | VerifyT))
+    resource
+        .peer_volumes()
+        .any(|volume| matches!(volume.replication, VerifyS | VerifyT))
 }
 
 /// Most changes that the page of events keeps.
@@ -137,7 +138,7 @@ impl Model {
         }
         let serves = |status: &Status, name: &str| {
             let one = status.resources.iter().find(|own| own.name == name);
-            one.is_some_and(|own| own.role == Some(Role::Primary))
+            one.is_some_and(|own| own.is_primary())
         };
         self.rates
             .keep(|name| serves(&status, name) || peer.is_some_and(|peer| serves(peer, name)));
@@ -347,7 +348,7 @@ impl Model {
         }
         let here = self.status.as_ref().map_or("", |it| it.node.as_str());
         let peer = resource.peers.first().map(|peer| peer.node.as_str());
-        let serves = resource.role == Some(Role::Primary);
+        let serves = resource.is_primary();
         let words: &[&str] = match letter {
             'p' if serves => return Err(format!("{name} is Primary on {here} already")),
             'p' => &["primary", name],

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use replicator::types::Role;
 use twinblk_api::{LatencyStatus, ResourceStatus, Status, WaitsStatus};
 
 /// Rates are averages over this many samples, one a second: steady enough to be read, quick enough to follow.
@@ -67,8 +66,9 @@ impl Rates {
             );
         }
         push(&mut self.recent, sample, SAMPLES_MAX);
-        let volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-        let rate = volumes.filter_map(|volume| volume.resync.as_ref()?.rate_bytes_per_second);
+        let rate = resource
+            .peer_volumes()
+            .filter_map(|volume| volume.resync.as_ref()?.rate_bytes_per_second);
         push(&mut self.resync, rate.sum(), SPARKLINE_LEN);
     }
 
@@ -111,7 +111,7 @@ pub(super) struct AllRates(BTreeMap<String, Rates>);
 impl AllRates {
     /// Takes a sample of each resource that the node serves.
     pub(super) fn note(&mut self, at: Duration, status: &Status) {
-        let serves = |resource: &&ResourceStatus| resource.role == Some(Role::Primary);
+        let serves = |resource: &&ResourceStatus| resource.is_primary();
         for resource in status.resources.iter().filter(serves) {
             let rates = self.0.entry(resource.name.clone()).or_default();
             rates.note(at, resource);

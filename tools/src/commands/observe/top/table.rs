@@ -251,7 +251,7 @@ fn peer_cell(peer: &PeerStatus) -> (Tone, String) {
 
 /// The state of replication: `███░░░ 37% 2m01s`, `paused 37%`, `verify 12%`, `behind 1.2GiB`, `ok`.
 fn sync_cell(resource: &ResourceStatus, theme: Theme) -> (Tone, String) {
-    let volumes = || resource.peers.iter().flat_map(|peer| &peer.volumes);
+    let volumes = || resource.peer_volumes();
     if let Some(resync) = volumes().find_map(|volume| volume.resync.as_ref()) {
         let percent = percent(resync);
         return match (resync.standstill(), resync.eta_seconds) {

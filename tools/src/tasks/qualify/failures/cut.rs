@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use replicator::types::{ReplicationProtocol, Role};
+use replicator::types::ReplicationProtocol;
 use twinblk_api::{Code, DRILL_DELAY, FateReport, ResourceStatus, Verb};
 
 use crate::client;
@@ -195,7 +195,7 @@ pub(super) fn predict_loss(
 
 /// Whether this host goes on acknowledging writes while it is cut off, until its lease expires.
 fn acknowledges_alone(resource: &ResourceStatus) -> bool {
-    resource.role == Some(Role::Primary) && resource.protocol == ReplicationProtocol::A
+    resource.is_primary() && resource.protocol == ReplicationProtocol::A
 }
 
 /// Whether the resource would lose its Primary, or its guest would stay off. The daemon then refuses to cut the node
@@ -278,6 +278,8 @@ impl Cut {
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use super::*;
 
     #[test]

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use replicator::types::Role;
 use twinblk_host::wait::Timeout;
 
 use super::cut::{Cut, Scope};
@@ -110,7 +109,7 @@ fn watch(run: &Run<'_>, cut: &Cut, survivor: &str) -> Result<FailoverOutcome, Fa
     run.pause(cut.until_end())?;
     // The old Primary gets its lease back when the cut ends, so a takeover that has not begun never comes.
     if !wait_for_scratch(run, survivor, Timeout::Thread.get(), |status| {
-        status.role == Some(Role::Primary)
+        status.is_primary()
     })? {
         return Ok(FailoverOutcome::NotTakenOver);
     }

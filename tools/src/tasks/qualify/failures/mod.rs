@@ -25,7 +25,6 @@ mod switch;
 
 use std::time::Duration;
 
-use replicator::types::Role;
 use serde::{Deserialize, Serialize};
 use twinblk_api::ResourceStatus;
 use twinblk_host::wait::Timeout;
@@ -156,11 +155,11 @@ fn scratch_on(run: &Run<'_>, host: &str) -> Option<ResourceStatus> {
 }
 
 fn serves(run: &Run<'_>, host: &str) -> bool {
-    scratch_on(run, host).is_some_and(|status| status.role == Some(Role::Primary))
+    scratch_on(run, host).is_some_and(|status| status.is_primary())
 }
 
 fn is_mirroring(resource: &ResourceStatus) -> bool {
-    resource.role == Some(Role::Primary) && resource.in_sync.len() == 2
+    resource.is_primary() && resource.in_sync.len() == 2
 }
 
 /// Whether `host` shows the scratch resource as `is_wanted` within `timeout`.

@@ -4,7 +4,7 @@
 //! The host must be drained (it serves nothing), and the remaining host and the arbitrator must form a majority of the
 //! voters.
 
-use replicator::types::{DiskState, Role};
+use replicator::types::DiskState;
 use twinblk_api::{Code, ErrorReport, ResourceStatus, Status};
 
 use super::super::hosts::ClusterUnderTest;
@@ -42,7 +42,7 @@ fn obstacle(here: &Status, there: &Status) -> Option<PowerCutBlocker> {
     if arbitrator.node == there.node {
         return Some(PowerCutBlocker::Arbitrator);
     }
-    let serves = |resource: &ResourceStatus| resource.role == Some(Role::Primary);
+    let serves = |resource: &ResourceStatus| resource.is_primary();
     if !there.cluster.standby || there.resources.iter().any(serves) {
         return Some(PowerCutBlocker::NotDrained);
     }
@@ -92,6 +92,8 @@ fn report(obstacle: &PowerCutBlocker, node: &str, host: &str) -> ErrorReport {
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use twinblk_api::{ArbitratorStatus, ClusterStatus, VolumeStatus};
 
     use super::*;

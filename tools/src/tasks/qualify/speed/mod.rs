@@ -17,7 +17,6 @@ mod voters;
 
 use std::time::Duration;
 
-use replicator::types::Role;
 use serde::{Deserialize, Serialize};
 use twinblk_api::{Code, exit};
 use twinblk_host::libvirt::Libvirt;
@@ -100,7 +99,7 @@ fn nbd_guests(run: &Run) -> Result<Vec<String>, Failure> {
     let libvirt = Libvirt::of(config.node_id(&run.node).and_then(|node| config.node(node)));
     let uses_nbd = |resource| matches!(vhost_user::is_defined(&libvirt, resource), Ok(false));
     let on_nbd = resources
-        .filter(|resource| resource.role == Some(Role::Primary))
+        .filter(|resource| resource.is_primary())
         .filter(|resource| config.resource(&resource.name).is_some_and(uses_nbd));
     let guests = on_nbd.filter_map(|it| it.guest).filter(|it| !it.service);
     Ok(guests.map(|guest| guest.domain).take(GUESTS_MAX).collect())

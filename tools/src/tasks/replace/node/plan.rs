@@ -3,7 +3,7 @@
 //! The [`Facts`] come from the status of the host that remains and of the new node. Only the steps that are left are
 //! planned, so the command can be repeated.
 
-use replicator::types::{DiskState, Role};
+use replicator::types::DiskState;
 use twinblk_api::{ResourceStatus, Status};
 
 use crate::tasks::resource::is_in_sync;
@@ -87,9 +87,7 @@ impl Replica {
 
 /// Whether `node`, whose status this is, serves the resource from its own disk.
 pub(super) fn is_source(node: &str, status: &ResourceStatus) -> bool {
-    status.role == Some(Role::Primary)
-        && status.in_sync.iter().any(|other| other == node)
-        && is_up_to_date(status)
+    status.is_primary() && status.in_sync.iter().any(|other| other == node) && is_up_to_date(status)
 }
 
 fn is_up_to_date(status: &ResourceStatus) -> bool {
@@ -128,6 +126,8 @@ pub(super) fn plan(facts: &Facts) -> Vec<Step> {
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use super::*;
     use crate::tasks::task::crash::after_every_step;
 
