@@ -11,12 +11,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use nix::poll::{PollFd, PollFlags};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::io::Errno;
 
-use super::polling::poll_until;
 use super::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::polling::await_input;
 
 /// It has no descriptor and no thread until it has a file to watch.
 #[derive(Default)]
@@ -78,7 +77,7 @@ fn start(
     spawn_named("file-watch", WAITER_STACK_LEN, move || {
         let mut buffer = [0_u8; 4096];
         loop {
-            poll_until(&mut [PollFd::new(events.as_fd(), PollFlags::POLLIN)], None);
+            await_input([events.as_fd()], None);
             match (
                 rustix::io::read(&events, &mut buffer),
                 has_changed.upgrade(),

@@ -18,7 +18,7 @@ use std::{fs, io};
 
 use replicator::io::clock;
 use replicator::types::VolumeId;
-use twinblk_host::files::entries;
+use twinblk_host::files::{entries, remove_volatile};
 
 use super::nbd_driver::Driver;
 

@@ -1,6 +1,8 @@
 //! Waits in poll(2) until a deadline.
 
-use nix::poll::{PollFd, PollTimeout, poll};
+use std::os::fd::BorrowedFd;
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use replicator::io::clock;
 use replicator::types::Instant;
 
@@ -8,6 +10,12 @@ use replicator::types::Instant;
 /// a signal for example, so the caller has to check what has happened.
 pub fn poll_until(fds: &mut [PollFd<'_>], deadline: Option<Instant>) {
     poll(fds, timeout_until(deadline)).ok();
+}
+
+/// Like [`poll_until`], for a caller that waits for input on any of `fds`, and need not know which one has it.
+pub fn await_input<'a>(fds: impl IntoIterator<Item = BorrowedFd<'a>>, deadline: Option<Instant>) {
+    let fds = fds.into_iter().map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+    poll_until(&mut Vec::from_iter(fds), deadline);
 }
 
 /// The time until `deadline`, as poll(2) and epoll(7) take it.

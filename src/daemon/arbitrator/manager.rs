@@ -14,7 +14,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 use twinblk_api::{Code, ErrorReport};
@@ -32,7 +31,7 @@ use crate::runtime::start::{Failure, NodeFiles};
 use twinblk_host::config::FurtherCluster;
 use twinblk_net::security::LogRateLimiter;
 use twinblk_os::log::about_cluster;
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::threads::STACK_LEN;
 use twinblk_policy::notify::findings;
 use twinblk_policy::notify::incidents::Observation;
@@ -86,8 +85,10 @@ impl ClusterManager {
                 }
                 self.run_periodic_work(is_hangup);
                 self.reconcile();
-                let mut fds = [PollFd::new(shared.hangups.as_fd(), PollFlags::POLLIN)];
-                poll_until(&mut fds, Some(clock::now().plus(CHECK_INTERVAL)));
+                await_input(
+                    [shared.hangups.as_fd()],
+                    Some(clock::now().plus(CHECK_INTERVAL)),
+                );
             }
         })
     }

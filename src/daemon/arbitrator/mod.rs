@@ -30,7 +30,6 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
 use twinblk_api::{Code, ErrorReport};
@@ -43,7 +42,7 @@ use crate::runtime::running::{End, failed, notify_ready};
 use crate::runtime::start::{Failure, NodeFiles, begin_process, program_path};
 use twinblk_host::config::{FurtherCluster, LogConfig, LogTarget};
 use twinblk_host::wait::Timeout;
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::threads::are_gone;
 
 /// Runs the arbitrator until a signal or an order ends it.
@@ -139,8 +138,7 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
         }
         let ends = clusters.iter().map(|it| it.node.shutdown.wakeups().as_fd());
         let fds = ends.chain([signals.as_fd(), shared.main.as_fd()]);
-        let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-        poll_until(&mut fds, None);
+        await_input(fds, None);
     }
 }
 

@@ -13,13 +13,12 @@ use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
 use replicator::types::{Instant, OpId, ReplicaMark, ResourceId};
 
 use twinblk_host::voter_store::VoterStore;
 use twinblk_os::mailbox::Mailbox;
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::threads::spawn_named;
 use twinblk_quorum::controller::VoterRecord;
 
@@ -116,8 +115,7 @@ pub(crate) fn start(
     spawn_named("store", STACK_LEN, move || {
         let mut store = Watched::new(store);
         loop {
-            let mut fds = [PollFd::new(requests.as_fd(), PollFlags::POLLIN)];
-            poll_until(&mut fds, Some(store.next_test_at()));
+            await_input([requests.as_fd()], Some(store.next_test_at()));
             if !store.turn(&requests, &sink) {
                 return;
             }

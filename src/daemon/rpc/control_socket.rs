@@ -16,7 +16,6 @@ use std::sync::atomic::AtomicUsize;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Uid;
 use replicator::io::clock;
@@ -24,6 +23,7 @@ use replicator::protocol::ForwardPreamble;
 use twinblk_api::{Code, REQUEST_LEN_MAX, Reply, Request};
 
 use super::incoming_calls::IncomingCalls;
+use twinblk_host::files::remove_volatile;
 use twinblk_host::wait::fixed::REQUEST_MAX;
 use twinblk_host::wait::within;
 use twinblk_net::accept::{ACCEPT_PAUSE, ConnectionPermit};
@@ -31,7 +31,7 @@ use twinblk_net::incoming::IncomingCall;
 use twinblk_net::request::{Answers, Asker, ClientStream};
 use twinblk_net::wire::Wire;
 use twinblk_os::mailbox::Mailbox;
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::socket_group;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 
@@ -117,10 +117,7 @@ impl Drop for ControlServer {
 /// Creates a nonblocking control socket in `run_dir`, which clients find after [`publish`].
 pub(crate) fn listen(run_dir: &Path) -> io::Result<UnixListener> {
     let new = run_dir.join(CONTROL_SOCKET_NEW);
-    match fs::remove_file(&new) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_volatile(&new)?;
     let listener = UnixListener::bind(&new)?;
     // The group may connect; what a client may do is decided for each request, by its credentials.
     socket_group::share_control(&new)?;
@@ -149,13 +146,12 @@ struct Acceptor {
 impl Acceptor {
     fn run(&self) {
         while self.stop.is_empty() {
-            let mut fds = [
+            let fds = [
                 self.listener.as_fd(),
                 self.stop.as_fd(),
                 self.calls.from_shard.as_fd(),
-            ]
-            .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-            poll_until(&mut fds, None);
+            ];
+            await_input(fds, None);
             for IncomingCall { stream, call } in self.calls.from_shard.drain() {
                 if let Some(call) = self.calls.begin(TcpStream::from(stream), Some(call)) {
                     let handler = Arc::clone(&self.handler);
@@ -176,8 +172,7 @@ pub(crate) fn accepted<S, A>(result: io::Result<(S, A)>, wake: &Mailbox<()>) -> 
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
         Err(error) => {
             tracing::warn!(%error, "control: accepting failed");
-            let mut fds = [PollFd::new(wake.as_fd(), PollFlags::POLLIN)];
-            poll_until(&mut fds, Some(clock::now().plus(ACCEPT_PAUSE)));
+            await_input([wake.as_fd()], Some(clock::now().plus(ACCEPT_PAUSE)));
         }
     }
     None

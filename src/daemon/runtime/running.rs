@@ -23,7 +23,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
-use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
 use replicator::io::{clock, realtime};
@@ -112,7 +111,7 @@ use twinblk_net::security::Security;
 use twinblk_net::udp::Carrier;
 use twinblk_os::listeners::{Inherited, InheritedSockets, KeptListeners};
 use twinblk_os::log::message_ids;
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::threads::{STACK_LEN, are_gone, spawn_named};
 use twinblk_os::{program_pages, sd_notify};
 use twinblk_quorum::controller::{BOOT_TIMEOUT, Controller, ControllerSettings, Input};
@@ -376,9 +375,8 @@ impl Running {
     fn wait_for_the_end(&self, signals: &SignalFd) -> EndReason {
         let mut retry_at = clock::now().plus(certificate_renewal::RETRY_AFTER);
         loop {
-            let mut fds = [signals.as_fd(), self.node.shutdown.wakeups().as_fd()]
-                .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-            poll_until(&mut fds, Some(retry_at));
+            let fds = [signals.as_fd(), self.node.shutdown.wakeups().as_fd()];
+            await_input(fds, Some(retry_at));
             if clock::now() >= retry_at {
                 retry_at = clock::now().plus(certificate_renewal::RETRY_AFTER);
                 if let Some(certificates) = &self.certificates {

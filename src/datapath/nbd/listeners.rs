@@ -30,6 +30,7 @@ use crate::frontend::Context;
 use crate::net::ACCEPT_PAUSE;
 use crate::reactor::{KeyMap, LISTENER, NbdOp, NbdTimer, Reactor};
 use crate::resources::{Resource, Resources};
+use twinblk_host::files::remove_volatile;
 use twinblk_os::socket_group;
 
 /// How long clients wait after a restart for this node to serve again, before they are refused. Below one second,
@@ -436,10 +437,7 @@ fn listen(io: &Reactor, path: &Path) -> io::Result<Socket> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory)?;
     }
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    remove_volatile(path)?;
     let listener = UnixListener::bind(path)?;
     socket_group::share(path)?;
     Ok(io.adopt(OwnedFd::from(listener))?)

@@ -162,7 +162,8 @@ impl From<Done> for Reply {
     }
 }
 
-fn millis(time: Duration) -> u64 {
+/// A time in the unit of requests.
+pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 

@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, OnceLock};
 
-use nix::poll::{PollFd, PollFlags};
 use tracing::Level;
 use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::layer::SubscriberExt;
@@ -26,8 +25,8 @@ use self::event::Event;
 pub use self::event::about_cluster;
 use self::journal::{Journal, Records};
 use super::mailbox::Mailbox;
-use super::polling::poll_until;
 use super::threads::spawn_named;
+use crate::polling::await_input;
 use twinblk_host::config::LogTarget;
 use twinblk_host::wait::{Wait, fixed};
 
@@ -226,8 +225,7 @@ fn write_lines(queue: &LogQueue, sink: &Sink, stopping: &AtomicBool) {
             write_waiting(queue, sink);
             return;
         }
-        let mut fds = [PollFd::new(queue.lines.as_fd(), PollFlags::POLLIN)];
-        poll_until(&mut fds, None);
+        await_input([queue.lines.as_fd()], None);
     }
 }
 

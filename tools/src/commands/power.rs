@@ -2,8 +2,6 @@
 //! start` and `cluster stop`, which do so for the whole cluster. The daemon does the work, and also plans a dry run.
 //! This file resolves the names, orders the workloads, and sends one request for each.
 
-use std::time::Duration;
-
 use serde_json::json;
 use twinblk_api::{Code, ErrorReport, PowerAction, PowerRequest, Verb, exit};
 
@@ -11,7 +9,7 @@ use crate::cli::{ClusterSubcommand, PowerCommand};
 use crate::client;
 use crate::client::orders::{after, put_plan, snapshot};
 use crate::context::{Context, Failure};
-use twinblk_host::rpc::{self, Done};
+use twinblk_host::rpc::{self, Done, millis};
 use twinblk_host::wait::{Timeout, Wait};
 
 pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failure> {
@@ -106,8 +104,4 @@ fn send(context: &Context, resource: Option<&str>, request: PowerRequest) -> Res
         record["resource"] = resource.into();
     }
     context.tell_as(record, message.trim_end())
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

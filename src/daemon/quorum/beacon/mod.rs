@@ -23,7 +23,6 @@ use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock::{self, SuspendWatch};
 use replicator::io::realtime;
 use replicator::types::time::earliest;
@@ -53,7 +52,7 @@ use twinblk_net::isolation::Isolation;
 use twinblk_net::prober::Prober;
 use twinblk_net::security::{Mismatch, Mismatches, Security};
 use twinblk_net::udp::{Carrier, DATAGRAM_LEN_MAX};
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_policy::fencing::PeerProcess;
 use twinblk_policy::succession::Successions;
@@ -326,13 +325,8 @@ impl Beacon {
     }
 
     fn wait(&self) {
-        let mut fds: Vec<_> = self
-            .carrier
-            .fds()
-            .chain([self.handles.quorum.requests().as_fd()])
-            .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
-            .collect();
-        poll_until(&mut fds, self.next_deadline());
+        let requests = self.handles.quorum.requests().as_fd();
+        await_input(self.carrier.fds().chain([requests]), self.next_deadline());
     }
 
     /// Whether the machine was suspended; then the process ends. The clock stood still meanwhile, so every lease and

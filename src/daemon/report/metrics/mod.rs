@@ -26,7 +26,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::thread::JoinHandle;
 
-use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
 use twinblk_api::Status;
 use twinblk_host::wait::Deadline;
@@ -35,7 +34,7 @@ use twinblk_host::wait::Timeout;
 pub(crate) use self::audience::Audience;
 use twinblk_net::accept::{ACCEPT_PAUSE, ConnectionPermit};
 use twinblk_os::mailbox::Mailbox;
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// How many connections are served at once: a scraper or two, and some browsers. More are closed.
@@ -113,8 +112,8 @@ fn accept_until_stopped(
 ) {
     let connections = Arc::new(AtomicUsize::new(0));
     loop {
-        let mut fds = [listener.as_fd(), stop.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-        poll_until(&mut fds, None);
+        let fds = [listener.as_fd(), stop.as_fd()];
+        await_input(fds, None);
         if !stop.drain().is_empty() {
             return;
         }
@@ -123,8 +122,7 @@ fn accept_until_stopped(
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             Err(error) => {
                 tracing::warn!(%error, "metrics: accepting failed");
-                let mut fds = [PollFd::new(stop.as_fd(), PollFlags::POLLIN)];
-                poll_until(&mut fds, Some(clock::now().plus(ACCEPT_PAUSE)));
+                await_input([stop.as_fd()], Some(clock::now().plus(ACCEPT_PAUSE)));
                 continue;
             }
         };

@@ -15,7 +15,6 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use replicator::io::clock;
@@ -24,7 +23,7 @@ use twinblk_api::exit;
 use super::error::ServiceError;
 use super::record::{Phase, Record, RecordFile, StartedUnit};
 use super::{addresses, mounts, units};
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::subprocess::name_process;
 
 /// First argument with which the daemon's program runs as a keeper.
@@ -117,8 +116,7 @@ impl Keeper {
     /// Waits for a signal, at most `time`. Returns whether the service is still wanted.
     fn wait_unless_stopped(&mut self, time: Duration) -> bool {
         if !self.must_stop {
-            let mut fds = [PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
-            poll_until(&mut fds, Some(clock::now().plus(time)));
+            await_input([self.signals.as_fd()], Some(clock::now().plus(time)));
         }
         while let Ok(Some(signal)) = self.signals.read_signal() {
             self.may_start |= signal.ssi_signo == START as u32;

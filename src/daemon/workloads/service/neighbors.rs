@@ -9,14 +9,13 @@ use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
 use nix::libc::ARPHRD_ETHER;
-use nix::poll::{PollFd, PollFlags};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, bind, recv, send, socket,
 };
 use replicator::io::clock;
 
 use twinblk_host::config::Mac;
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 
 /// The number of probes, and the wait after each. Far shorter than in the RFCs: a failover waits for this, and a
 /// neighbour answers within milliseconds.
@@ -45,8 +44,7 @@ pub(super) fn probe(interface: &str, ip: IpAddr) -> nix::Result<Option<Mac>> {
         let deadline = clock::now().plus(PROBE_WAIT);
         while clock::now() < deadline {
             let Ok(len) = recv(link.as_raw_fd(), &mut frame, MsgFlags::empty()) else {
-                let mut fds = [PollFd::new(link.as_fd(), PollFlags::POLLIN)];
-                poll_until(&mut fds, Some(deadline));
+                await_input([link.as_fd()], Some(deadline));
                 continue;
             };
             if let Some(owner) = claimant(&frame[..len], ip) {

@@ -31,7 +31,6 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 use replicator::types::{Instant, NodeId, ResourceId, Role};
@@ -67,7 +66,7 @@ use crate::workloads::pause_record::{Pause, Pauses};
 use twinblk_host::config::{is_same_guest, service_of};
 use twinblk_os::log::message_ids;
 use twinblk_os::mailbox::Mailbox;
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_policy::guests::condition::Condition;
 use twinblk_policy::guests::definition::Build;
@@ -374,13 +373,11 @@ impl Supervisor {
         let deadlines = all().filter_map(|one| one.guest.next_deadline());
         let next = deadlines.chain(check).min();
         let processes = all().filter_map(|one| one.process.as_ref());
-        let mut fds: Vec<_> = processes
+        let fds = processes
             .map(|(_, process)| process.as_fd())
             .chain(self.warden_process.as_ref().map(PidFd::as_fd))
-            .chain([self.mailbox.as_fd()])
-            .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
-            .collect();
-        poll_until(&mut fds, next);
+            .chain([self.mailbox.as_fd()]);
+        await_input(fds, next);
     }
 
     /// Updates one guest's state machine: what the node may do, what operators want, and whether the process lives.
