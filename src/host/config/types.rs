@@ -4,14 +4,14 @@
 //! table of keys; their methods are here. A resource's *row* is the single address space that holds all its volumes.
 
 use std::net::SocketAddr;
-use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::meta::MetaOptions;
 use replicator::types::{
-    BlockCount, ByteLen, NodeId, ReplicationProtocol, ResourceId, ResyncRate, VolumeId, VolumeRow,
+    BlockCount, ByteLen, NodeId, ReplicationProtocol, ResourceId, VolumeId, VolumeRow,
 };
+pub(super) use twinblk_api::MaxRate as Rate;
 use twinblk_api::text::quoted;
 
 use super::address::NodeAddress;
@@ -109,31 +109,6 @@ impl Tls {
             Self::Required => "required",
             Self::ControlOnly => "control-only",
             Self::Off => "off",
-        }
-    }
-}
-
-/// A rate limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Rate {
-    /// As fast as possible without raising the guests' latency, which is measured.
-    #[default]
-    Auto,
-    /// No limit.
-    Unlimited,
-    /// Bytes per second, never 0.
-    BytesPerSecond(u64),
-}
-
-impl Rate {
-    /// The limit as the engine takes it.
-    pub fn resync_rate(self) -> ResyncRate {
-        match self {
-            Self::Auto => ResyncRate::Auto,
-            Self::Unlimited => ResyncRate::Unlimited,
-            Self::BytesPerSecond(rate) => {
-                NonZeroU64::new(rate).map_or(ResyncRate::Auto, ResyncRate::BytesPerSecond)
-            }
         }
     }
 }
@@ -247,6 +222,11 @@ pub enum DemoteStep {
 }
 
 impl Config {
+    /// The node with this name.
+    pub fn node_named(&self, name: &str) -> Option<&NodeConfig> {
+        self.node(self.node_id(name)?)
+    }
+
     /// Takes those keys of the cluster from `new` that take effect without a restart.
     pub fn take_live_cluster_keys(&mut self, new: &Self) {
         self.take_live_keys(new);
@@ -335,6 +315,19 @@ pub(super) fn are_on_one_machine(nodes: &[NodeConfig]) -> bool {
 }
 
 impl ResourceConfig {
+    /// Its data disks on `node`, in the order of its volumes.
+    pub fn data_disks(&self, node: NodeId) -> impl Iterator<Item = &PathBuf> {
+        self.volumes
+            .iter()
+            .map(move |volume| &volume.replica(node).disk)
+    }
+
+    /// The paths of all its disks and of its external metadata on `node`.
+    pub fn replica_paths(&self, node: NodeId) -> impl Iterator<Item = &PathBuf> {
+        let volumes = self.volumes.iter();
+        volumes.flat_map(move |volume| volume.replica(node).all())
+    }
+
     /// Its id on the wire and on disk; unique in a checked configuration.
     pub fn id(&self) -> ResourceId {
         ResourceId::of_name(&self.name)

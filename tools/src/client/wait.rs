@@ -1,8 +1,8 @@
 //! Polls the daemon's status until resources are connected to their peer, or in sync with it. This serves `twinadm
 //! wait-connect` and `wait-sync`, and the commands that wait for a resync as one of their steps.
 
-use replicator::types::{ConnectionState, DiskState};
-use twinblk_api::{Code, ErrorReport, ResourceStatus, Status, exit};
+use replicator::types::DiskState;
+use twinblk_api::{Code, ErrorReport, PeerStatus, ResourceStatus, Status, exit};
 use twinblk_host::wait::{FOREVER, Wait};
 
 use crate::cli::{self, selector::Selector};
@@ -137,8 +137,9 @@ fn wait_for(
             ));
             told = Some(command);
         }
-        let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-        let resync = volumes.find_map(|volume| volume.resync.as_ref());
+        let resync = resource
+            .peer_volumes()
+            .find_map(|volume| volume.resync.as_ref());
         progress.draw(&resync.map_or_else(|| resource_line(resource), resync_line));
     }
 }
@@ -146,17 +147,15 @@ fn wait_for(
 /// Whether the resource has reached the goal.
 pub(crate) fn is_reached(resource: &ResourceStatus, goal: Goal) -> bool {
     match goal {
-        Goal::Connected => resource
-            .peers
-            .iter()
-            .all(|peer| peer.connection == ConnectionState::Connected),
+        Goal::Connected => resource.peers.iter().all(PeerStatus::is_connected),
         Goal::InSync => {
             let own = resource
                 .volumes
                 .iter()
                 .all(|v| v.disk == Some(DiskState::UpToDate));
-            let mut theirs = resource.peers.iter().flat_map(|peer| &peer.volumes);
-            own && theirs.all(|volume| volume.disk == DiskState::UpToDate)
+            own && resource
+                .peer_volumes()
+                .all(|volume| volume.disk == DiskState::UpToDate)
         }
     }
 }

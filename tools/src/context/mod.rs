@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use twinblk_api::text::printable_lines;
 use twinblk_api::{Code, ErrorReport, exit};
-use twinblk_host::config::{Checked, Diagnostic, Earlier, Usable, load_usable};
+use twinblk_host::config::{Checked, Config, Diagnostic, Earlier, Usable, load_usable};
 
 use twinblk_host::wait::SCALE_KEY;
 
@@ -198,6 +198,11 @@ impl Context {
         load_usable(&self.config_dir, Earlier::default())
     }
 
+    /// What is valid of the configuration; `None` if the cluster's own file is not.
+    pub(crate) fn usable_config(&self) -> Option<Config> {
+        Some(self.load_usable().ok()?.checked.config)
+    }
+
     /// Prints the diagnostics of an invalid configuration. The failure has the exit code of the first error.
     pub(crate) fn refuse(&self, found: &[Diagnostic]) -> Failure {
         self.tell_diagnostics(found);
@@ -240,10 +245,7 @@ impl Context {
         let text = message::error_text(report).replacen("error", "warning", 1);
         match self.output {
             Output::Plain => tell(&message::coloured(&text, self.color)),
-            Output::Json => tell(&message::result_json(&format!(
-                "{}: {}",
-                report.what, report.why
-            ))),
+            Output::Json => tell(&message::result_json(&report.summary())),
         }
     }
 

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use replicator::meta::Superblock;
-use replicator::types::{ConnectionState, NodeId, Role};
-use twinblk_api::{ResourceStatus, Status};
+use replicator::types::NodeId;
+use twinblk_api::{PeerStatus, ResourceStatus, Status};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk_host::disk_users::is_same;
@@ -17,30 +17,16 @@ use crate::client::wait::{Goal, wait};
 use crate::context::{Context, Failure};
 
 pub(super) fn is_primary(status: &ResourceStatus) -> bool {
-    status.role == Some(Role::Primary)
+    status.is_primary()
 }
 
 pub(super) fn await_goal(context: &Context, selector: Selector, goal: Goal) -> Result<(), Failure> {
     wait(context, &Selected { selector }, goal).map(drop)
 }
 
-pub(super) fn find<'s>(status: &'s Status, name: &str) -> Option<&'s ResourceStatus> {
-    status.resources.iter().find(|own| own.name == name)
-}
-
 /// Whether both replicas are connected, and listed as in sync by the view, which the voters have agreed on.
 pub(super) fn is_in_sync(status: &ResourceStatus) -> bool {
-    let mut peers = status.peers.iter();
-    status.in_sync.len() == 2 && peers.all(|peer| peer.connection == ConnectionState::Connected)
-}
-
-/// The paths of all disks and of the external metadata that `resource` has on `node`.
-pub(super) fn replica_paths(
-    resource: &ResourceConfig,
-    node: NodeId,
-) -> impl Iterator<Item = &PathBuf> {
-    let volumes = resource.volumes.iter();
-    volumes.flat_map(move |volume| volume.replica(node).all())
+    status.in_sync.len() == 2 && status.peers.iter().all(PeerStatus::is_connected)
 }
 
 /// The data disks that `resource` has on `node`, in the order of its volumes.
@@ -48,8 +34,7 @@ pub(super) fn data_disks(
     resource: &ResourceConfig,
     node: NodeId,
 ) -> impl Iterator<Item = &PathBuf> {
-    let volumes = resource.volumes.iter();
-    volumes.map(move |volume| &volume.replica(node).disk)
+    resource.data_disks(node)
 }
 
 /// The superblock in the metadata area of `resource` on this `node`, if it is readable and belongs to that replica. It
@@ -60,12 +45,16 @@ pub(super) fn own_superblock(resource: &ResourceConfig, node: NodeId) -> Option<
     superblock_in(&meta).filter(|found| found.node == node && ids.contains(&found.resource))
 }
 
-/// Whether `path` is one of the [`replica_paths`], under any name.
+/// Whether `path` is one of the [`ResourceConfig::replica_paths`], under any name.
 pub(super) fn uses_path(resource: &ResourceConfig, node: NodeId, path: &Path) -> bool {
-    replica_paths(resource, node).any(|own| is_same(own, path))
+    resource.replica_paths(node).any(|own| is_same(own, path))
 }
 
 /// The resources of which `node` is Primary.
 pub(super) fn served_on(node: &Status) -> impl Iterator<Item = &ResourceStatus> {
     node.resources.iter().filter(|own| is_primary(own))
+}
+
+pub(super) fn find<'s>(status: &'s Status, name: &str) -> Option<&'s ResourceStatus> {
+    status.resource(name)
 }

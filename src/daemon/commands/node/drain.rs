@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use replicator::types::Role;
 use twinblk_api::{Code, CommandPlan, ErrorReport, Reply, Status};
 
 use crate::commands::guest::arrival::{AwaitedGuest, await_guest, await_guests_on_peer};
@@ -263,7 +262,7 @@ impl Drain<'_> {
         let absent = await_guests_on_peer(self.mover, awaited, progress);
         for failure in absent.not_running {
             let (name, report) = (failure.resource.name.clone(), failure.report);
-            progress.tell(format!("{}: {}", report.what, report.why));
+            progress.tell(report.summary());
             // `is_back`: the peer has handed the resource back, because the guest did not start there.
             match failure.is_back {
                 true => {
@@ -307,7 +306,7 @@ impl Drain<'_> {
             }
             // Its migration failed after the volume had moved.
             Err(report) if attempt.stop == Stop::Migrates && !local.is_primary() => {
-                progress.tell(format!("{}: {}", report.what, report.why));
+                progress.tell(report.summary());
                 drained.moved += 1;
                 drained.off.push((name.clone(), report));
             }
@@ -454,7 +453,7 @@ fn serving(daemon: &Daemon) -> Vec<Arc<ResourceConfig>> {
 /// Whether the peer is in standby, too, while either node serves something: then this node must not be drained.
 fn needs_this_node(daemon: &Daemon, peer: &Status) -> bool {
     let mut theirs = peer.resources.iter();
-    let serves = theirs.any(|it| it.role == Some(Role::Primary));
+    let serves = theirs.any(|it| it.is_primary());
     peer.cluster.standby && (serves || !serving(daemon).is_empty())
 }
 

@@ -23,7 +23,6 @@ use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock::{self, SuspendWatch};
 use replicator::io::realtime;
 use replicator::types::time::earliest;
@@ -53,7 +52,7 @@ use twinblk_net::isolation::Isolation;
 use twinblk_net::prober::Prober;
 use twinblk_net::security::{Mismatch, Mismatches, Security};
 use twinblk_net::udp::{Carrier, DATAGRAM_LEN_MAX};
-use twinblk_os::polling::poll_until;
+use twinblk_os::polling::await_input;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_policy::fencing::PeerProcess;
 use twinblk_policy::succession::Successions;
@@ -326,13 +325,8 @@ impl Beacon {
     }
 
     fn wait(&self) {
-        let mut fds: Vec<_> = self
-            .carrier
-            .fds()
-            .chain([self.handles.quorum.requests().as_fd()])
-            .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
-            .collect();
-        poll_until(&mut fds, self.next_deadline());
+        let requests = self.handles.quorum.requests().as_fd();
+        await_input(self.carrier.fds().chain([requests]), self.next_deadline());
     }
 
     /// Whether the machine was suspended; then the process ends. The clock stood still meanwhile, so every lease and
@@ -366,9 +360,7 @@ impl Beacon {
                 false => "it has ended: the other nodes are heard again",
             }
         );
-        if let Some(shard) = self.handles.shards.get() {
-            shard.wake();
-        }
+        self.handles.shards.wake();
     }
 
     /// Notes when a drill of a single resource begins or ends.
@@ -382,9 +374,7 @@ impl Beacon {
             // host. No lease renewal follows that would tell it.
             self.handles.warden.tell(&[(resource, Instant::NEVER)]);
         }
-        if let Some(shard) = self.handles.shards.get() {
-            shard.wake();
-        }
+        self.handles.shards.wake();
     }
 
     /// Whether a shard's thread is stuck; then the process ends. As long as it sent beacons, the peer would not take
@@ -698,10 +688,8 @@ impl Beacon {
             let timing = timing(self.handles.daemon.config().quorum.timing);
             self.margin.note(before, until, clock::now(), &timing);
         }
-        if before.is_some_and(|before| before < until && before < clock::now())
-            && let Some(shard) = self.handles.shards.get()
-        {
-            shard.wake();
+        if before.is_some_and(|before| before < until && before < clock::now()) {
+            self.handles.shards.wake();
         }
     }
 
@@ -709,18 +697,12 @@ impl Beacon {
     /// paths.
     fn publish_silent_paths(&self, seen: &NodeSnapshot) {
         let node = self.handles.daemon.node();
-        let Some(shard) = self.handles.shards.get().filter(|_| node.is_data()) else {
-            return;
-        };
-        let silent = seen.voters[node.peer().index()].paths_silent;
-        if self
-            .handles
-            .shards
-            .silent_paths()
-            .swap(silent, Ordering::AcqRel)
-            != silent
-        {
-            shard.wake();
+        let shards = &self.handles.shards;
+        if let Some(shard) = shards.get().filter(|_| node.is_data()) {
+            let silent = seen.voters[node.peer().index()].paths_silent;
+            if shards.silent_paths().swap(silent, Ordering::AcqRel) != silent {
+                shard.wake();
+            }
         }
     }
 
@@ -729,9 +711,8 @@ impl Beacon {
         let (paths, shards) = (self.prober.qualities(now), &self.handles.shards);
         if let Some((_, to_peer)) = paths.iter().find(|(node, _)| node.is_data())
             && shards.path_grades.store(to_peer)
-            && let Some(shard) = shards.get()
         {
-            shard.wake();
+            shards.wake();
         }
         paths
     }

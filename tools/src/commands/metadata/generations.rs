@@ -90,7 +90,7 @@ impl Generations {
         let peer = peer.map(|peer| Peer::of(wanted, peer));
         Self {
             schema: SCHEMA,
-            volume: wanted.label(),
+            volume: wanted.label.clone(),
             node: wanted.node_name.clone(),
             meta: wanted.place.path.display().to_string(),
             in_use: live.in_use,
@@ -176,10 +176,7 @@ impl View {
 
 impl Peer {
     fn of(wanted: &Wanted, status: &PeerStatus) -> Self {
-        let volume = status
-            .volumes
-            .iter()
-            .find(|volume| volume.volume == wanted.volume.0);
+        let volume = status.volume(wanted.volume.0);
         // The marks of all volumes are in one bitmap.
         let marked = status.volumes.iter().map(|volume| volume.out_of_sync_bytes);
         Self {

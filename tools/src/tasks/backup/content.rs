@@ -9,12 +9,13 @@
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
-use nix::fcntl::OFlag;
 use twinblk_api::{Code, ErrorReport};
+use twinblk_host::files::open_direct;
+use twinblk_host::guarded::Guarded;
 use twinblk_host::{image, system_error};
 
 use super::copy::Content;
@@ -33,15 +34,8 @@ pub(super) struct Disk {
 impl Disk {
     /// Opens it past the page cache, whose readahead would also read what has not changed.
     pub(super) fn open(path: &Path, delta: Option<Delta>) -> Result<Self> {
-        let direct = File::options()
-            .read(true)
-            .custom_flags(OFlag::O_DIRECT.bits())
-            .open(path);
-        let file = direct
-            .or_else(|_| File::open(path))
-            .map_err(unreadable(path))?;
         Ok(Self {
-            file,
+            file: open_direct(path).map_err(unreadable(path))?,
             path: path.to_owned(),
             delta,
         })
@@ -76,7 +70,7 @@ pub(super) struct Export {
     volume: u16,
     /// At least one. A range is skipped only if each connection, asked in turn, reports a hole: QEMU's answer can be
     /// wrong once, if it races with a discard of the guest.
-    connections: Mutex<Vec<Nbd>>,
+    connections: Guarded<Vec<Nbd>>,
     /// The first error of a read. The reads that were queued behind it get it, too, instead of a timeout each.
     failure: OnceLock<ErrorReport>,
 }
@@ -85,19 +79,13 @@ impl Export {
     pub(super) fn new(volume: u16, connections: Vec<Nbd>) -> Self {
         Self {
             volume,
-            connections: Mutex::new(connections),
+            connections: Guarded::new(connections),
             failure: OnceLock::new(),
         }
     }
 
     pub(super) fn size(&self) -> u64 {
-        self.connections()[0].size()
-    }
-
-    fn connections(&self) -> MutexGuard<'_, Vec<Nbd>> {
-        self.connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.connections.lock()[0].size()
     }
 
     fn unreadable(&self, error: &io::Error) -> ErrorReport {
@@ -114,7 +102,8 @@ impl Content for Export {
     fn extents(&self, size: u64) -> Result<Extents<'_>> {
         Ok(extents::allocated(size, |from| {
             let found: io::Result<Vec<_>> = self
-                .connections()
+                .connections
+                .lock()
                 .iter_mut()
                 .map(|it| it.next_data(from))
                 .collect();
@@ -127,7 +116,7 @@ impl Content for Export {
     }
 
     fn read_at(&self, offset: u64, data: &mut [u8]) -> Result<()> {
-        let mut connections = self.connections();
+        let mut connections = self.connections.lock();
         if self.failure.get().is_none()
             && let Err(error) = connections[0].read_at(offset, data)
         {

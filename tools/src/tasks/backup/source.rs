@@ -198,9 +198,7 @@ impl<'a> Snapshots<'a> {
             return Err(report);
         }
         let resource = &status.resources[0];
-        if let Some(domain) =
-            domain(self.context, resource).filter(|_| resource.role == Some(Role::Primary))
-        {
+        if let Some(domain) = domain(self.context, resource).filter(|_| resource.is_primary()) {
             settle(
                 self.context,
                 &pull::libvirt_of(self.context, &status.node),
@@ -215,13 +213,11 @@ impl<'a> Snapshots<'a> {
             .guest
             .as_ref()
             .and_then(|it| it.pid)
-            .filter(|_| resource.role == Some(Role::Primary));
+            .filter(|_| resource.is_primary());
         match domain(self.context, resource).zip(pid) {
             Some(guest) => {
-                self.context.tell(&format!(
-                    "reading through QEMU, since {}: {}",
-                    report.what, report.why
-                ));
+                self.context
+                    .tell(&format!("reading through QEMU, since {}", report.summary()));
                 self.pull(status, guest, freeze)
             }
             _ if is_unsupported => self.unused(&report.why, resource.role),
@@ -235,10 +231,7 @@ impl<'a> Snapshots<'a> {
             .resources
             .first()
             .filter(|resource| resource.guest.is_some())?;
-        let primary = resource
-            .peers
-            .iter()
-            .find(|peer| peer.role == Role::Primary)?;
+        let primary = resource.primary_peer()?;
         Some(
             client::send(self.context, Some(&primary.node), rpc::version())
                 .ok()?
@@ -251,8 +244,7 @@ impl<'a> Snapshots<'a> {
             return Err(failure);
         }
         let what = format!("this backup of {} is only crash-consistent", self.resource);
-        let warning =
-            Code::BackupDegraded.error(what, format!("{}: {}", failure.what, failure.why));
+        let warning = Code::BackupDegraded.error(what, failure.summary());
         self.context
             .tell_warning(&warning.next("check the agent in the guest"));
         Ok(Consistency::Crash)

@@ -12,7 +12,7 @@ use crate::client;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::clock::{POLL, now};
 use crate::context::{Context, Failure};
-use crate::tasks::resource::{find, served_on};
+use crate::tasks::resource::served_on;
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
@@ -237,10 +237,10 @@ fn not_served(missing: &[String]) -> ErrorReport {
 fn unserved(status: &Status, served: &[String]) -> Vec<String> {
     let serves = |resource: &ResourceStatus| {
         let by_peer = resource.peers.iter().any(|peer| peer.role == Role::Primary);
-        resource.role == Some(Role::Primary) || by_peer
+        resource.is_primary() || by_peer
     };
     let mut waiting = served.to_vec();
-    waiting.retain(|name| !find(status, name).is_some_and(serves));
+    waiting.retain(|name| !status.resource(name).is_some_and(serves));
     waiting
 }
 

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use replicator::types::{GuestPhase, Role};
+use replicator::types::GuestPhase;
 use serde_json::json;
 use twinblk_api::{Code, ConfigChange, ErrorReport, Problem, Status, TaskKind};
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
@@ -19,7 +19,7 @@ use super::adjust::apply_files;
 use super::reexec::{self, Restarted, served_by};
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::{Context, Failure};
-use crate::tasks::resource::{find, is_in_sync, served_on};
+use crate::tasks::resource::{is_in_sync, served_on};
 use crate::tasks::task::{self, Intent};
 
 /// How often the user hears what is awaited.
@@ -333,12 +333,12 @@ fn find_blocker(before: &[Status], now: &[Status]) -> Option<RestartBlocker> {
     let mut served = before.iter().flat_map(served_on);
     served.find_map(|was| {
         let name = was.name.clone();
-        let known = now.iter().filter_map(|node| find(node, &was.name));
+        let known = now.iter().filter_map(|node| node.resource(&was.name));
         let mut replicas = known.filter(|replica| replica.role.is_some());
         let is_mirrored = replicas.clone().all(is_in_sync);
-        let Some(primary) = replicas.find(|replica| {
-            is_mirrored && replica.role == Some(Role::Primary) && replica.suspended.is_none()
-        }) else {
+        let Some(primary) = replicas
+            .find(|replica| is_mirrored && replica.is_primary() && replica.suspended.is_none())
+        else {
             return Some(RestartBlocker::NotInSync(name));
         };
         let (ran, guest) = (

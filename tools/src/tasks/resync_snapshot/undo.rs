@@ -10,7 +10,7 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::types::{ConnectionState, DiskState, Role};
+use replicator::types::DiskState;
 use twinblk_api::{Code, ErrorReport, ResourceStatus, TaskKind, Verb, exit};
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::resync::{SUFFIX, merge, volumes_of};
@@ -27,7 +27,6 @@ use crate::tasks::receipt::Receipt;
 use crate::tasks::replica::create_md::check_no_writer;
 use crate::tasks::replica::metadata::report::Wanted;
 use crate::tasks::replica::metadata::{Undo, has_restore_begun, has_restore_ended};
-use crate::tasks::resource::data_disks;
 use crate::tasks::task::{self, Intent, Task, with_texts};
 
 /// Restores the replica.
@@ -87,7 +86,7 @@ impl<'a> Replica<'a> {
         let node = local::data_node(&config, &here)?;
         let resource = local::resource(&config, name)?;
         let wanted = Wanted::of(&config, resource, node);
-        let disks = Vec::from_iter(data_disks(resource, node).cloned());
+        let disks = Vec::from_iter(resource.data_disks(node).cloned());
         let known = &status_of(context, name)?;
         let is_restored = task.previous().is_some() && has_restore_ended(&wanted)?;
         let since = (!is_restored)
@@ -251,7 +250,7 @@ fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, Er
             "copy damaged files out of the snapshots from before the resync: {snapshots}"
         )));
     }
-    if known.role == Some(Role::Primary) {
+    if known.is_primary() {
         let why = format!("{here} serves it, so it is not the target of a resync");
         return Err(not_restored_error(name, &why));
     }
@@ -270,7 +269,7 @@ fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, Er
             .volumes
             .iter()
             .all(|own| own.disk == DiskState::UpToDate);
-        peer.connection == ConnectionState::Connected && whole
+        peer.is_connected() && whole
     });
     if let Some(source) = source {
         let why = format!(
@@ -329,6 +328,10 @@ fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> Er
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
+    use replicator::types::ConnectionState;
+
     use twinblk_api::ResyncSnapshotStatus;
 
     use super::*;

@@ -3,10 +3,10 @@
 //! The [`Facts`] come from the status of the host that remains and of the new node. Only the steps that are left are
 //! planned, so the command can be repeated.
 
-use replicator::types::{DiskState, Role};
+use replicator::types::DiskState;
 use twinblk_api::{ResourceStatus, Status};
 
-use crate::tasks::resource::{find, is_in_sync};
+use crate::tasks::resource::is_in_sync;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Facts {
@@ -60,7 +60,7 @@ impl Facts {
         let sources = remaining.resources.iter().filter(|_| is_host);
         let replica = |source: &ResourceStatus| Replica {
             name: source.name.clone(),
-            stage: match new.and_then(|new| find(new, &source.name)) {
+            stage: match new.and_then(|new| new.resource(&source.name)) {
                 None => Stage::Undefined,
                 Some(own) if !own.up => Stage::Down,
                 Some(own) if is_mirrored(own) && is_mirrored(source) => Stage::Mirrored,
@@ -87,9 +87,7 @@ impl Replica {
 
 /// Whether `node`, whose status this is, serves the resource from its own disk.
 pub(super) fn is_source(node: &str, status: &ResourceStatus) -> bool {
-    status.role == Some(Role::Primary)
-        && status.in_sync.iter().any(|other| other == node)
-        && is_up_to_date(status)
+    status.is_primary() && status.in_sync.iter().any(|other| other == node) && is_up_to_date(status)
 }
 
 fn is_up_to_date(status: &ResourceStatus) -> bool {
@@ -128,6 +126,8 @@ pub(super) fn plan(facts: &Facts) -> Vec<Step> {
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::Role;
+
     use super::*;
     use crate::tasks::task::crash::after_every_step;
 
