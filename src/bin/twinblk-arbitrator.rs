@@ -1,4 +1,5 @@
-//! The arbitrator: the third voter of one or many pairs of data nodes.
+//! The executable `twinblk-arbitrator`: the third voter in the failover decisions of one or many pairs of data nodes.
+//! It holds no data. All its code is in the daemon's crate.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! The daemon: mirrors volumes with a peer and serves them to guests over NBD.
+//! The executable `twinblkd`: the daemon that mirrors volumes with a peer and serves them to guests over NBD. All its
+//! code is in the daemon's crate.
 
 use std::process::ExitCode;
 

@@ -2,8 +2,8 @@
 //!
 //! The two sides do not know each other's types, and address data differently. An NBD client sees one volume, while the
 //! engine sees all volumes of a resource as one address space, the *row*. So a read at offset 5 of a volume that starts
-//! at 1 MiB becomes a read at 1 MiB + 5. The only mapping of engine errors to NBD error codes is here, too. The daemon
-//! and the simulator both use this module.
+//! at 1 MiB becomes a read at 1 MiB + 5. The only mapping of engine errors to NBD error codes is here, too, as is
+//! [`sparse`], which turns writes of zeroes into holes. The daemon and the simulator both use this module.
 
 use nbd_frontend::{Completion, Contexts, NbdError, RequestKind};
 use replicator::engine::{GuestError, GuestKind, GuestReply};
@@ -101,7 +101,8 @@ pub fn order<B>(
 }
 
 /// Rewrites a request so that zeroes take no disk space: a long write of only zeroes becomes a `WriteZeroes`, and every
-/// `WriteZeroes` may punch a hole. Readers see the same data. See `config::sparse_marker` for when this is used.
+/// `WriteZeroes` may punch a hole. Readers see the same data. The daemon uses this while `twinadm guest protect` copies
+/// a thin disk, which QEMU would otherwise allocate in full.
 pub fn sparse<B: AsRef<[u8]>>(mut kind: RequestKind<B>) -> RequestKind<B> {
     /// QEMU copies in units of this size. Smaller holes would only fragment the disk.
     static HOLE: [u8; 64 << 10] = [0; 64 << 10];
@@ -139,6 +140,8 @@ pub fn completion(result: Result<GuestReply, GuestError>) -> Completion<Payload>
 fn nbd_error(error: GuestError) -> NbdError {
     match error {
         GuestError::Io(DiskError::NoSpace) => NbdError::NoSpace,
+        // `NoQuorum` occurs only if the configuration prefers an error to a wait. `Forgotten` is a request whose client
+        // left before it began.
         GuestError::Io(_) | GuestError::NoQuorum | GuestError::Forgotten => NbdError::Io,
         // The session checked the range against the size that the client knows, so the volume has shrunk since.
         GuestError::OutOfRange => NbdError::Invalid,

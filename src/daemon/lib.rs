@@ -1,4 +1,5 @@
-//! Wiring: threads, sockets and files around the pure controller, engine and NBD session.
+//! The daemons' entry points, and the wiring of threads, sockets and files around the I/O-free cores: the failover
+//! controller, the replication engine and the NBD session.
 //!
 //! ```text
 //!   main ── signals, start, ordered stop
@@ -127,7 +128,8 @@ fn data_node_task(name: &str) -> Option<Task> {
     }
 }
 
-/// Reads the arguments, runs, and returns the exit code.
+/// Reads the arguments, runs a helper process or the daemon, and returns the exit code. `own_task` selects the helpers
+/// that only this program has.
 fn main(
     program: Program,
     own_task: fn(&str) -> Option<Task>,
@@ -140,6 +142,8 @@ fn main(
             return task(rest);
         }
         match first.to_str() {
+            // The daemon starts other programs through these launchers, which prepare the process and then execute the
+            // program.
             Some(subprocess::LAUNCH) => return subprocess::main(rest),
             Some(subprocess::LAUNCH_IN) => return subprocess::main_in(rest),
             Some(subprocess::LAUNCH_TIED) => return subprocess::main_tied(rest),
@@ -192,7 +196,8 @@ fn main(
     ExitCode::from(code)
 }
 
-/// Reports whether a start with these arguments would succeed, without serving; see [`reexec`].
+/// Reports whether a start with these arguments would succeed, without serving. A running daemon starts the new
+/// executable in this way before it replaces itself with it; see [`reexec`].
 fn rehearsal(program: Program, arguments: &[OsString]) -> ExitCode {
     let failure = match runtime::args::parse(arguments.iter().cloned(), defaults()) {
         Ok(Command::Run(flags)) => start::rehearse(program, &flags).err(),
@@ -203,6 +208,8 @@ fn rehearsal(program: Program, arguments: &[OsString]) -> ExitCode {
         }),
     };
     let Some(failure) = failure else {
+        // The running daemon says in the environment what its guests need of its successor: to resume those that a
+        // restart pauses, and to serve write-through disks. The answer confirms that this program does so.
         let predecessor =
             preflight::rehearsal::Predecessor::from_variables(|name| std::env::var(name).ok());
         print(match predecessor.pauses_guests {

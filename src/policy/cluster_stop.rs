@@ -7,9 +7,10 @@
 //! resources, that is, stop serving them. A host that stays on resumes after `resume_after`.
 //!
 //! There is no coordinator. Each host merges the other's [`StopReport`], so the command may be given on both at once;
-//! an *epoch* number tells one stop from the next. Nothing is stored, so a daemon starts without a stop. It joins one
-//! that is under way on its peer. It ends one that is complete only if it has started since that began, as after a
-//! boot. Otherwise it was merely cut off, and joins late.
+//! an *epoch* number tells one stop from the next. Nothing is stored, so a daemon starts without a stop, and joins one
+//! that is under way on its peer. If the peer has already completed a stop, there are two cases. A daemon that has
+//! started since the stop began, as after a boot, makes the peer end it. A daemon that was running all along was merely
+//! cut off, and joins late.
 //!
 //! The phases are `Running` (no stop), `Stopping` (workloads shut down), `Idle` (they are off, and the host takes
 //! nothing over) and `Stopped` (complete).
@@ -133,6 +134,8 @@ impl ClusterStop {
                 [began.within_ms, theirs.resume_after_ms].map(Duration::from_millis);
             self.join(now, within, resume_after);
         } else if self.phase_of(theirs) == Some(StopPhase::Running) && !self.is_host_shutting_down {
+            // The peer knows of this stop or a later one, and runs normally: it has ended the stop, or has booted
+            // since.
             self.end();
         }
         self.epoch = self.epoch.max(theirs.epoch);
@@ -151,7 +154,8 @@ impl ClusterStop {
         // Round up. Otherwise each exchange of reports would make the deadline earlier.
         report.within_ms = millis(self.deadline.since(now)).saturating_add(1);
         report.resume_after_ms = millis(self.resume_after);
-        // A host that joined just before this one resumes would only reboot its guests.
+        // Without `began` the peer does not join late. If it joined just before this host resumes, it would only reboot
+        // its guests.
         let resumes_soon = self.phase == StopPhase::Stopped
             && !self.is_host_shutting_down
             && now.since(self.phase_since) + self.deadline.since(self.began) >= self.resume_after;

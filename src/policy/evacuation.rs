@@ -7,12 +7,12 @@
 
 use core::time::Duration;
 
-/// What the peer lacks of one resource.
+/// The resync backlog of one resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backlog {
-    /// Its guest waits to move.
+    /// The resource's guest is waiting to move to the peer.
     pub is_awaited: bool,
-    /// How much the peer lacks.
+    /// The number of blocks that the peer still lacks.
     pub blocks: u64,
     /// The rate of its resync; 0 if that has not begun, waits for another one, or is not measured yet.
     pub blocks_per_second: u64,

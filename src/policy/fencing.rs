@@ -175,8 +175,9 @@ impl Fencing {
         has_hook: bool,
         now: Instant,
     ) -> Fence {
-        // The previous Primary has handed over (`Ended`), has not cooperated (`Silent`), or was this node, with a peer
-        // that is in sync (`None`) or outdated and perhaps unheard since a takeover (`LeftOut`).
+        // The previous Primary has handed over (`Ended`), has not cooperated (`Silent`), or was this node. In the last
+        // case the peer is in sync (`None`), or is outdated and may not have been heard since a takeover (`LeftOut`). A
+        // fence that was owed in the previous activation is then still owed.
         let may_run_on_peer = match predecessor {
             Predecessor::Ended => return Fence::Proved,
             Predecessor::None => earlier.is_some_and(Fence::is_owed),
@@ -192,7 +193,8 @@ impl Fencing {
                 Fence::Owed { failure: None }
             }
             Some(Witness::Hook) if may_run_on_peer => {
-                // However long a series of takeovers lasts, the host is not reset again while it boots.
+                // The hook has just fenced the peer, so this guest owes nothing. Extend that report, so that a long
+                // series of takeovers does not reset the peer again while it boots.
                 self.valid_until = now.plus(REPORT_VALID_FOR);
                 Fence::Bound
             }
@@ -237,6 +239,7 @@ impl Fencing {
 
     /// Notes a report of the peer's death. The caller [releases](Witness::release) the guests.
     pub fn note_dead(&mut self, witness: Witness, now: Instant) {
+        // An operator's report ends more waits than the hook's, so the hook's does not replace it.
         if witness == Witness::Operator || self.witness(now) != Some(Witness::Operator) {
             self.dead = Some((witness, now));
             self.valid_until = now.plus(REPORT_VALID_FOR);

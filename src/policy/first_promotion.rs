@@ -17,7 +17,9 @@ pub use twinblk_api::NewDisk;
 use super::evidence::Fact;
 
 /// Whether a new replica's disk without a known signature counts as holding data, as plain dm-crypt or a raw database
-/// does. Its metadata may say that its content is protected, or that it is expendable.
+/// does. `create-md` has recorded in the metadata whether it found content that must be kept (`is_protected`), or
+/// whether the content may be overwritten (`is_expendable`). Otherwise only a disk that was shown to be blank counts as
+/// empty.
 pub fn may_hold_data(is_protected: bool, is_expendable: bool, is_blank: Fact) -> bool {
     is_protected || (!is_expendable && is_blank != Fact::Yes)
 }

@@ -46,7 +46,7 @@ impl Parts {
     }
 }
 
-/// The receiver's own knowledge at one moment.
+/// The state of the receiving host at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receiver {
     /// Number and Primary of its newest view.

@@ -81,7 +81,7 @@ struct Path {
     grade: Grade,
     /// It has failed since the last connection or pause.
     tried: bool,
-    /// A probe has just got through.
+    /// A probe has just got through, so the session may move to this path.
     probed: bool,
     /// Why the path was last found not to work; `None` if it has not been blamed, or has recovered.
     fault: Option<PathFault>,
@@ -165,6 +165,8 @@ impl Dialer {
         let path = self.paths.get(index).filter(|path| !path.silent)?;
         let lasts = now.since(path.since.max(since)) >= DETOUR_REPORTED_AFTER;
         match path.grade {
+            // `Unused` reports a lasting detour without a known cause. A recovering path is avoided on purpose, which
+            // is no fault.
             Grade::Good => path.fault.or(lasts.then_some(PathFault::Unused)),
             Grade::Bad => path.fault,
             Grade::Recovering => None,
@@ -289,7 +291,8 @@ impl Dialer {
 pub fn note_grades(dialer: &mut Dialer, grades: &[Grade], now: Instant) {
     for (path, grade) in dialer.paths.iter_mut().zip(grades) {
         if *grade < path.grade {
-            // The loss explains the sessions that failed there, and its hold-down replaces their backoff.
+            // The path has improved. Its earlier packet loss explains the sessions that failed there, and the time for
+            // which it counts as recovering replaces their backoff.
             (path.fault, path.probed, path.since, path.backoff) = (None, false, now, BACKOFF_MIN);
         }
         path.grade = *grade;

@@ -28,9 +28,9 @@ const WORDS_LEN_MAX: usize = 200;
 pub(crate) enum Said {
     /// It ended with exit code 0.
     Yes,
-    /// It ended in another way; its words.
+    /// The hook failed. The text is its last line of output, or else its exit status.
     No(String),
-    /// It did not run, or did not end in time; the reason.
+    /// The hook could not be run, or timed out, for this reason.
     Nothing(String),
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn ask_hook(
         Err(refusal) => return Said::Nothing(refusal.to_string()),
     }
     let peer = daemon.peer_name();
-    // Nothing would enforce its time limit once the daemon is gone.
+    // A tied command dies with the daemon. Otherwise nothing would enforce its timeout once the daemon is gone.
     let mut hook = subprocess::tied_command(&path);
     hook.envs([
         ("TWINBLK_HOOK", subject.hook),
@@ -87,7 +87,8 @@ pub(crate) fn ask_hook(
     judged(&path, said)
 }
 
-/// A failure is the answer of the hook at `path` only if its file can be run.
+/// Tells a veto from a broken hook. A failure counts as the answer of the hook at `path` only if its file has no
+/// defect, such as a missing interpreter, and its output is not the launcher's report that it could not be started.
 fn judged(path: &Path, said: Result<Said, ProgramError>) -> Said {
     match said {
         Ok(Said::No(words)) => match defect::find(path) {

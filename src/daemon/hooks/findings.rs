@@ -6,7 +6,8 @@ use super::{DIRECTORY, Hook, defect, run};
 use crate::state::daemon::Daemon;
 use crate::state::hook_state::{FENCE, PRE_PROMOTE};
 
-/// The hooks of this node that cannot be run, for `doctor`: otherwise that shows only when they are needed.
+/// The hooks of this node that cannot be run, for `twinadm doctor`. Otherwise a broken hook would be noticed only when
+/// it is needed.
 pub(crate) fn hook_findings(daemon: &Daemon) -> Vec<ErrorReport> {
     let names = Hook::ALL.map(Hook::name).into_iter();
     let names = names.chain([PRE_PROMOTE]);
@@ -15,11 +16,13 @@ pub(crate) fn hook_findings(daemon: &Daemon) -> Vec<ErrorReport> {
         .collect()
 }
 
-/// Why the hook `fence` cannot be run. That is a problem in `status`, which `doctor` includes.
+/// Why the hook `fence` cannot be run. [`hook_findings`] leaves this hook out, because `status` reports it as a
+/// problem, and `doctor` includes those.
 pub(crate) fn fence_hook_finding(daemon: &Daemon) -> Option<ErrorReport> {
     hook_finding(daemon, FENCE)
 }
 
+/// The report if the hook `name` exists, but has unsafe permissions or a defect such as a missing interpreter.
 fn hook_finding(daemon: &Daemon, name: &str) -> Option<ErrorReport> {
     let path = daemon.config_dir().join(DIRECTORY).join(name);
     let why = match run::is_there(&path) {

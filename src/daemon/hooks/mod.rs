@@ -1,4 +1,11 @@
-//! Runs the administrator's hook programs. `monitors` and `commands` decide when.
+//! Runs *hooks*: the administrator's programs that the daemon calls on an event, such as a promotion. The daemon's
+//! monitors and commands decide when. This file names the hooks that only notify; `pre-promote` and `fence`, whose
+//! answers decide something, are run by `ask`.
+//!
+//! - `run`: checks a hook's file, and runs it.
+//! - `ask`: runs a hook for its answer.
+//! - `defect`: finds out why a file cannot be run.
+//! - `findings`: reports such hooks to `doctor`.
 
 pub(crate) mod ask;
 pub(crate) mod defect;
@@ -22,7 +29,7 @@ pub(crate) enum Hook {
     ResyncStart,
     /// The resync ended, complete or not.
     ResyncDone,
-    /// A problem that `status` shows has lasted for a while, has become another one, or is over.
+    /// A problem that `status` shows has lasted for a while, has changed, or is over.
     Problem,
 }
 
@@ -35,7 +42,8 @@ impl Hook {
         Self::Problem,
     ];
 
-    /// Whether scripts use it to follow the resource's role, for instance with an IP address.
+    /// Whether the hook reports a change of role. Scripts use these hooks to move an IP address with the Primary, for
+    /// example.
     pub(crate) fn is_of_roles(self) -> bool {
         matches!(self, Self::PostPromote | Self::PostDemote)
     }

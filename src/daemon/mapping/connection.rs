@@ -23,7 +23,8 @@ use twinblk_datapath::api::{DeviceAction, ShardCommand};
 /// wake each other in the middle of each.
 const SOCKET_BUFFER_LEN: usize = 2 << 20;
 
-/// Has the shard do something for a volume's device; returns the size of the volume in bytes.
+/// Sends the shard a request about a volume's device, such as taking its claim. Returns the size of the volume in
+/// bytes.
 pub(super) fn ask(
     shards: &Shards,
     (resource, volume): (&str, VolumeId),
@@ -40,7 +41,8 @@ pub(super) fn ask(
     Ok(answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??)
 }
 
-/// A socket on which the volume is served, ready for requests. `action` gets the other end.
+/// Returns a socket on which the volume is served, with the handshake done. `action` wraps the other end in the request
+/// for the shard: a new claim, or a reconnect.
 pub(super) fn open(
     shards: &Shards,
     name: (&str, VolumeId),

@@ -3,9 +3,10 @@
 //! `twinadm map` and managed services use such devices. The shard is the event loop thread that serves the volume; it
 //! publishes its state on the board, which all threads of the daemon share.
 //!
-//! A device is an NBD client of the shard, on a socket pair. It has a *claim* on its volume, which keeps other writers out, and
-//! which the shard drops as soon as anybody else may have written. The kernel holds the device's requests while it has no
-//! connection; [`Mapper::reconcile`] gives it a new one if it still has its claim, and else makes it fail for good.
+//! A device is an NBD client of the shard, on a socket pair. It has a *claim* on its volume, which keeps other writers
+//! out, and which the shard drops as soon as anybody else may have written. The kernel holds the device's requests
+//! while it has no connection. [`Mapper::reconcile`] gives it a new one if it still has its claim, and otherwise makes
+//! it fail for good, since the page cache above it may be stale. A device is *live* until then.
 
 mod connection;
 pub(crate) mod probe;
@@ -131,7 +132,9 @@ impl Mapper {
         Ok(device.is_some())
     }
 
-    /// Takes each device a step towards its volume's state, and publishes the devices. Returns whether there are any.
+    /// Brings each device in line with its volume: reconnects it, enlarges it, or revokes it if it has lost its claim.
+    /// A claim without a device is released. Then publishes the devices, and returns whether there are any devices or
+    /// claims.
     pub(crate) fn reconcile(&self) -> bool {
         let mut disconnected = self.changing.lock();
         let devices = nbd_device::all(self.run_dir());
@@ -150,8 +153,8 @@ impl Mapper {
             Some((step, (resource.as_str(), *volume), device))
         });
         let mut steps: Vec<_> = steps.collect();
-        // Revocations first: each closes a socket, for which a disconnect by another process may be waiting with the
-        // lock that all requests to the driver need.
+        // Revocations come first, since each closes a socket. Another process may be blocked on that socket in a
+        // disconnect, while it holds the kernel lock that all requests to the driver need.
         steps.sort_by_key(|(step, ..)| *step);
         for (step, name @ (resource, volume), device) in steps {
             match self.take(step, name, device) {
@@ -178,6 +181,7 @@ impl Mapper {
         !names.is_empty()
     }
 
+    /// Carries out one step of [`Self::reconcile`].
     fn take(
         &self,
         step: Step,
@@ -209,7 +213,8 @@ impl Mapper {
         };
         let attempt = || {
             let (socket, export) = connection::open(&self.shards, name, DeviceAction::Claim)?;
-            // The next pass would take a device whose claim is not published yet for one that has lost it.
+            // Wait until the claim is on the board. Otherwise the next `reconcile` would revoke the new device for lack
+            // of one.
             self.await_claim(name, true)?;
             let socket = (socket.as_fd(), export.transmission_flags);
             let created = Device::create(driver, self.run_dir(), name, socket, timeout);
@@ -298,7 +303,7 @@ impl Mapper {
         is_transient: impl Fn(&MapError) -> bool,
         attempt: impl Fn() -> Result<T, MapError>,
     ) -> Result<T, MapError> {
-        // udev opens a device after each write to it.
+        // udev briefly opens a device after each write to it, so "in use" may be over in a moment.
         Wait::new(Timeout::Brief).retry(is_transient, attempt)
     }
 
@@ -307,7 +312,7 @@ impl Mapper {
     }
 }
 
-/// Refuses if this daemon could not use the driver. It is not loaded for that.
+/// Refuses if this daemon could not use the kernel's NBD driver. The check does not load the driver.
 pub(crate) fn check_driver() -> Result<(), MapError> {
     match probe::has_driver() {
         true if nix::unistd::geteuid().is_root() => Ok(()),
@@ -341,6 +346,8 @@ pub(crate) fn claims(board: &BoardState) -> Vec<(ResourceId, VolumeId, Volume)> 
 fn state_of(board: &BoardState, id: ResourceId, volume: VolumeId) -> Volume {
     let known = board.resources.get(&id);
     let Some(shard) = known.and_then(|it| it.shard.as_ref()) else {
+        // The shard does not run the resource. It may soon do so if the resource is being brought up, a command is
+        // working on it, or its start is being retried. It may also return if only its configuration file is missing.
         let is_coming =
             known.is_some_and(|it| it.presence != Presence::Away || it.claimed || it.retried);
         let lacks_file = board.without_file.iter().any(|(it, _)| *it == id);

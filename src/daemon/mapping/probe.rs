@@ -20,7 +20,8 @@ use twinblk_host::wait::Timeout;
 use twinblk_os::nbd_device::Device;
 use twinblk_os::subprocess;
 
-/// First argument of a daemon process that only opens the next one exclusively, and syncs the further ones.
+/// The first argument that makes the daemon's executable act as that child. It opens the device in the second argument
+/// exclusively, and syncs those in all further arguments.
 pub(crate) const PROBE: &str = "--probe-device";
 
 /// Exit code of the child if somebody else holds the device (`EBUSY`).
@@ -51,7 +52,8 @@ pub(super) fn user(device: &Device) -> io::Result<Option<String>> {
     if let Some((node, user)) = opener {
         return Ok(Some(format!("{user} has {} open", node.display())));
     }
-    // The last close of a device writes its dirty pages, and meanwhile no process shows it as open.
+    // No process has the device open, but the kernel may. Also, the last close of a device writes its dirty pages, and
+    // meanwhile no process shows it as open. So open it exclusively, and flush it.
     let user = match open_exclusively(device, &nodes).map(|it| it.status.code()) {
         Ok(Some(0)) => return Ok(None),
         Ok(Some(code)) if code == i32::from(BUSY) => {
@@ -73,7 +75,7 @@ pub(super) fn settle(device: &Device) {
     }
 }
 
-/// Older kernels do not load the driver on demand. Whether this has worked shows when it is used.
+/// Loads the NBD driver, since older kernels do not do that on demand. A failure shows when the driver is used.
 pub(super) fn load_driver() {
     try_run("modprobe", "nbd");
 }

@@ -7,8 +7,9 @@
 //!   QEMU ─── Unix socket ──┘                          └── Unix socket ── QEMU
 //! ```
 //!
-//! Invariant: libvirt's socket amounts to root, so the target connects only the other data node, only within TLS, and
-//! only while it awaits that migration. It takes no path from the source.
+//! Invariant: libvirt's socket amounts to root access, so the target connects only the other data node to it, only
+//! within TLS, and only while it awaits that migration. The target chooses its socket paths itself, and accepts none
+//! from the source.
 
 use std::io;
 use std::thread::{Builder, Scope, ScopedJoinHandle};
@@ -18,6 +19,7 @@ use twinblk_os::threads::STACK_LEN;
 pub(crate) mod source;
 pub(crate) mod target;
 
+/// Starts a thread of the tunnel.
 fn spawn<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     run: impl FnOnce() -> T + Send + 'scope,

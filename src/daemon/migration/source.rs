@@ -72,8 +72,8 @@ impl Drop for TunnelSockets {
 }
 
 impl Tunnel<'_> {
-    /// Keeps the tunnel open during `migrate`, which gets the target's URI and all options for `virsh migrate`. Also
-    /// returns the tunnel's first failure, which matters only if the migration has failed.
+    /// Keeps the tunnel open while `migrate` runs, which gets the target's URI and all options for `virsh migrate`.
+    /// Returns its result, and the tunnel's first failure, which matters only if the migration has failed.
     pub(crate) fn carry<T>(
         &self,
         options: &[String],
@@ -163,7 +163,8 @@ impl Tunnel<'_> {
                     .open(stream)
                     .map(|wire| duplex::copy(local, wire, stop))
                 {
-                    // libvirt knows better why its own end has closed.
+                    // The local libvirt or QEMU has closed its end. That is no failure of the tunnel, and libvirt
+                    // reports the reason.
                     Ok(Ok(()) | Err(Broken::Local(_))) => return,
                     Ok(Err(Broken::Remote(error))) => TunnelError::Broken(error),
                     Err(error) => error,

@@ -86,8 +86,11 @@ impl TunnelTarget<'_> {
         let message = "connected".to_owned();
         answers.send(&Reply::Progress { message })?;
         let wire = answers.wire().ok_or(io::ErrorKind::Unsupported)?;
+        // The request's connection becomes the raw stream. Take it out of `answers`, and leave a duplicate of its
+        // socket behind as a placeholder.
         let spent = Wire::Clear(wire.socket().try_clone()?);
         let wire = mem::replace(wire, spent);
+        // Dropping `running` makes `stop` readable, which ends the copy.
         let (stop, running) = io::pipe()?;
         thread::scope(|scope| {
             let _running = running;
@@ -123,6 +126,8 @@ impl TunnelTarget<'_> {
         ))
     }
 
+    /// Connects to the local end of `stream`. The libvirt stream comes first, and so creates the directory for QEMU's
+    /// memory socket, which exists as long as the returned `SocketDir`.
     fn connect(
         &self,
         ticket: u64,

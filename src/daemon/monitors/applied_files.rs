@@ -1,9 +1,10 @@
 //! A background monitor that delivers configuration files, and the results of backups, to nodes that were away.
 //!
-//! `twinadm apply` sends changed files to all nodes. For a node that misses them, the ledger keeps an offer: the
-//! version that is still to be delivered. The ledger also keeps each file's bases: digests of the versions that were
-//! loaded here, from the last one that both nodes had. They tell an update from a conflicting edit. More than one base
-//! means that the nodes have not compared that file since it changed.
+//! `twinadm apply` sends changed files to all nodes. The *ledger* is this node's stored record of what each other node
+//! has. For a node that has missed a file, it keeps an *offer*: the version that is still to be delivered. It also
+//! keeps each file's *bases*: digests of the versions that were loaded here, from the last one that both nodes had.
+//! They tell an update from a conflicting edit. More than one base means that the nodes have not compared that file
+//! since it changed.
 
 use std::time::Duration;
 
@@ -71,6 +72,7 @@ impl Monitor for AppliedFilesMonitor {
             if !has_offers && !self.is_pending && files.values().all(|file| file.bases.len() <= 1) {
                 continue;
             }
+            // `deliver` also compares the files. Its failure is logged only if there was something to deliver.
             let refusal = deliver(daemon, &node.peers, other).err();
             let refusal = refusal.filter(|_| has_offers);
             // A version that cannot receive files refuses them until it is upgraded.
@@ -86,8 +88,9 @@ impl Monitor for AppliedFilesMonitor {
         }
         drop(sending_lock);
         match self.heard[daemon.peer().index()] {
+            // `send` returns whether results of backups are still undelivered.
             true => self.is_pending |= self.backups.send(daemon, &node.peers),
-            // It may return with an empty state directory.
+            // The peer may return with an empty state directory, so forget which results it has been sent.
             false => self.backups = BackupSender::default(),
         }
     }

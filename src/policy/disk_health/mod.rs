@@ -43,7 +43,8 @@ const SLOW_WINDOWS: u32 = 4;
 const FAILED_PROBES: u32 = 3;
 /// Number of consecutive windows without any completion after which a disk is reported as hung.
 const SILENT_WINDOWS: u32 = 5;
-/// Figures, and a verdict that rests on them, are dropped after so many windows without such a request.
+/// The last speed of a kind of request, and a verdict that rests on it, are dropped after this many windows without
+/// such a request.
 const STALE_WINDOWS: u32 = 9;
 
 /// The speed of each [`RequestKind`] in one window.
@@ -73,7 +74,8 @@ pub struct Slowness {
     pub twin: Option<Duration>,
 }
 
-/// For each kind of request: the mean service time while the disk was well, and the number of windows in it.
+/// A disk's usual speed. For each kind of request: the mean service time while the disk was healthy, and the number of
+/// windows in that mean.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Past([(Duration, u32); 4]);
 
@@ -134,7 +136,8 @@ pub struct DiskHealth {
 }
 
 impl DiskHealth {
-    /// Takes the result of a probe. Each reads another place, so a bad sector is not a dead disk.
+    /// Records the result of a probe, with the errno if it failed. Each probe reads another offset, so one bad sector
+    /// does not count as a dead disk.
     pub fn note_probe(&mut self, result: Result<(), i32>) {
         match result {
             Ok(()) => self.failing.fall(),
@@ -150,8 +153,8 @@ impl DiskHealth {
         self.failing.level > 0
     }
 
-    /// Takes a window. `is_silent`: a probe waits, and nothing has completed. `twin` gives the service time of the
-    /// peer's disk, and is called only if that matters.
+    /// Records the measurements of one window. `is_silent` says that a probe is pending and no request has completed.
+    /// `twin` gives the service time of the peer's disk, and is called only if that matters.
     pub fn note_window(
         &mut self,
         speeds: Speeds,

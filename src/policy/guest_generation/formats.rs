@@ -29,13 +29,16 @@ fn field<const LEN: usize>(file: &[u8], offset: usize) -> Option<[u8; LEN]> {
     file.get(offset..)?.first_chunk().copied()
 }
 
-/// Whether the file has the length that its header states.
+/// Whether the file is at least as long as its header states; unknown if it has no recognised header.
 pub(super) fn is_whole(part: StatePart, file: &[u8]) -> Fact {
     let stated = if part == StatePart::Tpm {
+        // swtpm's header: version (1 or 2), minimum version (1), header length (10, big-endian), two bytes of flags,
+        // and the total length.
         let has_header = matches!(file, [1..=2, 1, 0, 10, ..]);
         let len = field(file, 6).filter(|_| has_header);
         len.map(|len| u64::from(u32::from_be_bytes(len)))
     } else {
+        // A UEFI firmware volume has its length at offset 32, and its signature at offset 40.
         let has_header = field(file, 40) == Some(*b"_FVH");
         field(file, 32)
             .filter(|_| has_header)
@@ -74,18 +77,22 @@ fn boot_count(nvram: &[u8]) -> u32 {
     values.map(u32::from_le_bytes).max().unwrap_or(0)
 }
 
-/// Whether `new` results from routine use of `old`.
+/// Whether `new` results from routine use of `old`, and not from a reset or a replacement.
 pub(super) fn continues(part: StatePart, old: &[u8], new: &[u8]) -> Fact {
     match (is_whole(part, old), is_whole(part, new)) {
         _ if old == new => Fact::Yes,
+        // A complete file was replaced by a truncated or unrecognised one.
         (Fact::Yes, Fact::No | Fact::Unknown) => Fact::No,
+        // A TPM stays the same as long as its seeds do. The remaining arms concern UEFI variables, whose file is a
+        // flash image of a fixed size.
         _ if part == StatePart::Tpm => seeds(old).map(|old| Some(old) == seeds(new)).into(),
         (Fact::Yes, Fact::Yes) if old.len() != new.len() => Fact::No,
         // Writing to flash only clears bits.
         _ if old.len() == new.len() && old.iter().zip(new).all(|(old, new)| new & !old == 0) => {
             Fact::Yes
         }
-        // It was erased: by a reset, or by the compaction after some dozen boots.
+        // The flash was erased: by a reset, or by the compaction after some dozen boots. Only a reset restarts the boot
+        // counter, so a counter that has fallen, or is at most 1, shows one.
         _ => match (boot_count(old), boot_count(new)) {
             (before @ 1.., after) if after < before.max(2) => Fact::No,
             _ => Fact::Unknown,

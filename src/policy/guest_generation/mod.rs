@@ -24,7 +24,7 @@ use super::evidence::Fact;
 /// A guest's state at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unit {
-    /// What its definition says.
+    /// The guest's UUID and the paths of its files, according to its libvirt definition.
     pub layout: StateLayout,
     /// The UEFI variables; `None` if the file is missing or empty.
     pub nvram: Option<Vec<u8>>,
@@ -73,7 +73,8 @@ pub enum Misfit {
     OtherTpm,
 }
 
-/// Compares one file of `present` with the record. `template_len`: size of the blank variables of the present firmware.
+/// Compares one file of `present` with the record. `template_len` is the size of the blank variables of the present
+/// firmware.
 ///
 /// # Errors
 /// If they do not belong together.
@@ -88,11 +89,13 @@ pub fn examine<'a>(
     if known.is_some() && now.uuid != then.uuid {
         return Err(Misfit::OtherUuid(then.uuid.clone()));
     }
+    // The definition has no such file.
     if now.path(part).is_none() {
         return Ok(FileCondition::Sound);
     }
     // The path of the TPM state includes the TPM version. A record of another version is of no use.
     let known = known.filter(|_| part != StatePart::Tpm || now.tpm == then.tpm);
+    // Without a usable record there is nothing to compare the file with, or to restore it from.
     let Some(known) = known else {
         return Ok(file.map_or(FileCondition::Absent, |_| FileCondition::Sound));
     };
@@ -109,6 +112,8 @@ pub fn examine<'a>(
             .map(|_| FileCondition::Sound)
             .ok_or(Misfit::OtherFirmware);
     }
+    // A file is damaged if it is a mere prefix of the recorded one, or if the file at the same path no longer has a
+    // valid header.
     let is_damaged = |file: &[u8]| {
         let is_truncated = file.len() < known.len() && known.starts_with(file);
         let has_lost_header =
@@ -162,8 +167,8 @@ pub enum CopyKind {
     Unverified,
 }
 
-/// The copy that must exist before a state is overwritten; `None` if it may go without one. `is_shared`: it has no
-/// changes that the author of the new state lacked.
+/// The kind of backup that must exist before a state is overwritten; `None` if it needs none. `is_shared` says that the
+/// host which made the new state had all changes of the old one, so that the overwrite loses none.
 pub fn copy_before_overwrite(is_same_generation: Fact, is_shared: Fact) -> Option<CopyKind> {
     match (is_same_generation, is_shared) {
         (Fact::No, _) => Some(CopyKind::Generation),

@@ -295,8 +295,11 @@ impl DomainStatus {
             }
             (libvirt::PAUSED, paused::STARTING_UP) => Paused(PauseReason::Starting),
             (libvirt::PAUSED, paused::MIGRATION) => Paused(PauseReason::Migration),
+            // A pause without a reason is taken for an I/O error; see `is_io_error_guessed`.
             (libvirt::PAUSED, paused::IO_ERROR | paused::UNKNOWN) => Paused(PauseReason::IoError),
             (libvirt::PAUSED, _) => Paused(PauseReason::Other),
+            // `Ended` says why the guest is off: it has not run since the host booted (`Never`), has shut down
+            // (`ByHand`), or was destroyed or saved (`ByOthers`).
             (libvirt::SHUT_OFF, shut_off::UNKNOWN) => Off(Ended::Never),
             (libvirt::SHUT_OFF, shut_off::SHUTDOWN) => Off(Ended::ByHand),
             (libvirt::SHUT_OFF, shut_off::DESTROYED) => Off(Ended::ByOthers),

@@ -3,8 +3,9 @@
 //! twinblk replicates a *resource*, a set of disks (*volumes*), between two hosts, and serves each volume to QEMU as an
 //! NBD export or over a vhost-user socket. It has to know whether a guest really uses these. For example, a backup tool
 //! takes an external snapshot, after which the guest writes to a local overlay file and nothing is replicated;
-//! [`check_disk`] detects that. This file has the queries about disks and memory. The submodules edit disks, list what
-//! a guest needs of its host, and derive isolated copies.
+//! [`check_disk`] detects that. This file has the queries about disks, memory and virtual hardware, and two that read
+//! libvirt's XML of a storage pool and of the host's capabilities. The submodules edit disks, list what a guest needs
+//! of its host, and derive isolated copies.
 //!
 //! A disk is identified by its *target*, its name in the guest, such as `vda`. Each function accepts a whole definition
 //! or a fragment. A definition that cannot be parsed counts as having no disks, unless the function says otherwise;
@@ -137,7 +138,8 @@ impl Source {
 }
 
 /// The NBD export name (`RES` or `RES/NUMBER`) of the volume behind a vhost-user socket of twinblk; `None` for any
-/// other path.
+/// other path. Such a socket is `…/vhost/RES.sock` or `…/vhost/RES.NUMBER.sock`, perhaps followed by a suffix that
+/// selects a variant of the device.
 pub fn export_at(socket: &str) -> Option<String> {
     let (_, file) = socket::usual_socket(socket).rsplit_once("/vhost/")?;
     let stem = file
@@ -169,11 +171,11 @@ pub struct Disk {
     pub error_policy: Option<String>,
     /// What a failed read does, if that differs.
     pub read_error_policy: Option<String>,
-    /// The element of the source without which its data cannot be read: `encryption`, `slices` or `dataStore`.
+    /// The child of `<source>` without which the image cannot be read, if any: `encryption`, `slices` or `dataStore`.
     pub source_needs: Option<&'static str>,
     /// QEMU encrypts it.
     pub is_encrypted: bool,
-    /// Its requests do not pass through QEMU.
+    /// The disk uses vhost-user, so its requests do not pass through QEMU.
     pub is_vhost_user: bool,
 }
 
@@ -380,13 +382,14 @@ pub fn preserves_crash(domain: &str) -> bool {
 
 /// Checks that a guest with this definition writes to the resource whose NBD socket is `socket`.
 ///
-/// An external snapshot puts a file in front of it: the socket is still in the definition, but is only read.
+/// An external snapshot puts an overlay file on top of the volume. The socket is then still in the definition, but only
+/// as a backing store that is never written.
 ///
 /// # Errors
-/// [`Fault::BypassesReplication`] with the file that is in front of it, [`Fault::OtherDisk`] if no disk has it at all,
+/// [`Fault::BypassesReplication`] with the overlay file, [`Fault::OtherDisk`] if no disk uses the socket at all,
 /// [`Fault::Said`] if the definition cannot be parsed.
 pub fn check_disk(domain: &str, socket: &str) -> Result<(), Fault> {
-    // The definition of a guest without libvirt is the path of its socket.
+    // A plain QEMU guest has no XML. Its driver gives the path of its socket in place of a definition.
     if domain == socket {
         return Ok(());
     }

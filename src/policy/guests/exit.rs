@@ -2,6 +2,10 @@
 //!
 //! For example, the kernel kills a guest for lack of memory at night, and twinblk starts it again within a second. No
 //! problem lasts, so the only trace is the [`Exit`], which goes into `history` and into a notification.
+//!
+//! A *lease* is the peer's promise not to take over for a short time, without which a guest must not run. `on-demote`
+//! is the configured list of steps by which a guest is stopped. The file also has [`Restart`], the setting that says
+//! after which exits a guest is started again.
 
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +53,7 @@ pub enum Kill {
     FreezeLimit,
     /// The host was suspended, which voids the lease.
     Suspended,
-    /// This node has not served the guest's disks for all the time that the guest ran.
+    /// The peer has served the guest's disks since the guest started, so the guest's memory is stale.
     Superseded,
     /// Writes that the guest takes for durable may have been lost.
     Lossy,
@@ -79,7 +83,7 @@ impl Exit {
         match self {
             Self::Requested | Self::Migrated => false,
             Self::Killed(Kill::OnDemote | Kill::Forced) => false,
-            // These processes were no running guest.
+            // Neither process was a running guest: one had crashed before, and the other had never run.
             Self::Killed(Kill::Crashed | Kill::Abandoned) => false,
             Self::Killed(Timeout | ClusterStop | LeaseOver | Suspended | Superseded | Lossy)
             | Self::Killed(Kill::FreezeLimit)

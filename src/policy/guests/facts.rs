@@ -107,8 +107,8 @@ pub struct Seen {
     pub domain: Result<DomainState, Fault>,
     /// Whether a guardian watches that process; `None` if that was not checked.
     pub guarded: Option<bool>,
-    /// Set if the guest's disk is not the resource, or is unusable. This describes the running guest or, if none runs,
-    /// the one that would be started.
+    /// Set if the guest's disk is *astray*: it is not the resource, or is unusable. This describes the running guest
+    /// or, if none runs, the one that would be started.
     pub astray: Option<Fault>,
     /// If the guest is paused for a disk error: which disk has which error, in the hypervisor's words.
     pub disk_error: Option<String>,
@@ -226,9 +226,10 @@ impl Fault {
 /// Why a guest does not fit into the memory that its host has for guests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
-    /// The figures are what guests really use. Otherwise they are maximum sizes, within `guest-memory`.
+    /// Whether the two figures are measured memory use. Otherwise they are the guests' maximum sizes, counted against
+    /// the limit `guest-memory`.
     pub is_measured: bool,
-    /// The memory that the guest counts with.
+    /// The memory that this guest is expected to need.
     pub needed_bytes: u64,
     /// The memory that the other guests leave free.
     pub free_bytes: u64,

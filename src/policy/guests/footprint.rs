@@ -2,7 +2,8 @@
 //!
 //! For example, ten guests with 8 GiB each share a host with 32 GiB, because none of them touches more than 2 GiB. By
 //! their definitions most could not fail over. By their use right after a boot any number could, until they have grown
-//! and the kernel kills one. So a guest counts with its last use on either host, until it has had time to reach that.
+//! and the kernel kills one. So a guest is assumed to need what it last used on either host, until it has had time to
+//! grow to that size again.
 //!
 //! The daemon stores each guest's last use and sends it to the peer. Before it starts a guest that arrives from the
 //! other host, it checks that the guest's [`Footprint`] fits into the available memory.
@@ -11,9 +12,9 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// How long a guest that has booted counts with its earlier use. A day includes its nightly jobs.
+/// How long after its boot a guest is assumed to need its earlier use. A day includes its nightly jobs.
 const REGROWTH_TIME: Duration = Duration::from_secs(24 * 3600);
-/// How long a guest whose earlier use is unknown counts with its full size after a failover.
+/// How long after a failover a guest whose earlier use is unknown is assumed to need its full size.
 const BOOT_TIME: Duration = Duration::from_secs(300);
 /// What QEMU may need beside the guest's memory.
 const OVERHEAD_BYTES: u64 = 256 << 20;
@@ -34,7 +35,8 @@ pub struct MemoryUse {
 pub struct MemoryFacts {
     /// Its last known use.
     pub recorded: Option<MemoryUse>,
-    /// Its maximum size, if known. Reserved huge pages do not count: without them a start fails, and harms nobody.
+    /// Its maximum size, if known. Reserved huge pages are left out: if they are missing, only this guest's start
+    /// fails.
     pub size_bytes: Option<u64>,
     /// This node has taken its resource over in a failover.
     pub has_failed_over: bool,
@@ -42,7 +44,7 @@ pub struct MemoryFacts {
     pub process: Option<(u64, Duration)>,
 }
 
-/// The memory with which a guest counts on this host.
+/// The demand that a guest makes on this host's memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
     /// What it is expected to take in addition to what it has now.
@@ -52,13 +54,17 @@ pub struct Footprint {
 }
 
 impl MemoryFacts {
-    /// The record that follows from the present use; `None` if the old one stays.
+    /// The record to store after measuring the guest's process; `None` if the old one stays.
     pub fn new_record(&self) -> Option<MemoryUse> {
         let (used_bytes, age) = self.process?;
         let used_bytes = used_bytes.next_multiple_of(STEP_BYTES);
         let bytes = match self.recorded.map(|recorded| recorded.bytes) {
+            // Without a record, the guest is assumed to need its full size. A low reading during its boot must not end
+            // that.
             None if self.has_failed_over && age < BOOT_TIME => return None,
+            // The guest may still grow back to its earlier use.
             Some(before) if before > used_bytes && age < REGROWTH_TIME => before,
+            // A change of about 3 % or less is not worth storing and sending.
             Some(before) if before.abs_diff(used_bytes) <= before / 32 => before,
             _ => used_bytes,
         };
@@ -69,7 +75,7 @@ impl MemoryFacts {
         (self.recorded != Some(record)).then_some(record)
     }
 
-    /// With how much memory the guest counts.
+    /// How much more memory the guest is expected to take on this host.
     pub fn footprint(&self) -> Footprint {
         // The definition may have less memory by now.
         let bytes_max =
@@ -77,6 +83,7 @@ impl MemoryFacts {
         let (expected_bytes, is_arriving) = match self.recorded {
             Some(recorded) => (recorded.bytes.min(bytes_max), !recorded.is_local),
             None if self.has_failed_over => (self.size_bytes.unwrap_or(0), true),
+            // A guest without a record that has not failed over is new here, and starts unchecked.
             None => (0, false),
         };
         let used_bytes = self.process.map_or(0, |(bytes, _)| bytes);

@@ -18,13 +18,13 @@ use super::exit::Kill;
 /// Why a guest cannot stay frozen, so that it is killed when its lease has expired.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FreezeObstacle {
-    /// This device works for the guest without its QEMU.
+    /// This device, such as passed-through hardware, keeps working for the guest while its QEMU is frozen.
     Device(String),
-    /// The guest holds this storage, which is not replicated, and which its successor would need.
+    /// The guest holds this unreplicated storage, which a new instance of it on the other host would need.
     SharedStorage(String),
-    /// The guardian lacks the right to freeze the process.
+    /// The guardian may not ptrace the process, which is how it freezes it.
     Untraceable,
-    /// The process that feeds the host's watchdog is of a version that spares no frozen guest.
+    /// The warden, the process that feeds the host's watchdog, is of an older version that kills frozen guests, too.
     OldWarden,
     /// The guest's devices are not known.
     Unknown,
@@ -49,7 +49,7 @@ pub struct FreezeGuard {
     kill_after: Duration,
     /// How long after its lease the guest may stay frozen. Zero: it is killed instead of frozen.
     limit: Duration,
-    /// The end of the lease for which the guest is frozen.
+    /// While the guest is frozen or being frozen: the end of the lease under which it last ran.
     frozen_since: Option<Instant>,
 }
 
@@ -76,7 +76,8 @@ impl FreezeGuard {
         self.limit = limit;
     }
 
-    /// Notes that the daemon lets this very guest run under the newest lease.
+    /// Thaws the guest, since the daemon has confirmed that it may run under the newest lease. A permit that arrives
+    /// after that lease has expired is ignored.
     pub fn permit(&mut self, now: Instant) {
         if now < self.until {
             self.frozen_since = None;
@@ -126,6 +127,7 @@ impl FreezeGuard {
         may_begin.then(|| self.until.plus(self.kill_after / 4))
     }
 
+    /// When a frozen guest is killed after all (G4); `None` unless it is being frozen.
     fn limit_at(&self) -> Option<Instant> {
         Some(self.frozen_since?.plus(self.limit.max(self.kill_after)))
     }

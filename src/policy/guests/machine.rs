@@ -22,10 +22,13 @@
 //!
 //! Each part of [`Guest`] has its own submodule. This file has the inputs and the decisions; `status` has the queries.
 //!
-//! An input whose comment says that it takes effect with a handler only records a fact. A *hold* keeps a guest off on
-//! purpose, and a *demand* is a command's pending request to resume or replace the process. A process is *fresh* while
-//! it has never run, *incoming* while it is the unreleased target of a live migration, and *foreign* if somebody else
-//! started it while this node was not Primary.
+//! Some setters only record a fact, on which the machine acts at the next call of the handler that their comment names.
+//!
+//! A *hold* keeps a guest off on purpose, and a *demand* is a command's pending request to resume or replace the
+//! process. A process is *fresh* while it has never run, *incoming* while it is the unreleased target of a live
+//! migration, *departed* once its guest has migrated away, and *foreign* if somebody else started it while this node
+//! was not Primary. Of the [`Stop`] requests, `Migrates` lets the guest run, `Graceful` never uses force, and `Forced`
+//! kills at once.
 
 mod authority;
 mod downtime;
@@ -112,7 +115,7 @@ struct Conditions {
     added_elsewhere: bool,
     /// It is a service.
     is_service: bool,
-    /// The guest's condition by the probe whose result comes next.
+    /// The guest's detailed condition, which the daemon passes in just before the result of the same probe.
     probed: Option<Condition>,
     /// A command waits for a probe that is newer than this order.
     probe_after: Option<OrderId>,
@@ -260,6 +263,7 @@ impl Guest {
         if stop == Stop::Migrates {
             self.migration.begin_departure();
         }
+        // A new kind of stop request cancels the demand of the previous command.
         if let Some(process) = self
             .process
             .as_mut()
@@ -612,6 +616,7 @@ impl Guest {
             _ if self.migration.is_receiving() => RECHECK_INTERVAL,
             _ if changing || self.downtime.is_unexplained() => RECHECK_INTERVAL,
             Some(_) => PROBE_INTERVAL,
+            // One failed probe may only mean that the hypervisor is restarting, so check again soon.
             None if self.probe.has_missed_once() => PROBE_INTERVAL,
             None => PROBE_INTERVAL_SECONDARY,
         }
@@ -746,6 +751,7 @@ impl Guest {
 
     /// Why the process has to be killed now; `None` if it may live.
     fn kill_reason(&self, process: &Process) -> Option<KillReason> {
+        // The guest runs on the other host now, and this process is exiting by itself.
         if process.has_departed() {
             return None;
         }
@@ -755,6 +761,7 @@ impl Guest {
                 !self.migration.is_awaited() || process.runs() || process.killed().is_some();
             return is_abandoned.then_some(KillReason::Abandoned);
         }
+        // A foreign process has no `started_in`, and is never killed.
         let by_lease = self.authority.kill_reason(self.now, process.started_in()?);
         let has_crashed = process.condition(self.now) == Some(Condition::Crashed);
         let is_forced = self.stopping.stop() == Stop::Forced

@@ -42,6 +42,8 @@ pub(super) const RECEIPT: (ResourceId, ViewNumber) = (ResourceId(0), ViewNumber:
 /// How long guests may run after an announcement was sent that got a receipt. What is left of the grant covers their
 /// kill and the error of both clocks.
 pub fn restart_lease(timing: &Timing) -> Duration {
+    // The lease is measured on this node's clock and the grant on the peer's, and each may be off by
+    // `RATE_ERROR_PERCENT`. `relied_on() - lease` is the time that guests may outlive a lease.
     let certain = RESTART_GRANT * (100 - RATE_ERROR_PERCENT) / (100 + RATE_ERROR_PERCENT);
     certain.saturating_sub(timing.relied_on() - timing.lease)
 }
@@ -60,7 +62,8 @@ pub(super) enum RestartRecord {
 }
 
 impl RestartRecord {
-    /// Whether an announcement gets a receipt now. If not, the record is written as soon as possible.
+    /// Whether an announcement gets a receipt now, which requires a durable record. Otherwise this asks the daemon to
+    /// write the record, unless a write or removal is in flight.
     pub(super) fn confirm(&mut self, outbox: &mut Outbox) -> bool {
         if matches!(self, Self::Absent | Self::Unconfirmed) {
             *self = Self::Writing;

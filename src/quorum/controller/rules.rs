@@ -142,7 +142,7 @@ impl Rules {
         seal_at_once: true,
     };
 
-    /// The rules for a promotion by force.
+    /// The rules for a forced promotion, in which `force_waits` also decides whether the peer's lease is waited for.
     #[must_use]
     pub const fn of_force(self) -> Self {
         Self {

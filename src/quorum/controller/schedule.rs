@@ -116,7 +116,7 @@ impl Controller {
         beacons.chain(losses).min()
     }
 
-    /// When a resource must be driven because other nodes are silent.
+    /// The times at which resources must be driven because other nodes are silent: the suspicion and the quiet timeout.
     fn silence_at(&self) -> [Option<Instant>; 2] {
         if !self.me.node.is_data() {
             return [None; 2];
@@ -133,9 +133,8 @@ impl Controller {
         [suspect_at, quiet_at]
     }
 
-    /// The resources that the newest input may have changed, each once. What [`Self::snapshot`] and
-    /// [`Self::serves_until`] say of the others can only have changed with time, or because other nodes are heard or
-    /// silent.
+    /// The resources that the newest input may have changed, each once. For all others, [`Self::snapshot`] and
+    /// [`Self::serves_until`] can only have changed with time, or because other nodes were heard or fell silent.
     pub fn concerned(&self) -> &[ResourceId] {
         &self.schedule.concerned
     }

@@ -155,6 +155,8 @@ impl History {
         round_trip: Duration,
         is_quiet: impl FnOnce() -> bool,
     ) {
+        // The baseline is the least round-trip time seen for this size of probe. A faster echo, or old age, replaces
+        // it.
         let baseline = &mut self.baselines[usize::from(is_large)];
         baseline.take_if(|(least, at)| round_trip <= *least || sent.since(*at) >= BASELINE_LIFE);
         let (usual, _) = *baseline.get_or_insert((round_trip, sent));
@@ -164,7 +166,8 @@ impl History {
             delay,
             is_congested: delay >= QUEUED.max(round_trip / 2) && !is_quiet(),
         };
-        // Echoes that a stalled node sends all at once show one delay, not a lasting one.
+        // The slow period counts from the arrival of the first slow echo. Otherwise the echoes that a stalled node
+        // sends all at once would look like a lasting delay.
         if delay < SLOW_DELAY || round_trip < SLOW_FACTOR * usual {
             self.slow_since = None;
         } else if !echo.is_congested

@@ -27,8 +27,8 @@ const ARBITRATOR_LOSS_PERCENT: u32 = 4;
 /// An echo is lost if it comes this long after the first one of its round. The kernel keeps packets through a short
 /// loss of the carrier, and delivers them late.
 const LATE_ECHO_AFTER: Duration = Duration::from_millis(500);
-/// A path gets large probes only for this many rounds after an echo. Those to a dead host wait for ARP, and would fill the
-/// socket's buffer, which votes need.
+/// A path gets large probes only for this many rounds after an echo. Large probes to a dead host would wait for ARP,
+/// and fill the socket's buffer, which the failover votes need, too.
 const LARGE_WITHIN_ROUNDS: u8 = 3;
 /// Most rounds that await their echoes. Of a long silence, the first and the last rounds are kept.
 const ROUNDS_MAX: usize = 32;
@@ -147,6 +147,7 @@ impl Meter {
         let Some(round) = self.rounds.iter_mut().find(|round| round.sent == echo.sent) else {
             return false;
         };
+        // Find the probe that this echo answers, unless it has been answered before.
         let awaited = (index, echo.len, None);
         let mut probes = round.probes.iter_mut();
         let Some(probe) = probes.find(|probe| (probe.path, probe.len, probe.round_trip) == awaited)

@@ -14,6 +14,7 @@ const MAGIC: &[u8] = b"TBKP";
 const ECHO: u8 = 1;
 const UNANSWERED: u8 = 2;
 const BUSY: u8 = 4;
+/// The encoding of `return_path: None`.
 const ALL_PATHS: u8 = u8::MAX;
 
 /// A probe or its echo, without seal and padding.
@@ -21,9 +22,10 @@ const ALL_PATHS: u8 = u8::MAX;
 pub struct Probe {
     /// Whether it answers a probe.
     pub is_echo: bool,
-    /// The prober gets no answers to its beacons.
+    /// The prober gets no answers to its beacons. The arbitrator sends no beacons, so only this flag tells it that its
+    /// answers are lost.
     pub is_unanswered: bool,
-    /// The host that echoes may have enough traffic to fill a queue.
+    /// In an echo: the sender may have enough traffic to fill a queue, so a delay or loss may be mere congestion.
     pub is_busy: bool,
     /// The sender.
     pub from: NodeId,
@@ -37,13 +39,14 @@ pub struct Probe {
     pub cluster: u64,
     /// When the probe left, by the prober's clock.
     pub sent: Instant,
-    /// Changes when the sender has been away for a reason other than the network, such as a restart.
+    /// Changes when the sender has been away for a reason other than the network, such as a restart. The prober then
+    /// does not count its pending probes as lost.
     pub epoch: u64,
     /// Bytes of the datagram, with seal and padding.
     pub len: u16,
     /// The longest datagram that the sender can send on this path in one packet.
     pub len_max: u16,
-    /// The sender's own grade of this path.
+    /// The sender's own verdict on this path: good, recovering or bad.
     pub grade: Grade,
 }
 

@@ -7,7 +7,8 @@
 //! (generations).
 //!
 //! `Subject` is the resource with the daemon's handles. The shard is the event loop thread that has the disks open, and
-//! the worker is a `twinadm` child process.
+//! publishes its state on the *board*, which all threads share. The worker is a `twinadm` child process, and the engine
+//! is the resource's replication state machine.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -69,10 +70,13 @@ pub(crate) fn answer(
             report.generations = generations::merge(context, &theirs)?
         }
         ContentQuery::Generations(None) => report.generations = generations::current(context)?,
+        // Refuses if a guest or another client on this host would get in the way of a rollback or restore.
         ContentQuery::CheckUnused => reserve::check_unused(context)?,
         ContentQuery::UnixMillis => report.unix_millis = clock::unix_millis(),
         ContentQuery::SnapshotNumber => report.snapshot_number = context.records().last_number()?,
         ContentQuery::Identity => {
+            // The identity comes from the view, the voters' record of the resource. A final view (`is_end`) belongs to
+            // a removed resource, which has none.
             let view = context.local().view();
             report.identity = view
                 .filter(|view| !view.is_end())
@@ -182,6 +186,7 @@ fn open(
             copy.map(|copy| (PathBuf::from(copy.path), copy.size_bytes))
         }
         None => {
+            // `is_target`: a resync writes to this replica, or is about to.
             let is_current = context
                 .local()
                 .engine(|engine| engine.disk == DiskState::UpToDate && !is_target(engine));

@@ -9,6 +9,10 @@
 //! Freeze and thaw apply to the guest's filesystems, suspend and resume to the replication engine's writes. Prepare
 //! stores an incomplete record on each host, and commit marks it ready once the engine's status proves that no write
 //! happened in between. The Rust type `Snapshot` is a copy of that status; the storage snapshot is `SnapshotInfo`.
+//!
+//!
+//! `Subject` is the resource with the daemon's handles. The *view* is the voters' numbered record of the Primary and
+//! the in-sync replicas. The *guest's state* is its libvirt definition, UEFI variables and TPM state.
 
 use std::time::Duration;
 
@@ -204,7 +208,8 @@ impl Creation<'_> {
         }
     }
 
-    /// Reads the guest's state for the hosts to fetch. Returns whether there is one.
+    /// Reads the guest's state, and keeps it in memory until both hosts have fetched it in their commit step. Returns
+    /// whether the snapshot has such a state.
     fn keep_guest_state(&self, engine: &Snapshot, progress: &mut Progress<'_>) -> bool {
         let context = self.context;
         let Some(guest) = context.guest_state() else {
@@ -214,6 +219,7 @@ impl Creation<'_> {
             "the snapshot lacks the UEFI variables and TPM state of {}",
             guest.domain
         );
+        // With `forward`, the guest may run on the Secondary. `has_guest` says that its process is on this host.
         if context.resource.forward && !context.local().has_guest() {
             progress.tell(format!(
                 "{lacks}: it does not run on the Primary, so those may be outdated"
@@ -240,14 +246,15 @@ impl Creation<'_> {
     /// Takes the copies while writes are suspended. Succeeds only if they were suspended all the time.
     fn take(&self, info: &SnapshotInfo, before: &Snapshot) -> Result<(), ErrorReport> {
         let (context, timeout) = (self.context, Some(self.timeout));
-        // `run` has registered this command as a suspender already. If `suspend_io` fails, it therefore believes that another
-        // command still wants the suspension, and leaves it in place. So the suspension is withdrawn here.
+        // `run` has registered this command as a suspender already. If `suspend_io` fails, it therefore believes that
+        // another command still wants the suspension, and leaves it in place. So the suspension is withdrawn here.
         let suspended = suspend_io(context.local(), context.claims, context.shards, timeout)
             .map_err(|report| {
                 withdraw_suspension(context.local(), context.shards);
                 let what = format!("no snapshot of {} is taken", context.resource.name);
                 ErrorReport { what, ..report }
             })?;
+        // Writes were suspended already, by somebody who may resume them at any moment.
         if matches!(suspended, Reply::Done { changed: false, .. }) {
             return Err(suspended_by_other(context));
         }

@@ -16,7 +16,8 @@ use twinblk_host::libvirt::{FreezeError, LibvirtError};
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::condition::Action;
 
-/// Runs `take` while the guest's filesystems are frozen, if a guest with an agent runs here.
+/// Runs `take` while the guest's filesystems are frozen, and returns the consistency that the snapshot has by that. If
+/// no libvirt guest with an agent runs on this host, it runs `take` without a freeze, which is only crash-consistent.
 pub(super) fn while_frozen(
     context: Subject<'_>,
     timeout: Duration,
@@ -41,12 +42,15 @@ pub(super) fn while_frozen(
     if !has_agent.map_err(|error| refusal(cause(&error.into())))? {
         return take().map(|()| Consistency::Crash);
     }
+    // `owe` stores the pending thaw, and `settle` deletes it. Returning without `settle` leaves it to the monitor.
     let thaw = Undo::new(UndoAction::Thaw, domain);
     let pending_thaw =
         tasks::owe(context.daemon, &context.resource.name, thaw).map_err(|it| refusal(it.why))?;
     let taken = match guest.freeze(timeout) {
         Ok(()) => take(),
-        // A thaw could spoil the snapshot of whoever has frozen it.
+        // The freeze was refused, perhaps because another program has frozen the guest, and a thaw would spoil that
+        // program's snapshot. If an earlier command still owes a thaw, that command is the likely cause, so the guest
+        // is thawed below.
         Err(FreezeError::Refused(error)) if !pending_thaw.was_already_pending() => {
             pending_thaw.settle();
             return Err(refusal(cause(&error.into())));
@@ -55,7 +59,7 @@ pub(super) fn while_frozen(
         Err(FreezeError::Failed(LibvirtError::TimedOut { .. })) => {
             return Err(refusal(cause(&Fault::TimedOut)));
         }
-        // It was shutting down by itself, or has crashed.
+        // The guest has shut down or crashed meanwhile, so there is nothing to thaw.
         Err(_) if guest.has_ended() => {
             pending_thaw.settle();
             return take().map(|()| Consistency::Crash);

@@ -2,6 +2,7 @@
 //! number, and a snapshot or backup from before the removal must not be taken for a copy of that new volume.
 //!
 //! Each host stores these times as `Generations`, and the hosts merge their records whenever they exchange them.
+//! `Subject` is the resource with the daemon's handles.
 
 use replicator::io::clock;
 use twinblk_api::{ContentQuery, ErrorReport, Generations};
@@ -26,7 +27,7 @@ pub(crate) fn note_removal(context: Subject<'_>, volume: u16) -> Result<(), Erro
     Ok(())
 }
 
-/// What this node knows, and its peer if that answers.
+/// The times of removal that this node knows, merged with the peer's if the peer answers.
 pub(super) fn current(context: Subject<'_>) -> Result<Generations, ErrorReport> {
     let merged = context.is_connected().then(|| exchange(context).ok());
     merged
@@ -34,11 +35,14 @@ pub(super) fn current(context: Subject<'_>) -> Result<Generations, ErrorReport> 
         .map_or_else(|| context.records().generations(), Ok)
 }
 
+/// Sends this node's record to the peer, which merges it and answers with the result. Stores and returns the merge of
+/// both.
 pub(crate) fn exchange(context: Subject<'_>) -> Result<Generations, ErrorReport> {
     let query = ContentQuery::Generations(Some(context.records().generations_to_merge()?));
     merge(context, &context.query_peer(query)?.generations)
 }
 
+/// Merges `other` into the stored record, and returns the result. A damaged file counts as empty, and is rewritten.
 pub(super) fn merge(context: Subject<'_>, other: &Generations) -> Result<Generations, ErrorReport> {
     let (_lock, records) = (records::lock(), context.records());
     let mut new = records.generations_to_merge()?;

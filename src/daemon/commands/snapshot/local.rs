@@ -1,10 +1,14 @@
-//! This host's copies of a resource's snapshots. A `twinadm` process runs LVM, so that the daemon can give up on it.
+//! Creates, lists and removes this host's copies of a resource's snapshots, which are LVM snapshots or reflinks of
+//! image files. The daemon does not touch the storage itself. It starts a `twinadm` child process (the *worker*) for
+//! each step, so that it can stop waiting if LVM hangs.
 //!
 //! Invariant: the record of a copy is written before its storage is made, and removed after it. It is `Incomplete`
 //! until the Primary has proved that nothing was written while the copy was taken.
 //!
 //! The Primary drives three steps on each host: `prepare`, `take` while writes are suspended, and `commit`. `room` is
-//! the requested size of the copy-on-write space. `Subject` is the resource with the daemon's handles.
+//! the requested size of the copy-on-write space. `Subject` is the resource with the daemon's handles. A *record* is
+//! the file that describes one snapshot, and the *guest's state* is its libvirt definition, UEFI variables and TPM
+//! state.
 
 use std::time::Duration;
 
@@ -26,7 +30,7 @@ use twinblk_host::wait::Timeout;
 use twinblk_host::{files, rpc};
 use twinblk_net::request::Asker;
 
-/// All copies with their present state.
+/// The records of all snapshots on this host, each with the present state of its storage.
 pub(crate) fn inspect(
     daemon: &Daemon,
     resource: &str,
@@ -39,7 +43,7 @@ pub(crate) fn inspect(
     run(daemon, resource, StorageStep::Inspect, all, None, timeout)
 }
 
-/// Like [`inspect`], and has `status` report at once what is invalid.
+/// Like [`inspect`], but also wakes the monitors if a snapshot is invalid, so that `status` reports it at once.
 pub(super) fn list(
     context: Subject<'_>,
     timeout: Duration,
@@ -172,6 +176,7 @@ pub(super) fn remove(
             .error(what, "it is being cloned")
             .next("wait until that has ended: twinadm tasks"));
     }
+    // An unfinished rollback needs its snapshot, unless that has become unusable anyway.
     let origin = lock::replacement(context).map(|it| it.origin);
     if matches!(origin, Some(ContentOrigin::Snapshot { name: needed }) if needed == name)
         && inspect(context.daemon, resource, timeout)?
@@ -208,7 +213,8 @@ pub(super) fn remove(
     removed.and_then(|()| done(true, format!("the snapshot {name} is removed")))
 }
 
-/// Removes the reflinks of a snapshot whose record is damaged. A logical volume is ours only by the id in that record.
+/// Removes the reflinks of a snapshot whose record is damaged. An LVM snapshot is left to the operator, since only the
+/// id in that record proves that twinblk has created it.
 fn remove_unrecorded(context: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
     let (node, suffix) = (context.daemon.name(), format!(".snap.{name}"));
     let refusal = |why: String| {
@@ -230,7 +236,8 @@ fn remove_unrecorded(context: Subject<'_>, name: &str) -> Result<(), ErrorReport
     Ok(())
 }
 
-/// The guest's state in a snapshot. Its secrets do not cross a network in clear text.
+/// Answers with the guest's state in a snapshot: from memory while the snapshot is being taken, and otherwise from its
+/// file. The state has secrets, so a request from another node gets none if the cluster runs without TLS.
 pub(super) fn guest_state(context: Subject<'_>, name: &str, asker: Asker) -> Outcome {
     let state = match context.read(|known| known.guest_state.clone()) {
         Some((taking, state)) if taking == name => Some(state),
@@ -243,7 +250,8 @@ pub(super) fn guest_state(context: Subject<'_>, name: &str, asker: Asker) -> Out
     }
 }
 
-/// Has `twinadm` carry out a job that answers with a [`ContentReport`]. After `timeout` it goes on alone.
+/// Has the worker carry out a job that answers with a [`ContentReport`]. After `timeout` this returns an error, and
+/// leaves the worker running.
 pub(crate) fn ask_worker(
     daemon: &Daemon,
     job: &Job,
@@ -265,8 +273,8 @@ pub(crate) fn ask_worker(
         .unwrap_or_else(|_| Err(broken(format!("it ended with {}", output.status))))
 }
 
-/// Has `twinadm` carry out a step. After `timeout` it goes on alone: LVM must not be killed while it has suspended a
-/// volume.
+/// Has the worker carry out a step. After `timeout` this returns an error, and leaves the worker running: LVM must not
+/// be killed while it has suspended a volume.
 fn run(
     daemon: &Daemon,
     resource: &str,

@@ -51,7 +51,8 @@ fn task_for_lock_file(resource: &ResourceConfig, origin: Option<&ContentOrigin>)
     operation
 }
 
-/// The reverse of [`TaskRecord::command_line`].
+/// Splits a shell-quoted command line into its arguments, without the program's name. The reverse of
+/// [`TaskRecord::command_line`].
 fn arguments(command: &str) -> Vec<String> {
     let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
     let mut characters = command.chars().chain([' ']);
@@ -66,7 +67,8 @@ fn arguments(command: &str) -> Vec<String> {
     words.into_iter().skip(1).collect()
 }
 
-/// Takes over the file `replacement` of a resource that the shard has just been given.
+/// Converts the resource's lock file of version 0.2.0, if there is one. Call it when the resource has just been given
+/// to its *shard*, the event loop thread that serves it and enforces the lock.
 pub(crate) fn import_file(local: Local<'_>, shards: &Shards) {
     let records = Records::new(local.daemon, local.name());
     let Some(found) = records.legacy_replacement().transpose() else {
@@ -101,6 +103,7 @@ pub(super) fn follow_primary(context: Subject<'_>) -> Outcome {
     let request = rpc::snapshot_state(&context.resource.name);
     let theirs = wait::within(Timeout::Peer, || context.ask_peer(request))?;
     let _lock = records::lock();
+    // The lock is read again, since another rollback may have begun while the peer was asked.
     if theirs.replacement.is_none() && theirs.is_in_sync && replacement(context) == Some(own) {
         tasks::complete(context.daemon, context.shards, &context.resource.name)?;
     }

@@ -1,15 +1,19 @@
-//! Named snapshots of a resource, and the replacement of its content (docs/dev/design.md#named-snapshots).
+//! Named snapshots of a resource, and the replacement of its content by a rollback or restore
+//! (docs/dev/design.md#named-snapshots).
+//!
+//! Each operation is a sequence of [`SnapshotStep`]s, which `twinadm` or the peer's daemon sends. This file checks and
+//! dispatches them, and defines [`Subject`], the context that all steps share.
 //!
 //! | file | job |
 //! |---|---|
 //! | `create.rs` | the Primary's sequence: freeze, suspend, take, resume, thaw, commit |
 //! | `freeze.rs` | freezes the guest's filesystems, and makes sure that they are thawed |
-//! | `local.rs` | this host's copies; its `twinadm` runs LVM |
+//! | `local.rs` | this host's snapshots; a `twinadm` child process runs LVM for them |
 //! | `records.rs` | the files in the state directory |
 //! | `content.rs` | extents and digests of this host's replica and snapshots |
-//! | `omissions.rs` | the guest's storage outside the resource |
+//! | `omissions.rs` | finds the guest's storage that is outside the resource, and so in no snapshot |
 //! | `generations.rs` | tells a volume from earlier ones with its number |
-//! | `reserve.rs` | gives the resource to one process |
+//! | `reserve.rs` | gives one process exclusive access to the resource |
 //! | `replace.rs` | the daemon's steps of a rollback or restore |
 //! | `lock.rs` | keeps clients off a half-written resource |
 //!
@@ -65,7 +69,7 @@ pub(crate) struct Subject<'a> {
     pub(crate) resource: &'a ResourceConfig,
 }
 
-/// Carries out a step on this node.
+/// Carries out a step on this node. `asker` identifies the requesting process, and `answers` sends it progress lines.
 pub(crate) fn snapshot(
     context: Subject<'_>,
     step: SnapshotStep,
@@ -105,7 +109,8 @@ pub(crate) fn snapshot(
     }
 }
 
-/// Checks the reservation, and the names that become parts of paths.
+/// Refuses the steps of a rollback or restore unless they come from the writer. Also validates the names that become
+/// parts of paths.
 fn check(context: Subject<'_>, step: &SnapshotStep, asker: Asker) -> Result<(), ErrorReport> {
     use SnapshotStep as Step;
     let is_writer = asker.pid.is_some() && context.read(|known| known.writer) == asker.pid;
@@ -155,12 +160,13 @@ impl<'a> Subject<'a> {
         self.snapshots.note_records_changed(self.resource.id());
     }
 
-    /// The resource's guest, if it is one of libvirt.
+    /// The configuration of the resource's guest, if libvirt manages that guest.
     fn domain(self) -> Option<&'a GuestConfig> {
         crate::readiness::libvirt_guest(self.resource)
     }
 
-    /// The handle for the state of the resource's libvirt guest, whether or not that state is replicated.
+    /// The handle for the definition, UEFI variables and TPM state of the resource's libvirt guest, whether or not they
+    /// are replicated.
     fn guest_state(self) -> Option<Transfer<'a>> {
         Some(Transfer {
             daemon: self.daemon,
@@ -170,9 +176,10 @@ impl<'a> Subject<'a> {
         })
     }
 
-    /// Refuses if an external snapshot of libvirt lies on top of the volume. The volume then lacks the newest data, and
-    /// other content would not fit that file.
+    /// Refuses if an external snapshot of libvirt has put an overlay file on top of the volume. The volume then lacks
+    /// the newest data, and replacing its content would corrupt the overlay.
     fn check_no_overlay(self, what: String) -> Result<(), ErrorReport> {
+        // `guest_shown` is the guest's last published status, and its `astray` describes the overlay.
         let shown = self
             .local()
             .guest_shown()
@@ -246,6 +253,7 @@ impl<'a> Subject<'a> {
 /// know.
 fn up_to_date(engine: &Snapshot) -> [bool; 2] {
     use ReplicationState as State;
+    // These are DRBD's states of a resync target. `VerifyS`, below, is the source of an online verify.
     let is_target = matches!(
         engine.replication,
         State::WFBitMapT | State::SyncTarget | State::PausedSyncT

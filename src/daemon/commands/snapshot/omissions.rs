@@ -1,8 +1,8 @@
 //! Finds a guest's *omissions*: the disks, devices and directories that it writes to outside its resource, which a
 //! snapshot or backup therefore lacks.
 //!
-//! libvirt is asked each time. The findings of `status` are seconds old: they miss a disk that was just plugged in, and
-//! name one that has just become a volume.
+//! This file asks libvirt each time, instead of using the daemon's periodic checks. Their findings are seconds old:
+//! they would miss a disk that was just plugged in, and name one that has just become a volume.
 
 use std::collections::BTreeSet;
 use std::slice::from_ref;
@@ -17,6 +17,7 @@ use twinblk_policy::guests::definition::needs::{Footprint, StoreKind};
 use twinblk_policy::guests::definition::{Inventory, Source, XmlError};
 use twinblk_policy::readiness::guest::{GuestFinding, assess};
 
+/// The omissions of the resource's libvirt guest; empty if it has no such guest.
 pub(super) fn find(context: Subject<'_>) -> Result<Vec<OmittedStorage>, ErrorReport> {
     let (daemon, resource) = (context.daemon, context.resource);
     let Some(guest) = context.domain() else {
@@ -24,7 +25,8 @@ pub(super) fn find(context: Subject<'_>) -> Result<Vec<OmittedStorage>, ErrorRep
     };
     let found = find_here(context, &guest.domain);
     let mut found = found.map_err(|fault| libvirt_failed(daemon, &fault))?;
-    // With `forward`, the guest may run on the peer, whose libvirt then knows its disks.
+    // With `forward`, the guest may run on the Secondary and send its I/O here. Only the peer's libvirt then knows its
+    // present disks.
     let runs_here = context.local().has_guest();
     if resource.forward && !runs_here && context.local().is_primary() && context.is_connected() {
         found.extend(context.query_peer(ContentQuery::Omissions)?.omissions);
@@ -32,6 +34,7 @@ pub(super) fn find(context: Subject<'_>) -> Result<Vec<OmittedStorage>, ErrorRep
     Ok(Vec::from_iter(found))
 }
 
+/// The omissions according to this host's libvirt, in the running guest and in the definition for its next start.
 fn find_here(context: Subject<'_>, domain: &str) -> Result<BTreeSet<OmittedStorage>, Fault> {
     let daemon = context.daemon;
     let libvirt = daemon.libvirt().patient();
@@ -46,7 +49,8 @@ fn find_here(context: Subject<'_>, domain: &str) -> Result<BTreeSet<OmittedStora
             .any(|store| store.kind == StoreKind::Directory);
     }
     if has_directory {
-        // A directory of a file server is no data of the guest, and only the host can tell.
+        // A shared directory is no omission if it is mounted from a file server. The XML does not show that, so survey
+        // the host's mounts, and take only the directories that are found to be unreplicated.
         let mut check = HostCheck::patient(daemon);
         let guest = check.guests(&[domain])?.pop().flatten();
         let guest = guest.ok_or(Fault::NoDomain)?;
@@ -67,6 +71,8 @@ fn find_here(context: Subject<'_>, domain: &str) -> Result<BTreeSet<OmittedStora
 fn outside(definition: &str, resource: &str) -> Result<Vec<OmittedStorage>, XmlError> {
     let disks = Inventory::of(definition)?.disks.into_iter();
     let disks = disks.filter_map(|disk| {
+        // twinblk's exports are called `RESOURCE` or `RESOURCE/VOLUME`. `return None` skips such a disk, while a
+        // `place` of `None` is an omission whose location is unknown.
         let place = match disk.source {
             // The socket of a resource exports volume 0 under the empty name, too.
             Some(Source::Export { name, socket }) if name.is_empty() => match socket {
@@ -83,6 +89,7 @@ fn outside(definition: &str, resource: &str) -> Result<Vec<OmittedStorage>, XmlE
         let target = disk.target;
         Some(OmittedStorage { target, place })
     });
+    // The inventory lacks LUNs, persistent memory and drives on QEMU's command line, which the footprint has.
     let devices = Footprint::of(definition)?
         .stores
         .into_iter()

@@ -1,11 +1,11 @@
-//! What this node records about the snapshots of one resource, in `snapshots/RES/` of the state directory. Only root can
-//! read it, since a guest's state has secrets.
+//! Reads and writes this node's records of the snapshots of one resource, in `snapshots/RES/` of the state directory.
+//! Only root can read them, since a guest's state (its definition, UEFI variables and TPM state) has secrets.
 //!
 //! | file | content |
 //! |---|---|
 //! | `NAME.snapshot` | a [`SnapshotInfo`] |
 //! | `NAME.guest` | the guest's state in that snapshot |
-//! | `generations` | the [`Generations`] of its volumes, once one was removed |
+//! | `generations` | the [`Generations`]: when each volume number was last removed |
 
 use std::path::{Path, PathBuf};
 use std::sync::MutexGuard;
@@ -27,7 +27,7 @@ const GENERATIONS: &str = "generations";
 /// The file in which version 0.2.0 records an unfinished rollback or restore. It is only read and removed.
 const REPLACEMENT: &str = "replacement";
 
-/// Held while a record is read in order to change it. Nobody waits for another process or node meanwhile.
+/// The lock for any read-modify-write of a record. It must not be held while waiting for another process or node.
 pub(super) fn lock() -> MutexGuard<'static, ()> {
     static LOCK: Guarded<()> = Guarded::new(());
     LOCK.lock()
@@ -79,7 +79,8 @@ impl Records {
             .map_or(0, |it| snapshot_order(it).0))
     }
 
-    /// A damaged record reads as an invalid snapshot without volumes, so that it affects no other.
+    /// The record of the snapshot `name`, if there is one. A damaged record reads as an invalid snapshot without
+    /// volumes, so that it does not prevent listing the others.
     pub(super) fn snapshot(&self, name: &str) -> Result<Option<SnapshotInfo>, ErrorReport> {
         let file = self.file(&format!("{name}.snapshot"));
         let damaged = || SnapshotInfo {
@@ -154,7 +155,7 @@ impl Records {
         file.read().map_err(failed(&file.path()))
     }
 
-    /// Replaces or removes a file, durably.
+    /// Durably replaces a file, or removes it if `value` is `None`.
     fn write<T: Serialize + DeserializeOwned>(
         &self,
         name: &str,

@@ -3,6 +3,9 @@
 //! A `twinadm` process writes the data through NBD. The record of its task (long-running command) locks the resource
 //! against other clients meanwhile. The process calls `begin`, writes, calls `sync` to make the data durable on both
 //! replicas and `restore_guest` for the guest's UEFI variables and TPM state, and unlocks with `end`.
+//!
+//!
+//! `Subject` is the resource with the daemon's handles. A *transfer* copies those files of the guest to the peer.
 
 use std::path::Path;
 
@@ -18,7 +21,8 @@ use crate::tasks;
 use twinblk_net::request::Asker;
 use twinblk_os::state_file;
 
-/// Refuses if the guest's files could not be restored at the end.
+/// Refuses if the snapshot or backup has UEFI variables or TPM state (`has_guest_files`), and the guest's present files
+/// cannot even be read. They could then not be restored at the end.
 pub(super) fn check_guest(context: Subject<'_>, has_guest_files: bool) -> Result<(), ErrorReport> {
     let Some(guest) = context.guest_state().filter(|_| has_guest_files) else {
         return Ok(());
@@ -32,8 +36,8 @@ pub(super) fn check_guest(context: Subject<'_>, has_guest_files: bool) -> Result
     })
 }
 
-/// Checks that the peer is ready, too. If it is not, the resource is unlocked again, unless the task `resumes` an
-/// interrupted one: the resource is half written then, so the task has to go on.
+/// Checks that a connected peer is ready, too. If it is not, the resource is unlocked again, unless the task `resumes`
+/// an interrupted one: the resource is half written then, so the task has to go on.
 pub(super) fn begin(context: Subject<'_>, resumes: bool, asker: Asker) -> Outcome {
     if !is_replacing(context, asker) {
         let why = "the process has no task that replaces its content";
@@ -45,6 +49,7 @@ pub(super) fn begin(context: Subject<'_>, resumes: bool, asker: Asker) -> Outcom
     }
 }
 
+/// Checks that no guest or client uses the resource on the peer, and that the peer can receive the guest's files.
 fn prepare_peer(context: Subject<'_>) -> Outcome {
     context.query_peer(ContentQuery::CheckUnused)?;
     // A peer that cannot take the guest's state would keep the wrong one.
@@ -63,7 +68,8 @@ pub(super) fn sync(context: Subject<'_>) -> Outcome {
     resume_io(local, claims, shards, None, Asker::DAEMON)
 }
 
-/// Restores the guest's UEFI variables and TPM state from `file`, a `GuestStateReport` in JSON.
+/// Restores the guest's UEFI variables and TPM state from `file`, a `GuestStateReport` in JSON. `None` means that none
+/// were saved.
 pub(super) fn restore_guest(context: Subject<'_>, file: Option<&str>) -> Outcome {
     let Some((guest, transfer)) = context.domain().zip(context.guest_state()) else {
         return step_done();
@@ -84,12 +90,14 @@ pub(super) fn restore_guest(context: Subject<'_>, file: Option<&str>) -> Outcome
     let local = transfer.local();
     let restored = local.restore(context.daemon, saved, guest.replicate_state);
     let left_out = restored.map_err(|error| failed(error.to_string()))?;
-    // The peer's libvirt must not keep the guest down. A monitor repeats the transfer, and reports a failure.
+    // Ignore a failure: a fault of the peer's libvirt must not keep the guest down. A monitor repeats the transfer, and
+    // reports it.
     send_guest_state(context).ok();
     left_out.map_or_else(step_done, |left_out| done(false, left_out.to_string()))
 }
 
-/// A peer that is not in sync cannot take over, and gets the state when it returns.
+/// Sends the guest's files to the peer. A peer that is not in sync is skipped: it cannot take over, and gets them when
+/// it returns.
 fn send_guest_state(context: Subject<'_>) -> Outcome {
     let transfer = Transfer::of(context.daemon, context.peers, context.resource);
     let transfer = transfer.filter(|_| context.is_in_sync());

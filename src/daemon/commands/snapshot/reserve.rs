@@ -22,11 +22,13 @@ use twinblk_net::request::{Answers, Asker};
 use twinblk_os::process_activity::MainThread;
 use twinblk_policy::guests::Stop;
 
-/// Reserves the resource for the asking process, until that closes its connection or is killed.
+/// Reserves the resource for the asking process, and blocks until that process closes its connection or is killed. A
+/// progress message tells the process that it has the reservation.
 pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answers) -> Outcome {
     let local = context.local();
     let (board, id, name) = (&context.daemon.board, local.id(), local.name());
     let is_primary = local.is_primary();
+    // The process must run on the Primary itself, since the shard recognises its NBD connections by its process id.
     if is_primary && asker.relayed_by.is_some() {
         let why = "the command runs on another host than its Primary";
         let next = format!("run the command on {}", context.daemon.name());
@@ -67,6 +69,7 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
         return Err(refusal(context, Code::NotReplaced, "its guest is starting")
             .next("run the command again"));
     }
+    // Keep the guest from being started until `guest` is dropped. `KeptOff` does not stop a guest that runs.
     let guest = request_guest_stop(local, Stop::KeptOff);
     if !guest.is_off_within(Timeout::Commit.get()) {
         let why = "its guest is starting, or the hypervisor does not answer";
@@ -79,7 +82,8 @@ pub(super) fn reserve(context: Subject<'_>, asker: Asker, answers: &mut dyn Answ
     let is_reserved = reserve_shard(context, pid);
     let message = format!("{name} is reserved for process {pid}");
     if is_reserved && answers.send(&Reply::Progress { message }).is_ok() {
-        // A killed process keeps its connections for as long as it waits for a hung file server.
+        // A killed process keeps its connections for as long as it waits for a hung file server, so check for its
+        // death, too.
         let is_killed = || MainThread::of(pid).is_some_and(|it| it.is_dying());
         Wait::new(FOREVER).until(|| answers.is_gone() || is_killed());
         if is_killed() {
@@ -123,7 +127,8 @@ fn reserve_shard(context: Subject<'_>, pid: i32) -> bool {
     }
 }
 
-/// Refuses if the guest runs here, has an overlay file on the volume, or an idle client will reconnect to it.
+/// Refuses if the guest runs here, or writes to an overlay file on top of the volume. Also refuses if there is an
+/// *idle* client: one that has no connection now, but will reconnect with its next request.
 pub(super) fn check_unused(context: Subject<'_>) -> Result<(), ErrorReport> {
     let local = context.local();
     let (id, name, node) = (local.id(), local.name(), local.node_name());

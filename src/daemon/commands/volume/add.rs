@@ -7,6 +7,12 @@
 //! this command runs on both), so that it is waiting. Then the Primary's replication engine zeroes the disks and
 //! extends the view over the volume, as it does for a resize. The engine keeps the replicas consistent; this file
 //! checks that the configurations agree, and that no foreign data is zeroed.
+//!
+//!
+//! "The files" are a node's configuration files, which take effect only through `adjust`. A *segment* is a contiguous
+//! part of the row that belongs to one volume, and a *place* is a volume's position in the row. `layout` is the key
+//! that lists the segments if the volumes are not simply consecutive. The helpers with which `adjust` opens, compares
+//! and hands over the disks of waiting volumes are here, too.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -57,8 +63,8 @@ pub(crate) fn add_volume(
     let board = &daemon.board;
     let label = format!("{name}/{volume}");
     let has = |it: &ResourceConfig| it.volumes.iter().any(|it| it.id == VolumeId(volume));
-    // The files may have other disks or fewer volumes than are in force. Other differences that cannot be applied
-    // do not matter.
+    // Apply the files first, since they may have other disks or fewer volumes than are in force. A failure of `adjust`
+    // matters only if the volume is still unknown afterwards.
     let is_dry_run = replicas.local.is_dry_run;
     let adjusted = adjust(adjuster, Some(name), is_dry_run);
     let mut resource = find_resource(daemon, name)?;
@@ -91,8 +97,8 @@ pub(crate) fn add_volume(
         let report = Code::OrderUnderWay.error(what, why);
         return Err(report.next("run that command again"));
     }
-    // If the daemon was started since, its volumes are those of the files, and were never compared with the
-    // view.
+    // A daemon that has started since the files were edited has taken its volumes from them, without comparing them
+    // with the view. So compare them now.
     check_volume_boundaries(board, resource, resource)?;
     check_mirrored(local, &engine, &what)?;
     // All waiting volumes join together, since there are no gaps between volumes.
@@ -104,14 +110,16 @@ pub(crate) fn add_volume(
         if is_dry_run {
             return plan();
         }
-        // An earlier order is under way, with disks half zeroed: wait for its end. A waiting volume grows only
-        // by joining.
+        // An earlier command is under way, with disks half zeroed, so wait for its end. It must be adding this volume,
+        // since a waiting volume cannot be resized.
         before - 1
     } else {
+        // `false` is returned only in a dry run, which has not opened the disks and can check nothing further.
         if !check_both_nodes_ready(replicas, &growing, force.then_some(volume))? {
             return plan();
         }
         let listed = growing.volume.size.map(|it| it.0);
+        // The volume's present size is 0.
         let TargetSize::Larger(wanted) = replicas.checked_target_size(&growing, listed, 0)? else {
             return done(false, format!("{label} already belongs to {name}"));
         };
@@ -157,7 +165,8 @@ pub(crate) fn open_added_disks(
         .collect()
 }
 
-/// `old` with the volumes of `new`, if they differ in a way that a running resource may take.
+/// The running configuration `old` with the volumes of `new`. `None` unless a running resource can take that change:
+/// another `layout`, appended volumes, or fewer waiting ones.
 pub(crate) fn with_volumes_of(
     board: &Board,
     old: &ResourceConfig,
@@ -181,8 +190,8 @@ fn without_waiting_volumes(
     (old.row().up_to(total) == fewer.row().up_to(total)).then_some(fewer)
 }
 
-/// What `adjust` does about the volumes that only one of the two configurations has. `None` if they differ in
-/// more than volumes that wait.
+/// What `adjust` reports for the volumes that only one of the two configurations has: they begin to wait, or are
+/// released. `None` if the configurations differ in more than waiting volumes.
 pub(crate) fn effect_on_volumes(
     board: &Board,
     old: &ResourceConfig,
@@ -264,7 +273,8 @@ fn open_volume(
     })
 }
 
-/// Informs the event loop of the volumes, and gives it the disks of further ones.
+/// Informs the shard, the event loop thread that runs the resource's engine, of the volumes, and gives it the disks of
+/// new ones.
 pub(crate) fn send_volumes_to_shard(
     shards: &Shards,
     new: &ResourceConfig,
@@ -355,6 +365,7 @@ fn check_both_nodes_ready(
     }
 }
 
+/// Refuses unless both nodes report the same checksum of the row.
 pub(super) fn check_same_volumes(
     daemon: &Daemon,
     growing: &GrowingVolume<'_>,
@@ -373,8 +384,8 @@ pub(super) fn check_same_volumes(
     Ok(())
 }
 
-/// Names all disks that are not empty, since the operator has to check each. `forced`: the volume whose disks were
-/// given up already.
+/// The refusal that names all disks that are not empty, since the operator has to check each. `forced` is the volume
+/// whose disks `--force` has released already.
 fn not_empty(
     daemon: &Daemon,
     growing: &GrowingVolume<'_>,
@@ -432,7 +443,7 @@ fn not_empty(
 /// The disks of waiting volumes that are not empty.
 ///
 /// # Errors
-/// If one of them belongs to something else: `--force` only overwrites what nobody needs.
+/// If one of them belongs to a guest, a loop device or another resource. Not even `--force` overwrites such a disk.
 pub(crate) fn occupied(local: Local<'_>) -> Result<Vec<String>, ErrorReport> {
     let daemon = local.daemon;
     let size = local.snapshot().and_then(|it| it.size_blocks);

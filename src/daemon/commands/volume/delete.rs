@@ -12,6 +12,7 @@
 //!
 //! A view is *held* if an operator has demoted the Primary, so that no node serves. The engine is the resource's
 //! replication state machine, and `Snapshot` a copy of its status.
+//! The *shard* is the event loop thread that runs the engine and accepts NBD clients.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ use twinblk_net::request::Answers;
 use twinblk_policy::guests::definition::{Source, names_export, sources};
 use twinblk_quorum::controller::Command;
 
-/// The volume that an order removes from its resource.
+/// The volume that the command removes from its resource.
 struct VolumeRemoval<'a> {
     resource: &'a ResourceConfig,
     volume: u16,
@@ -56,9 +57,9 @@ struct VolumeRemoval<'a> {
 /// How the view comes to lack a volume.
 #[derive(Clone, Copy)]
 enum RemovalMethod {
-    /// It ends at this block, where the volume begins.
+    /// The view shrinks to this size, which is where the volume begins.
     Shorter(BlockCount),
-    /// It grows by the tombstone at this block.
+    /// The view grows over the volume's tombstone, which lies at this block.
     Tombstone(BlockIndex),
 }
 
@@ -96,8 +97,9 @@ pub(crate) fn delete_volume(
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let claim = Claim::take(daemon, claims, resource, timeout)?;
     check_attached(local)?;
-    // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
-    // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
+    // Read the view before the nodes are asked which guests have the volume. If a node begins to serve meanwhile, there
+    // is a newer view, and the command fails. The shard itself notices a client that connects to this Primary
+    // meanwhile.
     let view = view_known(local)?;
     let is_in_resource = removal.is_in_resource(Some(view.size_blocks));
     if is_in_resource {
@@ -130,6 +132,7 @@ pub(crate) fn delete_volume(
             }
         }
     }
+    // Record the removal, so that older snapshots are not taken for copies of a later volume with this number.
     generations::note_removal(snapshots, volume)?;
     let was_named = await_records(replicas, &removal)?;
     // Release the lock against `up` and `down`, since `adjust` takes it itself.
@@ -142,6 +145,7 @@ pub(crate) fn delete_volume(
         let message = format!("{label} is gone: both nodes have released its disks");
         return done(true, message);
     }
+    // On the first run the files still define the volume, so a failure of `adjust` matters only on a later run.
     if !is_in_resource {
         adjusted?;
     }
@@ -156,7 +160,8 @@ pub(crate) fn delete_volume(
     )
 }
 
-/// The growth by the volume's tombstone, once both nodes have made room for it in their metadata.
+/// Has both nodes make room for the volume's tombstone in their metadata, and returns the request that grows the row
+/// over it.
 fn tombstone_request(
     replicas: Replicas<'_>,
     removal: &VolumeRemoval<'_>,
@@ -257,7 +262,8 @@ fn view_known(local: Local<'_>) -> Result<View, ErrorReport> {
 
 // --- Before it leaves --------------------------------------------------------------------
 
-/// Refuses unless this node serves the resource or none may, both replicas are up to date, and no known guest has the volume.
+/// Refuses unless this node serves the resource or the view is held, both replicas are up to date, and no known guest
+/// has the volume.
 fn check_may_leave(
     replicas: Replicas<'_>,
     removal: &VolumeRemoval<'_>,
@@ -341,7 +347,7 @@ fn uses(
     Ok([volume_use(daemon, name, volume, with_users)?, there])
 }
 
-/// What this node knows about the volume; `with_users`: also which guests have it, which takes longer.
+/// What this node knows about the volume. `with_users` also lists the guests that have it, which takes longer.
 ///
 /// # Errors
 /// If its replica is not attached, or with `with_users` if its files lack the volume.
@@ -358,8 +364,8 @@ pub(crate) fn volume_use(
         check_in_files(daemon, name, volume)?;
     }
     let index = resource.row().index_of(VolumeId(volume));
-    // The engine hears of a view later than the voter store. Until then the peer must not forget the volume either:
-    // the two nodes would refuse each other.
+    // Report the larger of the sizes in the voter store and in the engine, which hears of a view later. If the peer
+    // dropped the volume before this engine has, the two nodes would refuse each other.
     let in_force = engine.size_blocks.unwrap_or(0);
     let recorded_blocks = daemon.board.marks(resource.id()).known.blocks;
     let recorded_blocks = recorded_blocks.map(|blocks| blocks.max(in_force));
@@ -393,8 +399,8 @@ fn check_in_files(daemon: &Daemon, name: &str, volume: u16) -> Result<(), ErrorR
         )))
 }
 
-/// Guests of this host that have the volume with this disk, or get it when they are started. Connections alone
-/// would not show them: a guest reconnects only with its next request.
+/// Describes the guests and clients on this host that use the volume `index`, or will when they are started.
+/// Connections alone would not show them all, since a guest reconnects only with its next request.
 fn users_of(local: Local<'_>, index: DiskIndex) -> Vec<String> {
     let resource = local.resource;
     let name = local.name();
@@ -407,7 +413,8 @@ fn users_of(local: Local<'_>, index: DiskIndex) -> Vec<String> {
     let (libvirt, kinds) = (local.daemon.libvirt(), [Xml::Next, Xml::Live, Xml::Saved]);
     let defined = match libvirt_domain(resource) {
         Some(_) => reported(&libvirt, &kinds),
-        // The host may run no libvirt.
+        // The resource has no libvirt guest, so the host may run no libvirt. `definitions` then reads libvirt's files,
+        // while `reported` would fail.
         None => definitions(&libvirt, &kinds),
     };
     let guests = guests_with(defined, &export);
@@ -419,7 +426,7 @@ fn users_of(local: Local<'_>, index: DiskIndex) -> Vec<String> {
     processes.chain(guests).chain(clients).collect()
 }
 
-/// Why the guests of this host keep `export` from being removed.
+/// One reason for each libvirt definition that uses `export`. A failure of libvirt is a reason, too.
 fn guests_with(defined: Result<Vec<Defined>, LibvirtError>, export: &str) -> Vec<String> {
     let describe = |Defined { domain, kind, xml }| {
         let how = match kind {
@@ -552,8 +559,8 @@ fn nodes_defining<'a>(daemon: &'a Daemon, [here, there]: &[VolumeUse; 2]) -> Vec
     defining.map(|(_, node)| node).collect()
 }
 
-/// The node that can serve the resource after `view`, so that the other one gets what it lacks. It is not the last
-/// Primary if that one's guests used the peer's disk.
+/// The node whose replica is in sync in `view`, and which can therefore be the source of a resync. It is not the last
+/// Primary if that node's disk had failed.
 fn source_of(view: &View) -> NodeId {
     match view.in_sync.contains(view.primary) {
         true => view.primary,

@@ -65,7 +65,8 @@ pub(crate) fn map(
     done(!created.is_empty(), lines.join("; "))
 }
 
-/// Refuses as the driver and the data path would, without claiming the volume.
+/// For a dry run: refuses for the same reasons as the kernel's driver and the NBD server would, without claiming the
+/// volume.
 fn check_mappable(local: Local<'_>, volume: VolumeId) -> Result<(), MapError> {
     check_no_service(local.daemon, local.name(), volume)?;
     check_driver()?;
@@ -117,6 +118,7 @@ pub(crate) fn unmap(
     }
 }
 
+/// Refuses a volume that a managed service of the resource maps itself.
 fn check_no_service(daemon: &Daemon, name: &str, volume: VolumeId) -> Result<(), MapError> {
     match service::has_volume(daemon.run_dir(), name, volume) {
         true => Err(MapError::Service),
@@ -124,10 +126,10 @@ fn check_no_service(daemon: &Daemon, name: &str, volume: VolumeId) -> Result<(),
     }
 }
 
-/// Refuses an order that would take the resource from under a mapped device.
+/// Refuses a command that would demote or move the resource while one of its volumes is mapped on this host.
 pub(crate) fn check_not_mapped(local: Local<'_>) -> Result<(), ErrorReport> {
     let claimed = local.daemon.read(|board| {
-        // The order stops a service, which unmaps its own volumes.
+        // The command stops a running service, which then unmaps its own volumes, so those do not count.
         let service = service_of(local.resource).filter(|_| has_guest(board, local.id()));
         let mounts = service.map_or(&[][..], |it| &it.mounts);
         let claims = board.shard_state(local.id())?.device_claims.iter();
@@ -164,6 +166,7 @@ fn check_none_forwarded(
         let next = format!("bring {peer} back, or set forward = false once nothing there uses it");
         return Err(Code::VolumeTaken.error(what, why).next(next));
     };
+    // An idle client has had the volume open, and will reconnect with its next request.
     let mut resources = status.resources.iter();
     match resources.find_map(|resource| resource.idle_clients.first()) {
         Some(client) => {

@@ -27,7 +27,8 @@ use twinblk_net::request::Answers;
 use twinblk_policy::guests::Fault;
 use twinblk_policy::guests::condition::{Action, Condition};
 
-/// Does nothing unless the resource's guest runs here and sees less of the volume. A vhost-user disk follows by itself.
+/// Makes the guest see the volume's new size. Does nothing unless the resource's guest runs here and sees a smaller
+/// size. A vhost-user disk follows by itself.
 pub(crate) fn refresh_guest(
     local: Local<'_>,
     shards: &Shards,
@@ -35,8 +36,10 @@ pub(crate) fn refresh_guest(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let (name, row) = (local.name(), local.resource.row());
+    // Refresh the guest's state, and wait until it is fit for a resize: a shutdown in progress must end first.
     probe(local, &mut Progress::new(answers));
     settle(local, Action::Resize, &mut Progress::new(answers))?;
+    // The id of the guest's process, from its last published status (`shown`).
     let process = || {
         local.read(|known| {
             let guest = &known.guest;
@@ -47,12 +50,14 @@ pub(crate) fn refresh_guest(
     let pid = process();
     // The block device of a service follows by itself.
     let guest = local.guest().filter(|guest| guest.service.is_none());
+    // `place` is the volume's position in the row, the one address space of all volumes of the resource.
     let (Some(guest), Some(pid), Some(place)) = (guest, pid, row.place(VolumeId(volume))) else {
         return done(false, format!("no guest with {name}/{volume} runs here"));
     };
     let total = BlockCount(snapshot_of(local)?.size_blocks.unwrap_or(0));
     let size = row.size_of(place, total).bytes().0;
     let mut exports = vec![format!("{name}/{volume}")];
+    // The first volume is also exported under the resource's name.
     exports.extend((place == 0).then(|| name.to_owned()));
     let domain = &guest.domain;
     let failed = |fault: Fault| {
@@ -64,6 +69,7 @@ pub(crate) fn refresh_guest(
     let qemu = Control::of(guest, &local.daemon.libvirt());
     // A guest that shuts down by itself meanwhile has the new size at its next start.
     let has_ended = || process() != Some(pid);
+    // The QEMU block nodes that present this volume to the guest with its old size.
     let nodes = smaller_nodes(&qemu, &exports, size).map_err(failed)?;
     if nodes.is_empty() {
         return done(
@@ -71,7 +77,8 @@ pub(crate) fn refresh_guest(
             format!("{domain} has no smaller raw NBD disk on {name}/{volume}"),
         );
     }
-    // A pause that an operator has made stays.
+    // Only a running guest is paused and resumed, so that an operator's pause stays. `owe` records the pending resume,
+    // and `settle` deletes that record.
     let resume = Undo::new(UndoAction::Resume, &pid.to_string());
     let pending_resume = match qemu.is_executing().map_err(failed)? {
         true => Some(owe(local.daemon, name, resume)?),
@@ -87,6 +94,7 @@ pub(crate) fn refresh_guest(
     }
     let show_size = || {
         paused?;
+        // The shard, the event loop thread that serves the volume, closes the connections of the guest's process.
         shards.send(ShardCommand::Reconnect {
             resource: local.id(),
             place,

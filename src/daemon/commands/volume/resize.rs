@@ -5,6 +5,10 @@
 //! `Grow` to the replication engine on its event loop thread (shard), and reports progress. The engines zero the new
 //! space, and the voters then commit the new size; they alone keep the replicas consistent. `Snapshot` is a copy of the
 //! engine's status.
+//!
+//!
+//! A *segment* is a contiguous part of the row that belongs to one volume. It is *waiting* while it is configured, but
+//! lies beyond the committed size. "The files" are a node's configuration files.
 
 use std::path::Path;
 use std::sync::mpsc::sync_channel;
@@ -36,7 +40,7 @@ use twinblk_net::request::{Answers, Asker};
 /// How often the client gets a progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The volume that can grow: that of the last segment of its resource.
+/// The volume that owns the last segment of the row, and so can grow.
 pub(crate) struct GrowingVolume<'a> {
     pub(crate) resource: &'a ResourceConfig,
     pub(crate) volume: &'a VolumeConfig,
@@ -85,6 +89,7 @@ pub(crate) fn growing(
         let what = format!("{name}/{wanted} stays as large as it is");
         return Err(not_last_error(what, &wanted.to_string()));
     }
+    // Internal metadata lie directly behind volume 0 on its disk, so that volume has no room to grow.
     if resource.has_internal_meta() && wanted == 0 {
         let what = format!("{name} stays as large as it is");
         let why = "its metadata is internal, and lies behind it";
@@ -168,6 +173,7 @@ impl Replicas<'_> {
                 "enlarge the volume to {size}, and zero the new part on both nodes"
             ));
         }
+        // `await_growth` waits for a number above `since`, so one less than the running growth's selects that growth.
         let since = if running.is_some() {
             before - 1
         } else {
@@ -179,7 +185,7 @@ impl Replicas<'_> {
         let report = await_growth(&self.local.daemon.board, &growing, since, timeout, answers)?;
         let to = growing.own_bytes(report.to_blocks);
         if to != wanted {
-            // Of two orders at the same time the engine takes one.
+            // If two commands arrive at the same time, the engine carries out only one.
             let why = format!("another command enlarged it to {}", size_text(to));
             let what = format!(
                 "the command to enlarge it to {} was not carried out",
@@ -318,8 +324,8 @@ pub(crate) fn engine_silent(resource: &ResourceConfig) -> ErrorReport {
 
 // --- Room --------------------------------------------------------------------------------
 
-/// Reports how much room the disks here have. With `allows_overwrite` they may be overwritten instead: the asking node
-/// becomes the first Primary, and an operator has agreed.
+/// Answers the peer's request for the room on this node's disks. With `allows_overwrite` the request has another
+/// purpose: the peer is becoming the first Primary, and an operator has agreed that it overwrites these disks.
 pub(crate) fn report_room(
     local: Local<'_>,
     shards: &Shards,
@@ -329,6 +335,7 @@ pub(crate) fn report_room(
     if allows_overwrite {
         return allow_overwrite_by_peer(local, shards);
     }
+    // `Away`: the resource is down on this node.
     if size.is_none() && local.presence() == Presence::Away {
         return report_without_room(local).map(Reply::Room);
     }
@@ -390,7 +397,8 @@ pub(crate) fn room_here(
     })
 }
 
-/// What `room` would say of its metadata for a resource of `blocks`. Nothing is lengthened: a file is taken to grow.
+/// For a dry run: fills in how much metadata a resource of `blocks` would need. Nothing is lengthened, and a metadata
+/// file is assumed to be able to grow.
 fn with_foreseen_meta(local: Local<'_>, mut room: RoomReport, blocks: BlockCount) -> RoomReport {
     let measured = local.snapshot().and_then(|engine| engine.room);
     let needed = measured.map_or(0, |own| {
@@ -403,7 +411,8 @@ fn with_foreseen_meta(local: Local<'_>, mut room: RoomReport, blocks: BlockCount
     room
 }
 
-/// Lengthens a metadata file on this thread: on the shard, guests would wait for it.
+/// Borrows the metadata file from the shard, and lengthens it on this thread, since guests would wait if the shard did.
+/// Returns whether that succeeded.
 fn lengthen_meta(shards: &Shards, resource: &ResourceConfig, len: ByteLen) -> bool {
     let (answer, lent) = sync_channel(1);
     shards.send(ShardCommand::LendMeta {
@@ -545,6 +554,7 @@ pub(crate) fn growth_outcome(
     Err(Code::NotResized.error(unchanged_text(name, current_bytes), why))
 }
 
+/// The headline of a refusal. `now` is the volume's size in bytes, and 0 for a volume that was being added.
 fn unchanged_text(name: &str, now: u64) -> String {
     match now {
         0 => format!("{name} was not added"),
@@ -598,8 +608,8 @@ fn too_short(what: &str, node: &str, path: &str, len: u64, needed: u64) -> Error
         .next("then run the command again")
 }
 
-/// Words that say that all volumes of the resource are affected: they are attached and detached together, whichever
-/// one was named.
+/// A phrase for messages, which says that all volumes of the resource are affected: they are attached and detached
+/// together, whichever one was named. Empty if there is only one.
 pub(crate) fn all_volumes(resource: &ResourceConfig) -> String {
     match resource.volumes.len() {
         1 => String::new(),

@@ -1,10 +1,15 @@
 //! Decides, reads and sets whether a guest's disk has a write cache, in its *definition*, the libvirt domain XML.
 //!
-//! Linux holds a flush behind its writeback, but sends none to a write-through disk. Each write to such a disk has FUA
-//! instead. That is free if neither replica has a volatile cache, since the engine then uses FUA anyway.
+//! A Linux guest queues a flush behind its writeback, which delays commits, but it sends no flushes to a write-through
+//! disk. Each write to such a disk has FUA instead. That costs nothing if neither replica's disk has a volatile cache,
+//! since twinblk's replication engine then writes with FUA anyway.
 //!
-//! Invariant: the mode is a promise of the guest's device, and does not depend on the replicas. If one gets a cache
-//! later, the writes of a write-through guest become slower, and stay durable.
+//! An NBD disk gets its mode from the `cache` attribute of its `<driver>`. libvirt has no such attribute for a
+//! vhost-user disk. So twinblk offers each volume on several sockets, one for each kind of device ([`SocketKind`]), and
+//! the path in the disk's `<source>` selects the mode.
+//!
+//! Invariant: the mode is a promise that the virtual device makes to the guest, and is kept whatever disks the replicas
+//! have. If a replica gets a cache later, the writes of a write-through guest become slower, but stay durable.
 
 use replicator::types::ReplicationProtocol;
 use roxmltree::Node;
@@ -32,6 +37,8 @@ impl CacheMode {
         }
     }
 
+    /// The mode of a `<disk>` element: by its `cache` attribute, or else by its vhost-user socket. The default is
+    /// write-back.
     pub(super) fn of<'a>(disk: Node<'a, 'a>) -> Self {
         match value_in(disk, "driver", "cache") {
             Some("directsync" | "writethrough") => Self::WriteThrough,
@@ -40,8 +47,9 @@ impl CacheMode {
     }
 }
 
-/// The faster mode for a guest's disks, given those of the replicas. `None` if that depends on an unknown one. Under
-/// protocols A and B, a write with FUA would wait for the peer's disk.
+/// The faster mode for a guest's disks, given the modes of both replicas' disks. `None` if that depends on an unknown
+/// one. Write-through pays only under the synchronous protocol C: under A and B, a write with FUA would wait for the
+/// peer's disk, while an ordinary write does not.
 pub fn suitable_cache(
     protocol: ReplicationProtocol,
     replicas: [Option<CacheMode>; 2],
@@ -49,6 +57,7 @@ pub fn suitable_cache(
     if protocol != ReplicationProtocol::C || replicas.contains(&Some(CacheMode::WriteBack)) {
         return Some(CacheMode::WriteBack);
     }
+    // Neither replica is write-back, so this is write-through if both are known.
     replicas[0].and(replicas[1])
 }
 
@@ -57,8 +66,8 @@ pub fn cache_of(domain: &str, target: &str) -> Option<CacheMode> {
     read(domain, |tree| tree.disk(target).map(CacheMode::of)).ok()?
 }
 
-/// A write-through disk of the running guest `live` that has a cache in the definition `other`. Neither libvirt nor QEMU
-/// refuses a migration to such a definition, after which the guest would still send no flushes.
+/// The name of a write-through disk of the running guest `live` that has a cache in the definition `other`. Neither
+/// libvirt nor QEMU refuses a migration to such a definition, after which the guest would still send no flushes.
 pub fn disk_gaining_cache(live: &str, other: &str) -> Option<String> {
     let find = |tree: &Tree<'_>| {
         let disks = tree.elements("disk");
@@ -70,7 +79,8 @@ pub fn disk_gaining_cache(live: &str, other: &str) -> Option<String> {
     read(live, find).ok()?
 }
 
-/// The domain with this mode for the disk `target`. `None` if the disk has no `<driver>`, or no socket for the mode.
+/// The domain with this mode for the disk `target`, such as `vda`. `None` if an NBD disk has no `<driver>`, or the path
+/// of the vhost-user socket for the mode would be too long.
 pub fn with_cache(domain: &str, target: &str, cache: CacheMode) -> Option<String> {
     edited(domain, |tree| {
         let disk = tree.disk(target)?;

@@ -59,11 +59,11 @@ pub fn connections(domain: &str) -> Result<Vec<Connection>, XmlError> {
 /// How a definition uses twinblk's vhost-user sockets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VhostUse {
-    /// The paths of those that its disks name; empty for a guest on NBD.
+    /// The paths of the sockets that its disks name; empty for a guest on NBD.
     pub sockets: Vec<String>,
-    /// Those to which QEMU does not connect again after a restart of the daemon.
+    /// The sockets to which QEMU does not reconnect after a restart of the daemon.
     without_reconnect: Vec<String>,
-    /// It has such a disk, but [`shares_memory`] does not hold.
+    /// The guest has a vhost-user disk, but does not share its memory with other processes, which vhost-user needs.
     pub lacks_memory: bool,
 }
 
@@ -100,7 +100,7 @@ impl VhostUse {
         !self.without_reconnect.is_empty()
     }
 
-    /// Whether any of these disks is write-through.
+    /// Whether any of these disks is write-through. A volume has one socket for each cache mode, so the path tells.
     pub fn writes_through(&self) -> bool {
         let mut kinds = self.sockets.iter().map(|socket| SocketKind::of(socket));
         kinds.any(|kind| kind.cache == CacheMode::WriteThrough)
@@ -121,6 +121,7 @@ fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {
     let reconnect = |name| value_in(source, "reconnect", name);
     let policy = |name| value_in(disk, "driver", name);
     let writes = policy("error_policy");
+    // Only a vhost-user source has `path`. An NBD source names its socket in `<host>`.
     let kind = match source.has_attribute("path") {
         true => ConnectionKind::VhostUser {
             reconnects: reconnect("enabled") == Some("yes"),
@@ -141,8 +142,9 @@ fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {
     })
 }
 
-/// The `live` definition, with `error_policy='stop'` for each NBD disk that has no policy yet and gets that one from
-/// the definition for its next start. `None` if it has no such disk. `next` is called only if that definition matters.
+/// Anticipates a pending change: returns the `live` definition with `error_policy='stop'` for each NBD disk that has no
+/// policy now, but has that one in the persistent definition. `None` if there is no such disk. `next` fetches the
+/// persistent definition, and is called only if a disk lacks a policy.
 pub fn with_pending_stop(live: &str, next: impl FnOnce() -> Option<String>) -> Option<String> {
     edited(live, |tree| {
         let without_policy = tree.elements("disk").filter_map(|disk| {

@@ -128,7 +128,9 @@ pub fn vhost_user_obstacle(domain: &str, target: &str) -> Option<&'static str> {
     read(domain, find).ok()?
 }
 
-/// The domain, as libvirt prints it, with memory for which [`shares_memory`] holds. Huge pages and locking stay.
+/// Makes the guest's memory shareable with a vhost-user server: shared access, and a memfd unless it uses huge pages.
+/// `domain` must be as libvirt prints it. Huge pages and locking are kept. `None` if the result would not satisfy
+/// [`shares_memory`].
 pub fn with_shared_memory(domain: &str) -> Option<String> {
     edited(domain, |tree| {
         let private = tree

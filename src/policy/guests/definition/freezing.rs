@@ -11,12 +11,14 @@ use super::Source;
 use super::xml::{child, read, target_of};
 use crate::guests::freeze::FreezeObstacle;
 
-/// What keeps a guest with this definition from staying frozen without a lease.
+/// The first reason why a guest with this definition must not stay frozen; `None` if there is none. A definition that
+/// cannot be parsed counts as an obstacle.
 pub fn freeze_obstacle(domain: &str) -> Option<FreezeObstacle> {
     read(domain, |tree| tree.all_elements().find_map(obstacle_of))
         .unwrap_or(Some(FreezeObstacle::Unknown))
 }
 
+/// The obstacle that one element causes. Only direct children of `<devices>` can cause one.
 fn obstacle_of<'a>(device: Node<'a, 'a>) -> Option<FreezeObstacle> {
     use FreezeObstacle::{Device, SharedStorage};
     device
@@ -24,12 +26,16 @@ fn obstacle_of<'a>(device: Node<'a, 'a>) -> Option<FreezeObstacle> {
         .filter(|parent| parent.has_tag_name("devices"))?;
     let kind = device.attribute("type").unwrap_or_default();
     match (device.tag_name().name(), kind) {
+        // Real hardware, or another process, operates these devices, and continues while QEMU is frozen.
         (name @ "hostdev", kind)
         | (name @ "interface", kind @ ("hostdev" | "vdpa" | "vhostuser")) => {
             Some(Device(format!("<{name} type='{kind}'>")))
         }
+        // libvirt's `<lease>` is a lock of sanlock or virtlockd, and unrelated to twinblk's lease.
         ("lease", _) => Some(SharedStorage("<lease>".to_owned())),
         ("disk", kind) if child(device, "readonly").is_none() => {
+            // An export behind a Unix socket is one of twinblk's volumes, of which the other host has its own replica.
+            // Any other network disk, shareable disk or LUN may be the very storage that the other host has to open.
             let is_volume = Source::within(device).is_some_and(|source| source.is_local_export());
             let is_shared = matches!(kind, "network" | "vhostuser")
                 || child(device, "shareable").is_some()

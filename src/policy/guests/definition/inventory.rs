@@ -20,7 +20,7 @@ pub struct Inventory {
     pub uuid: String,
     /// The disks that it can write to, in the order of the definition.
     pub disks: Vec<WritableDisk>,
-    /// What any host needs to start it, apart from files, which `Footprint` adds.
+    /// What any host needs to start the guest. The files that it needs are not listed here, but by `needs::Footprint`.
     pub requirements: Vec<Need>,
     /// The devices that tie it to its current host.
     pub local_devices: Vec<LocalDevice>,
@@ -33,13 +33,13 @@ pub struct Inventory {
 pub struct WritableDisk {
     /// Its name in the guest.
     pub target: String,
-    /// `None` for a server that does not speak NBD.
+    /// Where its data are; `None` if QEMU itself connects to a server that does not speak NBD.
     pub source: Option<Source>,
     /// It is named by a storage pool.
     pub is_pool_volume: bool,
     /// QEMU encrypts it.
     pub is_encrypted: bool,
-    /// Its requests do not pass through QEMU.
+    /// The disk uses vhost-user, so its requests do not pass through QEMU.
     pub is_vhost_user: bool,
     /// The definition says what an I/O error does.
     pub has_error_policy: bool,

@@ -64,7 +64,7 @@ pub struct Isolation {
     pub has_new_addresses: bool,
     /// Whether its disks are qcow2 overlays, and not plain copies.
     pub has_overlays: bool,
-    /// Output of `virsh capabilities` on its host.
+    /// Output of `virsh capabilities` on the host that is to run the copy.
     pub capabilities: String,
 }
 
@@ -73,7 +73,7 @@ pub struct Isolation {
 pub struct Isolated {
     /// Its definition.
     pub definition: String,
-    /// Target and volume of each disk.
+    /// For each disk: its name in the guest, such as `vda`, and the number of its volume.
     pub disks: Vec<(String, u16)>,
     /// Whether a volume holds an image format or is encrypted, which an overlay would not decode.
     pub has_encoded_disk: bool,
@@ -83,7 +83,7 @@ pub struct Isolated {
     pub omitted: Vec<String>,
     /// The host files that it boots from, except those installed by packages. The guest can read them.
     pub host_files: Vec<String>,
-    /// Whether it has to do without KVM.
+    /// The original uses KVM, but this host has none, so the copy is emulated.
     pub is_emulated: bool,
 }
 
@@ -143,6 +143,7 @@ impl Builder<'_> {
             }
             // A new generation id tells Windows that it runs from a backup.
             "genid" => "<genid/>\n".to_owned(),
+            // The original's CPU model may need KVM, so an emulated copy gets every feature that QEMU can emulate.
             "cpu" if self.result.is_emulated => format!(
                 "<cpu mode='maximum'>{}</cpu>\n",
                 children(node, "topology numa")
@@ -169,6 +170,8 @@ impl Builder<'_> {
                     ),
                     false => node.attribute("template").map(str::to_owned),
                 });
+        // Files under `/usr/share` come with packages. Any other path may expose private data to the copy, and is
+        // reported.
         let is_public = |path: &String| {
             path.is_empty() || (path.starts_with("/usr/share/") && !path.contains(".."))
         };
@@ -257,6 +260,8 @@ impl Builder<'_> {
             {
                 "<graphics type='vnc'><listen type='socket'/></graphics>\n".to_owned()
             }
+            // These are dropped without a report: further displays, SPICE channels, audio backends and the path of
+            // QEMU.
             ("graphics" | "emulator" | "audio", _) | (_, Some("spicevmc")) => return None,
             _ if lists(EMULATED, name) => copy(node, 0),
             _ => return self.omit(node),

@@ -58,7 +58,7 @@ fn meaning<'a>(element: Node<'a, 'a>, boots: &BTreeSet<&str>, depth: usize) -> M
             text += node.text().unwrap_or_default().trim();
         }
     }
-    // The sort is stable.
+    // The sort is stable. So siblings of one name keep their order if it matters, and all others get a canonical one.
     children.sort_by(|one, other| match one.is_ordered && other.is_ordered {
         true => one.name.cmp(&other.name),
         false => one.cmp(other),

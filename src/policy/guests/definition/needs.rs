@@ -209,6 +209,7 @@ impl Footprint {
             vhost: VhostUse::of(domain),
             ..Self::default()
         };
+        // Hyper-V features depend on the host only under KVM.
         let kvm = footprint.needs.iter().find_map(|need| match need {
             Need::Machine(kind) if kind.virt_type.as_deref() == Some("kvm") => Some(kind.clone()),
             _ => None,
@@ -218,6 +219,7 @@ impl Footprint {
         footprint.need(platform.map(|platform| Need::HyperV { platform, features }));
         let memory_bytes = virtual_hardware_of(domain).memory_bytes.unwrap_or(0);
         read(domain, |tree| {
+            // libvirt gives a domain an `id` only while it runs.
             footprint.is_active =
                 child(tree.top, "domain").is_some_and(|root| root.has_attribute("id"));
             // Elements that begin before this offset are descendants of a skipped element.
@@ -268,6 +270,7 @@ impl Footprint {
             return false;
         }
         for (attribute, kind) in rules_of(parent.tag_name().name(), element.tag_name().name()) {
+            // An empty attribute name in a rule stands for the element's text.
             let value = match attribute {
                 "" => Some(element.text().unwrap_or_default().trim()),
                 name => element.attribute(name),
@@ -304,6 +307,7 @@ impl Footprint {
             .is_some_and(|mode| mode == "bind" || mode == "server");
         let device_type = parent.attribute("type");
         match kind {
+            // Firmware from a package has to be installed on each host. Any other file can be copied there.
             Kind::Firmware if value.starts_with("/usr/share/") => existing(),
             Kind::Firmware | Kind::Input => {
                 let format =
@@ -312,6 +316,8 @@ impl Footprint {
             }
             Kind::Existing => existing(),
             Kind::Output => Need::output(value),
+            // An endpoint is the host's end of a character device. If QEMU creates it, only its directory must exist.
+            // If the host allocates it, or QEMU keeps trying to connect, the start needs nothing.
             Kind::Endpoint if is_server || device_type == Some("file") => Need::output(value),
             // QEMU takes PATH.in and PATH.out as well.
             Kind::Endpoint if device_type == Some("pipe") => Need::output(value),
@@ -320,6 +326,7 @@ impl Footprint {
             Kind::Endpoint => existing(),
             Kind::Cpus => id_set(value).map(Need::Cpus),
             Kind::NumaNodes => id_set(value).map(Need::NumaNodes),
+            // A client's `<source>` names a remote address and port, which are no needs of this host.
             Kind::Address | Kind::Port if is(element, "source") && !is_server => None,
             Kind::Address => {
                 let address: IpAddr = value.parse().ok()?;
@@ -387,7 +394,7 @@ impl Footprint {
         }
         let mut chain = core::iter::successors(Some(disk), |image| child(*image, "backingStore"));
         let export = chain.find_map(|image| match Source::within(image)? {
-            // A resource's socket has its name, and the first volume as its default export.
+            // A resource's NBD socket is called `RESOURCE.sock`, and its default export is the first volume.
             Source::Export { name, socket } if name.is_empty() => Some(
                 socket?
                     .rsplit('/')
@@ -417,6 +424,7 @@ impl Footprint {
                 _ => None,
             },
         });
+        // Only a replicated NBD disk has its `<source>` checked further.
         is_export && disk.attribute("type") == Some("network")
     }
 }

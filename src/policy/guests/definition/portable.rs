@@ -9,7 +9,8 @@ use super::xml::child;
 /// The same guest in terms that libvirt 9.0 accepts; `None` if there is nothing to take out.
 pub fn for_older_libvirt(domain: &str) -> Option<String> {
     edited(domain, |tree| {
-        // Part of each q35 chipset, and written out since 9.1. Another action is somebody's choice.
+        // The iTCO watchdog is part of every q35 chipset, and libvirt has listed it since 9.1. An action other than the
+        // default `reset` is the administrator's choice, and is kept.
         let chipset_watchdogs = tree.elements("watchdog").filter(|node| {
             node.attribute("model") == Some("itco")
                 && node
@@ -17,7 +18,8 @@ pub fn for_older_libvirt(domain: &str) -> Option<String> {
                     .is_none_or(|action| action == "reset")
         });
         let mut edits = Vec::from_iter(chipset_watchdogs.map(|node| removal(tree, node)));
-        // Since 9.2, the request for a firmware stands beside the one that was chosen.
+        // Since 9.2, libvirt keeps the request for automatic firmware selection beside the `<loader>` that it has
+        // chosen. Older versions refuse both together, so only the loader is kept.
         if let Some(os) = child(tree.top, "domain").and_then(|domain| child(domain, "os"))
             && let Some(request) = os.attribute_node("firmware")
             && child(os, "loader").is_some_and(|loader| loader.text().is_some())

@@ -4,6 +4,11 @@
 //! replicating that writeback takes most of a second at 1 Gbit/s, before the daemon even sees the flush. So the queue
 //! must hold fewer bytes; `queue_length.rs` says how many. A disk is identified by its `target`, its name in the guest,
 //! and a *volume* is a replicated disk.
+//!
+//!
+//! A short queue takes two attributes of a `<driver>`: the length, and a second one that limits the number of queues or
+//! the size of requests. A vhost-user disk must also use its volume's *short* socket ([`SocketKind`]), on which twinblk
+//! asks the guest for small requests. [`Link`] is the speed and latency of the replication link.
 
 use roxmltree::Node;
 
@@ -24,21 +29,22 @@ const OTHER_SYSTEMS: [&str; 4] = ["bsd", "microsoft.com/win", "solaris", "haiku"
 /// What a definition says about a disk's queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Queue {
-    /// Nothing, so QEMU's default applies.
+    /// The definition sets no length, so QEMU's default applies.
     Unset,
-    /// The values that fit a link, with this length.
+    /// The definition has twinblk's settings for a short queue of this length.
     Short(u16),
-    /// Another length. [`with_queue`] writes QEMU's default, which records that the administrator wants it.
+    /// The definition has a length that twinblk has not chosen. For this variant [`with_queue`] writes QEMU's default
+    /// explicitly, to record that the administrator wants no short queue.
     Custom,
 }
 
 impl Queue {
-    /// [`with_queue`] gives no device less than its shortest queue.
+    /// The shortest queue of any device. [`with_queue`] raises it to the minimum of the device at hand.
     pub const SHORTEST: Self = Self::Short(16);
-    /// The shortest that OpenBSD accepts.
+    /// The shortest queue that OpenBSD accepts.
     const PORTABLE_LEN: u16 = 32;
 
-    /// Whether it is one of those that fit a link.
+    /// Whether twinblk has shortened the queue.
     pub fn is_shortened(self) -> bool {
         matches!(self, Self::Short(_))
     }
@@ -60,8 +66,8 @@ pub enum QueueObstacle {
 }
 
 impl Device {
-    /// The attribute of its `<driver>` that has the length, with QEMU's default; and the one that a short queue sets,
-    /// too.
+    /// Two attributes of the device's `<driver>`: the queue length with QEMU's default value, and the second attribute
+    /// with the value that it has in a short queue.
     fn settings(self) -> [(&'static str, &'static str); 2] {
         match self {
             Self::Virtio => [("queue_size", "256"), ("queues", "1")],
@@ -91,6 +97,8 @@ impl Device {
             (Self::VhostUser, _) if SocketKind::of(socket_of(element)).is_short => {
                 Queue::Short(length.unwrap_or(lengths[0]))
             }
+            // The shortest length counts as twinblk's by itself. A longer one does only together with the second
+            // attribute.
             (Self::Virtio | Self::ScsiController, Some(length))
                 if length == lengths[0] || has_other && lengths.contains(&length) =>
             {
@@ -106,7 +114,8 @@ fn socket_of<'a>(element: Node<'a, 'a>) -> &'a str {
     value_in(element, "source", "path").unwrap_or_default()
 }
 
-/// The path of the socket beside `socket` that has the same cache mode.
+/// The path of the same volume's short or ordinary socket, with the cache mode of `socket`. `None` if that path is too
+/// long for a Unix socket.
 fn socket_for(socket: &str, is_short: bool) -> Option<String> {
     let cache = SocketKind::of(socket).cache;
     SocketKind { is_short, cache }.beside(socket)
@@ -132,11 +141,12 @@ fn system_id<'a>(tree: &Tree<'a>) -> Option<&'a str> {
         .filter(|id| !id.contains("unknown"))
 }
 
-/// The queue that `target` gets on `link`, unless it has a [`queue_obstacle`]; without a link, the shortest that is
-/// safe. `None` if its bus has no such setting.
+/// The queue that suits the disk `target` on `link`, or the shortest safe one if the link is unknown. `None` if the
+/// disk's bus has no such setting. The caller checks [`queue_obstacle`] separately.
 ///
-/// A guest whose operating system is unknown may be OpenBSD, unless one of its disks has [`Queue::SHORTEST`] already. A
-/// fragment of disks without a `<domain>` counts as Linux, since the administrator tries it at once.
+/// A guest whose operating system is unknown may be OpenBSD, and gets a queue that OpenBSD accepts. There are two
+/// exceptions. If one of its disks has [`Queue::SHORTEST`] already, it evidently copes with that. And bare `<disk>`
+/// elements without a `<domain>` are assumed to be for Linux, since the administrator tries them at once.
 pub fn fitting_queue(domain: &str, target: &str, link: Option<Link>) -> Option<Queue> {
     let fit = |tree: &Tree<'_>| {
         let (device, _) = Device::of(tree, target)?;
@@ -171,6 +181,7 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
         let system = |name| value_in(tree.elements("os").next()?, "type", name);
         let is_old = |machine: &str| OLD_MACHINES.split(' ').any(|part| machine.contains(part));
         let is_other = |id: &str| OTHER_SYSTEMS.iter().any(|part| id.contains(part));
+        // Hyper-V features indicate Windows.
         let is_not_linux =
             system_id(tree).is_some_and(is_other) || tree.elements("hyperv").next().is_some();
         // A SCSI controller's limits apply to all of its devices. Find those that are not replicated, and would be
@@ -190,7 +201,8 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
             _ if socket_for(socket_of(element), /* is_short */ true).is_none() => {
                 Some(QueueObstacle::SocketPath)
             }
-            // Linux refuses segments that are smaller than its pages.
+            // The short socket limits the size of segments, and Linux refuses segments that are smaller than its pages.
+            // Only on x86 are the pages known to be small enough.
             Device::VhostUser => (!system("arch")?.contains("86")).then_some(QueueObstacle::Driver),
             Device::Virtio => is_old(system("machine")?).then_some(QueueObstacle::OldMachine),
             Device::ScsiController => is_shared.then_some(QueueObstacle::SharedController),
@@ -199,8 +211,8 @@ pub fn queue_obstacle(domain: &str, target: &str, volumes: &[String]) -> Option<
     read(domain, find).ok()?
 }
 
-/// The domain with this queue for the disk `target`; `None` if its bus has no such setting. Only the length replaces a
-/// value of the administrator.
+/// The domain with this queue for the disk `target`; `None` if its bus has no such setting. The length is always
+/// replaced, but an existing value of the second attribute is kept.
 pub fn with_queue(domain: &str, target: &str, queue: Queue) -> Option<String> {
     // The first pass only makes sure that the device has a `<driver>` element.
     let domain = edited(domain, |tree| {

@@ -1,20 +1,22 @@
 //! Computes how long a guest's disk queue should be on a replication link.
 //!
-//! A commit waits behind the writes in the queue, so it should hold as few bytes as still keep the link busy. A shorter
-//! queue also has smaller requests, which cost more processor time for each byte.
+//! When a guest commits a transaction, its flush waits behind the writes in its disk's queue, and these have to cross
+//! the link to the other host. So the queue should hold as few bytes as still keep the link busy. But a shorter queue
+//! also has smaller requests, which cost more processor time for each byte.
 
 use core::time::Duration;
 
 use super::cache::CacheMode;
 
-/// The time that a write spends in guest, hosts and disks, for which the link needs other data.
+/// The time that a write spends in the guest, the hosts and the disks. The queue must hold enough other data to keep
+/// the link busy meanwhile.
 const HOST_TIME: Duration = Duration::from_millis(2);
 
 /// A replication link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
     pub megabits_per_second: u32,
-    /// Without the time in queues.
+    /// The round-trip time of the idle link.
     pub round_trip: Duration,
 }
 
@@ -27,7 +29,8 @@ pub(super) enum Device {
 }
 
 impl Device {
-    /// The lengths of its short queues. A still shorter one would slow down reads, which do not cross the link.
+    /// The queue lengths to choose from, shortest first. A still shorter queue would slow down reads, which do not
+    /// cross the link.
     pub(super) fn lengths(self) -> &'static [u16] {
         match self {
             Self::Virtio => &[16, 32, 64, 128],
@@ -36,12 +39,14 @@ impl Device {
         }
     }
 
-    /// The bytes of a request of scattered pages, in a short queue of this length.
+    /// The size of the largest request in a short queue of this length, if each of its segments is a single page.
     fn request_bytes(self, length: u16) -> u128 {
         let pages = match self {
-            // Header and status take an entry each.
+            // QEMU allows as many segments as the queue has entries, less one each for the header and the status.
             Self::Virtio => length - 2,
+            // The segment limit that twinblk announces for a short queue (`SHORT_SEGMENT_LIMITS`).
             Self::VhostUser => 17,
+            // A short queue sets `max_sectors` to 1024, which is 512 KiB.
             Self::ScsiController => 128,
         };
         u128::from(pages) * 4096
@@ -50,14 +55,17 @@ impl Device {
 
 /// The length of the shortest queue that fills `link`; `None` if only QEMU's default does.
 pub(super) fn queue_length(device: Device, link: Link, cache: CacheMode) -> Option<u16> {
-    // Linux refills the queue of a disk with a cache only when it is empty, so the link idles for a round trip between
-    // batches. There a long queue also delays commits the most, which is worth more processor time.
+    // Linux refills the queue of a write-back disk only when it is empty, so the link idles for one more round trip
+    // between batches. A long queue also delays commits the most on such a disk, so a higher request rate is accepted
+    // for it.
     let (round_trips, requests_per_second_max) = match cache {
         CacheMode::WriteThrough => (2, 12_500),
         CacheMode::WriteBack => (3, 20_000),
     };
     let bytes_per_second = u128::from(link.megabits_per_second) * 125_000;
     let micros = HOST_TIME.as_micros() + round_trips * link.round_trip.as_micros();
+    // The queue must hold the link's bandwidth-delay product, and its requests must be large enough to fill the link
+    // within the limit on the request rate.
     let fills_link = |length: &u16| {
         let request = device.request_bytes(*length);
         request * u128::from(*length) >= bytes_per_second * micros / 1_000_000

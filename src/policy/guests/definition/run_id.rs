@@ -1,7 +1,8 @@
 //! The identifier of one run of a guest, which twinblk keeps in the `<metadata>` of the running domain.
 //!
-//! libvirt does not tell its hook which file it restores, or when that was saved. But saved memory contains the
-//! definition of the running domain, and with it this identifier. So last week's file can be told from today's.
+//! A guest's saved memory may be restored only if its disks have not been written since. But libvirt does not tell
+//! twinblk's hook which file it restores, or when that was saved. Saved memory does contain the definition of the
+//! running domain, and with it this identifier. So last week's file can be told from today's.
 
 use super::xml::{child, escaped, read};
 

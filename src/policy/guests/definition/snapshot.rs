@@ -6,13 +6,16 @@
 use super::Source;
 use super::xml::{Tree, read};
 
-/// The targets of the volumes that the guest had, and that the snapshot lacks.
+/// The names, such as `vda`, of the guest's volumes that the snapshot lacks.
 pub fn omitted_volumes(snapshot: &str) -> Vec<String> {
     let omitted = |tree: &Tree<'_>| {
+        // The snapshot's XML embeds the guest's definition, whose disks have a `<target>`. A disk whose source is an
+        // export behind a Unix socket is a volume.
         let is_volume = |target: &&str| {
             let source = tree.disk(target).and_then(Source::within);
             source.is_some_and(|source| source.is_local_export())
         };
+        // The snapshot's own list of disks names each one by the attribute `name`.
         let skipped = tree
             .elements("disk")
             .filter(|disk| disk.attribute("snapshot") == Some("no"));

@@ -1,13 +1,16 @@
-//! Names the vhost-user sockets of a volume. Each offers another device.
+//! Names the vhost-user sockets of a *volume*, a replicated disk. twinblk serves each volume on four sockets, and each
+//! offers the guest another kind of virtio-blk device: with or without a write cache, and with ordinary or small
+//! requests. A *short* socket offers small requests, for a guest whose disk queue was shortened to reduce its latency.
 //!
-//! Invariant: a guest's definition alone decides which device it sees, so no restart or migration changes that. QEMU asks
-//! a vhost-user server for its features and request limits before it tells the server anything, and libvirt has no
-//! attribute for them. So the definition chooses them by the socket that it names.
+//! Invariant: a guest's libvirt definition alone decides which device it sees, so no restart or migration changes that.
+//! QEMU asks a vhost-user server for its features and request limits before it tells the server anything, and libvirt
+//! has no attribute for them. So the definition chooses them by the socket that it names.
 
 use super::cache::CacheMode;
 
-/// The number of segments in a request, and the bytes in each, on a short socket. OpenBSD needs 17 segments, and Windows
-/// needs as many for 64 KiB. Running guests have read these values: other ones need another socket.
+/// The number of segments in a request, and the bytes in each, on a short socket. OpenBSD needs 17 segments, and
+/// Windows needs as many for 64 KiB. Running guests have read these values, so changing them would require a new
+/// socket.
 pub const SHORT_SEGMENT_LIMITS: (u32, u32) = (17, 8 << 10);
 
 /// The device behind a socket.
@@ -19,7 +22,8 @@ pub struct SocketKind {
 }
 
 impl SocketKind {
-    /// The sockets of each volume, the usual one last.
+    /// All four kinds. The *usual* one, write-back with ordinary requests, comes last, since its empty suffix matches
+    /// every path.
     pub fn all() -> impl Iterator<Item = Self> {
         let both = |cache| [true, false].map(|is_short| Self { is_short, cache });
         [CacheMode::WriteThrough, CacheMode::WriteBack]
@@ -33,8 +37,9 @@ impl SocketKind {
         named.expect("every path has the usual socket's empty suffix")
     }
 
-    /// Follows the path of the usual socket. A search for that path in a command line thus finds all sockets, as does a
-    /// rule for `*.sock`. No resource has a `+` in its name.
+    /// The text that is appended to the usual socket's whole path, as in `web.sock+short.sock`. A search for the usual
+    /// path in a command line thus finds all sockets, as does a rule for `*.sock`. The suffix is unambiguous, because
+    /// no resource has a `+` in its name.
     pub fn suffix(self) -> &'static str {
         match (self.is_short, self.cache) {
             (false, CacheMode::WriteBack) => "",
@@ -44,7 +49,8 @@ impl SocketKind {
         }
     }
 
-    /// The path of this socket, given any socket of its volume. `None` if that is too long for the kernel.
+    /// The path of the socket of this kind, given any socket of the same volume. `None` if that is too long for the
+    /// kernel.
     pub(super) fn beside(self, socket: &str) -> Option<String> {
         /// The longest path of a Unix socket, in bytes.
         const PATH_MAX: usize = 107;

@@ -114,7 +114,7 @@ pub fn nvram_template(domain: &str) -> Option<String> {
         let os = child(child(tree.top, "domain")?, "os")?;
         match value_in(os, "nvram", "template") {
             Some(path) => Some(path.to_owned()),
-            // Distributions name the two halves of a firmware alike.
+            // Distributions name a firmware's code and variables alike, such as `OVMF_CODE.fd` and `OVMF_VARS.fd`.
             None => {
                 let (before, after) = child(os, "loader")?.text()?.rsplit_once("CODE")?;
                 Some(format!("{before}VARS{after}"))

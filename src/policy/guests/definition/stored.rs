@@ -8,7 +8,8 @@
 use super::edit::{attribute_removals, edited, removal};
 use super::xml::{child, is, read};
 
-/// `file` is a persistent definition, or the status of a running domain. `None` if it is neither.
+/// The domain XML in `file`, which is the content of a persistent definition or of a running domain's status. `None` if
+/// it is neither.
 pub fn as_printed(file: &str, with_secrets: bool) -> Option<String> {
     let range = read(file, |tree| {
         let parent = child(tree.top, "domstatus").unwrap_or(tree.top);
@@ -18,6 +19,7 @@ pub fn as_printed(file: &str, with_secrets: bool) -> Option<String> {
         let mut edits = Vec::new();
         for element in tree.all_elements() {
             let is_private = |node| is(node, "privateData") || !with_secrets && is(node, "cookies");
+            // An ancestor is removed as a whole, and edits must not overlap.
             if element.ancestors().skip(1).any(is_private) {
                 continue;
             }

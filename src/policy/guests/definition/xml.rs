@@ -151,7 +151,7 @@ fn check_size(text: &str) -> Result<(), XmlError> {
         let mut values = values.filter(|value| value.trim_start().starts_with(['\'', '"']));
         values.nth(ATTRIBUTES_MAX).is_some()
     };
-    // No attribute fits into fewer bytes than ` a=''`.
+    // An attribute takes at least five bytes (` a=''`), so a shorter tag cannot have too many.
     let mut tags = text
         .split('<')
         .take(NODES_MAX as usize * 2)

@@ -109,6 +109,8 @@ pub fn is_reason_to_leave(here: &[Seen], peer: &[Seen]) -> bool {
     let both = here
         .iter()
         .filter_map(|mine| Some((mine, entry_of(peer, mine)?)));
+    // The comparison favours staying. This host counts every address that it has not certainly lost, while the peer
+    // counts only those that it has reached for at least `DOUBT`.
     let [mut mine, mut theirs] = [0, 0];
     for (here, there) in both {
         mine += usize::from(!lost(here));

@@ -3,6 +3,7 @@
 //!
 //! - `precondition`: the checks themselves.
 //! - `consent`: the veto of the administrator's `pre-promote` hook.
+//! - `outage`: the delay of a takeover after this node was cut off from all others.
 //! - `why`: the results of the checks, for `twinadm why`.
 //! - `what_if`: the result of a dry run of the checks, assuming that another node dies.
 

@@ -42,8 +42,9 @@ impl Outages {
         self.unanswered_since.get_or_insert(now);
     }
 
-    /// Notes that `from` has answered a beacon or a Prepare, before anything is decided by that answer. `round_trip` is
-    /// the last one to the arbitrator. Returns whether the end of the head start has moved.
+    /// Notes that `from` has answered a beacon or a Prepare (the first message of a vote), before anything is decided
+    /// by that answer. `round_trip` is the last round-trip time to the arbitrator. Returns whether the end of the head
+    /// start has moved.
     pub(crate) fn note_answer(
         &mut self,
         now: Instant,
@@ -52,6 +53,8 @@ impl Outages {
         timing: &Timing,
     ) -> bool {
         let before = self.head_start_until;
+        // Silence counts as an outage once it has lasted for most of `timing.suspicion`, the time after which a silent
+        // peer is suspected dead.
         let timeout = (timing.suspicion * 3 / 4).max(OUTAGE_MIN) + round_trip.min(ROUND_TRIP_MAX);
         let unanswered = self.unanswered_since.take();
         if let Some(began) = unanswered.filter(|since| now.since(*since) >= timeout) {

@@ -9,7 +9,8 @@
 //! own state in its last heartbeat (*beacon*). R10 and the like cite docs/dev/rules.md.
 //!
 //! Invariant: a node proposes to serve only if all preconditions hold. The exceptions are the majority and the
-//! replica's identity, which the consensus round checks itself.
+//! replica's identity, which the consensus round checks itself. Before a takeover, that round also *seals* the old
+//! view: this node never again renews the Primary's lease for it.
 //!
 //! In a claim, `attached` says that the peer has its disk, `eligible` that its metadata allow a promotion, `kept` that
 //! it has lost no acknowledged writes, `blank` that it was never used, and `active` that the peer serves. In this
@@ -36,7 +37,7 @@ pub(crate) struct Situation<'a> {
     pub(crate) up: bool,
     /// A command to stop serving is being carried out, or the process is about to end.
     pub(crate) leaving: bool,
-    /// An operator issues `primary`, or it is asked what would happen then.
+    /// The checks are for an operator's command `primary`, real or hypothetical, and not for an automatic promotion.
     pub(crate) ordered: bool,
     /// An operator issued `up` on this node, the Primary of record.
     pub(crate) ends_hold: bool,
@@ -228,6 +229,7 @@ impl Precondition {
         let claim = s.claim.map(|(_, claim)| claim);
         match self {
             Self::Founded => Check::met(s.ordered, Blocker::NotFounded),
+            // `ended`: a resource of this name was removed, so any data here are left over from it.
             Self::Blank if s.ended => {
                 Check::met(replica.is_new(), Blocker::LeftOver { here: true })
             }
@@ -268,6 +270,8 @@ impl Precondition {
                 Check::met(counts, Blocker::NotInSync { view, returns })
             }
             Self::NotOverruled => s.check_not_overruled(view),
+            // Only a takeover needs a vote of this node, because the seal must be in the voter store that the view
+            // records (R11). Resuming as the Primary of record, or ending a hold, replaces no serving Primary.
             Self::HasVote if view.primary == s.node || view.held => Check::NotAsked,
             Self::HasVote => Check::met(s.has_vote(view), Blocker::NoVote),
             Self::NotHeld => {
@@ -288,12 +292,15 @@ impl Precondition {
         let named = view.replicas[s.node.index()] == Some(replica.replica);
         match self {
             Self::SameReplica => Check::met(named, Blocker::WrongReplica),
+            // The metadata were written for another disk, or the disk was restored, so its content is unknown.
             Self::Whole if replica.other_device => Check::Unmet(Blocker::OtherDevice),
             // Not even by force: the replica holds the data of another resource.
             Self::Whole if replica.stranger => Check::Unmet(Blocker::LeftOver { here: true }),
+            // Another program has written to the disk while it was detached.
             Self::Whole if replica.outside_writes && !s.forced => {
                 Check::Unmet(Blocker::OutsideWrites)
             }
+            // Even force needs data to serve, and this replica has never held any of the resource.
             Self::Whole if s.forced && (replica.blank || replica.failed_new) && !named => {
                 Check::Unmet(Blocker::NoData)
             }
@@ -412,8 +419,9 @@ impl Situation<'_> {
         checks.filter_map(|(_, check)| check.blocker()).collect()
     }
 
-    /// Applies only to a view that was forced without a quorum, so that one vote decides. That vote proves only that
-    /// this node was once the last one left, not that the others have committed nothing since.
+    /// Applies only to a view that was forced without a quorum, in which this node is the only voter. The other two
+    /// voters may have committed newer views since. So the node serves again only on an operator's command, and only
+    /// after both have been silent for the takeover delay.
     fn check_not_overruled(&self, view: &View) -> Check {
         if view.voters.needed() > 1 {
             return Check::NotAsked;
@@ -544,6 +552,8 @@ impl Situation<'_> {
         if !replica.lost_volatile {
             return None;
         }
+        // This replica may have lost its write cache. `Keeper` says why the node waits: the peer has the writes
+        // (`There`), lacks its disk (`Diskless`), or may still report within `kept_wait_end` (`Awaited`).
         let awaited = (self.now < self.kept_wait_end).then_some(Keeper::Awaited);
         // The peer's replica may hold what is missing here: only a forced promotion does without it.
         let diskless = self.peer_may_have_kept.then_some(Keeper::Diskless);

@@ -13,16 +13,16 @@ use crate::controller::output::Blocker;
 /// What would happen to the resource on the node that was asked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The present Primary goes on, and its guests notice nothing.
+    /// The present Primary continues to serve, and its guests notice nothing.
     Unaffected,
-    /// This node goes on serving. Guests wait until the dead peer is removed from the view.
+    /// This node continues to serve. Its guests' I/O stalls until the dead peer is removed from the view.
     GoesOn {
         /// How long they wait, roughly.
         after: Duration,
     },
-    /// This node is Primary, but could not remove the dead peer from the view: its guests wait.
+    /// This node is Primary, but could not remove the dead peer from the view, so its guests' I/O would stay suspended.
     Held {
-        /// Why not.
+        /// The reason why the peer could not be removed.
         blocker: Blocker,
     },
     /// This node is Primary, but its own disk has failed, hangs or is not in sync: without the peer no usable copy is

@@ -74,9 +74,9 @@ pub enum ForceLoss {
     NeverServed,
     /// Unknown: the node's replica is not in sync.
     LeftOut,
-    /// Unknown: the replica here may lack what the view promises, for this reason.
+    /// Unknown: the view lists this replica as in sync, but it may lack writes nevertheless, for this reason.
     Replica(Blocker),
-    /// Unknown: the view was forced on this node alone, and others may have gone on.
+    /// Unknown: the view was forced on this node without a quorum, and the other voters may have committed newer ones.
     MayBeOverruled,
     /// Unknown: too few voters are seen to know that the view is the newest.
     MayBeOld,

@@ -36,7 +36,8 @@ const MOVE_CONSENT_TTL: Duration = Duration::from_secs(3600);
 /// What was asked and answered about one resource.
 #[derive(Debug, Default)]
 pub(super) struct ConsentState {
-    /// The promotion for which only the consent is missing, or was missing. A hook may judge each in its own way.
+    /// The promotion for which only the consent is missing, or was missing. The hook is told the occasion, so its
+    /// answer does not count for another one.
     occasion: Option<Occasion>,
     /// The open question about it.
     question: Option<Question>,
@@ -68,7 +69,8 @@ impl ConsentState {
         self.answer.map(|answer| answer.until)
     }
 
-    /// Whether the command `kind`, which has just arrived, needs no consent.
+    /// Whether the command `kind`, which has just arrived, needs no consent: the operator has waived the hook for it,
+    /// or it is a forced promotion.
     pub(super) fn take_waiver(&mut self, kind: Command) -> bool {
         core::mem::take(&mut self.waives_next) || kind == Command::Force
     }
@@ -130,6 +132,7 @@ impl Resource {
         );
         let is_agreed =
             occasion == Occasion::HandOver && state.move_until.is_some_and(|end| cx.now < end);
+        // A veto stays in effect after it has expired, until the hook gives a new answer. A consent does not.
         match state.answer {
             _ if has_sealed || is_agreed => Consent::Given,
             Some(answer) if !answer.agrees => Consent::Refused,

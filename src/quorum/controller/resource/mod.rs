@@ -257,8 +257,11 @@ impl Resource {
         }
     }
 
-    /// Records what the engine reports about this node's replica.
+    /// Stores a *mark*, a fact about the local replica such as its failure, in the voter record, which is on another
+    /// disk than the replica (R23). The engine's request `op` is confirmed once that is durable.
     fn on_mark(&mut self, me: &Me, op: OpId, mark: ReplicaMark) {
+        // When the disk is opened, also record which process and boot have it in use. After a power cut, `Self::new`
+        // concludes from this that the disk's cache may be lost.
         let opened_in = matches!(mark, ReplicaMark::Opened(_)).then(|| me.life());
         let version = self.store.change(|record| {
             record.note(mark);

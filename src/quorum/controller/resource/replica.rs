@@ -42,6 +42,7 @@ impl LocalReplica {
     pub(super) fn on_report(&mut self, report: &EngineReport) {
         match *report {
             EngineReport::Replica(facts) => {
+                // The faults of the previous replica do not apply to another one.
                 if self.facts.is_none_or(|old| old.replica != facts.replica) {
                     self.vetoed = false;
                     self.failed = false;
@@ -89,10 +90,13 @@ impl LocalReplica {
         self.failed
     }
 
-    /// Whether this replica still can serve, now that the voters agreed to `view`. They may have taken hours.
+    /// Whether this replica can still serve, now that the voters have agreed to `view`. They may have taken hours.
     pub(super) fn can_serve(&self, me: &Me, view: &View) -> bool {
         let is_named = |facts: &ReplicaFacts| view.replicas[me.node.index()] == Some(facts.replica);
-        // The same replica may have been attached again, and have lost writes that the view assumes it has.
+        // The same replica may have been attached again, and have lost its write cache (`lost_volatile`). That is
+        // acceptable only in a `lossy` view, which declares that acknowledged writes may be missing. `eligible` says
+        // that the replica's metadata allow a promotion. A new replica has nothing to lose, and a forced view accepts
+        // any loss.
         let is_whole = |facts: &ReplicaFacts| {
             let kept = facts.eligible && (view.lossy || !facts.lost_volatile);
             kept || facts.is_new() || view.cause == ViewCause::Forced
@@ -107,7 +111,7 @@ impl LocalReplica {
         is_fit && !self.failed
     }
 
-    /// Whether this is the replica that `view` names, and it could serve, if need be after a lossy view.
+    /// Like [`Self::can_serve`], but ignores a lost write cache: the replica could still serve in a later, lossy view.
     pub(super) fn is_usable_in(&self, me: &Me, view: &View) -> bool {
         let is_usable = |facts: &ReplicaFacts| {
             view.replicas[me.node.index()] == Some(facts.replica)

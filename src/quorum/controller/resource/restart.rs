@@ -25,7 +25,7 @@ use crate::controller::wire::header::Header;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OwnRestart {
     phase: Phase,
-    /// Until when guests may run by the peer's answers in this restart.
+    /// Until when guests may run, according to the peer's answers during this restart.
     lease: Option<Instant>,
 }
 
@@ -65,8 +65,8 @@ impl OwnRestart {
         }
     }
 
-    /// Until when guests may run. `of_activation` is the ordinary lease of the serving Primary. `None`: their guardians
-    /// keep their present deadline.
+    /// Until when guests may run. `of_activation` is the ordinary lease of the serving Primary. A returning node
+    /// ignores it, and reports only the leases of its restart. `None` lets the guardians keep their present deadline.
     pub(super) fn guests_until(&self, of_activation: Option<Instant>) -> Option<Instant> {
         match self.phase {
             Phase::Leaving { .. } => self.lease.max(of_activation),

@@ -95,7 +95,8 @@ impl Role {
         }
     }
 
-    /// This node will never serve in `view` again; if it `stops`, in no other one either.
+    /// Records that this node will never serve in `view` again. With `stops`, the process is ending and serves in no
+    /// later view either.
     pub(super) fn hand_over(&mut self, view: ViewNumber, stops: bool) {
         self.handed_over = Some(view);
         self.stopping |= stops;
@@ -193,6 +194,7 @@ impl Resource {
     ) {
         // A grant for an earlier activation does not count for this one. Nor does that of a voter that may have
         // forgotten that it sealed the view (R11).
+        // `known_granters` is a switch for the model checker, and always true in production.
         let granter_has_vote = |view: &View| {
             view.voters.recognises(cx.me.node.peer(), voter) || !cx.me.rules.known_granters
         };
@@ -218,10 +220,13 @@ impl Resource {
 
     /// Another node says that `view` is committed.
     pub(crate) fn on_learned(&mut self, cx: &mut Context<'_>, view: View) {
+        // If this node has forced a view without a quorum and does not serve, that view may have to give way first.
         self.yield_to_others(cx, &view);
         match News::of(&view, &self.knowledge(cx)) {
             News::Old => {}
             News::Contradiction => self.contradiction(cx, view.number),
+            // Another node has finished this node's own proposal. Only a commit in a round of this node may activate it
+            // (R8).
             News::Own => self.note_committed(cx, view),
             News::StepDown => {
                 replicator::rare!("a Primary learns of its successor");
@@ -248,8 +253,9 @@ impl Resource {
         cx.event(ControllerEvent::ViewChanged { resource, view });
     }
 
-    /// Whether `view`, which the voters hold, is not known here. It may also replace a view with the same number that
-    /// this node believes committed: that happens if the arbitrator has lost that view, and no node could replay it.
+    /// Whether `view`, which the voters hold, is not known here. A view with the known number also counts if it names
+    /// another Primary and this node does not serve. That happens if the arbitrator has lost the view that this node
+    /// knows, and the other voters have decided that number anew.
     pub(super) fn is_news(&self, view: &View) -> bool {
         let (number, committed) = (self.committed_number(), self.committed());
         let differs = committed.is_some_and(|known| known.primary != view.primary);

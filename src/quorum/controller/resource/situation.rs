@@ -54,7 +54,8 @@ impl Resource {
                 .map(|configured| configured.failover)
                 .unwrap_or_default()
             {
-                // A takeover that may lose writes needs a person, unless the configuration allows it beforehand.
+                // A takeover that may lose writes needs an operator. Under protocol A (`answers_ahead`) every takeover
+                // may, unless `failover = "bounded"` has accepted the loss of the last writes beforehand.
                 Failover::Auto if self.answers_ahead() => Failover::Manual,
                 Failover::Bounded if self.has_unbounded_loss() => Failover::Manual,
                 configured => configured,
@@ -69,8 +70,8 @@ impl Resource {
         }
     }
 
-    /// Whether this replica has lost its write cache while guests' flushes were not replicated to it. Then its loss is
-    /// unbounded, and its content may not be a prefix of the guests' writes.
+    /// Whether this replica has lost its write cache while `flush-sync` was off, so that guests' flushes did not wait
+    /// for it. Then its loss is unbounded, and its content may not be a prefix of the guests' writes.
     fn has_unbounded_loss(&self) -> bool {
         let is_flushed = self
             .configured
@@ -118,7 +119,8 @@ impl Resource {
         since.plus(me.timing.grant)
     }
 
-    /// Whether the peer may soon report which replica it has.
+    /// Whether the peer may soon report which replica it has: this node has only just started and not heard it yet, or
+    /// a command has only just begun and the peer is still attaching its disk.
     fn awaits_peer_disk_report(&self, cx: &Context<'_>) -> bool {
         match self.peer.fresh(cx) {
             None => cx.now < self.takes_part_since.plus(cx.me.timing.suspicion),
@@ -154,13 +156,14 @@ impl Resource {
         match self.peer.disk_away() {
             None => false,
             Some(DiskAway::MayHaveKept) => true,
-            // The peer's disk has at least the flushed writes. So does this one, unless it was restored from a backup,
-            // which cannot be detected if this node's voter store was lost.
+            // The peer's disk has at least the flushed writes. So does this one, unless it was restored from a backup.
+            // `unvouched` says that this cannot be ruled out, because this node's voter store was lost.
             Some(DiskAway::LostItsCache)
                 if self.replica.reports(|facts| facts.unvouched.is_some()) =>
             {
                 true
             }
+            // Both disks have lost their caches. The peer's can have more only if it was ahead under protocol A.
             Some(DiskAway::LostItsCache) => {
                 let newest = self.record().newest();
                 newest.is_some_and(|view| self.is_ahead(view, me.node.peer()))
@@ -181,7 +184,8 @@ impl Resource {
             return None;
         }
         let (node, peer) = (cx.me.node, cx.me.node.peer());
-        // First case: this node waits for the peer's disk, whatever the value of `ahead`.
+        // First case: this node waits for the peer's disk. The blocker's field `ahead` only affects the message and the
+        // advice.
         let keeper = Keeper::Diskless;
         let waits = [false, true].map(|ahead| Blocker::PeerKeptMore { ahead, keeper });
         if blockers.iter().any(|blocker| waits.contains(blocker)) {

@@ -31,6 +31,8 @@ impl Resource {
         let replica = self.replica.facts();
         BeaconEntry {
             resource: self.id,
+            // A node that decided its view alone and does not serve has no committed view to report. It names its seal,
+            // the highest view that it refuses.
             view: served.or(known).unwrap_or(self.grant.seal()),
             up: self.is_up(),
             active: serves,
@@ -102,6 +104,7 @@ impl Resource {
         }
     }
 
+    /// The main reason why this node would not take over if its peer died now; `None` if it would, or need not.
     fn takeover_blocker(&self, cx: &Context<'_>) -> Option<Blocker> {
         let peer = cx.me.node.is_data().then(|| cx.me.node.peer())?;
         match self.fate(cx, peer) {
@@ -134,6 +137,7 @@ impl Resource {
             },
             grant: GrantFacts {
                 remaining: Some(situation.grant_remaining()).filter(|left| !left.is_zero()),
+                // After a start, a node assumes that it has just given a grant. Any real grant would end later.
                 boot_wait: self.grant.until() == self.takes_part_since.plus(cx.me.at_start().grant),
                 seal: self.grant.seal(),
             },
@@ -167,6 +171,8 @@ impl Resource {
             if peer_serves {
                 after = cx.me.timing.grant;
             }
+            // A takeover also waits for a preferred peer that may be booting, and after a network outage. Run the
+            // checks as of the end of all these waits, with a silent peer.
             let head_start_until = situation.head_start_until.max(situation.outage_wait_end);
             after = after.max(head_start_until.since(cx.now));
             situation.claim = None;
@@ -176,6 +182,7 @@ impl Resource {
         let blockers = situation.blockers();
         match blockers.is_empty() {
             true => {
+                // A node that the view already names as Primary resumes without waiting for anybody's lease.
                 let was_primary = self
                     .record()
                     .newest()

@@ -57,6 +57,7 @@ impl Resource {
     ) {
         if from != cx.me.node {
             self.proposer.note_foreign_round(cx.now);
+            // The view may be committed without this node hearing of it, so a later round should read the voters.
             self.proposer.suspect_newer_view();
             if self.is_inactive_sole_voter(cx.me) {
                 return;

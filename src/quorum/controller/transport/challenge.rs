@@ -19,9 +19,9 @@ use crate::controller::context::Outbox;
 use crate::controller::wire::header::Header;
 use crate::controller::wire::message::Part;
 
-/// Least time between two challenges to one node: a recording may be replayed at any rate. Less than the time between
-/// beacons to the arbitrator, so that one that comes a little early is answered, too. A fast replay can use up every
-/// challenge; that delays only two hosts that have retired each other.
+/// Least time between two challenges to one node, since a recording may be replayed at any rate. It is less than the
+/// time between beacons to the arbitrator, so that a beacon that comes a little early is answered, too. A fast replay
+/// can use up every challenge, but that only delays two hosts that have retired each other.
 const CHALLENGE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 impl Controller {

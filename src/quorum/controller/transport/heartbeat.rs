@@ -27,6 +27,8 @@ impl Controller {
         if !self.me.node.is_data() {
             return;
         }
+        // `urgent` lists the resources whose state has just changed. The peer gets their entries at once, while the
+        // arbitrator waits for its next regular beacon.
         let urgent = core::mem::take(&mut outbox.urgent);
         let others: Vec<_> = self.others().collect();
         let peer = &self.peers[self.me.node.peer().index()];
@@ -57,7 +59,8 @@ impl Controller {
                 let next = &mut self.peers[node.index()].beacon_at;
                 *next = (*next).min(self.now.plus(ANNOUNCEMENT_INTERVAL));
             }
-            // Last, since a peer of an older version takes the newest part for this node's timing.
+            // The ordinary beacon comes last, since a peer of an older version takes this node's timing from the last
+            // beacon part, and must not take it from an announcement.
             push_beacons(parts, self.now, &self.me.timing, &entries);
             if !node.is_data() {
                 // Committed views are resent to the arbitrator, in case it was restored from a backup.
@@ -79,6 +82,7 @@ impl Controller {
     ) {
         let from = header.from;
         let could_take_over = from.is_data() && self.me.node.is_data();
+        // A recent beacon was certainly sent after this process started, so it is no replay.
         let is_recent = self.peers[from.index()].is_recent(header);
         let (mut granted, mut refused) = (Vec::new(), Vec::new());
         for entry in entries {
@@ -132,6 +136,7 @@ impl Controller {
     ) {
         let (from, voter) = (header.from, header.voter);
         self.peers[from.index()].note_answer(self.now, sent);
+        // An answer of the arbitrator postpones the next beacon to it.
         self.slow_down(from, sent);
         if !from.is_data() || !self.me.node.is_data() {
             return; // Only the possible successor can grant a lease.

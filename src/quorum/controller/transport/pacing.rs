@@ -47,6 +47,8 @@ impl Controller {
         if from.is_data() || self.now >= next {
             return;
         }
+        // The gap between `sent` and the next beacon shows which retry interval was scheduled. An answer to an older
+        // beacon matches neither, and changes nothing.
         if next == sent.plus(RETRY_INTERVAL) && self.is_steady() {
             self.peers[from.index()].beacon_at = sent.plus(STEADY_INTERVAL);
         } else if next == sent.plus(RETRY_INTERVAL_WITHOUT_PEER) {

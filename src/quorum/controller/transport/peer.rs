@@ -85,7 +85,7 @@ pub(crate) enum Freshness {
     /// It looks old, but answers a beacon newer than all those answered so far, which no recording can. So the node
     /// runs from an older copy of its state directory or of its machine's memory. Its datagrams do not count.
     OldCopy {
-        /// The one before it was not from such a copy.
+        /// This is the first such datagram since the node's last one that counted.
         first: bool,
     },
 }

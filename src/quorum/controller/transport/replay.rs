@@ -73,6 +73,8 @@ impl Controller {
     /// parts, but only within the usual beacon interval: the arbitrator may be receiving although its answers are lost.
     pub(crate) fn replay_parts(&mut self) -> Vec<Part> {
         let answered = self.peers[NodeId::ARBITRATOR.index()].answered();
+        // `answered` is the send time of the newest beacon that the arbitrator has answered. If the last beacon seems
+        // lost, rewind the position, so that the same resources are sent again.
         let is_lost =
             |sent: Instant| answered < Some(sent) && self.now < sent.plus(ARBITRATOR_BEACON);
         let own = &mut self.replay;
@@ -95,6 +97,7 @@ impl Controller {
         let later = (self.resources).range((Excluded(last), Unbounded));
         let in_turn = later.chain(self.resources.range(..=last));
         let due: Vec<_> = match count {
+            // Outside a burst, removed resources are skipped.
             0 => in_turn
                 .filter(|(_, resource)| !resource.has_ended())
                 .take(RESOURCES_PER_BEACON)
@@ -103,6 +106,8 @@ impl Controller {
         };
         self.replay.burst_left = burst_left.saturating_sub(due.len());
         self.replay.last = due.last().map_or(last, |(id, _)| **id);
+        // Each resource contributes its committed view and the Accept for it, if the view records this arbitrator's
+        // store.
         let settled = due
             .iter()
             .filter_map(|(_, resource)| resource.view_to_replay(&self.me, arbitrator));

@@ -23,6 +23,8 @@ impl Controller {
 
     /// Appends the actions of an input to `out`, with all messages packed into datagrams.
     pub(crate) fn flush(&mut self, outbox: Outbox, out: &mut Vec<Action>) {
+        // Remember which resource each write of the voter store belongs to, since its completion names only the
+        // operation.
         for action in &outbox.actions {
             if let Action::Persist { op, resource, .. } = action {
                 self.writing.insert(*op, *resource);
@@ -70,6 +72,7 @@ impl Controller {
         if self.me.node.is_data() || !self.is_for_us(header) {
             return;
         }
+        // The arbitrator has no beacons to schedule, so `beacon_at` serves as the earliest time of its next answer.
         let peer = &mut self.peers[header.from.index()];
         if self.now >= peer.beacon_at {
             // Half the interval of beacons, so that one that comes a little early is answered, too.

@@ -45,8 +45,11 @@ pub(crate) const BALLOT_LEN: usize = 4 + 1 + 4;
 /// Bytes of an encoded [`View`].
 pub(crate) const VIEW_LEN: usize = 8 + 1 + 1 + 16 + 2 * 16 + 3 * 16 + 8 + 1 + 1;
 
+// Bits of a view's `in_sync` byte: the replicas of data nodes A and B.
 const IN_SYNC_A: u8 = 1;
 const IN_SYNC_B: u8 = 2;
+// Bits of a view's flags: an operator has stopped the resource, acknowledged writes may be missing, and a promotion was
+// forced.
 const HELD: u8 = 1;
 const LOSSY: u8 = 2;
 const FORCED: u8 = 4;
@@ -226,7 +229,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reads a view. One without a number, a data node as Primary or an in-sync replica is refused.
+    /// Reads a view. It is refused if its number is 0, its Primary is no data node, or no replica is in sync.
     pub(crate) fn view(&mut self) -> Result<View, CodecError> {
         let number = self.view_number("view number")?;
         if number == ViewNumber::NONE {
@@ -299,6 +302,7 @@ pub(crate) fn unknown(field: &'static str, value: u8) -> CodecError {
     }
 }
 
+/// The byte for the change that created a view. The values are stored on disk, and must never change.
 fn cause_to_raw(cause: ViewCause) -> u8 {
     match cause {
         ViewCause::Founded => 1,

@@ -33,6 +33,7 @@ impl Health {
         found.map(|(_, ailment)| *ailment)
     }
 
+    /// The entries of `replicas` that fit into a report.
     fn sent(&self) -> &[(ResourceId, Ailment)] {
         &self.replicas[..self.replicas.len().min(AILING_REPLICAS_MAX)]
     }

@@ -52,6 +52,9 @@ pub(super) fn add(footprint: &mut Footprint, commandline: Node<'_, '_>) {
         let (option, value) = (pair[0].trim_start_matches('-'), pair[1]);
         let is_drive = DRIVES.contains(&option);
         for (key, path) in paths(value) {
+            // A path is a file that QEMU opens if it has no key, or one such as `file` or `filename`. A writable drive
+            // is a store, and any other drive or input is a need. All other paths are taken for outputs, such as logs
+            // and sockets.
             let is_file = key.is_empty() || key.ends_with("file") || key.ends_with("filename");
             if is_drive
                 && is_file
@@ -72,6 +75,7 @@ pub(super) fn add(footprint: &mut Footprint, commandline: Node<'_, '_>) {
 /// The absolute paths in the value of an option, each with its key. The value is `KEY=VALUE,…` or JSON.
 fn paths(value: &str) -> Vec<(String, String)> {
     let pairs: Vec<(String, String)> = if value.starts_with('{') {
+        // In JSON, each quoted string is paired with the one before it, which is its key if it is a value.
         let strings: Vec<_> = value.split('"').skip(1).step_by(2).collect();
         strings
             .windows(2)

@@ -22,8 +22,9 @@ pub fn required_features(element: &str) -> BTreeSet<String> {
     names.unwrap_or_default()
 }
 
-/// `element` without its demands for features that the host has. QEMU enables those in `reported` unasked, and those in
-/// `on_request` if a guest asks. `None` if it is no `<cpu>` element with a model.
+/// Rewrites the `<cpu>` `element` so that the comparison ignores the features that the host can provide. `reported` has
+/// the features that QEMU enables unasked, and `on_request` those that it enables if a guest asks for them. `None` if
+/// `element` is no `<cpu>` with a model.
 pub fn without_available(
     element: &str,
     reported: &BTreeSet<String>,
@@ -41,6 +42,7 @@ pub fn without_available(
         for feature in cpu.children().filter(|node| is(*node, "feature")) {
             let name = feature.attribute("name")?;
             if !is_required(feature) {
+                // The element has its own policy for this feature, and must not name it twice.
                 disabled.remove(name);
             } else if reported.contains(name) || on_request.contains(name) {
                 edits.push((tree.locate(feature.range()), String::new()));

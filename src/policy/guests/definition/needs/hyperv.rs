@@ -38,7 +38,8 @@ pub(super) fn required(domain: &str) -> BTreeSet<&'static str> {
     features.unwrap_or_default()
 }
 
-/// Those of `features` that a host lacks by its domain capabilities. libvirt before 9.0 does not say.
+/// Those of `features` that a host lacks, according to its `virsh domcapabilities`. Empty with libvirt before 9.0,
+/// which does not list them.
 pub fn lacking(features: &BTreeSet<&'static str>, capabilities: &str) -> Vec<&'static str> {
     let lacking = read(capabilities, |tree| {
         let offered = tree.elements("hyperv").next()?.descendants();

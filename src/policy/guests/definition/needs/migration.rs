@@ -1,7 +1,8 @@
 //! Reads from a guest's libvirt XML what decides whether it can migrate live.
 //!
 //! For example, `<cpu mode='host-passthrough'/>` makes the guest depend on the processor of its present host, and a
-//! `<shmem>` device keeps it there. [`crate::readiness::migration`] judges the result.
+//! `<shmem>` device keeps it there. [`crate::readiness::migration`] judges the result. It also compares the two hosts'
+//! UUIDs and security drivers, which [`host_identity`] reads from libvirt's capabilities.
 
 use roxmltree::Node;
 
@@ -16,7 +17,8 @@ const UNMIGRATABLE_FORMATS: [&str; 6] = ["fat", "qcow", "vdi", "vhdx", "vmdk", "
 pub struct MigrationProfile {
     /// What libvirt refuses to migrate to any host.
     pub anchors: Vec<Anchor>,
-    /// The first part of the guest that only its QEMU can judge, such as `<hostdev>`.
+    /// The first part of the guest, such as `<hostdev>`, for which only its running QEMU can tell whether it blocks a
+    /// migration.
     pub doubt: Option<&'static str>,
     /// Set if the guest sees the host's processor as it is, which libvirt does not check in a migration.
     pub host_cpu: Option<HostCpu>,

@@ -32,10 +32,13 @@ pub(super) fn of_memory(element: Node<'_, '_>, memory_bytes: u64) -> Vec<Need> {
         };
         pages.iter().find(names).map(size)
     };
+    // A `<page>` without `nodeset` applies to all other cells. `<hugepages/>` without any `<page>` means the default
+    // size.
     let general = pages.iter().find(|page| !page.has_attribute("nodeset"));
     let general = general.map(size).or(pages.is_empty().then_some(None));
     let cells = child(domain, "cpu").and_then(|cpu| child(cpu, "numa"));
     let cells = cells.into_iter().flat_map(|numa| numa.children());
+    // Each part is a page size, an amount of memory, and the host nodes to which that memory is bound.
     let mut parts = Vec::new();
     let mut rest = memory_bytes;
     for (id, cell) in (0..).zip(cells.filter(|node| is(*node, "cell"))) {
@@ -59,7 +62,7 @@ pub(super) fn of_memory(element: Node<'_, '_>, memory_bytes: u64) -> Vec<Need> {
 /// The needs of the `<pagesize>` element of a memory module.
 pub(super) fn of_module(element: Node<'_, '_>) -> Option<Vec<Need>> {
     let (source, domain) = (element.parent_element()?, domain_of(element)?);
-    // The guest's memory includes its modules.
+    // If the whole guest uses huge pages, `of_memory` has counted this module already.
     if child(domain, "memoryBacking").is_some_and(|backing| child(backing, "hugepages").is_some()) {
         return None;
     }

@@ -160,6 +160,7 @@ impl Resource {
                 return self.fail_command(cx, blockers);
             }
         }
+        // `awaits_view`: a pending view change may still take the peer out of the in-sync set.
         let peer_can_take_over = self.role.peer_is_in_sync(cx.me) && !self.awaits_view(cx);
         if kind == Command::HandOver && !peer_can_take_over {
             replicator::rare!("a stop waits for the next view (R20)");
@@ -168,6 +169,7 @@ impl Resource {
             self.unquiesce(cx);
             return self.commands.set_stage(cx, Stage::AwaitingQuorum);
         }
+        // After a `HandOver` the process ends, so the flag also keeps this node from serving in any later view.
         self.role.hand_over(view.number, kind == Command::HandOver);
         self.step_down(cx, StepDownReason::Ordered);
         self.commands.set_stage(cx, Stage::Leaving);

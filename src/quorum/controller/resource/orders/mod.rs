@@ -37,7 +37,7 @@ pub(super) struct Commands {
     running: Option<RunningCommand>,
     /// The version of the voter record that holds the newest command `up` or `down`. It may not be durable yet.
     up_version: u64,
-    /// An operator issued `up` on the Primary of record: the hold ends.
+    /// An operator issued `up` and this node has not served since. If it is the Primary of record, it may end the hold.
     ends_hold: bool,
 }
 
@@ -59,7 +59,8 @@ struct RunningCommand {
     quiesce: QuiesceId,
     /// Every acknowledged write is durable on all replicas in `in_sync`.
     quiesced: bool,
-    /// It is the hand-over of a parked node, which has no successor.
+    /// The command is the `HandOver` of a parked node. The node only flushes and steps down, since the peer is
+    /// stopping, too, and takes nothing over.
     parks: bool,
 }
 
@@ -88,7 +89,7 @@ pub(super) enum Stage {
 }
 
 impl RunningCommand {
-    /// Until when the command waits for a returning replica before it goes on without it.
+    /// Until when the command waits for a stale replica to rejoin the in-sync set: at most half of the command's time.
     fn awaits_rejoin_until(&self) -> Instant {
         let given = self.deadline.since(self.since);
         self.since.plus(REJOIN_TIMEOUT.min(given / 2))
@@ -163,6 +164,7 @@ impl Commands {
         self.ends_hold = false;
     }
 
+    /// The times at which the running command may advance or fail without any other input.
     pub(super) fn deadlines(&self, me: &Me) -> Option<[Instant; 6]> {
         let command = self.running?;
         Some([
@@ -228,8 +230,8 @@ impl Resource {
             return cx.command_done(id, Err(refusal));
         }
         if kind == Command::Fenced {
-            // `confirm-fenced` only records a fact, so it leaves a running command alone, which may be waiting for that
-            // fact.
+            // `confirm-fenced`, by which an operator declares the peer dead, only records a fact. So it leaves a
+            // running command alone, which may be waiting for that fact.
             let result = self.check_fenced(cx);
             if result.as_ref().is_ok_and(|done| !done.already) {
                 self.peer.fence(self.newest_number());
@@ -240,7 +242,8 @@ impl Resource {
         if let Err(refusal) = self.check_end(cx, kind) {
             return cx.command_done(id, Err(refusal));
         }
-        // An earlier `up` counts until a majority can record it, unless this command says the contrary.
+        // The effect of an earlier `up`, to end the hold, stays pending until this node serves. `secondary` and `down`
+        // cancel it.
         self.commands.ends_hold &= !matches!(kind, Command::Secondary | Command::Down);
         match self.first_stage(cx, kind) {
             // `true`: the resource is already as the command wants it.
@@ -261,7 +264,8 @@ impl Resource {
                     parks: kind == Command::HandOver && cx.me.is_parked,
                 });
                 if kind == Command::Force || self.has_ended() {
-                    // The data generation drawn earlier may already be that of the view which this command replaces.
+                    // A forced or a first view needs a fresh data generation, the random id of a history of writes. The
+                    // id drawn earlier may already be that of the view which this command replaces.
                     self.proposer.renew_generation(cx);
                 }
                 if stage == Stage::Recording {
@@ -294,7 +298,7 @@ impl Resource {
         let recorded = self.store.is_durable(self.commands.up_version);
         match kind {
             Command::Primary => (!active).then_some(Stage::Promoting),
-            // An active Primary can be forced, too, if it cannot get on without a quorum.
+            // An active Primary can be forced, too, if it is stalled without a lease or has lost its quorum for good.
             Command::Force => (!active || self.is_stuck(cx)).then_some(Stage::Promoting),
             Command::Up => (!up || !recorded || self.is_held_here(cx)).then_some(Stage::Recording),
             Command::Secondary | Command::Down if active => Some(Stage::AwaitingQuorum),
@@ -305,7 +309,7 @@ impl Resource {
             }
             Command::HandOver if cx.me.is_parked => active.then_some(Stage::AwaitingQuorum),
             Command::HandOver => {
-                // Hand over only if the peer is in sync or about to be, and neither maintenance nor a freeze is on.
+                // Hand over only if the peer is in sync or about to be, and no operator has disabled automatic moves.
                 let follows = self.role.peer_is_in_sync(cx.me) || (active && self.may_rejoin(cx));
                 let moves = follows && !cx.me.automation.forbids_automatic_moves();
                 moves.then_some(Stage::AwaitingQuorum)
@@ -332,7 +336,8 @@ impl Resource {
         standing.is_some_and(|view| view.held && view.primary == cx.me.node)
     }
 
-    /// Whether it changes anything that an operator confirms the peer's death. Refused if anything shows the contrary.
+    /// Checks an operator's confirmation that the peer is dead. It is refused if anything shows the contrary, and
+    /// counts as `already` done if no takeover is waiting for it.
     fn check_fenced(&self, cx: &Context<'_>) -> Result<Done, OrderRefusal> {
         // A one-way datagram is enough, and so is a data connection.
         if cx.hears_peer() || self.session.is_connected() || !cx.peer_is_suspect() {
@@ -342,7 +347,8 @@ impl Resource {
                 waited: Duration::ZERO,
             });
         }
-        // The confirmation matters only while a takeover waits for the peer's lease or for its head start.
+        // The confirmation matters only while a takeover waits: for the peer's lease to expire, for a preferred peer to
+        // boot, or for the Primary to return after a network outage.
         let is_founded = self.record().newest().is_some();
         let wait_ends = [
             self.grant.until(),
@@ -359,6 +365,8 @@ impl Resource {
         let up = kind == Command::Up;
         self.commands.ends_hold = up;
         if !up {
+            // Forget that the peer holds data. Otherwise that stale report could block the first promotion of a
+            // recreated resource.
             self.peer.forget_data();
         }
         self.commands.up_version = self.store.change(|record| record.up = up);
@@ -409,7 +417,7 @@ impl Resource {
         }
     }
 
-    /// Advances a demotion or a hand-over to the moment in which guests' requests are held.
+    /// Advances a demotion or a hand-over until the quiesce can begin.
     fn progress_awaiting_quorum(&mut self, cx: &mut Context<'_>, command: &RunningCommand) {
         let handover = command.kind == Command::HandOver;
         if self.awaits_rejoin(cx) {

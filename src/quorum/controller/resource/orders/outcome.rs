@@ -16,6 +16,8 @@ use crate::controller::resource::Resource;
 
 impl RunningCommand {
     /// Whether `view` carries out this command, or a step of it.
+    // Each view records its cause. `Founded`, `Recovered`, `TookOver`, `Claimed` and `Forced` are the ways in which a
+    // node becomes Primary, and `Held` means that an operator has stopped the resource.
     fn is_advanced_by(&self, cx: &Context<'_>, view: &View) -> bool {
         use ViewCause::{
             Claimed, Ended, Forced, Founded, Held, Recovered, Resized, TookOver, VoterAdded,
@@ -35,6 +37,7 @@ impl RunningCommand {
             Command::ReadmitVoter(_) | Command::ReplaceVoter(_) => {
                 matches!(view.cause, VoterAdded | VoterDismissed)
             }
+            // These commands propose no view of their own.
             Command::HandOver | Command::Move | Command::Fenced | Command::Up => false,
         }
     }
@@ -69,8 +72,8 @@ impl Resource {
         cx.command_done(command.id, Err(refusal));
     }
 
-    /// The views that were proposed, and may still be chosen as far as this node knows: its own, and that which its
-    /// voter holds, perhaps from an earlier process.
+    /// The views that were proposed, and may still be committed as far as this node knows: its own undecided proposal,
+    /// and the view that its voter has accepted, perhaps in an earlier process.
     pub(super) fn open_views(&self) -> impl Iterator<Item = View> {
         let committed = self.committed_number();
         let views = [
@@ -81,22 +84,27 @@ impl Resource {
         views.filter(move |view| view.number > committed)
     }
 
+    /// Whether `command` may still take effect after it has been given up in its present stage.
     fn may_take_effect(&self, cx: &Context<'_>, command: &RunningCommand) -> bool {
         let advances = |view: View| command.is_advanced_by(cx, &view);
         let is_proposed = self.open_views().any(advances);
         match command.stage {
+            // Nothing has been proposed yet, and this node has not stepped down.
             Stage::AwaitingQuorum | Stage::Quiescing => false,
             // The voter store goes on trying to write the record.
             Stage::Recording => true,
             // The peer may take over until this node serves again.
             Stage::Leaving | Stage::Returning => !self.role.is_active(),
+            // A forced promotion of a stalled Primary begins with a step-down, and that has not happened.
             Stage::Promoting if self.role.is_active() => false,
-            // After their first view these continue by themselves: the Primary of record resumes, and a new voter gets
-            // a vacant vote.
+            // These commands need no further input once their first view is committed: the node that the view names as
+            // Primary starts to serve, and a new voter gets a vacant vote. `about` is the newest view at the command's
+            // start.
             Stage::Promoting | Stage::ChangingVoter => {
                 let newer = self.committed().filter(|view| view.number > command.about);
                 is_proposed || newer.is_some_and(advances)
             }
+            // `Holding` commits the view of a demotion, and `Ending` that of a removal.
             Stage::Holding | Stage::Ending => is_proposed,
         }
     }

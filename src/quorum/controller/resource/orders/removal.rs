@@ -24,11 +24,13 @@ use crate::controller::output::Blocker;
 use crate::controller::resource::Resource;
 
 impl Resource {
-    /// Why the resource cannot be ended from here, as far as this node knows.
+    /// Why this node cannot remove the resource or its last volume now, as far as it knows.
     pub(super) fn end_blocker(&self, cx: &Context<'_>) -> Option<Blocker> {
         if self.role.is_active() {
             return Some(Blocker::MayServe { here: true });
         }
+        // `standing` is the newest view, unless that is a final one. If one vote suffices for it, it was forced without
+        // a quorum, and the other voters may have committed newer views in which the peer serves.
         let standing = self.record().standing();
         if let Some(view) = standing.filter(|view| view.voters.needed() < VoterSet::MAJORITY) {
             let (view, heard) = (view.number, cx.others_heard());
@@ -39,7 +41,7 @@ impl Resource {
         (serves || standing.is_some_and(theirs)).then_some(Blocker::MayServe { here: false })
     }
 
-    /// Ends the command once the last view, or the one without the last volume, is committed, or if it cannot be.
+    /// Completes the command once its view is committed, and refuses it if that has become impossible.
     pub(super) fn progress_ending(&mut self, cx: &mut Context<'_>) {
         let is_wanted = |view: View| match self.commands.kind() {
             Some(Command::Shorten { blocks, .. }) => view.size_blocks <= blocks,
@@ -47,8 +49,9 @@ impl Resource {
         };
         match self.proposer.last_abort() {
             _ if self.committed().is_some_and(is_wanted) => self.complete_command(cx, false),
+            // The resource never had a view, so there is nothing to remove (`true`: nothing has changed).
             Some((ProposalKind::End, Abort::NotFounded)) => self.complete_command(cx, true),
-            // Another view was decided, in which a guest may have got the volume.
+            // Another view was decided first. A guest may have begun to use the volume in it.
             Some((ProposalKind::Resize, _)) => self.supersede_command(cx),
             _ => {
                 if let Some(blocker) = self.end_blocker(cx) {

@@ -15,8 +15,8 @@
 //! Invariant: after the first of these views nothing is decided without at least one of the two voters that accepted
 //! it.
 //!
-//! `answering_store_id` is the id of the store with which a voter answers now, or `None` if it is silent. `replaced` is set
-//! for `voter replace`, which revokes a vote even if no successor answers yet, and clear for `voter readmit`.
+//! `answering_store_id` is the id of the store with which a voter answers now, or `None` if it is silent. `replaced` is
+//! set for `voter replace`, which revokes a vote even if no successor answers yet, and clear for `voter readmit`.
 
 use replicator::types::{NodeId, View, ViewCause, VoterId, VoterSet};
 
@@ -64,6 +64,7 @@ impl Resource {
             .committed()
             .and_then(|view| view.voters.0[voter.index()]);
         match (recorded, cx.answering_store_id(voter)) {
+            // The vote is revoked, and no successor answers. That completes `voter replace`, but not `voter readmit`.
             (None, None) => replaced,
             (recorded, there) => recorded.is_some() && recorded == there,
         }
@@ -88,7 +89,8 @@ impl Resource {
         };
         let decided = !self.proposer.is_undecided() && !self.keeps_its_vote(cx, voter);
         if decided && self.is_voter_changed(cx, voter, replaced) {
-            // Nothing was decided if the voter was only silent, and is back with its vote.
+            // No view was committed since the command began (`about`) if the voter was only silent, and is back with
+            // its vote.
             let already = Some(self.committed_number()) <= self.commands.about();
             return self.complete_command(cx, already);
         }
@@ -140,6 +142,7 @@ impl Resource {
         let Some(view) = self.record().standing() else {
             return vec![Blocker::NotFounded];
         };
+        // Only the Primary changes the votes, and the view names the other node.
         if view.primary != cx.me.node {
             return vec![Blocker::NobodyServes];
         }
@@ -168,6 +171,8 @@ impl Resource {
             let id = cx.answering_store_id(*node);
             *node != voter && id.is_some_and(|id| view.voters.recognises(*node, id))
         };
+        // Both other voters must agree. `gone` says that the view records fewer than two others, so waiting cannot
+        // help.
         if NodeId::ALL.iter().filter(|node| can_vote(node)).count() < VoterSet::MAJORITY {
             let left = view.voters.0.iter().enumerate();
             let left = left.filter(|(node, id)| *node != voter.index() && id.is_some());

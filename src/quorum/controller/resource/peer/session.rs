@@ -47,7 +47,8 @@ pub(crate) struct PeerSession {
     fault: Option<PeerFault>,
     /// Recent losses of the link, for flap damping.
     losses: Losses,
-    /// The view lists the peer as in sync through an Add of which the peer has no record.
+    /// The view lists the peer as in sync through an Add that the peer's replica has not recorded. The Primary must
+    /// then remove the peer again.
     unprepared: bool,
     /// This activation began with blocks that may differ from the peer's: serve alone first, resync it later.
     unclean: bool,

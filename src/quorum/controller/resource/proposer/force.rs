@@ -40,8 +40,9 @@ impl Resource {
     /// Drops this node's forced view in favour of `view`, if the other nodes have continued from the view before it and
     /// this node does not serve. Its replica keeps its data, which belong to a separate lineage.
     pub(crate) fn yield_to_others(&mut self, cx: &mut Context<'_>, view: &View) {
-        // `view` is above this node's seal, so it is not one that the forced promotion has replaced, and it belongs to
-        // an era before the forced one.
+        // The *seal* is the highest view that this node has refused when it took over. `view` is above it, so the
+        // forced promotion has not replaced it. Yet it belongs to an era before the forced one, so it was decided
+        // without this node.
         let others_continued =
             view.number > self.grant.seal() && era(view.number) < era(self.newest_number());
         if !others_continued || !self.is_inactive_sole_voter(cx.me) {
@@ -95,6 +96,7 @@ impl Resource {
     pub(crate) fn forced_situation(&self, cx: &Context<'_>) -> Situation<'_> {
         Situation {
             forced: true,
+            // `rules` are switches for the model checker. This is always true in production.
             grant_counts: cx.me.rules.of_force().grant_outlives_lease,
             ..self.situation(cx, true)
         }
@@ -118,6 +120,7 @@ impl Resource {
             about,
             replica,
             data_generation: self.proposer.generation,
+            // First ask a majority. `progress_alone` sets this if none is left.
             alone: None,
         })
     }
@@ -182,8 +185,8 @@ impl Resource {
         true
     }
 
-    /// Begins the round in which this node decides alone. Its own voter promises that round like any other one, and
-    /// answers only when the promise is durable.
+    /// Begins the round in which this node decides alone, with a number from the next era. Its own voter promises that
+    /// round like any other one, and answers only when the promise is durable.
     fn begin_alone_round(&mut self, cx: &mut Context<'_>) {
         let round = alone_round(
             cx.me.node,
@@ -196,8 +199,8 @@ impl Resource {
         }
     }
 
-    /// While no majority has promised: decides alone, in two steps, if a forced promotion was requested and no other
-    /// voter is left.
+    /// Called while no majority has promised. If a forced promotion was requested and no other voter is left, the first
+    /// call begins a round in a new era. A later call proposes the forced view, once that round has its promises.
     pub(super) fn progress_alone(&mut self, cx: &mut Context<'_>, attempt: &Attempt) {
         let is_wanted = matches!(self.next_proposal(cx), Some(Change::Force { .. }));
         if !is_wanted || !self.other_voters_are_gone(cx) {
@@ -239,6 +242,7 @@ impl Resource {
             }),
         };
         match apply(cx.me, change, Some(&newest)) {
+            // Seal the old view, and write all acknowledged data to disk. The view is proposed after that.
             Ok(view) => self.begin_drain(cx, view, change),
             Err(reason) => self.abort(cx, change, reason),
         }

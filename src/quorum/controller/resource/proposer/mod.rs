@@ -89,8 +89,8 @@ struct Attempt {
     /// This is a forced promotion without a quorum: the ballot is higher than any round that this node may not have
     /// heard of.
     alone: bool,
-    /// The verdict on the proposed view when its Accept was first sent. It is worse than [`ProposalAssessment::Wanted`]
-    /// only if the view could not be bypassed.
+    /// How this node judged the proposed view when it first sent its Accept. A view that was already unwanted then is
+    /// sent only because no majority could *bypass* it, that is, commit another view in its place.
     verdict: ProposalAssessment,
 }
 
@@ -128,8 +128,8 @@ struct Undecided {
     change: Change,
 }
 
-/// The promise with which a round could bypass a view (`recheck.rs`). The wait outlasts the round: if both data nodes
-/// wait, each ends the other's rounds long before it is over.
+/// The wait for a third voter's promise. With that promise a round could bypass the unwanted `view` (`recheck.rs`). The
+/// wait is kept across rounds: if both data nodes wait, each preempts the other's rounds long before the timeout.
 #[derive(Clone, Copy, Debug)]
 struct AwaitedPromise {
     view: ViewNumber,
@@ -192,6 +192,7 @@ impl Proposer {
             exhausted: false,
             force_refused_for_view: ViewNumber::NONE,
             last_abort: None,
+            // A view may have been decided while this process was not running.
             may_be_behind: true,
             others_round_at: now,
             generation: DataGeneration(random.next_u128()),
@@ -301,7 +302,7 @@ impl Proposer {
         self.may_be_behind = false;
     }
 
-    /// Reports once that no higher round is left. After two billion rounds only a forged ballot leads here.
+    /// Reports once that no higher round number is left. Short of two billion rounds, only a forged ballot causes this.
     fn end_of_rounds(&mut self, cx: &mut Context<'_>) {
         if !core::mem::replace(&mut self.exhausted, true) {
             cx.event(ControllerEvent::RoundsExhausted {

@@ -79,6 +79,8 @@ impl Resource {
                 change @ Change::Add { .. } if is_left_out || self.replica.has_failed() => {
                     Some(change)
                 }
+                // Any other change is proposed again. An Add of the peer is instead followed by a Remove, since the
+                // peer may have fallen behind meanwhile.
                 change => change.retry(&cx.me.rules),
             };
         }
@@ -95,6 +97,8 @@ impl Resource {
             return Some(Change::Remove { ends_add: false });
         }
         let add = self.prepared.add(self.role.has_lease(cx.now));
+        // This node's disk has failed, so it must never remove the peer (R18). If it is still in sync, only a prepared
+        // Add of the peer can help.
         if self.replica.has_failed() {
             if view.in_sync.contains(cx.me.node) {
                 // The peer may have lost its cache since it prepared the Add. Then only the failed disk may have some
@@ -156,6 +160,7 @@ impl Resource {
             return None;
         }
         let facts = *self.replica.facts()?;
+        // The resource has no view yet, so this is its first promotion.
         let Some(view) = newest else {
             return Some(self.found(cx, &facts));
         };
@@ -169,9 +174,11 @@ impl Resource {
         Some(candidate.promotion(view, &cx.me.rules))
     }
 
-    /// The first view, with a size that both disks have. With several volumes, the peer's size is not used to cut the
-    /// last one: the peer may have another configuration, and only the engines find out whether both mean the same
-    /// volumes. They then use the smaller size. If this disk holds data, it is never truncated to the peer's size.
+    /// The change that creates the resource's first view. Its size is normally that of the smaller disk.
+    ///
+    /// The local size is kept in two cases. If this disk holds existing data (`protected`), it must not be truncated.
+    /// If the resource has several volumes, the peer may have another configuration: only the data paths can find out
+    /// whether both mean the same volumes, and they then use the smaller size.
     fn found(&self, cx: &Context<'_>, replica: &ReplicaFacts) -> Change {
         // `blocks_min` is 0 if the resource has a single volume.
         let several = self

@@ -70,7 +70,8 @@ impl Resource {
             | Change::Recover { .. }
             | Change::Takeover { .. }
             | Change::Claim { .. } => {
-                // Check against the committed view. The newest view of this node's voter is the proposed one itself.
+                // These four changes make this node Primary, so its preconditions must still hold. Check them against
+                // the committed view, since the newest view of this node's voter is the proposed one itself.
                 let committed = self.committed().filter(|view| !view.is_end());
                 let situation = Situation {
                     view: committed.as_ref(),
@@ -81,7 +82,7 @@ impl Resource {
             Change::Force { .. } => self.commands.kind() == Some(Command::Force),
             Change::Hold { .. } => self.commands.stage() == Some(Stage::Holding),
             Change::End => self.commands.kind() == Some(Command::End),
-            // The engine of a Primary waits for the outcome, and both disks have the new size.
+            // On a Primary, the data path waits for the outcome of a Resize, and both disks already have the new size.
             Change::Resize { .. } if self.role.is_active() => true,
             Change::Resize { .. } => matches!(self.commands.kind(), Some(Command::Shorten { .. })),
             Change::DismissVoter { .. } => {
@@ -105,6 +106,7 @@ impl Resource {
         let Some(committed) = self.committed() else {
             return ProposalAssessment::Wanted;
         };
+        // Only a view that takes the other replica out of `in_sync` can lose a good copy.
         let drops_other = view.number == committed.number.next()
             && view.in_sync == InSync::only(view.primary)
             && committed.in_sync.contains(view.primary.peer());
@@ -115,6 +117,7 @@ impl Resource {
         } else if self.replica.is_usable_in(cx.me, &committed) {
             self.judge_peer_replica(cx, view)
         } else {
+            // This node's replica is unusable, so nothing is lost by leaving it out.
             ProposalAssessment::Wanted
         }
     }
@@ -127,6 +130,7 @@ impl Resource {
             || (self.peer).says(cx, |claim| claim.attached && !claim.eligible);
         let is_active = self.role.is_active();
         let serves_alone = match is_active {
+            // `doubtful`: the disk has stalled.
             true => !self.replica.has_failed() && !self.replica.reports(|facts| facts.doubtful),
             false => self.replica.is_usable_in(cx.me, view) && self.takes_role(cx),
         };
@@ -135,7 +139,8 @@ impl Resource {
         } else if !serves_alone {
             ProposalAssessment::Harmful
         } else if !is_active && !view.lossy && self.replica.reports(|facts| facts.lost_volatile) {
-            // This disk has lost its cache since. The peer may have kept those writes, and is waited for (R16).
+            // This disk has lost its write cache since, and the view is not marked `lossy`, as one that may lack
+            // acknowledged writes. The peer may have kept those writes, and is waited for (R16).
             match cx.now < self.peer.kept_wait_end(self.takes_part_since, cx.me) {
                 true => ProposalAssessment::Harmful,
                 false => ProposalAssessment::Obsolete,
@@ -165,8 +170,8 @@ impl Resource {
         self.configured() && self.is_up() && !self.role.is_stopping() && !cx.me.is_parked
     }
 
-    /// What the round acts on instead of `read`, if that is an unfinished view which is not wanted. `None` while the
-    /// round waits for the third voter.
+    /// Decides what the round acts on, given the view that it has `read` from the voters. That is `read` itself, unless
+    /// it is an unfinished and unwanted view that can be bypassed. `None` while the round waits for the third voter.
     pub(super) fn bypass_unwanted(
         &mut self,
         cx: &Context<'_>,
@@ -195,9 +200,9 @@ impl Resource {
         }
     }
 
-    /// Whether the running command needs the next view even at the price of a good replica. Only a command that gives
-    /// up data does so while the other data node is away. If the arbitrator is away, every command does: otherwise the
-    /// operator could not even find out that force is needed.
+    /// Whether the running command finishes a harmful view rather than wait for the third voter. If the missing voter
+    /// is the peer, only a command that gives up data anyway does so. If it is the arbitrator, every command does:
+    /// otherwise the operator could not even find out that force is needed.
     fn command_insists(&self, cx: &Context<'_>, attempt: &Attempt) -> bool {
         match self.commands.kind() {
             None => false,

@@ -84,10 +84,13 @@ impl Resource {
             return;
         }
         match self.read_round(cx, attempt) {
+            // No majority has promised yet. Only a forced promotion can proceed without one.
             None => self.progress_alone(cx, attempt),
             // The first view should record every voter that is there: wait a little for the third one.
             Some(Read::Empty) if self.awaits_third_voter(cx, attempt) => {}
             Some(read) => {
+                // If the view that was read is unfinished and no longer wanted, the round may replace it with the
+                // committed one, or wait for the third voter.
                 if let Some(read) = self.bypass_unwanted(cx, attempt, read) {
                     self.decide(cx, attempt, read);
                 }
@@ -122,6 +125,7 @@ impl Resource {
             attempt.round.promises[node.index()].is_none()
                 && cx.peers[node.index()].voter().is_some()
         });
+        // Wait for two retransmissions at most, and only for a voter that has been heard from.
         missing_but_seen && attempt.retries < 2
     }
 
@@ -129,6 +133,7 @@ impl Resource {
     fn decide(&mut self, cx: &mut Context<'_>, attempt: &Attempt, read: Read) {
         let undecided = self.proposer.undecided;
         let step = Step::after(read, &self.knowledge(cx));
+        // The read has shown the current view, unless that view still has to be finished.
         self.proposer.may_be_behind &= matches!(step, Step::Finish { .. });
         match step {
             // The register contradicts a view that this node knows as committed. Report that, and retry slowly.
@@ -137,6 +142,7 @@ impl Resource {
                 self.proposer.give_up_round(cx);
                 self.proposer.pause_until = cx.now.plus(SLOW_RETRY_INTERVAL);
             }
+            // A newer view was committed while the promises came in, so the read is stale.
             Step::Overtaken => self.proposer.give_up_round(cx),
             // This node's undecided proposal was chosen after all.
             Step::Resolved(committed) => {
@@ -144,6 +150,8 @@ impl Resource {
                 self.proposer.attempt = None;
                 self.on_committed(cx, committed, undecided.map(|undecided| undecided.change));
             }
+            // The view that was read may not be chosen yet, so it is proposed again unchanged. Here and below,
+            // `superseded` says that the view ends this node's time as Primary.
             Step::Finish {
                 view,
                 own,
@@ -191,7 +199,8 @@ impl Resource {
 
     /// The register certainly holds `current`: determines again what this node wants, and proposes that.
     fn decide_on(&mut self, cx: &mut Context<'_>, attempt: &Attempt, current: Option<View>) {
-        // The third voter may hold the withdrawn view. Only a commit under this higher ballot rules it out (R24).
+        // This node has *withdrawn* a view: it has sent its Accept, but no longer wants it. The third voter may hold
+        // that view, and only a commit under this higher ballot rules it out (R24).
         if let Some(view) = current.filter(|_| self.has_withdrawn(cx)) {
             return self.accept(cx, view, None);
         }
@@ -209,7 +218,8 @@ impl Resource {
             // unable to vote.
             return;
         }
-        // If an Accept of this change was already sent, `recheck.rs` has checked that the voter is still gone.
+        // A voter loses its vote only if this round shows that it is gone. If an Accept of this change was already
+        // sent, `recheck.rs` has checked that instead.
         if let (Change::DismissVoter { voter, id }, Some(view), None) =
             (change, current, self.proposer.undecided)
         {
@@ -253,7 +263,8 @@ impl Resource {
         }
     }
 
-    /// Seals the old view in the same step in which the grant is checked (R22), and lets the engine drain (R13).
+    /// Seals the old view, and lets the engine drain (R13). The seal is set in the same step as the check that the
+    /// *grant*, this node's promise not to take over yet, has expired (R22). So no lease can be renewed in between.
     pub(super) fn begin_drain(&mut self, cx: &mut Context<'_>, view: View, change: Change) {
         let (seal, rules) = match change {
             // A forced view may skip numbers, so `seal_before` says up to which view the peer is refused.
@@ -497,12 +508,14 @@ impl Resource {
         // The node is the Primary of record even if it is not activated, and resumes when it may (R24).
         let is_wanted = self.takes_role(cx) && !self.commands.wants_down();
         match Outcome::of(committed, &self.knowledge(cx), change, newest) {
+            // The disk may have failed, or the node may have been told to stop, while the voters decided.
             Outcome::Activate(activation) if self.replica.can_serve(cx.me, &view) && is_wanted => {
                 self.activate(cx, activation);
             }
             Outcome::Activate(_) | Outcome::Learn => {
                 cx.engine(EngineCommand::Committed(committed));
             }
+            // This node stays Primary in the new view.
             Outcome::Continue => {
                 self.role.continue_in(view);
                 self.session.note_own_commit(cx, &self.peer, &view, change);

@@ -63,7 +63,8 @@ pub struct Datagram {
 /// One message within a datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// A heartbeat: reports the sender's state for each resource, and asks for leases for those that it serves.
+    /// A heartbeat, from a data node to its peer or the arbitrator. It reports the sender's state for each resource,
+    /// and asks for leases for those that the sender serves.
     Beacon {
         /// When it was sent, on the sender's clock; comes back in the ack.
         sent: Instant,
@@ -73,7 +74,7 @@ pub enum Part {
         /// The sender's resources; at most [`BEACON_ENTRIES_MAX`].
         entries: Vec<BeaconEntry>,
     },
-    /// Answer to a beacon.
+    /// The answer to a beacon, from its receiver. Only the peer's answer grants or refuses leases.
     BeaconAck {
         /// The beacon's send time.
         sent: Instant,
@@ -85,14 +86,14 @@ pub enum Part {
         /// Active resources whose view is refused (R6), with the highest refused view.
         refused: Vec<(ResourceId, ViewNumber)>,
     },
-    /// First phase of a round.
+    /// The first phase of a round: a data node asks the other voters to promise its ballot.
     Prepare {
         /// The resource whose view is decided.
         resource: ResourceId,
         /// Ballot of the round.
         ballot: Ballot,
     },
-    /// The voter durably promised not to answer lower ballots.
+    /// A voter's answer to a Prepare: it has durably promised to refuse lower ballots.
     Promise {
         /// The resource whose view is decided.
         resource: ResourceId,
@@ -101,7 +102,7 @@ pub enum Part {
         /// The view that it accepted last, and its ballot; `None` if it never accepted one.
         accepted: Option<(Ballot, View)>,
     },
-    /// The voter promised a higher ballot.
+    /// A voter's refusal of a Prepare or an Accept: it has promised a higher ballot.
     Nack {
         /// The resource whose view is decided.
         resource: ResourceId,
@@ -110,7 +111,7 @@ pub enum Part {
         /// The higher ballot.
         promised: Ballot,
     },
-    /// Second phase of a round.
+    /// The second phase of a round: the proposer asks the other voters to accept a view.
     Accept {
         /// The resource whose view is decided.
         resource: ResourceId,
@@ -119,14 +120,14 @@ pub enum Part {
         /// The view.
         view: View,
     },
-    /// The voter durably accepted the round's view.
+    /// A voter's answer to an Accept: it has durably accepted the round's view.
     Accepted {
         /// The resource whose view is decided.
         resource: ResourceId,
         /// Ballot of the round.
         ballot: Ballot,
     },
-    /// This view is committed.
+    /// Tells the receiver that a view is committed. It is sent after a commit and to nodes that lag, and has no answer.
     Learned {
         /// The resource whose view is decided.
         resource: ResourceId,
@@ -168,8 +169,8 @@ pub struct BeaconEntry {
 const UP: u8 = 1;
 const ACTIVE: u8 = 2;
 const ATTACHED: u8 = 4;
-/// Without [`ATTACHED`] it means `cache_lost`: there was no replica that could be eligible, so older versions never
-/// sent this, and ignore it.
+/// Without [`ATTACHED`] this bit means `cache_lost`. Older versions never set it without an attached replica, and
+/// ignore it in that case.
 const ELIGIBLE: u8 = 8;
 const KEPT: u8 = 16;
 const BLANK: u8 = 32;
@@ -310,6 +311,7 @@ impl Part {
         let kind = reader.u8()?;
         let len = reader.u16()?;
         let mut body = Reader::new(reader.bytes(len.into())?);
+        // A malformed health report is dropped, since it is only a hint and must not invalidate the beacon beside it.
         if kind == HEALTH {
             return Ok(Health::decode(&mut body).ok().map(Self::Health));
         }
