@@ -1,5 +1,5 @@
-//! A small client side of the protocol, for tools and tests. Pure, like the session: the caller
-//! owns the socket.
+//! A small NBD client, for tools and tests. Like the server's side (the *session*), it does no I/O: the caller owns the
+//! socket.
 //!
 //! ```text
 //! Client::new ─▶ loop { send take_output(); handle_bytes(received) } until export() is Some

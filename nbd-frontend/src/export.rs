@@ -1,4 +1,5 @@
-//! The exports that a connection may attach to.
+//! The exports that the NBD server offers to one connection: their names, sizes and access rights, and the reasons for
+//! which a client may be refused one.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 

@@ -1,8 +1,9 @@
 //! The server's side of one connection.
 //!
-//! [`Session`] is a value: bytes and completions go in, an [`Outbox`] fills. It owns the state of the handshake
-//! and the requests in flight, and does not know what executes them. Invariant: the outputs depend only on the
-//! bytes and completions and their order, never on how the bytes were split.
+//! [`Session`] speaks NBD without doing any I/O. The caller passes in the client's bytes and the completions of
+//! requests, and finds in an [`Outbox`] what it has to send or execute. It owns the state of the handshake and the
+//! requests in flight, and does not know what executes them. Invariant: the outputs depend only on the bytes and
+//! completions and their order, never on how the bytes were split.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -243,7 +244,8 @@ enum State<B> {
     Closed,
 }
 
-/// A step's effect on the whole session.
+/// What handling one input means for the session as a whole: it stays in its phase, perhaps paused, or it enters the
+/// transmission phase, begins TLS, or closes.
 enum Step {
     Stay(Option<Pause>),
     Attach(Attachment),
@@ -254,8 +256,8 @@ enum Step {
 impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
     /// Begins a connection in clear text: emits the greeting.
     ///
-    /// If a client asks for an export with a [`ExportRefusal`](crate::Refusal), INFO and GO are answered with
-    /// ERR_POLICY and its text, and EXPORT_NAME by closing the connection.
+    /// If a client asks for an export with an [`ExportRefusal`], INFO and GO are answered with ERR_POLICY and its text,
+    /// and EXPORT_NAME by closing the connection.
     pub fn new<R>(exports: ExportList, out: &mut Outbox<B, R>) -> Self {
         Self::begin(exports, Security::Clear, out)
     }

@@ -1,4 +1,5 @@
-//! Every number of the protocol, under the name proto.md gives it (without the `NBD_` prefix).
+//! Every number of the NBD protocol, under the name that its specification, proto.md, gives it (without the `NBD_`
+//! prefix). The file also has this server's own metadata context and its limits on the size of requests.
 //!
 //! Source: NBD proto.md, sections "Values" and "Size constraints"; for extended headers the same
 //! sections on the branch `extension-ext-header`.

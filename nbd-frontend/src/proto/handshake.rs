@@ -1,4 +1,4 @@
-//! The handshake: greeting, options and their replies.
+//! Encodes and parses the messages of the NBD handshake: the greeting, the options and their replies.
 //!
 //! Parsers check lengths and strings; the session decides whether an export exists and may be served.
 

@@ -1,4 +1,4 @@
-//! Replies of the transmission phase.
+//! The replies of NBD's transmission phase: encodes them for the server, and parses their headers for the client.
 //!
 //! With structured replies or extended headers, a reply is one chunk with DONE set. Exceptions are
 //! BLOCK_STATUS, with one chunk for each context, and reads, with one for each run of data or zeroes. A read is

@@ -1,4 +1,4 @@
-//! Requests of the transmission phase.
+//! Parses and encodes the header of a request in NBD's transmission phase, in the compact and the extended format.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 

@@ -1,4 +1,5 @@
-//! Reading and building big-endian byte strings, checked.
+//! Byte handling for the NBD wire format. [`WireBytes`] holds an outgoing message, [`ByteReader`] takes big-endian
+//! fields from untrusted input, and `Gather` collects a message that arrives in several reads.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 

@@ -1,4 +1,5 @@
-//! Metadata contexts: what a client may select, and how an answer is fitted to its request.
+//! The metadata contexts that an NBD client may select, and the fitting of an answer to its BLOCK_STATUS request.
+//! `base:allocation` reports holes and zeroes. `x-twinblk:dirty` reports the bytes that the other replica may lack.
 //!
 //! The caller reports what it knows. What it does not know is filled in here on the safe side, so that no
 //! caller can make a client skip data that is there.
@@ -89,6 +90,7 @@ pub struct BlockStatus {
 impl BlockStatus {
     /// The answer for the context with this id, fitted to a request of `len` bytes; `one`: only the first extent.
     pub(super) fn answer(&self, id: u32, len: u64, one: bool) -> Vec<StatusExtent> {
+        // `unknown` is the safe status for a range of which nothing is known: allocated data (no flag), or dirty.
         let (known, unknown) = if id == ALLOCATION_ID {
             (&self.allocation, 0)
         } else {

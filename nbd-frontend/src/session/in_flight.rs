@@ -1,4 +1,5 @@
-//! Requests submitted and not completed.
+//! The table of one NBD connection's requests that are being executed. It keeps what each reply will need, and counts
+//! requests and payload bytes against the connection's limits.
 //!
 //! A slab of slots with generations: a second completion of the same request finds another generation in its
 //! slot, and is not taken for the completion of another request.

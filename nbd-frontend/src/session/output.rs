@@ -1,4 +1,6 @@
-//! What a session asks of its caller.
+//! The outputs of a *session*, the server's side of one NBD connection. A session does no I/O, so it asks its caller to
+//! send bytes, to begin TLS, to close the connection, or to have a request executed by the *engine*, the storage behind
+//! the export.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -162,7 +164,9 @@ impl<B, R> Wire<'_, B, R> {
         self.out.push(Output::Submit(request));
     }
 
-    /// Whether more may be answered. `reserved`: bytes of room that the replies have in the caller's pool.
+    /// Whether the session may take further input, or must wait until the client has read its replies. `reserved` is
+    /// the memory in bytes that the caller's buffer pool has set aside for replies with data. The unsent output may
+    /// exceed that only by a small allowance, and has a fixed limit besides.
     pub(super) fn has_room(&self, reserved: usize) -> bool {
         *self.unsent <= UNSENT_BYTES_MAX.min(reserved.saturating_add(UNRESERVED_BYTES_MAX))
     }

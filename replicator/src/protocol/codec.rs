@@ -185,6 +185,7 @@ fn parts_of(message: &Message) -> (Fields, Option<Payload>) {
             range,
             digests,
         } => {
+            // `detail` carries the length of one block's digest, or 0 if the request has no digests.
             let digest_len = if digests.is_empty() { 0 } else { DIGEST_LEN };
             let detail = u32::try_from(digest_len).expect("16");
             let fields = with_detail(ranged(*request, *range), detail);
@@ -261,6 +262,7 @@ fn parts_of(message: &Message) -> (Fields, Option<Payload>) {
         }
         Message::HolesRequest { range } => (ranged(WriteId(0), *range), None),
         Message::Holes(HoleMap { range, holes }) => {
+            // The payload has the first block and the end of each hole, and `detail` the number of holes.
             let edges = holes.iter().flat_map(|it| [it.start().0, it.end().0]);
             let list = Vec::from_iter(edges.flat_map(u64::to_le_bytes));
             let count = u32::try_from(holes.len()).expect("at most HOLES_MAX");
@@ -317,6 +319,7 @@ impl Message {
                 }))
             }
             MessageKind::Refused => Self::Refused(refusal_of(fields.detail).ok_or(bad("refusal"))?),
+            // A chunk consists of whole 64-bit words of the bitmap, so it begins at a multiple of 64 blocks.
             MessageKind::BitmapChunk => Self::BitmapChunk {
                 first_block: Some(fields.start)
                     .filter(|block| block.is_multiple_of(64))
@@ -432,7 +435,8 @@ impl Message {
     }
 }
 
-/// `None` unless `list` has the announced number of holes, in ascending order and within the range.
+/// Decodes the payload of a `Holes` message: the unallocated block ranges that the peer has found in the searched
+/// range. Returns `None` unless `list` has the announced number of holes, in ascending order and within that range.
 fn holes_of(fields: &Fields, list: &[u8]) -> Option<HoleMap> {
     let mut map = HoleMap::none(fields.range());
     let mut rest = map.range;
@@ -499,6 +503,7 @@ fn terms_of(fields: &Fields) -> Option<WriteTerms> {
     })
 }
 
+/// Decodes what a `Data` message writes. Returns `None` if it has `MAY_UNMAP` without `ZEROES`.
 fn data_kind(fields: &Fields, payload: Payload) -> Option<DataKind> {
     let may_unmap = fields.has(flag::MAY_UNMAP);
     match (fields.has(flag::ZEROES), may_unmap) {

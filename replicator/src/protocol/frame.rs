@@ -5,6 +5,10 @@
 //!
 //! A *session* is one connection between the two data nodes. The sender's *view* is the number of the cluster's agreed
 //! record of who is Primary, as that node knows it.
+//!
+//! A payload may be sent *in pieces*, each of which can be compressed; the header only has a flag for that. Besides the
+//! header's layout and its flags, this file holds the number of each kind of message, and the rules for the flags,
+//! block range and payload that each kind allows.
 
 use thiserror::Error;
 use zerocopy::little_endian::{U16, U32, U64};
@@ -21,8 +25,8 @@ pub const FRAME_LEN_MAX: usize = HEADER_LEN + Message::MAX_PAYLOAD;
 pub const PROTOCOL_VERSION: u8 = 1;
 /// Largest payload of a hello, in bytes.
 pub const HELLO_LEN_MAX: usize = 4096;
-/// Bytes of one block's digest: 128 bits, so that no resync of any size clears a mark of a differing
-/// block by accident.
+/// Bytes of one block's digest: 128 bits, so that a resync of any size never takes two differing blocks for equal by
+/// accident.
 pub const DIGEST_LEN: usize = 16;
 /// Bytes of one hole in a list: its first block, and the block behind its last.
 pub(super) const HOLE_LEN: usize = 16;
@@ -122,7 +126,7 @@ pub(super) mod flag {
     pub(in crate::protocol) const PROTOCOL_B: u16 = 1 << 7;
     /// Data: must not begin before everything sent earlier has completed.
     pub(in crate::protocol) const AFTER_EARLIER: u16 = 1 << 8;
-    /// ResyncControl: resyncs are held.
+    /// ResyncControl: resyncs are paused.
     pub(in crate::protocol) const PAUSED: u16 = 1 << 9;
     /// VerifyState: a verify is running.
     pub(in crate::protocol) const RUNNING: u16 = 1 << 10;
@@ -130,7 +134,8 @@ pub(super) mod flag {
     pub(in crate::protocol) const IN_TURN: u16 = 1 << 11;
     /// ResyncControl: the resync waits until others are done.
     pub(in crate::protocol) const WAITS: u16 = 1 << 12;
-    /// Hello: the Primary leaves the receiver behind for now, or the Secondary's resync waits for its turn.
+    /// Hello: no resync begins yet. Either the Primary continues without a receiver that could not keep up, or the
+    /// Secondary lets the resyncs of other resources go first.
     pub(in crate::protocol) const DEFERS_RESYNC: u16 = 1 << 13;
     /// Data, ReadReply, ResyncData, from version 2 of the connection on: the payload follows in pieces.
     pub(in crate::protocol) const IN_PIECES: u16 = 1 << 14;
@@ -239,7 +244,9 @@ impl Header {
         Self::parse_with_flag(bytes, 0).map(|(header, _)| header)
     }
 
-    /// Also allows `flag`, which is about the frame and not about its message. Returns whether it is set.
+    /// Like [`Self::parse`], but also accepts `flag`, a bit such as `IN_PIECES` that describes how the frame is
+    /// transported and is no part of its message. The bit is removed from the header, and the second result says
+    /// whether it was set.
     pub(super) fn parse_with_flag(
         bytes: &[u8; HEADER_LEN],
         flag: u16,
@@ -364,6 +371,7 @@ impl Rules {
         use PayloadRule as P;
         let count = BlockCount(fields.count);
         let plain = |payload: PayloadRule| (0, false, payload);
+        // The payload is the data of the block range, unless one of the flags in `no_payload` is set.
         let data_or = |no_payload: u16| {
             if fields.has(no_payload) {
                 P::None

@@ -1,6 +1,6 @@
 //! Encodes and decodes the payload of [`Hello`], the first message on a data connection. In it each node describes its
 //! replica and what it knows of the cluster, so that both can decide whether and in which direction to resync. The
-//! fields are documented there. This is the only file that uses bincode.
+//! fields are documented at [`Hello`] and [`ReplicaClaim`]. This is the only file that uses bincode.
 //!
 //! The wire form is a structure of its own, apart from [`Hello`], so that renaming or reordering a
 //! field in the code cannot change the wire. Fixed-size little-endian integers, an option as one
@@ -23,6 +23,9 @@ const CONFIG: Configuration<LittleEndian, Fixint, Limit<HELLO_LEN_MAX>> =
         .with_fixed_int_encoding()
         .with_limit::<HELLO_LEN_MAX>();
 
+/// The wire form of a [`Hello`]. `view` is the number of the newest *view* that the sender knows: the agreed record of
+/// which node is Primary and which replicas are in sync. `active` is the view in which the sender is Primary, if it is,
+/// and `seal` the highest view that it refuses for good. `incarnation` identifies the sender's process.
 #[derive(Encode, Decode)]
 struct WireHello {
     node: u8,
@@ -38,6 +41,7 @@ struct WireHello {
     incarnation: u128,
 }
 
+/// The wire form of a [`ReplicaClaim`], the sender's description of its replica. A diskless node sends none.
 #[derive(Encode, Decode)]
 struct WireClaim {
     replica: u128,
@@ -117,6 +121,7 @@ pub(super) fn decode(payload: &[u8], protocol: ReplicationProtocol) -> Option<He
         boot_id: wire.boot_id,
         incarnation: wire.incarnation,
         protocol,
+        // These two fields travel in the frame's header, from which the caller fills them in.
         defers_resync: false,
         unmaps: Places::default(),
     })

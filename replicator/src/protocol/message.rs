@@ -10,6 +10,11 @@
 //! it Primary, and it *seals* a view by refusing it for good. A *mark* is a set bit of the dirty bitmap. A *lineage*,
 //! or data generation, is a random id that changes when the history of the data forks. R21 and similar numbers refer to
 //! docs/dev/rules.md.
+//!
+//! In a resync, the *source* has the current data, and the *target* requests the blocks that it lacks. A *hole* is a
+//! range that reads as zeroes because the disk stores nothing there. A *Leave* is the change of view that takes the
+//! Primary's own failed disk out of `in_sync`. Under protocol A, B or C a write is acknowledged as in DRBD: when it is
+//! queued for the peer, in the peer's memory, or on the peer's disk.
 
 use core::num::NonZeroU64;
 use core::time::Duration;
@@ -50,7 +55,7 @@ pub struct Hello {
     /// State of the sender's replica; `None` when Diskless. If the sender is Primary but not in `in_sync`, its replica
     /// is still the target of a resync.
     pub replica: Option<ReplicaClaim>,
-    /// The newest view the sender knows (committed or learned); `NONE` before founding.
+    /// The newest view the sender knows (committed or learned); `NONE` if the resource has never had a Primary.
     pub view: ViewNumber,
     /// `in_sync` of that view.
     pub in_sync: InSync,
@@ -67,8 +72,8 @@ pub struct Hello {
     /// No resync begins yet. From a Primary: the receiver could not keep up, and is left behind for now. From a
     /// Secondary: its replica is outdated but consistent, and other resources resync first.
     pub defers_resync: bool,
-    /// Volumes whose disks free unmapped space and then read zeroes there. Older versions send none. The highest
-    /// byte is 1 if no disk of the sender has a volatile cache.
+    /// A bit for each volume whose disk on the sender frees unmapped space and then reads zeroes there. Older versions
+    /// set no bit. The highest byte stands for no volume: it is 1 if no disk of the sender has a volatile cache.
     pub unmaps: Places,
 }
 
@@ -100,8 +105,8 @@ pub struct ReplicaClaim {
     pub lost_volatile: bool,
 }
 
-/// Why a session is refused. `BothActive` and `Sealed` pass as soon as both nodes know the newest view; the
-/// others do not pass by waiting.
+/// Why a session is refused. `BothActive` and `Sealed` are transient: they end as soon as both nodes know the newest
+/// view. The other reasons persist however long the nodes wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionRefusal {
     /// The hello names another resource, volume or the receiver itself.
@@ -118,7 +123,8 @@ pub enum SessionRefusal {
     /// record by itself.
     UnknownReplica,
     /// The Secondary's replica is new and was declared equal to the Primary's (`create-md --assume-clean`), but the
-    /// digests that `create-md` recorded differ. Or the data on its disk are protected.
+    /// digests that `create-md` recorded differ. Or its disk holds existing data that no operator has agreed to
+    /// discard.
     NotAsSaid,
 }
 
@@ -137,7 +143,7 @@ pub enum Message {
         /// The words; at most [`Message::MAX_BITMAP_CHUNK`] bytes.
         bits: Payload,
     },
-    /// All pieces of the bitmap have been sent.
+    /// The sender has sent all pieces of its bitmap.
     BitmapEnd,
     /// Target → source: the marks of both sides are united and durable here, and this replica is recorded as
     /// resync target.
@@ -154,7 +160,7 @@ pub enum Message {
         /// What the peer must do besides writing.
         terms: WriteTerms,
     },
-    /// The write completed on the peer's disk (durable if it was FUA).
+    /// Secondary → Primary: the write has completed on the Secondary's disk, durably if it had FUA.
     WriteAck {
         /// The completed write.
         write: WriteId,
@@ -162,7 +168,8 @@ pub enum Message {
         /// reported.
         took: Duration,
     },
-    /// The write failed on the peer's disk. The peer's replica is not used any more, unless it is the only one.
+    /// Secondary → Primary: the write has failed on the Secondary's disk. That replica is not used any more, unless it
+    /// is the only one.
     NegAck {
         /// The failed write.
         write: WriteId,
@@ -174,7 +181,7 @@ pub enum Message {
         /// The epoch that ends here; grows by one, and is echoed by the answer.
         epoch: WriteEpoch,
     },
-    /// Every write before that barrier is durable on the peer.
+    /// Secondary → Primary: every write before that barrier is durable on the Secondary.
     BarrierAck {
         /// The epoch that this barrier ended.
         epoch: WriteEpoch,
@@ -256,12 +263,13 @@ pub enum Message {
     Pong,
     /// The sender closes the session on purpose.
     Goodbye,
-    /// The peer holds the write in memory and will carry it out even if the session ends (DRBD's `P_RECV_ACK`).
+    /// Secondary → Primary, under protocol B: the Secondary holds the write in memory and will carry it out even if the
+    /// session ends (DRBD's `P_RECV_ACK`).
     ReceiveAck {
         /// The received write.
         write: WriteId,
     },
-    /// Either way: what operators have ordered about this resource's resyncs, as far as the sender knows. Sent
+    /// In either direction: what operators have ordered about this resource's resyncs, as far as the sender knows. Sent
     /// once a session if anything was ordered, and after each change.
     ResyncControl {
         /// Resyncs are paused on the sender.
@@ -345,7 +353,8 @@ pub enum Message {
         /// The recorded protocol.
         protocol: ReplicationProtocol,
     },
-    /// From the side that requests blocks or digests, one at a time: name the holes among these blocks. Only from
+    /// Sent by the node that requests blocks for a resync, or digests for a verify: list the holes among these blocks.
+    /// One such request is outstanding at a time. The message exists only from
     /// [`HOLES_VERSION`](super::preamble::HOLES_VERSION) on.
     HolesRequest {
         /// Blocks to search.

@@ -1,9 +1,10 @@
-//! The protocol between the two data nodes: values in [`message`], bytes in [`codec`].
+//! The replication protocol between the two nodes that hold a resource's data. [`message`] defines the messages, and
+//! [`codec`] converts them to bytes and back.
 //!
-//! A connection begins with a [`preamble`]; then frames follow, each a fixed header ([`frame`]) and its
-//! payload, which [`packing`] may shorten. A connection that begins with a preamble of [`relay`] carries a request of
-//! the control socket instead. Byte for byte in `docs/dev/protocol.md`. No input causes a panic: bytes that are not a
-//! valid frame give a [`FrameError`], and the connection is closed.
+//! A connection begins with a [`preamble`]. Then frames follow, each with a fixed header ([`frame`]) and a payload,
+//! which [`packing`] may compress. A connection that begins with one of the preambles of [`relay`] instead carries a
+//! request of the control socket, a forwarded NBD client, or TLS. `docs/dev/protocol.md` describes every byte. No input
+//! causes a panic: bytes that are not a valid frame give a [`FrameError`], and the connection is closed.
 
 pub mod codec;
 pub mod frame;

@@ -1,4 +1,5 @@
-//! The first bytes of a connection: which node dials, for which resource, and as which session.
+//! The first bytes of a replication connection between the two data nodes. They say which node dials and for which
+//! resource, give the id of the *session*, which names this one connection, and negotiate the protocol version.
 //!
 //! The dialling node sends a [`Preamble`], the other answers with a [`PreambleReply`]; if it says
 //! [`PreambleStatus::Accepted`], frames of the agreed version follow in both directions. A preamble carries
@@ -16,7 +17,8 @@ pub const PREAMBLE_LEN: usize = size_of::<RawPreamble>();
 /// Bytes of the answer to a preamble.
 pub const PREAMBLE_REPLY_LEN: usize = size_of::<RawPreambleReply>();
 
-/// First version of the data connection in which a node may ask for its peer's holes.
+/// First version of the data connection in which a node may ask for its peer's holes, the unallocated ranges that a
+/// resync or verify can skip.
 pub const HOLES_VERSION: u16 = 3;
 
 const MAGIC: [u8; 8] = *b"twinblkL";
@@ -32,13 +34,13 @@ pub struct VersionRange {
 }
 
 impl VersionRange {
-    /// What [`encode`](super::encode) and [`decode`](super::decode) speak on their own.
+    /// The versions that need only [`encode`](super::encode) and [`decode`](super::decode): plain frames.
     pub const OURS: Self = Self {
         min: PROTOCOL_VERSION as u16,
         max: PROTOCOL_VERSION as u16,
     };
 
-    /// What they speak together with [`packing`](super::packing), as on the daemon's data links.
+    /// The versions that the daemon offers on its data links, where [`packing`](super::packing) can compress payloads.
     pub const LINK: Self = Self {
         min: Self::OURS.min,
         max: HOLES_VERSION,

@@ -124,7 +124,7 @@ const _: () = assert!(size_of::<RawCall>() == PREAMBLE_LEN);
 
 const CRC_AT: usize = core::mem::offset_of!(RawCall, crc);
 
-/// The fields that the three preambles of this file have in common.
+/// The fields that the three preambles of this file have in common. They share one layout, and differ in their magic.
 struct Call {
     versions: VersionRange,
     cluster: u64,

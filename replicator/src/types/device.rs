@@ -65,8 +65,8 @@ impl DeviceIdentity {
         !self.0.is_empty()
     }
 
-    /// Whether another device would normally have another identity. Plain dm-crypt has only the name under which it
-    /// was opened.
+    /// Whether the identity tells this device from others. That of a plain dm-crypt mapping, `mapped CRYPT-…`, does
+    /// not: it has only the name under which the mapping was opened, which another device may get, too.
     pub(crate) fn is_unique(&self) -> bool {
         self.is_known() && !self.0.starts_with("mapped CRYPT-")
     }
@@ -74,6 +74,7 @@ impl DeviceIdentity {
     /// Whether this is certainly another device than `other`. After a kernel update, a disk may be identified
     /// by another one of its ids; two ids of different schemes therefore prove nothing.
     pub fn is_other_than(&self, other: &Self) -> bool {
+        // The scheme of a whole disk's id is the part before the first dot, such as `naa`. Other kinds have none.
         let scheme = |it: &Self| {
             let id = it.0.strip_prefix(DISK)?.trim_start();
             Some(id.split('.').next().unwrap_or(id).to_owned())

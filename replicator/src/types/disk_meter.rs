@@ -21,7 +21,7 @@ const ZEROES_WORK_MIN: u64 = 64;
 /// The requests whose times are kept apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// A read of one block at a random place.
+    /// A read of one block at a random offset, which the daemon issues only to measure the disk.
     Probe,
     /// Any other read.
     Read,
@@ -142,8 +142,8 @@ pub struct Window {
 }
 
 impl Window {
-    /// `None` if no such request has completed. `foreign_rate`: the units per second that the same hardware has
-    /// completed for other volumes and programs.
+    /// The mean latency and service time of one kind of request; `None` if no such request has completed.
+    /// `foreign_rate`: the units per second that the same hardware has completed for other volumes and programs.
     pub fn speed(&self, kind: RequestKind, foreign_rate: f64) -> Option<Speed> {
         let sums = self.sums[kind as usize];
         let time = Duration::from_nanos(sums.nanos);
@@ -154,7 +154,7 @@ impl Window {
         })
     }
 
-    /// Whether a probe is in flight, and nothing has completed.
+    /// Whether the disk seems to hang: a probe is in flight, and no request has completed in the whole window.
     pub fn is_silent(&self) -> bool {
         self.work == 0 && self.sums[RequestKind::Probe as usize].in_flight > 0
     }

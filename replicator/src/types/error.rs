@@ -8,8 +8,8 @@
 use schemars::JsonSchema;
 use thiserror::Error;
 
-/// A failed disk operation. Operations are never retried (promise 6), so the kind of error matters only to
-/// people and counters.
+/// A failed disk operation. Operations are never retried (promise 6 in docs/dev/rules.md), so the kind of error matters
+/// only to people and counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 pub enum DiskError {
     /// EIO: the device says the operation failed.
@@ -27,10 +27,10 @@ pub enum DiskError {
     /// Fewer bytes than asked for: the device shrank or lies.
     #[error("short transfer")]
     Short,
-    /// No completion within the disk timeout; the operation may still land (R14).
+    /// No completion within the disk timeout; the operation may still reach the disk (R14 in docs/dev/rules.md).
     #[error("no answer within the disk timeout")]
     Timeout,
-    /// The disk returned other data than were written: the integrity map says so.
+    /// The disk returned other data than were written: they do not match the checksum in the replica's integrity map.
     #[error("the data do not match their checksum")]
     Corrupt,
     /// Any other errno.
@@ -56,7 +56,7 @@ pub enum Ailment {
 }
 
 impl core::fmt::Display for Ailment {
-    /// What follows "the disk".
+    /// Writes the words that complete a sentence which begins with "the disk".
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str(match self {
             Self::Hangs => "does not answer",

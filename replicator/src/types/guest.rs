@@ -6,12 +6,13 @@
 /// What a guest is doing on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum GuestPhase {
-    /// Not checked yet, on the other node, or a word of a later version.
+    /// The guest has not been checked yet, or is on the other node, or a later version has reported a phase that this
+    /// one does not know.
     #[default]
     Unknown,
     /// It does not run.
     Off,
-    /// It may still run on the other host.
+    /// Its start waits until the other host, where it may still run, has certainly stopped it.
     WaitingForFence,
     /// Its volume is not served yet.
     WaitingForDisk,
@@ -23,7 +24,7 @@ pub enum GuestPhase {
     Running,
     /// It runs without a guardian.
     Unguarded,
-    /// It runs, but writes to something other than its volume.
+    /// It runs, but writes to something other than its replicated volume, such as a snapshot's overlay file.
     Unmirrored,
     /// It runs, and is being migrated away.
     Migrating,
@@ -33,7 +34,7 @@ pub enum GuestPhase {
     PausedIo,
     /// It is paused for another reason.
     Paused,
-    /// It is frozen while the lease is lost.
+    /// twinblk has suspended it, because this node's lease has expired.
     Frozen,
     /// It is being shut down.
     Stopping,
@@ -45,7 +46,7 @@ pub enum GuestPhase {
     Blocked,
 }
 
-/// In the order of the variants.
+/// The name of each phase. The entries must be in the order of the variants, which index this table.
 const WORDS: [(GuestPhase, &str); 18] = [
     (GuestPhase::Unknown, "unknown"),
     (GuestPhase::Off, "off"),

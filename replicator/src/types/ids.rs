@@ -78,8 +78,8 @@ id!(
     ViewNumber(u64)
 );
 id!(
-    /// Identity of one connection to the peer. The node that dials chooses it and never uses it twice; a
-    /// message with another id is late or foreign, and dropped (R21).
+    /// Identity of one connection to the peer. The node that dials chooses it and never uses it twice; a message with
+    /// another id is late or foreign, and dropped (R21 in docs/dev/rules.md).
     SessionId(u64)
 );
 id!(
@@ -113,8 +113,9 @@ id!(
     VoterId(u128)
 );
 id!(
-    /// Random identity of a lineage of data; changes only on `--force`, so that two lineages can
-    /// never rejoin silently. 0 means none.
+    /// Random identity of one history of a resource's data. A new one begins when the history forks, as with `primary
+    /// --force` or with writes that bypass twinblk, so that two diverged replicas can never rejoin silently. 0 means
+    /// none.
     DataGeneration(u128)
 );
 

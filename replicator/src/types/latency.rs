@@ -14,6 +14,7 @@ pub(crate) fn latency_bucket(latency: Duration) -> usize {
     let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
     let micros = micros.clamp(1, 1 << 40);
     let octave = micros.ilog2();
+    // The two bits below the leading one select the quarter within that power of two.
     let quarter = (micros << 2 >> octave) & 3;
     let index = u64::from(octave) * 4 + quarter;
     usize::try_from(index).map_or(LATENCY_BUCKETS - 1, |index| index.min(LATENCY_BUCKETS - 1))

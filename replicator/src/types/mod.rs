@@ -1,4 +1,6 @@
-//! Leaf types: units, identities, states, the view, time, storage by key. Knows nothing of the other modules.
+//! The basic types that the rest of the crate shares: units of space and time, identities, states and errors, the
+//! *view* (the agreed record of which node is Primary and which replicas are in sync), the layout of a resource's
+//! volumes, settings, latency counters, and a few containers. They depend on no other module of the crate.
 
 pub mod ahead;
 pub(crate) mod bit_set;

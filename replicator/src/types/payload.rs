@@ -1,20 +1,22 @@
-//! Data of a write or read, as a handle: the engine moves it, never its bytes.
+//! [`Payload`], a reference-counted handle to the data of a write or read. The replication engine passes such handles
+//! between guests, disks and the network, and never copies their bytes. The memory is either an ordinary allocation, or
+//! a [`Loan`] from a buffer pool, to which it returns when the last handle is dropped.
 
 use core::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// Reference-counted bytes. In production they live in 4 KiB-aligned pooled buffers
-/// (`io::buffer`); pure code and tests make them from vectors, and the executor copies those into
-/// an aligned buffer when a disk needs it.
+/// Reference-counted bytes. In production they live in 4 KiB-aligned pooled buffers (`io::buffer`); pure code and tests
+/// make them from vectors, and the code that performs the I/O copies those into an aligned buffer when a disk needs it.
 #[derive(Clone)]
 pub struct Payload(Memory);
 
 #[derive(Clone)]
 enum Memory {
     Plain(Bytes),
-    /// Not a [`Bytes`], which would allocate its counter anew for each loan: one allocation for each write.
+    /// The bytes `start..end` of a pooled buffer. This is not a [`Bytes`], which would allocate a new reference counter
+    /// for each loan, and so for each write.
     Lent {
         loan: Arc<dyn Loan>,
         start: u32,
@@ -22,12 +24,13 @@ enum Memory {
     },
 }
 
-/// Memory that a pool has lent to payloads. The pool keeps the counter with it, for the next loan.
+/// A buffer that a pool has lent to payloads. The pool keeps the `Arc` with the buffer, and reuses both for the next
+/// loan.
 pub trait Loan: Send + Sync {
     /// All of the memory.
     fn bytes(&self) -> &[u8];
 
-    /// Takes what was the last handle.
+    /// Returns the buffer to its pool. The last payload that refers to it calls this when it is dropped.
     fn end(self: Arc<Self>);
 }
 
@@ -79,8 +82,8 @@ fn position(at: usize) -> u32 {
 }
 
 impl Drop for Payload {
-    /// If two threads drop the last two handles at the same moment, each may see the other's. Then the memory is freed
-    /// instead of being used again.
+    /// The last handle returns a lent buffer to its pool. If two threads drop the last two handles at the same moment,
+    /// each may still count the other's. Then the buffer is freed instead of being reused.
     #[inline]
     fn drop(&mut self) {
         if matches!(&self.0, Memory::Lent { loan, .. } if Arc::strong_count(loan) == 1)

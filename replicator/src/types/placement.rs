@@ -1,4 +1,5 @@
-//! When a resource returns to its preferred node (failback).
+//! The setting `failback`, which says when a resource moves back to its preferred node after a failover, and the weekly
+//! time [`Window`] to which such moves can be restricted.
 
 use core::ops::Range;
 

@@ -1,4 +1,5 @@
-//! A set of volumes of a resource, by their places (indexes) in its row.
+//! A set of a resource's volumes, as the bits of one word. The *row* is the ordered list of all volumes that the
+//! resource ever had, and a volume's *place* is its index in that list.
 
 use serde::{Deserialize, Serialize};
 

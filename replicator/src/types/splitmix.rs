@@ -1,4 +1,4 @@
-//! Reproducible randomness.
+//! A small pseudo-random generator, for callers that must get the same numbers again from the same seed.
 
 /// SplitMix64 (Steele, Lea, Flood 2014): any state is a good one. Not for secrets. Recorded seeds depend on this exact
 /// sequence.

@@ -1,4 +1,9 @@
-//! The states users see, with DRBD's names and spelling.
+//! The states that users see, with DRBD's names and spelling, and the settings for failover, replication protocol and
+//! resync rate.
+//!
+//! The *view* is the majority-agreed record of which node is Primary and which replicas are in sync (`in_sync`). A node
+//! is *activated* once it has committed a view that makes it Primary. A *session* is one replication connection, and
+//! R14 is a rule in docs/dev/rules.md.
 
 use core::fmt;
 use core::num::NonZeroU64;

@@ -1,4 +1,5 @@
-//! Time as an input.
+//! A monotonic [`Instant`] that is a plain number. The *pure* modules, such as the replication engine, do no I/O and
+//! never read a clock. Their caller passes the time in, so that tests and the simulator can control it.
 
 pub use core::time::Duration;
 

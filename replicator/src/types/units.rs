@@ -1,7 +1,7 @@
 //! Units of space. Offsets, lengths, indices and counts are different types; conversions are named.
 //!
-//! The engine works in blocks of [`BLOCK_LEN`] bytes: locks, bits and disk operations all cover
-//! whole blocks, so that no alignment question is left below the request's edge (`engine::edge`).
+//! The engine works in blocks of [`BLOCK_LEN`] bytes: locks, bits and disk operations all cover whole blocks, so a
+//! guest's request is aligned once, where it enters the replication engine (`engine/request/alignment.rs`).
 
 use core::fmt;
 
@@ -76,7 +76,7 @@ pub struct BlockIndex(pub u64);
 pub struct BlockCount(pub u64);
 
 impl ByteLen {
-    /// As a limit: none.
+    /// The greatest length, which as a limit means "unlimited".
     pub const ALL: Self = Self(u64::MAX);
 }
 

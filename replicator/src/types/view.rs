@@ -8,6 +8,10 @@
 //! majority, or an [`Activation`], a committed view that this node proposed and that names it Primary. So the types
 //! ensure that a node neither stops waiting for its peer's acknowledgements nor serves guests without a majority (R8 in
 //! docs/dev/rules.md).
+//!
+//! A view is *held* if an operator has stopped the resource. A *lease* is the Primary's time-limited right to serve,
+//! which its peer keeps renewing. Each voter keeps its votes in a *store* on its disk, whose random id is the voter's
+//! identity.
 
 use serde::{Deserialize, Serialize};
 
@@ -101,9 +105,10 @@ pub struct View {
     pub voters: VoterSet,
     /// Size of all volumes together, in blocks. It only shrinks when a volume leaves.
     pub size_blocks: u64,
-    /// An operator stopped the resource: no node promotes itself until `primary`, `move` or `up`.
+    /// An operator stopped the resource: no node promotes itself until the command `primary`, `move` or `up` is given.
     pub held: bool,
-    /// The data served in this view may lack acknowledged writes (R17). In a held view: the peer's replica may.
+    /// The data served in this view may lack acknowledged writes (R17). In a held view, where no node serves, it means
+    /// that the replica of the Primary's peer may lack some.
     pub lossy: bool,
     /// The data generation began with `--force`, and no replica has been added since: a replica of the old
     /// generation may exist and hold data that this one lacks.

@@ -149,7 +149,7 @@ impl VolumeRow {
         (row.count() > 0).then_some(row)
     }
 
-    /// The row with a further segment. `None` if that does not fit, or the table is full.
+    /// Appends a segment. Returns `None` if it is no valid successor of the last one, or if the table is full.
     #[must_use]
     pub fn then(mut self, next: Segment) -> Option<Self> {
         self.may_append(next).then(|| {
@@ -212,10 +212,12 @@ impl VolumeRow {
         self.segments.len() == self.volumes.len()
     }
 
-    /// The row of a view of `total` blocks: without the segments that start at or beyond them. The first always stays.
+    /// The row as it is in effect in a view of `total` blocks: without the segments that start at or beyond that size.
+    /// The first segment always stays.
     ///
-    /// Whether a volume that is removed by then still has its disk makes no difference to the result. The missing disk
-    /// of any other volume does: such a row equals none that metadata record or that a peer serves.
+    /// If that view has removed a volume, the result does not record whether its disk is still configured, so two nodes
+    /// that differ only in this get equal rows. A missing disk of any other volume stays recorded. Such a row then
+    /// differs from every row in the metadata or on the peer, and so is refused.
     pub fn up_to(&self, total: BlockCount) -> Self {
         let count = self
             .segments

@@ -44,7 +44,7 @@ pub(super) struct Me {
     pub(super) automation: Automation,
     /// This node needs the consent of the `pre-promote` hook before it becomes Primary.
     pub(super) needs_consent: bool,
-    /// The whole cluster is being stopped, so this node must not become Primary (`Controller::set_parked`).
+    /// The whole cluster is being stopped, so this node must not become Primary (`controller::set_parked`).
     pub(super) is_parked: bool,
     /// The periods in which this node had no majority. After one, a takeover is delayed.
     pub(super) outages: Outages,

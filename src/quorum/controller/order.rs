@@ -1,4 +1,4 @@
-//! The result of an operator's command (an `Order`, such as `primary`, `move` or `down`) to the controller, which
+//! The result of an operator's command (an *order*, such as `primary`, `move` or `down`) to the controller, which
 //! decides which node serves a replicated resource.
 //!
 //! A command may have to wait, so it ends later with [`Done`] or an [`OrderRefusal`]. For example, `primary` on a node

@@ -215,8 +215,9 @@ pub enum ControllerEvent {
         /// The resource.
         resource: ResourceId,
     },
-    /// The peer has announced a restart, or nothing waits for that any more. The daemon must record this durably,
-    /// and answer with [`super::restart::note_recorded`]. Without an answer no restart is confirmed.
+    /// The peer has announced a planned restart of its daemon, or this node has stopped waiting for one. The daemon
+    /// must record this durably, and answer with [`super::restart::note_recorded`]. Without an answer no restart is
+    /// confirmed.
     PeerRestart {
         /// Whether this node waits for the restart.
         is_awaited: bool,
@@ -286,7 +287,8 @@ pub struct ResourceSnapshot {
     /// Since when the peer could have taken over from this active node at any moment: in sync, connected, and ready
     /// according to its beacons. `None` if it could not do so now.
     pub peer_ready_since: Option<Instant>,
-    /// Whether each voter, by [`NodeId`], answers with another store than the view records: then it has no vote.
+    /// Whether each voter, by [`NodeId`], answers with another store id than the view records. Such a voter has lost
+    /// its stored votes, and no longer counts.
     pub forgot: [bool; 3],
     /// The first reason why a move to the peer would be refused; `None` also on a node that is not active.
     pub move_blocker: Option<Blocker>,
@@ -368,9 +370,9 @@ pub enum Blocker {
     NoReplica,
     /// The replica's own metadata say that it is incomplete, outdated or failed (R10).
     Ineligible,
-    /// The replica's disk is not the one that its metadata know, or was restored from an old copy.
+    /// The replica's metadata were written for another disk, or the disk was restored from an old copy.
     OtherDevice,
-    /// Others wrote to the replica's disk while it was not attached.
+    /// Another program wrote to the replica's disk while it was not attached.
     OutsideWrites,
     /// The attached replica is not the one the view names.
     WrongReplica,
@@ -515,8 +517,8 @@ pub enum Blocker {
 /// What is known about a replica that may have kept acknowledged writes which another one lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keeper {
-    /// Its node is unreachable but may return; or it lost writes, too, and its node goes first as the Primary that the
-    /// view names. The wait lasts as long as a node may need to start.
+    /// That replica's node is unreachable but may return. Or that replica has lost writes, too, and its node has
+    /// precedence because the view names it Primary. The wait lasts as long as a node may need to start.
     Awaited,
     /// Its node was last heard without the disk, which may return later or never.
     Diskless,

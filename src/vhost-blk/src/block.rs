@@ -153,6 +153,7 @@ impl Disk {
             u64::from_le_bytes(field(&header, 8)),
         );
         let payload_len = chain.readable.len() - HEADER_LEN;
+        // The last writable byte is the status, which is not part of the reply's data.
         let reply_len = chain
             .writable
             .len()
@@ -227,6 +228,7 @@ pub(crate) fn config_space(
 ) -> Vec<u8> {
     let (geometry, alignment_offset, optimal_io, caches_writes, may_unmap) =
         ([0; 4], 0, [0; 4], u8::from(has_cache), 1);
+    // The fields are those of `virtio_blk_config`, in order. A physical block has 2^3 sectors.
     let (one_range, block_exponent) = (1_u32.to_le_bytes(), 3);
     let fields: [&[u8]; 16] = [
         &(len / SECTOR_LEN).to_le_bytes(),

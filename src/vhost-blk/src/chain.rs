@@ -99,6 +99,7 @@ impl Chain {
         self.writable.clear();
         let (mut table, mut size, mut index) = (table, u32::from(size), u32::from(head));
         let mut is_indirect = false;
+        // The bound ends a chain that the guest has linked into a loop.
         for _ in 0..=QUEUE_SIZE_MAX {
             if index >= size {
                 return Err(RingError::Index);
@@ -130,6 +131,7 @@ impl Chain {
         if address.checked_add(len as u64).is_none() || !memory.check_range(address, len) {
             return Err(RingError::Address);
         }
+        // virtio requires all device-readable buffers to come before the device-writable ones.
         let buffers = match descriptor.is_write_only() {
             true => &mut self.writable,
             false if self.writable.pieces.is_empty() => &mut self.readable,

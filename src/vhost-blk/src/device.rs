@@ -179,8 +179,9 @@ impl Device {
         })
     }
 
-    /// Makes it leave a guest's kicks off when a ring has been emptied. While [`Self::is_polled`], the caller then has
-    /// to call [`Self::poll_rings`], or [`Self::enable_kicks`] before it sleeps.
+    /// Switches to busy polling: the guest's kicks stay suppressed even when a ring has been emptied. While
+    /// [`Self::is_polled`], the caller then has to call [`Self::poll_rings`], or [`Self::enable_kicks`] before it
+    /// sleeps.
     #[must_use]
     pub fn polled(mut self) -> Self {
         self.shared.is_polled = true;
@@ -212,7 +213,8 @@ impl Device {
         self.check_polled_queues(Queue::poll)
     }
 
-    /// Has the guest kick again. Returns whether requests have come before it could know that.
+    /// Asks the guest to kick for new requests again. Returns whether requests have arrived while kicks were still
+    /// suppressed.
     pub fn enable_kicks(&mut self) -> bool {
         self.check_polled_queues(Queue::enable_kicks)
     }
@@ -484,7 +486,7 @@ impl Device {
                 self.shared.log.map(log, fd)?;
                 return number(0);
             }
-            // Nothing in the configuration space can be written.
+            // Nothing in the configuration space can be written. A reply other than 0 reports a failure.
             Message::SetConfig if needs_reply => return number(1),
             Message::SetConfig | Message::Ignored => {}
             Message::SetFeatures(features) if features & !FEATURES == 0 => {
@@ -606,7 +608,8 @@ impl Device {
     }
 
     /// Asks the client to read the size again. QEMU does not do so when it reconnects, although the disk may have grown
-    /// meanwhile. Some versions take this message while they wait for a reply, and then confuse the two.
+    /// meanwhile. Some versions of QEMU handle this message while they wait for a reply, and then confuse the two. So
+    /// it is sent only when the client is *settled*: it has sent no message for a while.
     fn announce_capacity(&mut self) {
         let is_due = self.is_settled && self.is_running() && self.stopping.is_none();
         let Capacity {

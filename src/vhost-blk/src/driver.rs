@@ -1,4 +1,5 @@
-//! The other end of the socket, for tests and fuzz targets: what QEMU and a guest's driver do, one step at a time.
+//! A fake vhost-user front end, for the tests and fuzz targets of the block device. It does what QEMU (the *client*)
+//! and a guest's virtio-blk driver would do, one step at a time.
 //!
 //! Like QEMU, a [`Driver`] keeps its memory and its record of requests in flight from one connection to the next.
 #![allow(
@@ -36,7 +37,7 @@ pub const MAPPED_AT: u64 = 0x7000_0000_0000;
 pub const SLOTS: u16 = 32;
 /// Most bytes of data of a request.
 pub const DATA_LEN_MAX: usize = 256 << 10;
-/// The features that a Linux guest accepts.
+/// The features that a Linux guest accepts, and bit 30, `VHOST_USER_F_PROTOCOL_FEATURES`, which QEMU adds.
 pub const FEATURES: u64 = feature::ALL | 1 << 30;
 /// The feature without which the disk must be write-through.
 pub const FLUSH: u64 = feature::FLUSH;
@@ -256,6 +257,7 @@ impl Driver {
 
     /// Reads the configuration space.
     pub fn config(&mut self) -> io::Result<Vec<u8>> {
+        // The payload is an offset, a size and flags (12 bytes), followed by room for 60 bytes of the space.
         let mut payload = [0_u32, 60, 0].map(u32::to_le_bytes).concat();
         payload.resize(12 + 60, 0);
         let (reply, _) = self.ask(FrontendReq::GET_CONFIG, &payload, &[])?;
@@ -281,6 +283,7 @@ impl Driver {
     pub fn start(&mut self) -> io::Result<()> {
         self.ask(FrontendReq::SET_FEATURES, &words(&[self.features]), &[])?;
         if self.inflight.is_none() {
+            // `VhostUserInflight`: the size and offset, which the device fills in, and the number and size of queues.
             let shape = words(&[0, 0, u64::from(QUEUES) | u64::from(QUEUE_SIZE) << 16]);
             let (area, fd) = self.ask(FrontendReq::GET_INFLIGHT_FD, &shape, &[])?;
             self.inflight = Some((area, fd.unwrap()));
@@ -288,6 +291,7 @@ impl Driver {
         let (area, fd) = self.inflight.as_ref().unwrap();
         self.send(FrontendReq::SET_INFLIGHT_FD, area, &[fd.as_fd()])?;
         self.receive()?;
+        // One region: its guest address, its size, its address in the client, and its offset in the file.
         let table = words(&[1, 0, MEMORY_LEN, MAPPED_AT, 0]);
         self.send(FrontendReq::SET_MEM_TABLE, &table, &[self.file.as_fd()])?;
         self.receive()?;
@@ -303,6 +307,7 @@ impl Driver {
                 &state(queue, self.load(used + 2)),
                 &[],
             )?;
+            // `vhost_vring_addr`: the queue and the flag for logging, the three rings, and the address to log.
             let head = u64::from(queue) | u64::from(self.features & LOG_ALL != 0) << 32;
             let addresses = [
                 head,
@@ -342,6 +347,7 @@ impl Driver {
     pub fn reset(&mut self) {
         self.inflight = None;
         for queue in 0..QUEUES {
+            // Clears the descriptor table and both rings.
             self.write(Layout::of(queue).table, &[0; 0x3000]);
             let ring = &mut self.rings[usize::from(queue)];
             (ring.offered, ring.seen) = (0, 0);
@@ -353,7 +359,7 @@ impl Driver {
         &self.file
     }
 
-    /// Whether the device has said that its size has changed, since the last call.
+    /// Whether the device has said that its size has changed (request 2, `CONFIG_CHANGE_MSG`), since the last call.
     #[cfg(test)]
     pub(crate) fn take_config_change(&self) -> bool {
         let mut header = [0; HEADER_LEN];
@@ -469,6 +475,7 @@ impl Driver {
             .store(offered, index, Ordering::Release)
             .unwrap();
         fence(Ordering::SeqCst);
+        // Without event indices, the used ring's flags say whether to kick. With them, its `avail_event` field does.
         let kicks = match self.features & EVENT_IDX {
             0 => self.load(layout.used) == 0,
             _ => self.load(layout.used + 4 + 8 * u64::from(QUEUE_SIZE)) == before,

@@ -58,8 +58,9 @@ impl Region {
 
 /// The guest's memory.
 ///
-/// QEMU changes a region by removing it and adding its successors, each with a message of its own, while the guest's
-/// requests go on. So a removed region stays accessible until it is replaced, or until [`Self::take_removed`].
+/// QEMU changes a region by removing it and adding the regions that replace it, each with a message of its own, while
+/// the guest's requests go on. So a removed region stays accessible until it is replaced, or until
+/// [`Self::take_removed`].
 #[derive(Default)]
 pub(crate) struct Memory {
     /// Resolves guest addresses, over both `regions` and `removed`.

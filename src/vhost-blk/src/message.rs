@@ -174,6 +174,7 @@ fn config(payload: &[u8]) -> Option<VhostUserConfig> {
 
 /// The index of a queue, and its eventfd unless the message says that there is none.
 fn event(word: Option<u64>, fds: Vec<OwnedFd>) -> Option<(u8, Option<OwnedFd>)> {
+    // The lowest byte is the queue's index. Bit 8 is set if the message comes without a descriptor.
     match word?.to_le_bytes() {
         [index, 0, 0, 0, 0, 0, 0, 0] => Some((index, Some(only(fds).filter(is_eventfd)?))),
         [index, 1, 0, 0, 0, 0, 0, 0] => fds.is_empty().then_some((index, None)),

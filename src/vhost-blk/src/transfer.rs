@@ -1,7 +1,8 @@
-//! Cuts a read or write into the requests that the disk gets.
+//! Cuts a guest's virtio-blk read or write into the requests that the storage behind the device gets. The guest's
+//! buffers are a descriptor `Chain`, and a `Pool` grants the memory for each request.
 //!
-//! Most are one request. But firmware ignores the limits that the device announces: OVMF reads a file of up to 1 GiB
-//! into one buffer. Such a transfer goes part by part, so it never holds more memory than one part needs.
+//! Most transfers become one request. But firmware ignores the limits that the device announces: OVMF reads a file of
+//! up to 1 GiB into one buffer. Such a transfer goes part by part, so it never holds more memory than one part needs.
 
 use vm_memory::GuestMemoryMmap;
 

@@ -1,4 +1,5 @@
-//! Stores the part of the volume table that does not fit into the superblock's first sector.
+//! Stores the part of the volume table that does not fit into the first sector of the superblock, the header of a
+//! replica's metadata. Each of the superblock's two copies is one page.
 //!
 //! A resource's volumes lie end to end in one address space, the *row*, which is a list of *segments* and only grows at
 //! its end. The first sector records the segment that begins each volume. Two other kinds are stored here, in the last
@@ -21,9 +22,11 @@ fixed_layout! {
     struct RawSegments {
         volumes: [U16; VolumeRow::CHANGES_MAX],
         starts: [U64; VolumeRow::CHANGES_MAX],
+        /// Bit n is set if entry n is a tombstone.
         tombstones: U64,
         reserved: [u8; 12],
         crc: U32,
+        /// Always `SECTOR_MARK`, the magic number that ends every sector of a superblock copy.
         mark: [u8; 8],
     }
 }
@@ -48,7 +51,9 @@ pub(super) fn put(page: &mut PageBytes, row: &VolumeRow) {
     page[SECTOR_AT..].copy_from_slice(raw.as_bytes());
 }
 
-/// The row of `volumes` with the segments of a whole page; `None` if there are none, or they do not fit.
+/// Builds the complete row from `volumes`, the row that the first sector describes, and the segments in the last sector
+/// of `page`. The caller has verified the page's checksum. Returns `None` if the sector lists no segment, if the result
+/// is not a valid row, or if a segment would begin a volume that the first sector does not list.
 pub(super) fn get(page: &PageBytes, volumes: &VolumeRow) -> Option<VolumeRow> {
     let raw = RawSegments::read_from_bytes(&page[SECTOR_AT..]).ok()?;
     let entries = raw.volumes.iter().zip(&raw.starts).enumerate();

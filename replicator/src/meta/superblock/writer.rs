@@ -1,4 +1,9 @@
-//! Writes the two copies of the superblock in turn.
+//! Prepares the writes of the superblock, the header of a replica's metadata. It is stored in two copies, which are
+//! overwritten alternately, so that a crash in a write leaves the other one intact. The valid copy with the higher
+//! sequence number counts.
+//!
+//! This module does no I/O. Its caller writes the page that [`SuperblockWriter::next_write`] returns, and reports
+//! success with `end_write` or failure with `fall_back`.
 
 use std::collections::VecDeque;
 
@@ -12,16 +17,19 @@ use crate::meta::page::MetaPage;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SuperblockWriter {
     current: Superblock,
+    /// The copy that holds `current`, or will once its write completes. The next write goes to the other one.
     newest: CopyIndex,
     /// The newest content that is known to be on disk.
     durable: Superblock,
+    /// The copy that holds `durable`.
     durable_at: CopyIndex,
     /// Contents handed out for writing that are not known to be on disk yet, oldest first.
     on_the_way: VecDeque<Superblock>,
 }
 
 impl SuperblockWriter {
-    /// A writer that starts from what [`choose`] found.
+    /// Starts from the superblock that [`choose`] has selected among the two on disk. `newest` is the copy that holds
+    /// it.
     pub fn new(current: Superblock, newest: CopyIndex) -> Self {
         Self {
             durable: current.clone(),
@@ -55,8 +63,9 @@ impl SuperblockWriter {
         MetaPage::new(self.newest.offset(), &self.current.encode())
     }
 
-    /// Makes the next page replace the newest copy, so that a crash in that write leaves the older one. Only for
-    /// metadata that are not believed any more, and before anything is written.
+    /// Makes the next write overwrite the newest copy instead of the older one. It must be called before the first
+    /// write, and only for metadata that were found to be restored from a backup. If that write tears, the older copy
+    /// is left, whose lower sequence still reveals the restore at the next attach.
     pub(crate) fn replace_newest(&mut self) {
         self.newest = self.newest.other();
         self.durable_at = self.newest;
@@ -82,7 +91,8 @@ impl SuperblockWriter {
         self.newest = self.durable_at;
     }
 
-    /// Notes that this opening marked blocks that may be equal. It reaches the disk with the next write.
+    /// Notes that the recovery at this attach has set dirty bits for blocks that may well equal the peer's, for example
+    /// for whole extents of the activity log. The flag reaches the disk with the next write, and survives `fall_back`.
     pub(crate) fn note_bits_coarse(&mut self) {
         self.current.bits_coarse = true;
         self.durable.bits_coarse = true;

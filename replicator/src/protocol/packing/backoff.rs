@@ -45,6 +45,7 @@ const SKIPS_MAX: u32 = 32;
 pub(super) struct Backoff {
     /// Backlog in bytes that is expected to outlast a round of compression.
     backlog_needed: usize,
+    /// When the present measurement of the link's rate began. `sample_len` bytes have been sent since.
     sample_start: Instant,
     sample_len: u64,
     fast_until: Instant,
@@ -84,14 +85,16 @@ impl Backoff {
         (self.sample_start, self.sample_len) = (now, 0);
     }
 
-    /// Whether the link is busy for as long as a round of compression takes, with `backlog` bytes before it.
+    /// Begins a round, and returns whether it may compress: whether the `backlog` bytes are expected to keep the link
+    /// busy for as long as the compression takes.
     pub(super) fn begin_round(&mut self, backlog: usize) -> bool {
         let needed = self.backlog_needed;
         self.backlog_needed = BACKLOG_MIN.max(needed - needed / BACKLOG_DECAY_PARTS);
         backlog >= needed
     }
 
-    /// A round has compressed, and meanwhile the link has left `backlog` of the earlier bytes.
+    /// Ends a round that has compressed. `backlog` is what remains of the bytes that were queued before it. If they
+    /// have nearly run out, the link may have waited for the compressor, so later rounds need twice the backlog.
     pub(super) fn end_round(&mut self, backlog: usize) {
         if backlog < BACKLOG_DRY {
             self.backlog_needed = BACKLOG_MAX.min(2 * self.backlog_needed);
@@ -105,7 +108,8 @@ impl Backoff {
         is_due
     }
 
-    /// A piece was tried.
+    /// Records whether compression has shrunk a piece. Each failure in a row beyond [`MISSES_FREE`] makes one more
+    /// piece go out raw before the next try.
     pub(super) fn end_piece(&mut self, has_shrunk: bool) {
         self.misses = match has_shrunk {
             true => 0,

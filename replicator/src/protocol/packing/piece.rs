@@ -1,4 +1,6 @@
-//! One piece of a payload: its header, and the LZ4 block behind it. The only file that names `lz4_flex`.
+//! Encodes and decodes one *piece*. On a replication link, a large payload is cut into pieces of up to 64 KiB, each of
+//! which travels raw, as an LZ4 block, or as a mere length of zeroes. A piece's header has its *plain* length, before
+//! compression, and its *stored* length, on the wire. This is the only file that uses `lz4_flex`.
 
 use zerocopy::little_endian::U32;
 
@@ -12,7 +14,7 @@ pub const PIECE_HEADER_LEN: usize = size_of::<RawPiece>();
 /// Fields of that header, for the format document.
 pub const PIECE_LAYOUT: (&str, &[FieldLayout]) = ("piece header", RawPiece::FIELDS);
 
-/// A piece is sent compressed only if that saves one part in so many, since the peer has to decompress it.
+/// A piece is sent compressed only if that saves more than 1/16 of its length, since the peer has to decompress it.
 const SAVED_PARTS: usize = 16;
 
 fixed_layout! {
@@ -82,6 +84,8 @@ impl Piece {
             && (1..=missing.min(PIECE_LEN_MAX)).contains(&plain_len)
             && (plain_len as u64).is_multiple_of(BLOCK_LEN);
         let stored_len = usize::try_from(raw.stored_len.get()).ok()?;
+        // The header has no field for the form, which follows from the stored length. A raw piece needs no checksum of
+        // its own, since the frame has one for the whole payload.
         let form = match (stored_len, raw.stored_crc.get()) {
             (0, 0) => Form::Zeroes,
             (len, 0) if len == plain_len => Form::Raw,
@@ -92,7 +96,7 @@ impl Piece {
     }
 }
 
-/// Stops at the first bytes that are not zero, so other data cost next to nothing.
+/// Whether all bytes are zero. The comparison stops at the first that is not, so other data cost next to nothing.
 pub(super) fn is_zero(bytes: &[u8]) -> bool {
     static ZEROES: [u8; 4096] = [0; 4096];
     let is_zero_block = |block: &[u8]| block == &ZEROES[..block.len()];

@@ -1,6 +1,9 @@
-//! Restores the payload of a frame in pieces, as its bytes arrive. A few bytes of LZ4 can claim gigabytes, so the
-//! payload's length comes from the frame's header, which is bounded like any other, and no piece may differ from what it
-//! claims.
+//! Restores the payload of a frame of the replication protocol that was sent *in pieces*, as its bytes arrive. Each
+//! piece has its own header, and stands for up to 64 KiB of the payload: as raw bytes, as an LZ4 block, or as a length
+//! of zeroes.
+//!
+//! A few bytes of LZ4 can claim to hold gigabytes. So the payload's length comes from the frame's header, which is
+//! bounded like any other, and each piece must expand to exactly the length that its header announces.
 
 use super::piece::{self, Form, Piece};
 use super::{PIECES_VERSION, carries_blocks};
@@ -82,6 +85,7 @@ impl Unpacker {
         Ok(())
     }
 
+    /// The piece that was interrupted, or else the next one in `stream`. `None` if its header has not fully arrived.
     fn next_piece(&mut self, stream: &mut &[u8]) -> Result<Option<Piece>, FrameError> {
         if let Some(piece) = self.piece.take() {
             return Ok(Some(piece));
@@ -109,6 +113,8 @@ impl Unpacker {
                 return Ok(bytes.len());
             }
             Form::Lz4 { len, crc } => {
+                // A block that is in `stream` as a whole is decompressed from there. Otherwise its parts are collected
+                // in `self.block`, and nothing is restored until the last one has arrived.
                 let mut block = take(stream, len - self.block.len());
                 if block.len() < len {
                     self.block.reserve_exact(len - self.block.len());

@@ -25,7 +25,7 @@ use crate::controller::rules::Rules;
     reason = "lives for one call; a box would only cost Copy"
 )]
 pub(crate) enum Bypass {
-    /// A majority has promised without reporting the view. It holds this instead.
+    /// A majority has promised without reporting the view. The value is what that majority reports instead.
     Found(Read),
     /// The promise of the voter that has not answered yet may complete such a majority.
     Open,
@@ -36,14 +36,18 @@ pub(crate) enum Bypass {
 impl Bypass {
     /// Looks for a majority of the promises to `round` that does not report `view`, the successor of `committed`.
     pub(crate) fn of(round: &Round, view: &View, committed: &View, rules: &Rules) -> Self {
+        // Only the direct successor of the newest committed view can be bypassed.
         if view.number != committed.number.next() {
             return Self::Closed;
         }
+        // Read the register as if the promises that report `view` had been lost.
         let mut others = *round;
         for promise in &mut others.promises {
             promise.take_if(|promise| promise.accepted.is_some_and(|(_, held)| held == *view));
         }
         let Some(read) = others.read(rules) else {
+            // The remaining promises are no majority. They can still become one if enough of the voters that
+            // `committed` records have either promised without reporting `view`, or not answered yet.
             let is_awaited = |node: &NodeId| {
                 round.promises[node.index()].is_none() && committed.voters.0[node.index()].is_some()
             };

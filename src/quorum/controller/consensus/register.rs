@@ -15,7 +15,7 @@
 //!   ◀──────────────── Promise(last accepted)
 //!   a majority: the highest accepted view is the current one
 //!     not certainly chosen?  finish it: propose it again as it is
-//!     chosen?                apply the proposal (view.rs) to it
+//!     chosen?                apply the proposal (view/) to it
 //!   Accept(ballot, view) ──────────────────▶  accept unless a higher ballot was promised
 //!   ◀──────────────────────────── Accepted
 //!   a majority: the view is committed

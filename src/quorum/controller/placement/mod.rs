@@ -275,8 +275,8 @@ struct History {
     failures: u32,
     /// After a failed failback: when the next one may begin.
     retry_at: Option<Instant>,
-    /// When the last failback stopped waiting for the guest, which may still shut down as asked; and whether that
-    /// counted.
+    /// Set if the last move stopped waiting for the guest, which may still shut down as asked: the time at which it
+    /// stopped, and whether the request was counted towards the daily limit.
     asked: Option<(Instant, bool)>,
     /// The guest has just shut down, after the move had stopped waiting for it.
     late: bool,
@@ -490,6 +490,8 @@ impl Placement {
             Ended::Idle if counted => drop(history.went.pop()),
             Ended::Idle => {}
             Ended::Asked { .. } | Ended::Failed => {
+                // The back-off doubles with each failure in a row. A failure long after the last back-off has ended
+                // begins a new series.
                 let long_ago = |at: Instant| clocks.now.since(at) >= BACK_OFF_MAX;
                 if history.retry_at.is_some_and(long_ago) {
                     history.failures = 0;
@@ -497,6 +499,7 @@ impl Placement {
                 let doublings = history.failures.min(16);
                 history.failures = history.failures.saturating_add(1);
                 let longest = match ended {
+                    // The move was to leave a host that has lost its network.
                     Ended::Asked { counts: false } => NETWORK_LOSS_BACK_OFF_MAX,
                     _ => BACK_OFF_MAX,
                 };
@@ -547,7 +550,7 @@ impl History {
         self.went.push(unix_seconds);
     }
 
-    /// When the next failback may begin after failed ones.
+    /// When the next failback may begin after failed ones. A guest that has shut down late does not wait for that.
     fn retry_at(&self) -> Option<Instant> {
         self.retry_at.filter(|_| !self.late)
     }
