@@ -1,5 +1,6 @@
 //! Lookups and refusals that many of the daemon's command handlers share: find a resource, volume or node by name,
-//! check that a resource is up or mirrored, and word the refusal if not.
+//! check that a resource is up or mirrored, and word the refusal if not. The file also asks the controller about a
+//! resource, turns its answers into errors for the client, and records commands in a resource's history.
 //!
 //! [`Local`] is one resource on this node. A [`Snapshot`] is the latest published state of its replication engine, not
 //! a disk snapshot. The *controller* is the quorum state machine that decides promotions, and an *order* is a command
@@ -37,7 +38,7 @@ pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
         .next(next)
 }
 
-/// Names the user who asks, for people.
+/// Names the user who has given a command, for the log and the history.
 pub(crate) fn describe_asker(daemon: &Daemon, asker: Asker) -> String {
     match asker.relayed_by {
         Some(node) => format!("user {} on {}", asker.uid, daemon.node_name(node)),

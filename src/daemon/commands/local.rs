@@ -146,10 +146,12 @@ impl<'a> Local<'a> {
         format!("{} stays on {}", self.name(), self.node_name())
     }
 
-    /// Refuses to leave the guests to a peer whose disk has died while it was idle, and which is still in sync.
+    /// Refuses to leave the guests to a peer that reports a fault of its disk. A disk that has died while idle has
+    /// missed no write, so the view still lists it as in sync, and nothing else blocks the move. `what` is the first
+    /// line of the error.
     pub(crate) fn check_peer_disk(self, what: &str) -> Result<(), ErrorReport> {
         let mut ailment = None;
-        // The peer's report outlasts the end of a fault for a moment.
+        // Wait briefly, since the peer still reports a fault for a moment after it has ended.
         self.daemon.wait(Timeout::Peer.get(), |board| {
             let state = board.controller_state(self.id());
             let state = state.filter(|state| state.activated && state.move_blocker.is_none());

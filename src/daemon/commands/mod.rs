@@ -1,4 +1,6 @@
-//! The verbs of the control socket. A command runs on the thread of the client that gave it, and may block.
+//! The daemon's handlers for the commands that `twinadm` or another node sends to its control socket, grouped by
+//! subject. `checks` has the lookups and refusals that they share, and `local` their read-only view of one resource.
+//! Each command runs on the thread that serves its client's connection, and so may block.
 
 pub(crate) mod apply;
 pub(crate) mod backup;

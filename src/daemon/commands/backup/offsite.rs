@@ -1,7 +1,8 @@
 //! The state of a resource's off-site copy, which `backup.offsite-command` makes of its backup directory.
 //!
-//! It follows from the backup log, the record of events that both hosts share. Only the results of the present command
-//! count, since another one may copy to another place.
+//! The state is derived from the backup log, the record of events that both hosts share. From it this file reports a
+//! failed or overdue copy for `status`, and decides whether a copy should be made now. Only the results of the command
+//! that is configured now count, since an earlier command may have copied to another place.
 
 use replicator::io::clock;
 use twinblk_api::{BackupEvent, Code, OffsiteCopy, Problem, rfc3339_seconds};
@@ -11,20 +12,22 @@ use super::log::{BackupLog, expected_by, is_in_future};
 use super::{read, update};
 use crate::state::daemon::Daemon;
 
-/// Times are in seconds since 1970-01-01 UTC.
+/// How far the off-site copy has followed the backups. Times are in seconds since 1970-01-01 UTC.
 #[derive(Default)]
 struct CopyState {
     /// The time of the last good backup; 0 for none.
     last: u64,
     /// The time of the newest backup that is off site; 0 for none.
     copied: u64,
-    /// Backups from before this time are not missed off site. `None` until the command has first been seen.
+    /// The time from which the copy counts as overdue if it falls behind the schedule: that of the newest backup that
+    /// any command has copied, or when a command was first configured. `None` until the log records either.
     covered: Option<u64>,
     /// Node and cause of a failure that no success has followed.
     failure: Option<(String, String)>,
 }
 
 impl CopyState {
+    /// Replays `log`. `present` is the off-site command that is configured now.
     fn of(log: &BackupLog, present: &str) -> Self {
         let mut state = Self {
             last: log.last_success().unwrap_or(0),
@@ -53,8 +56,10 @@ impl CopyState {
         state
     }
 
-    /// Its text does not change with the time, and is the same on both hosts.
+    /// The problem to show if the last copy has failed, or a copy is overdue. Its text does not depend on `now`, and is
+    /// the same on both hosts.
     fn problem(&self, resource: &str, schedule: Schedule, now: u64) -> Option<Problem> {
+        // `expected_by` is the last scheduled time whose grace period is over.
         let is_old =
             |covered| is_in_future(covered, now) || Some(covered) < expected_by(schedule, now);
         let (what, next) = match &self.failure {
@@ -117,7 +122,8 @@ pub(super) fn problem(daemon: &Daemon, resource: &str, now: u64) -> Option<Probl
     state.problem(resource, schedule, now)
 }
 
-/// The copy that is wanted now. It waits for a backup that is due, since both need the directory's lock.
+/// The copy to make now, if the newest backup is not off site yet. It waits for a backup that is due, since both need
+/// the lock of the backup directory.
 pub(crate) fn pending(
     daemon: &Daemon,
     resource: &str,
@@ -126,7 +132,7 @@ pub(crate) fn pending(
     let ((schedule, command), log) = (configured(daemon, resource)?, read(daemon, resource).ok()?);
     let (state, now) = (CopyState::of(&log, &command), clock::unix_millis());
     if state.covered.is_none() {
-        // After a failure, the next call tries again.
+        // Record from when on copies are expected. If that fails, the next call tries again.
         update(daemon, resource, |log| {
             log.record(BackupEvent::CopyPlanned, now)
         })
@@ -140,6 +146,7 @@ pub(crate) fn pending(
         command,
         last_unix_seconds: state.last,
         copied_unix_seconds: state.copied,
+        // A host copies a backup that the other host has made only if that host is away, or a copy has failed.
         is_fallback: is_peer_away || state.failure.is_some(),
     };
     (state.last != state.copied && !is_backup_due).then_some((schedule, copy))

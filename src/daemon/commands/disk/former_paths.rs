@@ -20,7 +20,7 @@ use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::superblock_in;
 use twinblk_os::state_file::{Format, Kind, OnDamage, StateFile};
 
-/// Number, `disk` and `meta` of each volume.
+/// For each volume: its number, the path of its disk, and the path of its external metadata, if it has any.
 type Paths = Vec<(u16, PathBuf, Option<PathBuf>)>;
 
 /// The paths of the last attach, and the different ones that were in use before.
@@ -65,7 +65,8 @@ pub(crate) fn forget(daemon: &Daemon, name: &str) {
     file(daemon, name).remove().ok();
 }
 
-/// One for each resource whose only reachable copy is at its former paths. May block on such a disk.
+/// Returns a problem for each resource whose only reachable copy is at its former paths. It reads the metadata there,
+/// and so may block on such a disk.
 pub(crate) fn problems(daemon: &Daemon) -> Vec<Problem> {
     let resources = daemon.resources().all();
     resources
@@ -107,6 +108,7 @@ fn problem(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
         return None;
     }
     let superblock = superblock_in(&former.meta(node))?;
+    // An outdated replica is old but consistent, so it is worth naming. A partly resynced or failed one is not.
     let is_whole = matches!(
         superblock.state,
         ReplicaState::InSync { .. } | ReplicaState::Outdated
@@ -122,6 +124,8 @@ fn problem(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
     })
 }
 
+/// Words the problem, with the `twinadm set` command that restores `paths`. `has_successor` means that a new disk is
+/// attached in their place, so the resource must be taken down first.
 fn describe(
     daemon: &Daemon,
     name: &str,

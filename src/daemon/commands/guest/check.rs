@@ -17,8 +17,9 @@ use twinblk_host::libvirt::{Libvirt, SYSTEM_URI};
 use twinblk_policy::guests::definition::needs::Need;
 use twinblk_policy::readiness::guest::{Guest, GuestFinding, assess};
 
-/// Checks the `requirements` against this host's libvirt, as the needs of an otherwise empty guest. The answer lists
-/// those that would prevent a start.
+/// Checks the `requirements` against this host's libvirt, and lists those that would prevent a start. To reuse the
+/// check for real guests, it assesses an empty guest that has only these needs. The answer also has this host's CPU
+/// model and its ways to migrate.
 pub(crate) fn check_guest(daemon: &Daemon, requirements: Vec<HostRequirement>) -> Outcome {
     if !daemon.node().is_data() {
         return Err(arbitrator_refusal(daemon));
@@ -57,7 +58,8 @@ pub(crate) fn check_guest(daemon: &Daemon, requirements: Vec<HostRequirement>) -
 fn migration_uris(daemon: &Daemon) -> Vec<String> {
     let config = daemon.config();
     let libvirt = Libvirt::of(config.node(daemon.node()));
-    // The nodes of one machine have different sockets for a guest's disk, so its definition does not fit both.
+    // `is_loopback` means that both nodes run on one machine, as in tests. They then have different sockets for a
+    // guest's disk, so its definition does not fit both.
     let has_tunnel =
         config.net.tls != Tls::Off && libvirt.uri() == SYSTEM_URI && !config.is_loopback();
     Vec::from_iter(has_tunnel.then(|| MigrationConfig::PEER.to_owned()))
@@ -75,7 +77,7 @@ pub(crate) fn reaches_peer(
     }
     let to = &how.to;
     let migration = MigrationConfig {
-        // Nobody is there to answer a question of ssh.
+        // `no_tty=1` keeps ssh from prompting, since the daemon has no terminal.
         to: format!("{to}{}no_tty=1", if to.contains('?') { '&' } else { '?' }),
         options: Vec::new(),
     };

@@ -69,6 +69,7 @@ pub(crate) fn answer_generation(
             }
             reply
         }
+        // A `FollowReset` has reached a node that is Primary itself, so the roles have changed since it was sent.
         _ => return Err(refusal(guest, "the resource is changing hosts")),
     };
     handles.copies.note_problem(resource.id(), None);
@@ -112,6 +113,7 @@ fn kept(guest: &Transfer<'_>, copy: Option<&str>) -> Result<Option<Parts>, State
 
 /// Answers the peer's [`fetch`].
 fn answer_fetch(guest: &Transfer<'_>, copy: Option<&str>) -> Outcome {
+    // The state holds the TPM's secrets, so it is refused on a connection without TLS.
     guest.check_private()?;
     let state = match kept(guest, copy) {
         // State that an older version has installed has no record, so send the present files.
@@ -149,6 +151,7 @@ fn ask<R>(guest: &Transfer<'_>, request: Rpc<R>) -> Result<R, ErrorReport> {
 pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str>) -> Outcome {
     let (domain, node, local) = (guest.domain, guest.daemon.name(), guest.local());
     let state = match kept(guest, copy).map_err(|error| failed(guest, &error))? {
+        // This host has the named copy, or a record with at least one of the two files.
         Some(own) if copy.is_some() || own.nvram.is_some() || own.tpm.is_some() => Some(own),
         // This host's record has no files, perhaps because it was made after they were lost. Prefer the peer's record
         // if that has other files, provided that this host's definition uses the resource's volume.
@@ -183,7 +186,8 @@ pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str
         for definition in own.iter().chain(&state.definition) {
             guest.check_disk(definition).map_err(StateError::Libvirt)?;
         }
-        // When the record is restored, surviving files that are newer than their recorded versions stay.
+        // When the record is restored, and not a named copy, a present file that is newer than its recorded version is
+        // kept.
         let later = local.recorder().with_later_files(&state);
         let later = later.filter(|_| copy.is_none());
         local.replace(&lock, own, later.as_ref().unwrap_or(&state))

@@ -2,6 +2,9 @@
 //!
 //! Otherwise `move --restart` would wait a minute for a shutdown that cannot begin, and then kill the guest. Each of its
 //! calls would also occupy one of libvirt's workers, which all guests share.
+//!
+//! twinblk *freezes* a guest while this node has no *lease*, the time-limited right to serve the resource, and pauses
+//! it while its disk I/O is held. Either way the guest is *halted*, and continues by itself when the cause ends.
 
 use twinblk_api::{Code, ErrorReport};
 
@@ -16,11 +19,12 @@ pub(crate) fn check_not_halted(
     local: Local<'_>,
     what: impl FnOnce() -> String,
 ) -> Result<(), ErrorReport> {
+    // The check is only for virtual machines, not for services.
     let Some(guest) = local.guest().filter(|guest| guest.service.is_none()) else {
         return Ok(());
     };
     let halt = |board: &BoardState| halt_of(board, local.id());
-    // A script's next command may come just before the thaw.
+    // Wait briefly, since a script's next command may arrive just before the guest continues.
     let is_thawed = |board: &BoardState| halt(board).is_none().then_some(());
     local.daemon.wait(Timeout::Brief, is_thawed);
     let (name, domain, node) = (local.name(), &guest.domain, local.node_name());

@@ -19,7 +19,8 @@ use twinblk_policy::guests::exit::{Exit, Kill};
 /// Finds out whether a guest has been killed since this value was made.
 pub(crate) struct KillWatch {
     board: Board,
-    /// `None` if the guest had no process. Its last exit is then an earlier one.
+    /// The resource to watch. `None` if its guest had no process when the watch began, since the last recorded exit is
+    /// then not caused by this command.
     resource: Option<ResourceId>,
 }
 
@@ -32,7 +33,7 @@ impl KillWatch {
         }
     }
 
-    /// Why the guest was killed. Ask before it is started again on this node.
+    /// Why the guest was killed, or `None` if it was not. Call this before the guest is started again on this node.
     pub(crate) fn kill(&self) -> Option<Kill> {
         let id = self.resource?;
         match self.board.read(|board| board.known(id).guest.exits.last)? {

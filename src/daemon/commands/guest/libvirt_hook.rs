@@ -128,6 +128,9 @@ pub(crate) fn refusal_without_daemon(
     config.resources.iter().find_map(|resource| {
         let facts = configured(&config, run_dir, resource, action)?;
         let HookDecision::Refuse(refusal) = decide(action.operation, facts) else {
+            // The general rules allow the action. Two checks remain, for which the daemon could have offered a remedy.
+            // A domain that has the resource's volume under another name may be the renamed guest, unless the volume is
+            // `shareable`, and so meant for several domains.
             let may_be_renamed = facts.has_volume && !facts.is_named && !resource.shareable;
             if may_be_renamed && action.operation == LibvirtOperation::Prepare {
                 return Some(refusal_of_other_name(&resource.name, &action.domain));
@@ -204,8 +207,9 @@ pub(crate) fn action_of(
 /// The Unix sockets through which a domain with this definition can write to its disks.
 pub(crate) fn disk_sockets(definition: &str) -> Vec<String> {
     let socket = |source| match source {
+        // An NBD export whose name ends in `/ro` is read-only.
         Source::Export { name, socket } => socket.filter(|_| !name.ends_with("/ro")),
-        // From an argument for QEMU.
+        // A socket that a custom QEMU argument names appears as a plain path.
         Source::Path(path) => Some(path).filter(|it| it.ends_with(".sock")),
         Source::Volume { .. } => None,
     };
@@ -261,6 +265,7 @@ pub(super) fn served(board: &BoardState, resource: ResourceId, me: NodeId) -> Se
     }
     let is_primary = (known.shard.as_ref()).is_some_and(|it| it.engine.role == Role::Primary);
     let view = known.controller.as_ref().and_then(|it| it.view);
+    // The view is the voters' record of who is Primary. It is `held` if an operator has demoted the resource.
     match view.filter(|view| !view.held) {
         _ if is_primary => Served::Here,
         Some(view) if view.primary == me => Served::Here,

@@ -25,10 +25,12 @@ const PACKAGED_PROGRAM: &str = "/usr/sbin/twinblkd";
 
 const HOOK_FILE: &str = "etc/libvirt/hooks/qemu.d/twinblk";
 
+/// Reports a missing hook on a host that has managed libvirt guests.
 pub(crate) fn libvirt_findings(daemon: &Daemon) -> Vec<ErrorReport> {
     let resources = daemon.resources().all();
     let has_guests = resources.iter().any(|it| libvirt_domain(it).is_some());
     let is_system = ["qemu:///system", "qemu+unix:///system"].contains(&daemon.libvirt().uri());
+    // Only the system instance of libvirt is checked, whose hooks are below `/etc`. Tests set another root directory.
     let root = root_of_test(daemon).or_else(|| is_system.then(|| "/".into()));
     let Some(root) = root.filter(|_| has_guests) else {
         return Vec::new();
@@ -36,7 +38,9 @@ pub(crate) fn libvirt_findings(daemon: &Daemon) -> Vec<ErrorReport> {
     Vec::from_iter(missing_hook(daemon, &root.join(HOOK_FILE)))
 }
 
-/// Notes on the protected guests of this Primary with a volume that lacks `snapshot='no'`.
+/// Returns a note for each guest that this node serves and that has a replicated disk without `snapshot='no'`.
+/// `definitions` has the libvirt XML by domain name. Only guests with `replicate-state` are checked, for which `twinadm
+/// guest protect` is the remedy.
 pub(crate) fn unmarked_disks(
     daemon: &Daemon,
     definitions: &BTreeMap<String, String>,

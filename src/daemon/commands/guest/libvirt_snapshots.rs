@@ -1,4 +1,6 @@
-//! Reports snapshots of libvirt that lack a guest's volumes. Their owner would otherwise find out after a failed upgrade.
+//! Warns of libvirt snapshots (`virsh snapshot-create`) of a managed guest. libvirt skips the disks that twinblk
+//! replicates, so the guest cannot be reverted to such a snapshot. Its owner would otherwise find that out only when
+//! the snapshot is needed, for example after a failed upgrade.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};

@@ -38,7 +38,8 @@ pub(crate) struct LostDomains {
 }
 
 impl LostDomains {
-    /// `None` if libvirt does not answer. It is not asked while each guest has its file in the usual place.
+    /// Runs the check, and returns the problems for `status`. Returns `None` if libvirt does not answer. libvirt is not
+    /// asked while each guest has its definition file in the usual place.
     pub(crate) fn check(&mut self, daemon: &Daemon) -> Option<Vec<Problem>> {
         let resources = daemon.resources().all();
         let guests = resources
@@ -48,8 +49,9 @@ impl LostDomains {
         let mut found = unreplicated(daemon);
         let checked_stamps = std::mem::take(&mut self.checked_stamps);
         // Keep the guests whose definition file is missing. On the way, look for renames and shared UEFI variables,
-        // unless the definitions are unchanged since the last check. A stamp is *settled* once it is old enough that
-        // any further change alters it.
+        // unless the definitions are unchanged since the last check. `naming().stamp()` is the stamp of libvirt's
+        // directory of definitions, which changes whenever a domain is defined or renamed. A stamp is *settled* once it
+        // is old enough that any further change alters it.
         lost.retain(|(resource, domain)| {
             let state = GuestState::new(daemon, &resource.name, domain);
             let stamp = state
@@ -134,7 +136,9 @@ fn rename_or_shared_nvram(
     )
 }
 
-/// Guests that have state files, but no `replicate-state`. It is only a note if somebody has copied the files by hand.
+/// Reports the guests that the peer serves and that need UEFI variables or TPM state, but lack `replicate-state`.
+/// Missing files on this host give a warning. Existing ones, for example copied by hand, may only be older, and give a
+/// note.
 fn unreplicated(daemon: &Daemon) -> Vec<Problem> {
     let resources = daemon.resources().all();
     let found = resources.iter().filter_map(|resource| {

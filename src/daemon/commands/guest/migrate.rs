@@ -226,10 +226,13 @@ pub(crate) fn migrate_or_stop(local: Local<'_>, stop: Stop) -> Stop {
     let Some(guest) = guest.filter(|_| is_here) else {
         return stop;
     };
+    // `Graceful`, a stop that never kills, is what automatic moves ask for, so it follows the rules of a failback.
     let action = match stop {
         Stop::Graceful => Action::Failback(Transfer::Live),
         _ => Action::Move(Transfer::Live),
     };
+    // These treatments are for a guest that cannot be migrated: it is to be killed, is ending or off, or the move is
+    // not allowed in its condition.
     match condition_now(local, guest).map(|it| treatment(it, action)) {
         Some(Treatment::Kill | Treatment::AwaitOff | Treatment::Offline | Treatment::Refuse) => {
             stop
@@ -368,6 +371,7 @@ fn circumstances(local: Local<'_>) -> Circumstances {
     let (automation, moves) = local.daemon.read(|board| (board.automation, board.moves));
     Circumstances {
         automation,
+        // `moves` is the resource that this node is moving automatically, and not on an operator's command.
         failback: (moves == Some(local.id())).then(|| lost_addresses(&local.daemon.board)),
     }
 }
@@ -575,7 +579,8 @@ impl Departure<'_> {
         }
     }
 
-    /// Has the other node, which `view` names, let the guest continue.
+    /// Asks the other node to resume the guest. `view` is the number of the agreed record that has made that node
+    /// Primary.
     fn release(
         &mut self,
         view: ViewNumber,

@@ -4,8 +4,8 @@
 //! the hypervisor. If a script runs `virsh start`, and `twinadm move` right after it, the last probe is seconds old.
 //! The move would neither migrate the guest nor check its destination, and a snapshot would not freeze it.
 //!
-//! A guest that was started or shut down past twinblk also changes its *intent*: the record on both hosts of whether it
-//! should run or stay off.
+//! A guest that was started or shut down outside twinblk also changes its *intent*: the record on both hosts of whether
+//! it should run or stay off.
 
 use std::time::Duration;
 
@@ -25,9 +25,12 @@ use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::run_intents::Receipt;
 
-/// Probes a guest of which no process is known. If the hypervisor does not answer, the board stays as it is.
+/// Probes a guest of which no process is known, and waits for the result. If the hypervisor does not answer, the board
+/// stays as it is.
 pub(crate) fn probe(local: Local<'_>, progress: &mut Progress<'_>) {
     let (id, workloads) = (local.id(), local.workloads());
+    // `shown` is the guest's latest published state, in which `here` means that it has a process on this host. A guest
+    // that is being created, or is migrating here (`incoming`), needs no probe.
     let seems_off = local.daemon.read(|board| {
         let guest = &board.known(id).guest;
         guest.incoming.is_none()
@@ -36,7 +39,7 @@ pub(crate) fn probe(local: Local<'_>, progress: &mut Progress<'_>) {
                 .iter()
                 .any(|shown| !shown.here && !shown.is_being_created)
     });
-    // Only twinblk starts a service.
+    // Only twinblk starts a service, so what the board says of one is always current.
     let Some(guest) = local
         .guest()
         .filter(|guest| seems_off && guest.service.is_none())
@@ -49,6 +52,8 @@ pub(crate) fn probe(local: Local<'_>, progress: &mut Progress<'_>) {
     if has_turn {
         workloads.send(id, WorkloadRequest::Probe);
     }
+    // The resource stays in `power.starts` until the board has the probe's result. A process that the probe has found
+    // is `Starting` until twinblk has taken it under control.
     let is_current = |board: &BoardState| {
         let mut shown = board.known(id).guest.shown.iter();
         let is_being_adopted =
@@ -71,7 +76,8 @@ pub(crate) fn probe(local: Local<'_>, progress: &mut Progress<'_>) {
     }
 }
 
-/// Before a move: notices a guest that was started or switched off past twinblk, and tells the peer.
+/// Before a move: notices a guest that was started or switched off outside twinblk, updates its intent, and sends that
+/// to the peer unless the peer has confirmed it.
 pub(crate) fn notice_start(
     power: Power<'_>,
     resource: &ResourceConfig,
@@ -91,12 +97,14 @@ pub(crate) fn notice_start(
             .receipt(&resource.name, &board.power.peer)
     });
     if receipt == Receipt::Missing {
-        // The monitor repeats this, and a peer that does not answer gets no running guest.
+        // A failure can be ignored: a background thread repeats the exchange, and no running guest is moved to a peer
+        // that does not answer.
         exchange(power).ok();
     }
 }
 
-/// Ends the stop of a workload that somebody has started past twinblk: whatever runs has to fail over.
+/// Clears the intent to stay off if somebody has started the guest or service outside twinblk, so that it is started
+/// again after a failover. A `start`, `stop` or `restart` that is under way (`power.commands`) sets the intent itself.
 pub(crate) fn end_stop_if_running(daemon: &Daemon, resource: &ResourceConfig) {
     let (id, name) = (resource.id(), &resource.name);
     let runs = |board: &BoardState| {

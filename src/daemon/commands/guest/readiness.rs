@@ -103,6 +103,7 @@ pub(crate) fn answer_readiness(
             for _ in 0..2 {
                 probe(local, &mut Progress::new(answers));
             }
+            // A plain QEMU guest has no libvirt definition to assess, so its report lists no obstacle.
             if resource.guest.iter().any(|guest| guest.qemu.is_some()) {
                 return Ok(Reply::Readiness(ReadinessReport::default()));
             }
@@ -115,6 +116,8 @@ pub(crate) fn answer_readiness(
             home,
             agreed,
         } => {
+            // The step checks this host for `domain` as the node `home` defines it, after applying the remedies to
+            // which the operator has `agreed`. `Subject` has the names that the findings mention.
             let subject = Subject {
                 domain,
                 node: daemon.name(),
@@ -127,6 +130,7 @@ pub(crate) fn answer_readiness(
         ReadinessStep::Fingerprints { paths } => Ok(Reply::Fingerprints {
             files: paths.iter().map(|it| fingerprint(it)).collect(),
         }),
+        // Refuses if anything but the domain `own` uses one of these files or devices.
         ReadinessStep::CheckUnused { paths, own } => {
             let disks = Vec::from_iter(paths.iter().map(Into::into));
             let (libvirt, what) = (daemon.libvirt().patient(), "a disk may be in use");
@@ -142,6 +146,7 @@ pub(crate) fn answer_readiness(
         ReadinessStep::SendFile { domain, path, len } => {
             copy::send(&prepare::describe(daemon, domain)?, path, *len, answers)
         }
+        // Describes these guests, so that the peer can check whether they could migrate to it.
         ReadinessStep::MigrationSource { domains } => {
             let mut domains: Vec<_> = domains.iter().map(String::as_str).collect();
             // Skip guests that twinblk has frozen or whose I/O it holds: their QEMU would delay the whole answer.

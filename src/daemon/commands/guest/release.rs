@@ -25,21 +25,22 @@ pub(super) struct Target<'a> {
     peers: &'a PeerClient,
     resource: &'a str,
     ticket: u64,
-    /// It awaits the guest for as long as this is open.
+    /// The connection of the request to await the guest. The target awaits it for as long as this is open.
     awaited: Wire,
-    /// Whether it was last told to leave the guest paused after the release.
+    /// Whether the target was last told to leave the guest paused after the release.
     leaves_paused: bool,
 }
 
 /// Why the guest is not known to continue.
 pub(super) enum Unreleased {
-    /// Its process on the other node has ended, or is killed.
+    /// The guest's process on the target has ended, or is being killed.
     Lost(MigrationError),
-    /// It may still continue.
+    /// The guest may still continue on the target.
     Unknown(MigrationError),
 }
 
-/// What one answer to a release says.
+/// The target's answer to one attempt to release the guest. `Pending` means that the target has answered, but has not
+/// resumed the guest yet. `Silent` stands for any other failure of the request.
 #[derive(Debug, PartialEq, Eq)]
 enum Answer {
     Continues,
@@ -56,6 +57,7 @@ impl<'a> Target<'a> {
         resource: &'a str,
         is_paused: bool,
     ) -> Result<Self, MigrationError> {
+        // The ticket only has to differ from those of earlier migrations, so the time will do.
         let ticket = clock::now().0;
         let verb = Verb::AwaitGuest {
             resource: resource.to_owned(),
@@ -78,7 +80,8 @@ impl<'a> Target<'a> {
         self.ticket
     }
 
-    /// Fails if it has killed what it had of the guest. It may be about to be switched off.
+    /// Fails if the target has closed the connection. It then no longer awaits the guest, and kills the incoming QEMU.
+    /// Its host may be about to be switched off.
     pub(super) fn check_awaits(&self) -> Result<(), MigrationError> {
         let peer = self.daemon.peer_name();
         match self.awaited.is_gone() {
@@ -87,8 +90,9 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Lets the guest continue, paused if `is_paused`. `view` is the one that names the other node. `wait` is called
-    /// between two attempts, and may end them.
+    /// Lets the guest continue, paused if `is_paused`. `view` is the number of the voters' record that has made the
+    /// target Primary. `wait` is called between two attempts, and may end them with an error. The attempts also end if
+    /// the target stays silent, or takes too long to resume the guest.
     pub(super) fn release(
         &mut self,
         view: ViewNumber,

@@ -18,6 +18,7 @@ use twinblk_host::config::ResourceConfig;
 pub(crate) struct Renamed<'a> {
     old: &'a str,
     pub(super) new: String,
+    /// Another domain has been defined under the table's name since.
     is_old_taken: bool,
 }
 
@@ -28,6 +29,8 @@ impl<'a> Renamed<'a> {
         let old = libvirt_domain(resource)?;
         let stored = |name: &str| GuestState::new(daemon, &resource.name, name).stored_definition();
         let state = GuestState::new(daemon, &resource.name, old);
+        // Finds the domain that uses the resource's socket in place of the configured one. If twinblk has recorded the
+        // guest's UUID, that domain must have it.
         let new = state.naming().other_name()?;
         let sockets = disk_sockets(&stored(&new)?);
         has_volume(daemon.config(), daemon.run_dir(), resource, &sockets).then_some(Self {
@@ -64,7 +67,8 @@ impl<'a> Renamed<'a> {
     }
 }
 
-/// Gives the table's name, which no domain has here, to the guest with this UUID. Returns whether there is one.
+/// Renames the domain with this UUID to the name in the guest's table, provided that it uses the resource's volume. No
+/// domain may have that name on this host. Returns whether a domain was renamed.
 pub(super) fn take_name(
     guest: &Transfer<'_>,
     history: &History,
@@ -85,7 +89,8 @@ pub(super) fn take_name(
     Ok(old.is_some())
 }
 
-/// Like [`take_name`], before a start that nobody has asked for.
+/// Like [`take_name`], with the UUID that this host has recorded for the guest. It is called before the daemon starts a
+/// guest whose domain is missing, as in a failover.
 pub(super) fn take_recorded_name(
     guest: &Transfer<'_>,
     history: &History,

@@ -27,11 +27,14 @@ pub(crate) fn settle(
         return Ok(());
     };
     check_not_halted(local, || format!("{} is left as it is", guest.domain))?;
+    // `treatment` says what `action` must do about a guest in this condition. `AwaitOff` means that it must wait for
+    // the guest's process to end.
     let is_settled = |board: &BoardState| {
         let condition = board.known(id).guest.condition;
         (board.stopping || condition.is_none_or(|it| treatment(it, action) != Treatment::AwaitOff))
             .then_some(())
     };
+    // The first progress message is sent at once. The wait ends early if the client has left (`is_unheard`).
     let mut silence = Duration::ZERO;
     let wait = Wait::new(scaled(END_TIMEOUT)).unless(|| {
         progress.remind_after(silence, || {

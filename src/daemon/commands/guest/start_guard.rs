@@ -8,6 +8,8 @@
 //!
 //! Both libvirt's hook and the daemon's own starts call this. A [`Transfer`] is the handle for one guest's state on
 //! both hosts.
+//!
+//! The file also has [`record_state`], by which the Primary keeps its record up to date and reports lost files early.
 
 use std::sync::Arc;
 
@@ -113,6 +115,7 @@ fn complete(
     if local.is_half_installed() {
         return Err(StartRefusal::HalfInstalled);
     }
+    // If the guest was renamed, its record, which is found by the UUID, gets the new name.
     local.naming().update_record(None, &layout.uuid)?;
     let recorder = local.recorder();
     // This fails for files that exist but cannot be replicated, such as links. Allow the start; `status` reports them.
@@ -120,6 +123,7 @@ fn complete(
         return Ok(());
     };
     let record = recorder.read();
+    // `unit_of` decodes a stored state into its definition and its files.
     let recorded = unit_of(&record.state).unwrap_or_default();
     // `lost`: files that a record can restore. `absent`: files that this host's record lacks too, and that were not
     // reset.

@@ -93,6 +93,8 @@ impl GuestStateSteps<'_> {
             GuestStateStep::Forget { .. } => transfer.forget(),
             GuestStateStep::Define { file, .. } => transfer.define(file),
             GuestStateStep::Pull { .. } => transfer.pull(self.history, self.copies),
+            // The Primary reports that the guest's disk `target` is a local `file` there, such as a snapshot's overlay.
+            // The volume lacks the newest data, so this node notes that it must not start the guest.
             GuestStateStep::Unmirrored { target, file, .. } => {
                 let place = format!("{}, where {target} is {file}", daemon.peer_name());
                 let place = place.replace('\n', " ");
@@ -102,6 +104,7 @@ impl GuestStateSteps<'_> {
                     format!("{domain} is not started on {}", daemon.name()),
                 )
             }
+            // A relayed fetch comes from the peer. A local one comes from a backup on this host.
             GuestStateStep::Fetch { .. } if asker.relayed_by.is_some() => {
                 transfer.check_private().and_then(|()| transfer.read(true))
             }
@@ -186,7 +189,8 @@ impl<'a> Transfer<'a> {
             let primary = primary_of(board, id).map(|(_, node)| node);
             (has_guest(board, id), primary == Some(self.daemon.node()))
         });
-        // A guest that does not start here has nothing newer, and one that is forwarded may be on the peer already.
+        // Nothing is sent for a guest that is only kept off (`KeptOff`), since it has no newer state. With `forward`, a
+        // guest that is not here may already run on the peer, and reach its volume over the network.
         if stop == Stop::KeptOff || !is_primary || self.resource.forward && !is_here {
             return Ok(());
         }
@@ -380,6 +384,8 @@ impl<'a> Transfer<'a> {
             message += &format!("; its own differed, and are kept in {}", backup.display());
             self.note(history, message.clone());
         }
+        // `plan` says what was done with each part of the state. After a new definition, the supervisor must check
+        // again whether the guest could start here.
         if plan.definition != Step::Keep {
             self.daemon.workloads().send(id, WorkloadRequest::Recheck);
         }
@@ -390,7 +396,7 @@ impl<'a> Transfer<'a> {
         Reply::Done { changed, message }
     }
 
-    /// Defines the guest of a backup.
+    /// Defines the domain from the state that a backup has stored in `file`, unless it is defined already.
     fn define(&self, file: &str) -> Outcome {
         let (domain, node) = (self.domain, self.daemon.name());
         let failure = |error: StateError| {

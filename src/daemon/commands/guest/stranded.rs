@@ -24,6 +24,8 @@ pub(crate) fn check_stranded_guests(
         .find_map(|used| {
             let guest = RunningGuest::of(used.pid, local.resource, &libvirt)
                 .filter(|guest| guest.is_of_libvirt() && guest.management != Management::Managed)?;
+            // `OnDisconnect` is what a disk does when it loses its connection, from the worst to the best. Below
+            // `Pauses`, the guest gets I/O errors, or the disk's settings are unknown.
             let disks = guest.disks(local.name(), used.volume_count);
             disks
                 .iter()

@@ -1,8 +1,9 @@
 //! Records that a guest was switched off, so that it stays off through moves, failovers and reboots.
 //!
-//! For example, a user shuts a test server down from within, and a month later its host fails. The record is that of
-//! `twinadm stop`, which both hosts keep. A guest that ends because its host shuts down looks the same to libvirt, but
-//! has to boot again.
+//! For example, a user shuts a test server down from within, and a month later its host fails. The failover must not
+//! boot it. So twinblk records the same stop as for `twinadm stop`, which both hosts keep. A guest that ends because
+//! its host shuts down looks the same to libvirt, but has to boot again. So this file also asks systemd and logind
+//! whether the host is shutting down.
 
 use std::path::Path;
 
@@ -19,6 +20,8 @@ use twinblk_policy::evidence::Fact;
 /// Records the stop of a guest that somebody has switched off. Returns `false` if that has to be tried again.
 pub(crate) fn record_switch_off(daemon: &Daemon, resource: &ResourceConfig) -> bool {
     let (id, name) = (resource.id(), &resource.name);
+    // The guest has powered off on its Primary, and no stop is recorded yet. Nor is the cause a twinblk command that is
+    // under way (`power.commands`), or the end of the daemon or the host.
     let is_due = |board: &BoardState| {
         let shown = board.known(id).guest.shown.as_ref();
         shown.is_some_and(|shown| shown.is_switched_off)
@@ -38,7 +41,8 @@ pub(crate) fn record_switch_off(daemon: &Daemon, resource: &ResourceConfig) -> b
     is_stopping != Fact::Unknown
 }
 
-/// Whether systemd shuts the host down. `node evacuate` says that earlier, unless its unit is disabled.
+/// Whether systemd is shutting the host down. The daemon usually knows that earlier, from the unit that runs `twinadm
+/// node evacuate` at shutdown, but that unit may be disabled.
 fn is_system_stopping() -> Fact {
     if !Path::new(SYSTEMD).exists() {
         return Fact::No;
@@ -70,7 +74,8 @@ fn is_announced(answer: Result<Vec<u8>, ProgramError>) -> Fact {
     }
 }
 
-/// The exit code is no help: it also reports a failure if any unit has failed.
+/// Reads the output of `systemctl is-system-running`. Its exit code is no help, since it also reports a failure if any
+/// unit has failed.
 fn is_stopping(system_state: &[u8]) -> Fact {
     match system_state.trim_ascii() {
         b"stopping" => Fact::Yes,

@@ -32,7 +32,8 @@ impl VhostDisks {
         let used = VhostUse::of(live);
         let volumes = local.resource.volumes.iter().enumerate();
         let disks = Vec::from_iter(volumes.filter_map(|(index, volume)| {
-            // The run directory may have several names.
+            // Compare only the end of the path, since the run directory may have several names. A volume has further
+            // sockets, such as one for write-through, and `usual_socket` maps each to the main one.
             let own = served_vhost_socket(local.resource, "".as_ref(), volume.id)?;
             let is_own = |socket: &String| Path::new(usual_socket(socket)).ends_with(&own);
             used.sockets.iter().any(is_own).then_some(DiskIndex(index))
@@ -45,6 +46,7 @@ impl VhostDisks {
         let interruptions = local.read(|known| {
             let shard = known.shard.as_ref()?;
             let is_connected = |disk: &DiskIndex| {
+                // Despite its name, `nbd_clients` lists vhost-user connections, too.
                 let mut clients = shard.nbd_clients.iter();
                 clients.any(|client| client.pid == Some(pid) && client.disk_index() == *disk)
             };

@@ -1,8 +1,10 @@
 //! Keeps a guest's write-through disks as they are across a live migration or a downgrade.
 //!
 //! A guest that sees a disk without a write cache sends it no flushes. If that disk gained a cache, a power cut would
-//! lose acknowledged writes. With the vhost-user transport such a disk needs a socket of its own, which version 0.5.0
-//! lacks.
+//! lose acknowledged writes. With the vhost-user transport, the daemon decides whether the guest sees a cache, and it
+//! tells the two modes apart by the socket to which QEMU connects. So each volume has a separate socket for
+//! write-through, which twinblk 0.5.0 lacks. Such a guest must neither migrate to that version, nor may its host be
+//! downgraded to it.
 
 use std::fs;
 
@@ -34,13 +36,15 @@ pub(super) fn check_target(
         return Err(MigrationError::GainsCache { target, file });
     }
     let needs_socket = VhostUse::of(live).on(name).writes_through();
+    // `is_peer_older` says whether the peer runs 0.5.0. It is `None` if the peer does not answer, which also refuses.
     match !needs_socket || is_peer_older(daemon, peers) == Some(false) {
         true => Ok(()),
         false => Err(MigrationError::NoSocket(daemon.peer_name().to_owned())),
     }
 }
 
-/// The file that `migrate-options` names with `--xml`.
+/// The file that the guest's `migrate-options` name with `--xml`: the definition that the target of a migration uses
+/// instead of the running one.
 fn targets_definition(daemon: &Daemon, guest: &GuestConfig) -> Option<String> {
     let words = migrate_arguments(daemon, guest.migration.as_ref()?)?;
     let at = words.iter().position(|word| word.starts_with("--xml"))?;
@@ -49,8 +53,8 @@ fn targets_definition(daemon: &Daemon, guest: &GuestConfig) -> Option<String> {
         .or_else(|| words.get(at + 1).cloned())
 }
 
-/// A domain of this host, managed or not, that needs a socket for a write-through disk, now or at its next start. A host
-/// without managed domains need not have a libvirt.
+/// Finds a domain of this host, managed or not, that needs a write-through socket now or at its next start, and so
+/// forbids a downgrade. A host without managed domains need not have a libvirt.
 pub(crate) fn guest_needing_socket(daemon: &Daemon) -> Result<Option<String>, LibvirtError> {
     let (libvirt, resources) = (daemon.libvirt(), daemon.resources().all());
     let has_managed = resources.iter().any(|it| libvirt_domain(it).is_some());

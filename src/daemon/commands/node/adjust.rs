@@ -287,6 +287,7 @@ fn plan<'a>(
                 let old = &plan.with_changeable_paths(old, new, daemon.node());
                 let new = &with_running_guest(&daemon.board, old, new);
                 let live = old.with_live_values_of(new);
+                // `None` means that every difference may be applied while the resource is up.
                 let live = live.unwrap_or_else(|| new.clone());
                 let other = with_volumes_of(&daemon.board, old, new).filter(|_| claimed);
                 plan.reshaped.extend(other.map(|new| (old.clone(), new)));
@@ -551,6 +552,7 @@ pub(crate) fn configured(resource: &ResourceConfig, protocol: ReplicationProtoco
 /// Least size in blocks of a replica that has all volumes: 0 with a single volume; with several, the last one must
 /// have a block.
 fn blocks_min(resource: &ResourceConfig) -> u64 {
+    // The *row* is the address space in which a resource's volumes lie end to end.
     let row = resource.row();
     match row.is_several() {
         true => row.last_start().0 + 1,

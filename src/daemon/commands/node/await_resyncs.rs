@@ -24,8 +24,9 @@ pub(super) fn is_peer_behind(board: &BoardState, resource: &ResourceConfig) -> b
     view.is_some_and(|view| view.in_sync != InSync::BOTH)
 }
 
-/// Waits until the peer has caught up with any of `awaited`, while that may happen by `deadline` and `is_wanted`.
-/// Returns whether it has.
+/// Waits until the peer is in sync for at least one of the `awaited` resources, and returns whether it is. It gives up
+/// at `deadline`, when `is_wanted` returns false, when the peer is unreachable or the whole cluster is being stopped,
+/// and when the resyncs stall or are too slow.
 pub(super) fn await_resync(
     daemon: &Daemon,
     awaited: &[Arc<ResourceConfig>],
@@ -51,6 +52,7 @@ pub(super) fn await_resync(
         }
         let left: u64 = backlogs.iter().map(|backlog| backlog.blocks).sum();
         let rate: u64 = backlogs.iter().map(|it| it.blocks_per_second).sum();
+        // Reporting progress restarts the timeout of `wait`. Only resyncs that are fast enough to end in time do so.
         if rate > 0 && may_end_within(&backlogs, time_left) {
             wait.progress(left);
         }

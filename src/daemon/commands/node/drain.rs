@@ -7,6 +7,9 @@
 //!
 //! Invariant: if both nodes are drained at the same time, at least one goes on serving. Each sets its own standby
 //! before it asks the other, so they cannot both find the other one ready to serve.
+//!
+//! Volumes without a guest or service move together in one *wave*, while each guest or service moves alone. `Stop` says
+//! how a guest leaves this host: `Migrates` is a live migration, and `Asked` a shutdown by the steps of `on-demote`.
 
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
@@ -60,7 +63,7 @@ struct Drained {
     off: Vec<Failure>,
 }
 
-/// A resource, with its place in the drain, such as `3 of 7`.
+/// A resource, with its position in the drain for progress messages, such as `3 of 7`.
 type Numbered<'a> = (String, &'a Arc<ResourceConfig>);
 
 /// How the move of one resource has ended.
@@ -366,6 +369,7 @@ impl Drain<'_> {
         self.mover.notice_start(resource, progress);
         let clients = clients_left_behind(local);
         let check_may_go_on = || {
+            // A running task may *pin* the resource: it needs it to stay on its Primary.
             check_unpinned(&self.daemon.board, name)?;
             check_still_in_standby(self.daemon, self.switches.file)
         };

@@ -17,7 +17,8 @@ use crate::state::daemon::Daemon;
 use twinblk_host::rpc;
 use twinblk_net::request::Asker;
 
-/// Carried out by the node that will be cut off. It sends the same order to the others, which only note it.
+/// Carries out `drill isolate` on the node `name`, which will be cut off. That node sends the same command to the other
+/// data nodes. There this function only notes the drill, so that no second one begins meanwhile.
 pub(crate) fn drill_isolate(
     daemon: &Daemon,
     peers: &PeerClient,
@@ -74,7 +75,7 @@ pub(crate) fn drill_isolate(
 
 /// Cuts the scratch resource of `qualify` off on this node. Nothing else is at stake, so no other node is asked.
 ///
-/// No other resource can be named: its guest would lose the watchdog.
+/// The command is limited to that resource, since the guest of a real one would lose its protection by the watchdog.
 pub(crate) fn drill_scratch(
     daemon: &Daemon,
     peers: &PeerClient,

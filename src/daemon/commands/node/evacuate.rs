@@ -246,6 +246,8 @@ impl Evacuation<'_> {
         let (drain, peer) = (self.drain, self.drain.daemon.peer_name());
         let mut restarts = Vec::new();
         for resource in guests {
+            // `Migrates` is a live migration, and `Asked` a shutdown by the steps of `on-demote`. Migrations and
+            // services go one at a time. Guests that must reboot are collected, so that they can shut down in parallel.
             let stop = migrate_or_stop(drain.mover.local(resource), Stop::Asked);
             if stop != Stop::Migrates && service_of(resource).is_none() {
                 restarts.push(&**resource);
@@ -334,6 +336,7 @@ impl Evacuation<'_> {
     }
 }
 
+/// Fails if this node's standby has ended, or the peer accepts no resource, for example because it shuts down, too.
 fn check_peer_stays_up(drain: &Drain<'_>, resource: &ResourceConfig) -> Result<(), ErrorReport> {
     check_in_standby(drain)?;
     Destination::new(drain.mover, Reason::Evacuation, resource).check(Load::Volume)

@@ -14,8 +14,9 @@ use crate::state::board::{Presence, ResourceBoard};
 use crate::state::daemon::Daemon;
 use twinblk_datapath::snapshot::ShardSnapshot;
 
-/// Whether the resource has disk operations that may never end: it is stuck in `down` or `detach`, a probe of its disk
-/// hangs, or the engine waits for the disk.
+/// Whether the resource has disk operations that may never end: it is stuck in `down` or `detach`, operations are still
+/// in flight on a failed or released device (`unfinished`), a test read of its disk hangs, or the replication engine
+/// holds requests because the disk does not answer.
 fn has_hung_io(known: &ResourceBoard) -> bool {
     let hangs = |shard: &ShardSnapshot| {
         shard.unfinished
@@ -30,6 +31,7 @@ fn has_hung_io(known: &ResourceBoard) -> bool {
 /// A disk that does not answer, with the name of its resource.
 pub(crate) fn hanging_disk(daemon: &Daemon) -> Option<String> {
     daemon.resources().all().into_iter().find_map(|resource| {
+        // The outer `Option` says whether I/O hangs, and the inner one has the index of the failed volume, if known.
         let failed = daemon.read(|board| {
             let known = board.resources.get(&resource.id())?;
             let index = || known.shard.as_ref().and_then(|shard| shard.failed_place);

@@ -27,7 +27,8 @@ use twinblk_net::route::source_for;
 /// How often the voter store is written: enough for a median that one stall does not move.
 const VOTES: usize = 9;
 
-/// A real vote waits for the write under way, so a slow store is written only until this time has passed.
+/// Time limit for all test writes together. A real vote has to wait for the test write that is under way, so a slow
+/// store gets fewer of them.
 const VOTES_TIME: Duration = Duration::from_secs(6);
 
 pub(crate) fn measure(
@@ -95,6 +96,7 @@ fn time_votes(daemon: &Daemon, quorum: &QuorumHandle) -> Result<VoteTimes, Error
     }
     let allowed = |profile| vote_time_max(&timing(profile)).as_secs_f64();
     let seconds_max = allowed(daemon.config().quorum.timing);
+    // The timing profiles that allow more time than the configured one, which `qualify` can recommend.
     let slower = [TimingProfile::Default, TimingProfile::Relaxed]
         .map(|profile| (profile.word().to_owned(), allowed(profile)))
         .into_iter()

@@ -1,4 +1,6 @@
-//! Commands about a node as a whole.
+//! The daemon's commands about a node as a whole: applying its configuration (`adjust`), moving its resources away
+//! (`drain`, `evacuate`), switching its automatic failover off (`maintenance`), restarting the daemon in place
+//! (`reexec`), replacing a lost host or its vote (`replace`, `voter`), and measurements and failover drills.
 
 pub(crate) mod adjust;
 mod await_resyncs;

@@ -19,6 +19,7 @@ use twinblk_host::identity::joining::{JoinError, Joiner, join};
 use twinblk_host::identity::token::{Token, TokenError};
 use twinblk_net::request::Asker;
 
+/// Why this node does not take new TLS keys from the requesting host. In the texts, "it" is this node.
 #[derive(Debug, thiserror::Error)]
 enum RenewalError {
     #[error("the token is not one of the asking host")]
@@ -37,6 +38,7 @@ enum RenewalError {
     Join(#[from] JoinError),
 }
 
+/// Carries out one step of `node replace` on this node.
 pub(crate) fn answer_replace(daemon: &Daemon, step: ReplaceStep, asker: Asker) -> Outcome {
     let node = daemon.name();
     let refusal = |id: Code, why: String| id.error(format!("{node} cannot do its part"), why);
@@ -85,6 +87,7 @@ pub(crate) fn answer_replace(daemon: &Daemon, step: ReplaceStep, asker: Asker) -
     }
 }
 
+/// Whether this node has the private key of the CA (the *authority*) that has signed its newest certificate.
 fn has_newest_authority(daemon: &Daemon) -> bool {
     let state_dir = daemon.state_dir();
     let authority = NodeKeys::open_newest(state_dir).and_then(|it| it.authority(state_dir));
@@ -106,6 +109,7 @@ fn check_gone(daemon: &Daemon, holder: Option<NodeId>) -> Result<(), RenewalErro
 fn renew_keys(daemon: &Daemon, token: &str, asker: Option<NodeId>) -> Result<bool, RenewalError> {
     let (config, state_dir) = (daemon.config(), daemon.state_dir());
     let (mut token, keys) = (Token::parse(token)?, NodeKeys::open_newest(state_dir)?);
+    // The token must have been issued by the very node that sends it, and for this cluster.
     let issuer = asker
         .filter(|it| daemon.node_name(*it) == token.issuer && token.cluster == keys.cluster_id)
         .ok_or(RenewalError::OtherIssuer)?;
@@ -118,6 +122,8 @@ fn renew_keys(daemon: &Daemon, token: &str, asker: Option<NodeId>) -> Result<boo
     if files::was_replaced(state_dir, &token.authority)? {
         return Err(RenewalError::Replaced);
     }
+    // Neither this node nor the issuer has the old CA key, so only the third node can. A new CA is accepted only while
+    // that node is silent.
     let holder = NodeId::ALL
         .into_iter()
         .find(|it| ![issuer, daemon.node()].contains(it));

@@ -21,7 +21,7 @@ use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_policy::run_intents::Receipt;
 
-/// Clears the intent to stop, unless a `stop --force` has overruled this command.
+/// Clears the intent to stop. If a concurrent `stop --force` has overruled the calling command, the intent stays.
 pub(super) fn withdraw_stop(power: Power<'_>, resource: &ResourceConfig) {
     set_intent(power.daemon, &resource.name, false, |board| {
         board.power.stays_off(&resource.name) && !board.power.overruled.contains_key(&resource.id())
@@ -40,10 +40,13 @@ pub(super) fn end_stop(
     if !daemon.read(|board| board.power.stays_off(name)) {
         return Ok(());
     }
+    // Keep the workload off until this command starts it, although the intent is about to be cleared.
     daemon.workloads().send(id, WorkloadRequest::HoldOff);
+    // An intent is *unknown* if its record was lost, which also keeps the workload off. A failure restores that state.
     let was_unknown = daemon.read(|board| board.power.intents.is_unknown(name));
     withdraw_stop(power, resource);
     let mut wait = Wait::new(timeout.unwrap_or(Timeout::Commit.get())).slow();
+    // A failed exchange does no harm if the peer already knows of the start, or could not take over anyway.
     let is_safe = |board: &BoardState| {
         (!board.power.has_start_unknown_to_peer(name) || !may_peer_take_over(daemon, board, id))
             .then_some(())
@@ -69,7 +72,8 @@ pub(super) fn end_stop(
     Ok(())
 }
 
-/// The end of a command's message: empty if both hosts have stored its intent. `shared`: the result of its last exchange.
+/// Returns the warnings to append to a command's message if a host has its intent only in memory, or the peer lacks it.
+/// The text is empty if both hosts have stored the intent. `shared` is the result of the command's last exchange.
 pub(super) fn caveat(power: Power<'_>, resource: &str, shared: Result<(), PeerError>) -> String {
     let (node, peer) = (power.daemon.name(), power.daemon.peer_name());
     let in_memory = |host: &str, error: Option<&String>| {

@@ -67,6 +67,7 @@ pub(super) fn stop(
     let (daemon, board, began) = (power.daemon, &power.daemon.board, clock::now());
     // The peer may have begun a stop already.
     pull(power).ok();
+    // The command changes something if no stop is in force, or if a finished one gets another time to resume.
     let changes = board.read(|board| {
         let stop = &board.power.stop;
         !stop.is_on() || !stop.is_under_way() && stop.resume_after() != resume_after
@@ -126,6 +127,7 @@ pub(crate) fn await_stop(
     }
 }
 
+/// Whether the peer's last report says that it has finished its part of this cluster stop.
 fn has_peer_stopped(board: &BoardState) -> bool {
     board.power.stop.phase_of(&board.power.peer.stop) == Some(StopPhase::Stopped)
 }

@@ -53,7 +53,9 @@ pub(super) fn report(power: Power<'_>) -> Reply {
         if let Some(record) = power.daemon.memory_uses().get(name).filter(|_| shown.runs) {
             report.memory_use.insert(name.clone(), record.bytes);
         }
-        // A daemon that has just started has not asked libvirt yet.
+        // List the guests whose saved memory (`virsh managedsave`) on this host still matches their disks, since a boot
+        // on the peer would lose it. A daemon that has just started has not asked libvirt yet (`looked`), so any of its
+        // guests may have such memory.
         let may_be_saved = shown.has_saved_memory || resource.guest.is_some() && !shown.looked;
         if may_be_saved && power.daemon.save_watch(name).has_current_save() {
             report.saved_guests.push(name.clone());
@@ -87,7 +89,8 @@ pub(super) fn pull(power: Power<'_>) -> Result<(), PeerError> {
 /// Has both hosts merge each other's reports. Succeeds if the peer has stored this host's intents.
 pub(crate) fn exchange(power: Power<'_>) -> Result<(), PeerError> {
     check_seen(power).inspect_err(|_| power.daemon.power().note_offered(Intents::new()))?;
-    // Remember which intents this exchange offers, whether or not the peer stores them.
+    // Remember which intents this exchange offers, whether or not the peer stores them. If the peer's report still
+    // lacks an intent that it was offered, that intent counts as unconfirmed.
     let offered = power
         .daemon
         .read(|board| board.power.intents.current().clone());

@@ -74,7 +74,8 @@ fn is_located(daemon: &Daemon, board: &BoardState, resource: &ResourceConfig) ->
         || is_on_peer(daemon, board, resource)
 }
 
-/// Whether the peer serves the resource, or would without a command.
+/// Whether the peer serves the resource, or is named Primary by a view that is not `held`. A view is held when an
+/// operator has demoted the resource, so that no node serves it without a further command.
 fn is_on_peer(daemon: &Daemon, board: &BoardState, resource: &ResourceConfig) -> bool {
     let known = board.controller_state(resource.id());
     !serves(board, resource)
@@ -86,7 +87,8 @@ fn is_on_peer(daemon: &Daemon, board: &BoardState, resource: &ResourceConfig) ->
         })
 }
 
-/// Records a stop before the resource has a guest table, with which its Primary would boot the guest at once.
+/// Records that a guest stays off, before the resource's configuration gets its `[guest]` table. Otherwise the Primary
+/// would boot the guest as soon as that table is in force.
 fn keep_off(power: Power<'_>, resource: &str) -> Outcome {
     let daemon = power.daemon;
     let name = &find_resource(daemon, resource)?.name;
@@ -96,6 +98,7 @@ fn keep_off(power: Power<'_>, resource: &str) -> Outcome {
     done(true, format!("the guest of {name} stays off"))
 }
 
+/// Carries out a `PowerRequest` on this host. Commands that change something are recorded in the resources' history.
 pub(crate) fn answer(
     power: Power<'_>,
     history: &History,

@@ -220,6 +220,7 @@ impl<'a> Workload<'a> {
         self.local.daemon.wait(Timeout::Commit, |board| {
             // libvirt does not answer while it waits for a process to end.
             let is_exiting = board.known(id).guest.condition == Some(Condition::Exiting);
+            // The resource stays in `power.starts` until the board shows the result of the last probe or start.
             (is_exiting || !board.power.starts.contains(&id)).then_some(())
         });
     }
@@ -273,11 +274,14 @@ impl<'a> Workload<'a> {
             return Err(self.refusal(Code::OrderUnderWay, "it is being migrated"));
         }
         let is_stop = self.action == PowerAction::Stop;
+        // A running task may *pin* the resource, since it needs it to stay as it is. That does not prevent a forced
+        // stop, or the stop of a workload that has no process.
         let is_harmless = is_stop && (self.force || !self.shown().here);
         if !is_harmless {
             check_unpinned(&daemon.board, name).map_err(|it| self.blocked_by(it))?;
         }
         pull(self.power).ok();
+        // With `forward`, a guest may run on the Secondary, and reach its volume over the network.
         if self.local.resource.forward && daemon.read(|board| self.runs_on_peer(board)) {
             let report = self.refusal(
                 Code::GuestStays,
@@ -413,6 +417,8 @@ impl<'a> Workload<'a> {
             wait_until_thawed(daemon, name).map_err(|it| self.blocked_by(it))?;
         }
         let shutdown_time = time_to_shut_down(&self.guest.on_demote);
+        // A stop without `--force` never kills (`Graceful`), unless `on-demote` allows no time for a shutdown and the
+        // command gives none either. Then the steps of `on-demote` apply.
         let (stop, timeout) = match self.force || shutdown_time.is_zero() && self.timeout.is_none()
         {
             true => (Stop::ordered(self.force), time_to_stop(self.local.resource)),
@@ -426,6 +432,7 @@ impl<'a> Workload<'a> {
             Some(time) => asked_until.plus(time).plus(stop_grace()),
             None => asked_until,
         };
+        // Keep the supervisor from starting the workload again by itself while this command runs.
         daemon.workloads().send(id, WorkloadRequest::HoldOff);
         let request = request_guest_stop(self.local, stop);
         // While the hypervisor hangs, the supervisor sees neither a new process nor the end of one. A forced stop

@@ -1,4 +1,5 @@
-//! `history`: the newest decisions about a resource.
+//! `twinadm history`: returns the newest `count` entries of this node's log of decisions about a resource, such as
+//! changes of the Primary and operators' commands. `more` in the reply says whether there are older entries.
 
 use twinblk_api::{HISTORY_SCHEMA, HistoryReport, Reply};
 

@@ -1,4 +1,5 @@
-//! Commands that change nothing.
+//! The daemon's commands that only report: `status`, `events2`, `history`, `quorum show`, `version`, `why` and
+//! `what-if`, and the description of this host for `doctor`.
 
 pub(crate) mod events;
 pub(crate) mod history;

@@ -1,4 +1,5 @@
-//! `version`, with a digest by which nodes compare their configurations.
+//! Answers the request `version`: which program runs here, and a digest of its configuration. Nodes compare their
+//! digests to find out whether their configurations differ.
 
 use replicator::meta::activity_log::SLOTS_DEFAULT;
 use ring::digest::{Context, SHA256};
@@ -27,6 +28,8 @@ pub(crate) fn config_digest(daemon: &Daemon) -> ConfigDigest {
     digest_of(&config, daemon.node().is_data())
 }
 
+/// Makes two digests. `cluster` covers the tables `cluster` and `node`, which the arbitrator has, too. `all` covers
+/// every table, and exists only on a data node.
 fn digest_of(config: &Config, is_data: bool) -> ConfigDigest {
     let tables = config.tables();
     let of = |wanted: &dyn Fn(&str) -> bool| {
@@ -48,7 +51,8 @@ fn digest_of(config: &Config, is_data: bool) -> ConfigDigest {
     }
 }
 
-/// Whether an earlier version has this default, and so leaves it out of its digest of the same files.
+/// Whether `value` was the key's default in an earlier version of twinblk. That version leaves it out of its digest, so
+/// this one must, too. Otherwise the same files would seem to differ during an upgrade.
 fn was_default(table: &[String], key: &str, value: &Value) -> bool {
     let is = |text: &str| matches!(value, Value::Text(own) if own == text);
     match key {

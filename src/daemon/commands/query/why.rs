@@ -342,6 +342,8 @@ impl<'a> Explanation<'a> {
             return Loss { text, bytes };
         };
         let number = view.number;
+        // `LeftOut` means that the view does not list this replica as in sync. That loss is worded below, with its
+        // size.
         let text = match self.why.force_loss(self.node) {
             ForceLoss::NeverServed | ForceLoss::LeftOut => None,
             ForceLoss::Replica(blocker) => Some(format!(
@@ -390,7 +392,7 @@ impl<'a> Explanation<'a> {
 
     /// Whether the replica here is both out of sync in the view and inconsistent: a mix of old and new blocks that the
     /// volume never held at any one time. A replica that is merely outdated holds an earlier state of the volume
-    /// (promise 8).
+    /// (promise 8 in docs/dev/rules.md).
     pub(crate) fn is_outdated_and_inconsistent(&self) -> bool {
         let left_out = self.why.force_loss(self.node) == ForceLoss::LeftOut;
         let disk = self.engine.map(|engine| engine.disk);

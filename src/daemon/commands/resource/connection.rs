@@ -30,10 +30,13 @@ pub(crate) fn set_connected(
         true => ("connecting to", AdminRequest::Connect),
         false => ("disconnected from", AdminRequest::Disconnect),
     };
+    // `refused` is set if the handshake has rejected the peer, as in a split brain. The request is then sent even if
+    // the state seems right, so that `connect` tries again.
     if local.engine(|engine| is_as_requested(engine.connection) && engine.refused.is_none()) {
         return done(false, format!("{name} is {word} {peer} already"));
     }
     if !connect {
+        // A diskless Primary serves from its peer's disk over this link, so neither side may close it then.
         check_not_serving_from_peer(local)?;
         check_peer_does_not_need_disk(local, "connected", "disconnect")?;
     }

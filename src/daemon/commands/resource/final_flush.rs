@@ -29,6 +29,7 @@ pub(crate) fn await_flushes(
     unflushed
 }
 
+/// Whether the resource's engine has quiesced. A resource that is not Primary here has no guest writes to flush.
 fn is_flushed(state: &BoardState, resource: ResourceId) -> bool {
     let known = state.resources.get(&resource);
     let shard = known.and_then(|it| it.shard.as_ref());

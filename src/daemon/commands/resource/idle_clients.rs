@@ -29,6 +29,7 @@ pub(crate) fn idle_clients(local: Local<'_>) -> Vec<NbdClient> {
     // A guest may have several volumes.
     idle.sort_by_key(|client| client.pid);
     idle.dedup_by_key(|it| it.pid);
+    // A *device claim* is a volume that is mapped as a block device on this host. It, too, may lack a connection.
     let has_idle_device = local.read(|known| {
         let shard = known.shard.as_ref();
         shard.is_some_and(|shard| shard.device_claims.iter().any(|claim| !claim.is_connected))

@@ -1,4 +1,6 @@
-//! Commands about a resource as a whole.
+//! The daemon's commands about a resource as a whole: creating and removing it, `up` and `down`, `connect` and
+//! `disconnect`, `suspend-io`, and reserving it for one process. `deleted_disk`, `final_flush` and `idle_clients` hold
+//! checks and waits that several commands share.
 
 pub(crate) mod connection;
 pub(crate) mod deleted_disk;

@@ -134,6 +134,7 @@ fn check_disk_order(daemon: &Daemon, order: &DiskOrder, asker: Asker) -> Result<
 
 /// Checks whether another node may give this order. The error says why not.
 fn check_remote_order(order: &PartOrder, own: &NodePath) -> Result<(), &'static str> {
+    // Without a size the disk cannot be created, so such an order, too, would use a disk that exists.
     if order.origin == DiskOrigin::Data || order.size.is_none() {
         return Err("it holds data, which would be copied to the other node");
     }

@@ -712,8 +712,10 @@ pub(crate) fn running_resources(daemon: &Daemon) -> Vec<Arc<ResourceConfig>> {
         .collect()
 }
 
-/// Whether the attach failed because of the disk itself, which may recover or be replaced by the right one, or
-/// because of the view, of which others may know a newer one. Not for what is on the disk.
+/// Whether a failed attach is worth retrying. It is after an I/O error, and if the disk is another one than expected,
+/// is new in place of the only copy, or was restored from a backup (`PutBack`). The disk may recover, the right one may
+/// appear, or a newer view may show that the peer has the data. Missing, damaged or foreign metadata do not change by
+/// waiting.
 fn is_retryable_attach_error(error: &AttachError) -> bool {
     matches!(
         error,

@@ -99,7 +99,7 @@ pub(crate) fn set_resync_rate(
 /// Whether a resync copies from the disk here.
 pub(crate) fn is_source(engine: &Snapshot) -> bool {
     use ReplicationState::{PausedSyncS, SyncSource, WFBitMapS};
-    // A Primary that copies from the disk here to its own.
+    // A Primary whose own disk is Inconsistent is being resynced from this Secondary.
     let to_primary =
         engine.peer_role == Role::Primary && engine.peer_disk == DiskState::Inconsistent;
     to_primary || matches!(engine.replication, PausedSyncS | SyncSource | WFBitMapS)
@@ -147,7 +147,8 @@ pub(crate) fn resyncs_need_scheduling(daemon: &Daemon) -> bool {
     daemon.resources().all().len() > parallel
 }
 
-/// Remembers which resyncs into this node go before the others.
+/// Remembers which resyncs into this node go before the others. The `Publisher` is the right to change that flag,
+/// `sync_first`, in the daemon's shared state.
 pub(crate) struct ResyncPriorities(Publisher<subject::ResyncPriorities>);
 
 impl ResyncPriorities {

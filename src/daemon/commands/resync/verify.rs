@@ -123,7 +123,7 @@ fn start_verify(
     let name = local.name();
     let refused = format!("{name} is not compared");
     let engine = local.snapshot().ok_or_else(|| no_answer(local.resource))?;
-    // The engine replaces a verify that runs in the background.
+    // A `background` verify, a slow one that yields to all other work, is no obstacle: the engine replaces it.
     let running_verify =
         (engine.verify.as_ref()).filter(|report| is_verifying(&engine) && !report.background);
     let word = if repair { " and repaired" } else { "" };

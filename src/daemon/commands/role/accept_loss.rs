@@ -19,6 +19,7 @@ use crate::state::replicas::serves;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_net::request::Asker;
 
+/// Accepts the loss if this node serves the resource, and otherwise forwards the command to the Primary.
 pub(crate) fn accept_loss(
     daemon: &Daemon,
     losses: &AcceptedLosses,
@@ -93,7 +94,8 @@ pub(crate) fn follow_accepted_losses(daemon: &Daemon, losses: &AcceptedLosses, p
     }
 }
 
-/// Remembers in which lossy view of each resource an operator has accepted the loss.
+/// Remembers in which lossy view of each resource an operator has accepted the loss. The `Publisher` is the right to
+/// change that entry in the daemon's shared state.
 pub(crate) struct AcceptedLosses(Publisher<subject::Losses>);
 
 impl AcceptedLosses {

@@ -53,7 +53,8 @@ pub(crate) fn throttle_if_peer_lags<'a>(
 }
 
 /// Waits until the peer is at most [`LAG_MAX`] behind. If it is further behind, guests are slowed down until the
-/// returned value is dropped. `command` has the peer serve, and is named if it cannot.
+/// returned value is dropped. `command` is the operator's command line, which the error suggests repeating with a
+/// longer timeout.
 pub(crate) fn let_peer_catch_up<'a>(
     local: Local<'a>,
     shards: &'a Shards,

@@ -129,8 +129,8 @@ pub(crate) fn end_choice(
     }
 }
 
-/// `up` ends an order by hand that overrides a preference. It also lets this node try the guest again that it
-/// could not start, unless the resource is here now.
+/// `up` ends an order by hand that overrides a preference. It also dismisses a failed migration, and lets this node try
+/// again to start a guest that has failed to start here, unless the resource is here now.
 pub(crate) fn end_choice_by_up(
     daemon: &Daemon,
     placement_file: &PlacementFile,

@@ -1,4 +1,6 @@
-//! Commands that change which node is Primary.
+//! The daemon's commands that change which node is Primary: `primary` and `secondary` (`change_role`), `primary
+//! --force` (`force_primary`), and `move` (`move_resource`, with its dry run in `move_plan`). The other modules hold
+//! the checks and steps around them.
 
 pub(crate) mod accept_loss;
 pub(crate) mod assumed_clean;

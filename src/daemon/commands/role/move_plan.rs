@@ -4,6 +4,10 @@
 //! The [`Planner`] runs the checks of a move ([`Mover::check_move`]) for one resource after the other, and stops no
 //! guest. A dry run returns that plan. A drain makes it before it changes anything, and begins only if nothing in it is
 //! refused.
+//!
+//! `Stop` says how a guest leaves this host: `Migrates` is a live migration, and `Asked` a shutdown by the steps of its
+//! setting `on-demote`, after which it boots on the peer. A guest is *protected* if a resource's configuration names
+//! it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,9 +36,9 @@ pub(crate) type Failure = (String, ErrorReport);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Restart {
     Never,
-    /// Those without `migrate-to`.
+    /// Only the guests that have no `migrate-to` setting.
     AsConfigured,
-    /// Also those whose migration is not possible.
+    /// Also the guests whose live migration is not possible.
     IfNeeded,
     Always,
 }
@@ -91,6 +95,7 @@ impl<'a> Planner<'a> {
             false => mover.notice_start(resource, progress),
         }
         let mut check = |stop| {
+            // A running task may *pin* the resource: it needs it to stay on its Primary.
             if reason == Reason::Drain {
                 check_unpinned(&mover.daemon.board, &resource.name)?;
             }
@@ -109,17 +114,21 @@ impl<'a> Planner<'a> {
         };
         match checked {
             Ok(true) => self.accept(local, stop, obstacle),
+            // The peer serves the resource already, so the plan needs no step for it.
             Ok(false) => {}
             Err(report) => self.refuse(resource, report),
         }
     }
 
-    /// Refuses a guest that fits on the peer only without the others. The checks of its own move do not see those.
+    /// Refuses a guest for which the peer has no memory once the other guests of this host are there, too. The checks
+    /// of its own move do not count those. A single `move` takes no other guest along, and so skips this check.
     fn check_fits_beside_others(&self, local: Local<'_>) -> Result<(), ErrorReport> {
         if self.reason == Reason::Move || !local.has_guest() {
             return Ok(());
         }
         let (name, peer) = (local.name(), local.peer_name());
+        // The peer sets `needed_limit_bytes` only for a guest that does not fit there, alone or beside this host's
+        // guests that would start before it. The value is the memory limit with which all of them would fit.
         let view = self.mover.peers.view(Some(name));
         if view
             .guest(name)
@@ -225,7 +234,8 @@ pub(crate) fn guest_plan(local: Local<'_>, stop: Stop) -> Option<GuestPlan> {
     })
 }
 
-/// The guests that run on this host and are not in `planned`. libvirt is asked only if a resource has a guest in it.
+/// The guests that run on this host and are not in `planned`, and so go down with it. libvirt is asked for unprotected
+/// guests only if some resource has a libvirt guest.
 pub(crate) fn guests_left(daemon: &Daemon, planned: &[GuestPlan]) -> Vec<GuestPlan> {
     let all = daemon.resources().all();
     let is_planned = |name: &String| {

@@ -11,6 +11,10 @@
 //!
 //! State is read from the board, the daemon's shared state. A peer's claim is what its last heartbeat (beacon) says
 //! about a resource.
+//!
+//! `Stop` says how the workload leaves this host: `Migrates` is a live migration, `Asked` follows the setting
+//! `on-demote`, `Graceful` does the same but never kills, and `KeptOff` only keeps a guest that is off from starting. A
+//! resource is *held* if an operator has demoted it, so that no node serves it.
 
 #[cfg(test)]
 mod tests;
@@ -369,6 +373,8 @@ impl Mover {
                 .and_then(|()| final_check())
         };
         let refused = || format!("{name} was not moved to {}", self.daemon.peer_name());
+        // A *forwarded* guest runs on the peer, and reaches its volume through this node. If it could not survive the
+        // gap, the peer keeps it paused until this value is dropped.
         let mut forwarded = ForwardedPause::new(&self.daemon);
         forwarded.on_peer(&self.peers, Some(name), &refused(), progress)?;
         // The guest may have powered off during these checks. It then moves without a migration, but is never killed.
@@ -444,6 +450,7 @@ pub(crate) fn node_to_forward_move_to(
     passed_on: bool,
 ) -> Result<Option<NodeId>, ErrorReport> {
     let successor = successor(daemon, to)?;
+    // The move is carried out by the node that gives the resource up, the peer of its target.
     let mover = successor.peer();
     if mover == daemon.node() {
         return Ok(None);
@@ -561,6 +568,7 @@ fn check_movable(
 /// Refuses to move a guest if the other host lacks data that it wrote last.
 fn check_all_mirrored(local: Local<'_>) -> Result<(), ErrorReport> {
     let (runs, left_out) = local.daemon.read(|board| {
+        // `left_out` is set if the guest has written to a file outside the volume, such as a snapshot's overlay.
         let left_out = board.known(local.id()).guest.left_out();
         (had_guest(board, local.id()), left_out.cloned())
     });

@@ -62,7 +62,8 @@ impl BoardState {
     }
 }
 
-/// Keeps track of the calls of the hook, for the controller and for moves.
+/// Keeps track of the calls of the hook, for the controller and for moves. The `Publisher` is the right to change these
+/// entries on the board, and `step` in its closures is the handle for one such change.
 pub(crate) struct PrePromoteCalls(Publisher<subject::PrePromote>);
 
 impl PrePromoteCalls {

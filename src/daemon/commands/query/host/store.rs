@@ -1,7 +1,9 @@
-//! Finds out whether the voter store's `fsync` can be believed: where its directory is, and how fast a sync is there.
+//! Collects evidence on whether the `fsync` of the *voter store* can be trusted, for `twinadm doctor`. That store holds
+//! this node's quorum votes, and a vote that is lost in a power cut could allow two Primaries.
 //!
-//! No program can prove that a disk keeps what it reports as written, short of cutting its power. These are the lies
-//! that show without that.
+//! No program can prove that a disk keeps what it reports as written, short of cutting its power. But two warning signs
+//! show without that: the filesystem's type and mount options, and a *hasty* sync, which is faster than a rotating disk
+//! can be, and so must have ended in a cache.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,14 +23,15 @@ const PROBE: &str = "sync-probe";
 /// the same sector comes round again.
 const SYNCS: u8 = 8;
 
-/// Less than any platter needs for all of them: a quarter of a turn each, at 15000 turns a minute.
+/// A lower bound on the time that a rotating disk needs for all [`SYNCS`]: 1 ms each, which is a quarter of a turn at
+/// 15,000 rpm.
 const SYNCS_TIME_MIN: Duration = Duration::from_millis(SYNCS as u64);
 
 /// Describes where the directory `dir` is stored.
 pub(super) fn report(dir: &Path) -> Option<StoreReport> {
     let (filesystem, options) = describe(&mounts::holding(dir)?);
     let disks = disks_of(dir);
-    // Otherwise the time proves nothing, and a slow card is spared the writes.
+    // Measure only on rotating disks. On flash a fast sync proves nothing, and an SD card is spared the writes.
     let measured = all_rotate(&disks).then(|| probe(dir).ok().flatten());
     Some(StoreReport {
         filesystem,
@@ -44,7 +47,7 @@ fn describe(mount: &MountEntry) -> (String, Vec<String>) {
     (mount.fs_type.clone(), options.cloned().collect())
 }
 
-/// The time of one sync in `dir`, if no platter is that fast.
+/// Measures syncs in `dir`. Returns their mean time if they are hasty, and `None` if a rotating disk can explain it.
 fn probe(dir: &Path) -> io::Result<Option<Duration>> {
     let path = dir.join(PROBE);
     let file = File::create(&path)?;

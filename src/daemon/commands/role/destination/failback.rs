@@ -26,7 +26,8 @@ pub(super) fn away(
         Some("flap-limit") => Some(Away::LeftOften),
         Some("not-here") if same_failback => None,
         Some("not-here") => Some(Away::OtherPolicy),
-        // It believes that it serves.
+        // Any other word is one of a node that believes that it serves the resource, or one that this version does not
+        // know.
         _ => Some(Away::Unknown),
     }
 }

@@ -107,13 +107,16 @@ impl<'a> Destination<'a> {
             let has_memory = guest.is_some_and(|guest| guest.lacks_memory_bytes.is_none());
             match self.decide(load, &view) {
                 Ok(()) => return Ok(()),
+                // These two requirements are unknown only because the peer has not been asked yet. A later step does
+                // so.
                 Err(Objection::Unknown(Requirement::HookAgrees)) if self.hook.is_none() => {
                     return Ok(());
                 }
                 Err(Objection::Unknown(Requirement::Ready)) if self.readiness.is_none() => {
                     return Ok(());
                 }
-                // The peer's last probe may be older than a `virsh define`. The question causes another.
+                // The peer's last probe of its hypervisor may be older than a `virsh define`. Asking for its status
+                // makes it probe again, so retry for a while. That does not help a guest that lacks memory there.
                 Err(Objection::Unmet(Requirement::CanStart))
                     if has_memory && next_probe.pause().is_ok() => {}
                 // The peer's daemon has just started, and has not probed its hypervisor yet.
