@@ -7,8 +7,11 @@
 //! each side. A *claim* is what a node's hello says about its replica. A *lineage* is a data generation: an id that
 //! changes when the data get a history of their own, as with a forced promotion.
 //!
-//! A replica is *doubted* if its disk may not be the one that its metadata describe. A resync *awaits its turn* while
-//! those of other resources go first.
+//! A replica is *doubted* if its disk may not be the one that its metadata describe; a disk is *doubtful* if it has not
+//! answered for a while. A resync *awaits its turn* while those of other resources go first. A session's `Phase` is
+//! `Sync…` during a resync, `Mirror…` once the replicas are equal, and `Forward…` while a Primary without a usable disk
+//! serves from the peer's. `…Source` is always the Primary's side. An *own resync* copies from the peer to such a
+//! Primary's new disk. `authority.is_active()` means that this node is Primary.
 
 use super::disk::AttachState;
 use super::replication::session::{Phase, Session};
@@ -232,6 +235,7 @@ impl Engine {
         }
     }
 
+    /// The state of the peer's replica, from its hello and the newest view.
     fn peer_disk_state(&self) -> DiskState {
         let session = self.peer.session();
         let Some(hello) = self.peer.hello() else {
@@ -241,6 +245,7 @@ impl Engine {
         let claim = hello.replica.as_ref();
         let is_whole = claim.is_none_or(|it| !it.blank && !it.inconsistent)
             || session.is_some_and(Session::is_equal);
+        // A peer without a disk counts as up to date only if it is Primary (`active`), and the view still lists it.
         if self.authority.view_names(hello.node) == Some(true)
             && (hello.replica.is_some() || hello.active.is_some())
             && is_whole
@@ -309,7 +314,7 @@ impl Engine {
         self.disk.has_integrity_map()
     }
 
-    /// Bytes of write payloads that a suspension holds, also of those behind zeroes that pause.
+    /// Bytes of write payloads that `suspend-io` holds, including writes that wait behind a paused request for zeroes.
     pub fn suspended_bytes(&self) -> usize {
         self.guests.suspended_bytes()
     }
@@ -320,7 +325,7 @@ impl Engine {
         self.guests.peer_unmaps().has(place)
     }
 
-    /// Counts what is in memory now.
+    /// Counts the requests, payload bytes and table entries that the engine holds in memory now.
     pub fn memory(&self) -> Memory {
         let session = self.peer.session();
         let mut memory = Memory {

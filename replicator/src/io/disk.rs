@@ -1,4 +1,5 @@
-//! Opening a backing device: a regular file or a block device.
+//! Opens a backing device, a regular file or a block device, and holds it as a [`Disk`]. This file also measures and
+//! enlarges such a device, and translates its errno values for the replication engine.
 //!
 //! Makes sure of two things before the first operation: nothing else uses the device, and no operation of an earlier
 //! process can still land on it (R14). Both come from a claim of the open file, which operations in flight keep alive
@@ -56,8 +57,8 @@ pub enum OpenError {
         /// The process or loop device, in words.
         by: String,
     },
-    /// The metadata of another resource know it as their disk, and those of the resource that it was opened for
-    /// do not.
+    /// The metadata of another resource record this disk as theirs, and the metadata of the resource that it was opened
+    /// for do not record it.
     #[error("{path} is the disk of {owner}, according to its metadata")]
     OfOther {
         /// Path of the device.
@@ -76,7 +77,7 @@ pub enum OpenError {
     Exchanged {
         /// Path of the device.
         path: PathBuf,
-        /// The disk that the metadata know.
+        /// The identity that the metadata record.
         expected: DeviceIdentity,
         /// The disk that is there.
         found: DeviceIdentity,
@@ -220,12 +221,14 @@ pub struct Disk {
     number: DiskNumber,
     kind: DiskKind,
     len: ByteLen,
-    /// The part of the device that this is about: all of it, unless it was [split](Self::split_off).
+    /// `origin` and `limit` delimit the part of the device that this handle covers: all of it, unless it was
+    /// [split](Self::split_off) into data and internal metadata.
     origin: ByteOffset,
     limit: ByteLen,
     /// Whether and how the device frees the space of trimmed blocks.
     unmapping: Unmapping,
-    /// As last determined; never true of a file, whose flushes commit allocations.
+    /// The device had no volatile write cache when it was last checked. Never true of a file, whose flushes commit
+    /// allocations.
     pub(super) is_write_through: bool,
     /// It is a file whose filesystem is trusted to name only true holes.
     pub(super) reports_holes: bool,
@@ -312,8 +315,9 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Finds out whether it is in a thin pool that does not zero new chunks, which `lvchange` can change at any time.
-    /// No thin volume is write-through. May block.
+    /// Finds out whether the device is in a thin pool that does not zero new chunks, where a write can expose old data
+    /// beside it. `lvchange` can change that at any time. A write-through device is skipped, since no thin volume is
+    /// write-through. May block.
     pub fn inspect_pool(&self) {
         if let (DiskNumber::BlockDevice(number), false) = (self.number, self.is_write_through) {
             let exposes = thin::exposes_old_data(number);
@@ -609,8 +613,8 @@ pub fn disk_error(errno: Errno) -> DiskError {
     }
 }
 
-/// The error of a failed flush. A flush that lacks space has lost writes that it should have made durable, so
-/// this must not look like a write that was refused.
+/// Adjusts the errno of a failed flush. A flush that lacks space has lost writes that it should have made durable, so
+/// it becomes `EIO`: `NoSpace` would mean that a write was merely refused.
 pub(super) fn of_flush(errno: Errno) -> Errno {
     match disk_error(errno) {
         DiskError::NoSpace => Errno::EIO,

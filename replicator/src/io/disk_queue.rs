@@ -1,9 +1,10 @@
 //! Carries out the replication engine's disk commands on a replica's data devices, through an I/O [`Backend`].
 //!
 //! The engine addresses all volumes of a resource as one range of blocks, the *row* ([`VolumeRow`]). Each volume has
-//! its own device, identified by its *place* in the row; the range of a removed volume is a *hole* that reads as
-//! zeroes. A command is split into one *piece* for each segment of a volume that it touches. It ends with its last
-//! piece, and fails if any piece does. Most commands have a single piece, and take a fast path.
+//! its own device, identified by its *place* in the row, and occupies one or more *segments* of the row. The range of a
+//! removed volume has no device, and reads as zeroes (`begin_hole`); elsewhere a *hole* is an unallocated range of a
+//! disk. A command is split into one *piece* for each segment that it touches. It ends with its last piece, and fails
+//! if any piece does. Most commands have a single piece, and take a fast path.
 //!
 //! Only a failed flush ends at once, with the piece that failed. A disk reports a lost cache just once. If the report
 //! waited for another disk that hangs, and the process died meanwhile, the loss would go unnoticed (promise 6).
@@ -314,7 +315,8 @@ impl DiskQueue {
         self.devices.iter().flatten().filter_map(number).collect()
     }
 
-    /// Takes what [`unmapping::of_device`] has found for the block device with this number.
+    /// Stores what [`unmapping::of_device`] has found for the block device with this number, and forgets its earlier
+    /// refusals.
     pub fn note_unmapping(&mut self, number: u64, found: Unmapping) {
         for Device { disk, zeroing, .. } in self.devices.iter_mut().flatten() {
             if disk.number() == DiskNumber::BlockDevice(number) {
@@ -405,7 +407,8 @@ impl DiskQueue {
         }
     }
 
-    /// Ends the survey `number`, if it is one of these devices. Without `holes` it is due again at the time `again`.
+    /// Ends the survey `number` if it belongs to one of this queue's devices, and then takes its result out of `holes`.
+    /// A survey without a result has failed, and is due again at the time `again`.
     pub fn end_survey(&mut self, number: u64, holes: &mut Option<Holes>, again: Instant) {
         for device in self.devices.iter_mut().flatten() {
             if let Survey::UnderWay { number: own, since } = device.survey
@@ -513,7 +516,8 @@ impl DiskQueue {
                 data_step: Some(DATA_STEP),
                 found: Vec::new(),
             },
-            // Every result comes from the backend. A read of nothing touches no disk.
+            // This disk has no filesystem that can be asked, so `end_search` uses the survey, if any. Results are
+            // reported only from completions, so a read of length 0, which touches no disk, provides one.
             None => Op::Read {
                 file,
                 offset: 0,
@@ -529,7 +533,8 @@ impl DiskQueue {
         Some((first.place, first.on_disk?.offset().0))
     }
 
-    /// The holes that a search has found. Extents that were found before an error are as good as any.
+    /// The holes that a search has found: the filesystem's extents, or those of a survey that began at `time` or later.
+    /// Extents that were found before an error are as good as any.
     fn end_search(&self, range: BlockRange, time: Instant, search: Op) -> HoleMap {
         let is_surveyed =
             |place| matches!(self.survey(place), Some(Survey::Done { since }) if since >= time);
@@ -546,7 +551,7 @@ impl DiskQueue {
         hole_search::map_of(range, &extents)
     }
 
-    /// Begins a command that crosses from one segment into the next, or is in a hole.
+    /// Begins a command that crosses from one segment into the next, or lies in a removed volume.
     fn begin_pieces(
         &mut self,
         backend: &mut dyn Backend,
@@ -580,7 +585,8 @@ impl DiskQueue {
         }
     }
 
-    /// Begins the piece of the command `index` that is in a hole: a read gets zeroes for these `bytes`.
+    /// Begins the piece of the command `index` that lies in a removed volume: a read gets zeroes for these `bytes`, and
+    /// a write is dropped.
     fn begin_hole(&mut self, backend: &mut dyn Backend, index: usize, bytes: Range<usize>) {
         let of = PieceOwner::Split {
             index,
@@ -589,7 +595,8 @@ impl DiskQueue {
         if let Some(read) = self.split[index].as_mut().and_then(|it| it.read.as_mut()) {
             read.as_mut()[bytes].fill(0);
         }
-        // Every result comes from the backend. A read of nothing touches no disk, and the first volume is never removed.
+        // Results are reported only from completions, so a read of length 0, which touches no disk, provides one. It
+        // goes to the first volume, which is never removed.
         let piece = Piece { place: 0, of };
         let nothing = Op::Read {
             file: self.device_of(piece).disk.file().clone(),

@@ -1,7 +1,8 @@
 //! The bounds of one search for holes, and the conversion of its extents from bytes to blocks.
 //!
-//! A search looks at a bounded number of extents, so it takes about a millisecond whatever the size of the volume. The
-//! engine asks again for the rest.
+//! A resync or verify searches both replicas for holes (unallocated ranges), to skip those that they have in common.
+//! One search looks at a bounded number of extents, so it takes about a millisecond whatever the size of the volume.
+//! The replication engine asks again for the rest.
 
 use super::zeroed::KnownExtent;
 use crate::types::{BLOCK_LEN, BlockIndex, BlockRange, HoleMap};
@@ -9,11 +10,15 @@ use crate::types::{BLOCK_LEN, BlockIndex, BlockRange, HoleMap};
 /// Most extents in one search.
 pub(super) const EXTENTS_MAX: usize = HoleMap::HOLES_MAX;
 
-/// Bytes of a file that count as data wherever data begin: one request of a resync, which is read whole anyway.
+/// Where a search finds data in a file, it counts this many bytes as data without looking for their end. That is one
+/// request of a resync, which is read whole anyway.
 pub(super) const DATA_STEP: u64 = 512 << 10;
 
-/// The map of `extents`, which begin at the start of `range`. A block is a hole only if all of it is. Without extents the
-/// map covers as much as a search through data does: a thin pool may have answered by the next one.
+/// Converts `extents`, which begin at the start of `range`, to a map of holes. A block is a hole only if all of it is.
+/// The map's own `range` says how far the search got.
+///
+/// `extents` is empty if nothing is known, for example because a thin pool has not reported its mapping yet. The map
+/// then covers only as much as a search through solid data would, so that the engine asks again soon.
 pub(super) fn map_of(range: BlockRange, extents: &[KnownExtent]) -> HoleMap {
     let block = |nr: u64| BlockIndex(range.start().0 + nr).min(range.end());
     let (mut holes, mut at) = (Vec::new(), 0);

@@ -233,6 +233,7 @@ fn runs(pool: &BufferPool, mut pages: Vec<MetaPage>) -> Vec<(ByteOffset, Payload
     for page in pages {
         let len = page.bytes.len();
         match runs.last_mut() {
+            // The page has the offset of the previous one, and replaces it. The sort above is stable.
             Some((_, run)) if page.offset.0 + len as u64 == end.0 => {
                 run.pop();
                 run.push(page.bytes);

@@ -1,4 +1,6 @@
-//! Operations and their completions, the same for every backend.
+//! The I/O operations ([`Op`]) and their completions, which are the same for both backends, io_uring (the *ring*) and
+//! `poll(2)` with threads. This file also has the handles that operations work on: [`IoFile`], and [`Socket`] with its
+//! queries of TCP's state.
 //!
 //! An operation owns what it uses: its descriptor (a counted handle) and its memory. Both come
 //! back with the completion, so neither can be closed or reused while the kernel works on them.
@@ -163,7 +165,9 @@ impl Socket {
     /// What TCP has measured; `None` if the kernel does not say.
     pub fn tcp_path(&self) -> Option<TcpPath> {
         let info = sys::tcp_info(self).ok()?;
-        // `tcpi_min_rtt`, `tcpi_rtt`, the low half of `tcpi_busy_time`, and `tcpi_snd_mss`.
+        // `info` is `struct tcp_info` as 32-bit words: 37 is `tcpi_min_rtt`, 17 `tcpi_rtt`, 42 and 43 `tcpi_busy_time`,
+        // of which the low half is used, and 4 `tcpi_snd_mss`. A least round trip of 0 or `u32::MAX` means that there
+        // is no measurement.
         (1..u32::MAX).contains(&info[37]).then(|| TcpPath {
             least_round_trip: Duration::from_micros(info[37].into()),
             round_trip: Duration::from_micros(info[17].into()),
@@ -277,8 +281,8 @@ pub enum Op {
         len: u64,
         /// The search may stop after this many extents.
         count_max: usize,
-        /// Data count as this many bytes long at a time. Without it their end is searched for, which takes time in
-        /// proportion to the rest of the file, however short the range is.
+        /// If set, this many bytes count as data wherever data begin. Otherwise the end of the data is searched for,
+        /// which takes time in proportion to the rest of the file, however short the range is.
         data_step: Option<u64>,
         /// The extents found, from `offset` on; empty at first.
         found: Vec<KnownExtent>,
@@ -368,7 +372,8 @@ impl Op {
                 mode: ZeroMode::Discard,
                 ..
             } => Some(FileRoute::Threads),
-            // A ring runs `fallocate` in 64 queues by a hash of the inode, where a hung file would hold up others.
+            // `Never` is set for files on disks, and for md devices. A ring runs `fallocate` in 64 queues by a hash of
+            // the inode, where a hung file would hold up others.
             Self::Zero { file, .. } if matches!(file.open.nowait, Nowait::Never) => {
                 Some(FileRoute::Threads)
             }

@@ -1,4 +1,5 @@
-//! Tests a disk with a read that reaches its hardware, and times all its other requests.
+//! Tests a disk with a read that reaches its hardware (a *probe*), and records the latency of all its other requests in
+//! a *meter*.
 //!
 //! A hole of a sparse file or a thin volume reads as zeroes even if the disk is dead, so a probe avoids holes.
 //!
@@ -28,9 +29,9 @@ use crate::types::Instant;
 use crate::types::disk_meter::{DiskMeter, RequestKind, Window};
 
 const PAGE_LEN: i64 = 4096;
-/// A read that takes longer has met no hole.
+/// A read that takes longer than this has reached the hardware, even if it returned zeroes.
 const HOLE_TIME_MAX: Duration = Duration::from_millis(50);
-/// ZFS commits a transaction before it says where a changed file has data.
+/// Magic of ZFS. A probe does not use `SEEK_DATA` there, since ZFS first commits a transaction if the file has changed.
 pub(super) const ZFS_MAGIC: i64 = 0x2fc1_2fc1;
 
 /// Aligned for direct I/O.

@@ -1,8 +1,9 @@
 //! The byte locks by which QEMU and its tools share an image, so that `qemu-img convert` cannot overwrite a replica.
 //!
-//! QEMU ignores `flock` and `O_EXCL`. For each permission it takes a shared lock of the open file on one byte if it uses
-//! that permission, and on another byte if nobody else may. It then looks for the opposite locks of others. Both sides
-//! lock before they look, so at least one of two programs that start together sees the other.
+//! QEMU ignores `flock` and `O_EXCL`. It has numbered permissions, such as write and resize. It takes a shared OFD lock
+//! on byte 100 + n of the image if it uses permission n, and on byte 200 + n if nobody else may. It then looks for the
+//! opposite locks of others. Both sides lock before they look, so at least one of two programs that start together sees
+//! the other.
 
 use std::ops::Range;
 use std::os::fd::AsFd;

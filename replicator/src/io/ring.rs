@@ -254,13 +254,15 @@ impl Ring {
         unsafe { self.push(&entry) };
     }
 
-    /// What to wait for. Short sends complete before the wait begins, and waking up for them alone would be a
-    /// useless turn; so they are added to the completions that are worth a turn.
+    /// Chooses how many completions this turn waits for. Short sends complete before the wait begins, and waking up for
+    /// them alone would be a useless turn; so they are added to the count. A wait that is short anyway ends with the
+    /// first completion.
     fn goal(&self, wait: Wait) -> Goal {
         let short = wait.timeout.is_some_and(|timeout| timeout <= PROMPT_TIME);
         if short {
             return Goal::FIRST;
         }
+        // `for_two`: a write waits for both the local disk and the peer, so the first completion alone is useless.
         let pair = usize::from(wait.for_two && self.file_ops > 0);
         let more = pair.max(self.file_ops / GATHER_FILE_OPS);
         Goal {
@@ -443,7 +445,7 @@ impl Ring {
     }
 }
 
-/// Counts operations in flight, by whether they will certainly complete soon.
+/// Submission to the ring or to the thread pool, and the counts of operations in flight from which a [`Goal`] is made.
 impl Ring {
     /// Gives the operation, from its beginning, to threads of this process; it waits there until a thread can
     /// be created.

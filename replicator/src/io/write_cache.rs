@@ -14,8 +14,9 @@ pub(super) const DEPTH_MAX: usize = 8;
 /// The levels of md that pass a durable write on as it is. Those with parity may have a journal to flush.
 pub(super) const PLAIN_LEVELS: [&str; 4] = ["linear", "raid0", "raid1", "raid10"];
 
-/// Whether a flush of the block device with this number has nothing to do. That never holds for a thin volume, whose
-/// flushes commit allocations. May block.
+/// Whether a flush of the block device with this number has nothing to do: the kernel calls it write-through, or it is
+/// a plain md array or logical volume on such devices. That never holds for a thin volume, whose flushes commit
+/// allocations. May block.
 pub fn is_write_through(number: u64) -> bool {
     let sysfs = format!("/sys/dev/block/{}:{}", major(number), minor(number));
     lacks_cache(Path::new(&sysfs), 0)

@@ -13,6 +13,11 @@
 //!
 //! The daemon gathers the [`Evidence`] before an attach, on a thread that may block, and gives it to
 //! `Engine::set_evidence`. From then on the engine keeps the samples true.
+//!
+//! The superblock says how far the samples can be believed ([`Sampling`]). They are `Kept` up to date, `Absent` after
+//! an older version, or `Waived` after a deliberate change of the content. They are `Stale` after another program wrote
+//! to the only copy, and `Pending` while a full resync has just adopted other disks. A *rival* is another disk of the
+//! host that might be the replica's.
 
 #[cfg(test)]
 mod tests;
@@ -57,11 +62,11 @@ pub trait Candidate: Sized {
 enum Identity {
     Same,
     Other,
-    /// It had none, and has none.
+    /// No identity was recorded, and the disk has none.
     Absent,
-    /// It had none, and has one now.
+    /// No identity was recorded, but the disk has one now.
     Gained,
-    /// It had one, and has none that can be compared with that.
+    /// An identity was recorded, but the disk has none that can be compared with it.
     Lost,
 }
 
@@ -112,10 +117,11 @@ fn is_trusted(identity: Identity, content: Comparison, is_moved: bool) -> bool {
         // partition table or `vgcfgrestore` gives to a new disk.
         (Identity::Other, _) | (_, Differs) => false,
         (_, Waived | Matches) | (Identity::Same, Empty) => true,
+        // A changed path suggests another disk, so the weaker evidence below is not enough.
         _ if is_moved => false,
         // One bad sector must not cost a replica that is known to be the same disk.
         (Identity::Same, _) | (_, Empty) => true,
-        // Nothing could tell these from an unchanged disk, which has to come back unattended.
+        // An unchanged disk would look exactly like this, and it must be accepted without an operator.
         (Identity::Absent, Inconclusive) | (Identity::Absent | Identity::Gained, Unsampled) => true,
         (
             _,
@@ -180,7 +186,7 @@ pub enum DiskTrust {
     Trusted,
     /// It is not trusted, but has much of the replica's data: it is a copy, or an older state.
     Related,
-    /// It would have to show its content, and cannot be read.
+    /// Only its content could prove that it is the replica's, and that cannot be read.
     Unreadable,
     /// Nothing connects it with the replica.
     Foreign,
@@ -332,7 +338,8 @@ impl Evidence {
         };
 
         volume.begin((path, location), verdict == DiskTrust::Trusted);
-        // A resync does not write the blocks that are equal, so a rejected disk needs its own samples, too.
+        // A trusted disk keeps its recorded samples. New ones are searched for unless one of their checksums has
+        // matched. A rejected disk needs its own, too, since a resync does not write the blocks that are equal.
         let is_accepted = verdict == DiskTrust::Trusted;
         if is_accepted {
             for (sample, found) in readings {
@@ -383,8 +390,9 @@ fn is_erased(slot: &Slot, blocks: BlockCount, disk: &impl Candidate) -> bool {
         && disk.is_blank(blocks) != Some(false)
 }
 
-/// Samples of data that no write has shown to the engine, as on an adopted disk. The search ends at a read error,
-/// since a failing disk may take seconds for each.
+/// Searches the disk for samples of data that no write has shown to the engine, as on an adopted disk. `with_zeroes`
+/// also records empty signature sectors. The search ends at a read error, since a failing disk may take seconds for
+/// each.
 fn first_samples(blocks: BlockCount, disk: &impl Candidate, with_zeroes: bool) -> Vec<Sample> {
     let spaced = (1..=SPACED_BLOCKS).map(|nr| blocks.0.saturating_sub(1) * nr / SPACED_BLOCKS);
     let mut found = Vec::new();

@@ -127,7 +127,8 @@ pub struct Conversion {
 }
 
 impl Conversion {
-    /// The change of `found` to the options `to`, which need an area of [`Self::needs`] bytes. `None`: it has them.
+    /// Plans the change of the opened area `found` to the options `to`, which need [`Self::needs`] bytes. `None` if it
+    /// has these options already, or if they are out of range.
     pub fn of(found: &Recovered, to: MetaOptions) -> Option<Self> {
         let superblock = found.superblock.current();
         let layout = Layout::for_volume(superblock.size, to)?;
@@ -144,7 +145,8 @@ impl Conversion {
         self.layout.total()
     }
 
-    /// The next page to make durable, before anything else is written. `None`: [`Self::finish`] is next.
+    /// Returns the next superblock page that says "every block is marked": one for each of the two copies. Each must be
+    /// durable before anything else is written. `None`: both are done, and [`Self::finish`] is next.
     pub(crate) fn next_page(&mut self, found: &mut Recovered) -> Option<MetaPage> {
         self.copies_left = self.copies_left.checked_sub(1)?;
         let page = found.superblock.next_write(|it| it.full_sync_needed = true);
@@ -169,7 +171,8 @@ impl Conversion {
         found.activity_log = ActivityLog::new(self.layout, self.to.al_slots, superblock.replica);
         found.bitmap.move_to(self.layout);
         found.superblock.amend(|superblock| {
-            // The pages of a map stay where they are, unless the bitmap takes their place.
+            // The pages of the integrity map (the block checksums) stay where they are. Without the map, the bitmap
+            // takes their place, so they become invalid.
             if !self.to.integrity {
                 superblock.forget_checksums();
             }

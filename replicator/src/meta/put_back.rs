@@ -7,8 +7,10 @@
 //!   (docs/dev/design.md#writes-that-bypass-twinblk).
 //!
 //! In each case the *marks*, the bitmap's dirty bits, no longer cover all differences from the peer. So each function
-//! requires a full resync. Clearing `bitmap_base` says that the bitmap is relative to no known replica, and clearing
-//! `in_sync_from` that this replica can no longer claim to be in sync.
+//! requires a full resync. Clearing `bitmap_base` says that the bitmap is relative to no known replica, clearing
+//! `zero_proven` that it is not relative to a disk of zeroes either, and clearing `in_sync_from` that this replica can
+//! no longer claim to be in sync. `bits_coarse` makes the resync compare digests before it copies. `forget_content`
+//! drops the block checksums, and the sampled sectors by which the disks are recognised.
 
 use super::{ReplicaState, Superblock};
 
@@ -29,7 +31,8 @@ pub fn go_on_with_older_data(superblock: &mut Superblock, is_only_copy: bool) {
     }
     superblock.full_sync_needed = true;
     superblock.bits_coarse = true;
-    // Left open without a boot id: unflushed writes count as lost.
+    // Make the next attach treat the replica as after a power cut: it is `open`, and has no boot id, so unflushed
+    // writes count as lost.
     (superblock.open, superblock.boot_id) = (true, 0);
 }
 

@@ -1,4 +1,5 @@
-//! Which volumes the resource has, and which are about to join (docs/dev/design.md#growing-adding-and-removing).
+//! Decides which volumes belong to a resource, and whether its configuration, its metadata and its peer agree on them
+//! (docs/dev/design.md#growing-adding-and-removing).
 //!
 //! The configuration names a row of volumes, and the view says how far along this row the resource reaches. The
 //! volumes that start before that end belong to the resource. The others wait: their devices are there, but
@@ -13,7 +14,8 @@
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. A
 //! *session* is one replication connection to the peer; it begins with a *hello* from each side.
 //!
-//! A resource's *identity* is an id derived from its own id and its row, so it changes when a volume joins. The
+//! A resource's *identity* is an id derived from its own id and its row, so it changes when a volume joins. Superblocks
+//! and hellos carry the identity in their field `resource`, so comparing that field also compares the volumes. The
 //! *beginnings* of a row are its prefixes: the rows that the resource may have had earlier. In a hello, `active` is set
 //! by a Primary, and `replica` if a disk is attached.
 
@@ -105,6 +107,8 @@ pub(crate) fn means_same_volumes(config: &EngineConfig, own: &Hello, peer: &Hell
         // The peer has just started without a replica, and knows only its configuration files, which may name
         // a volume that waits. It greets again once it has its replica.
         (None, None) if peer.view == ViewNumber::NONE => true,
+        // The peer is a Secondary, or a Primary without a disk. One side may lag behind the other, so with different
+        // views, or without a Primary, the peer may also name any prefix of the configured row.
         _ => equal || ((views_differ || is_idle) && row.beginnings().any(has_same_identity)),
     }
 }
@@ -116,8 +120,9 @@ pub(super) fn may_join(row: &VolumeRow, range: BlockRange) -> bool {
     is_alone && row.has_disks_for(BlockCount(range.end().0))
 }
 
-/// The value of `joins` in a `Grow` message for these blocks: it identifies the row that results if volumes
-/// join with them; 0: none does.
+/// Computes the field `joins` of the `Grow` message, by which the Primary asks the Secondary to add the blocks `range`.
+/// It is a checksum of the resulting row, so that the Secondary can check that it means the same volumes. It is 0 if
+/// the blocks only extend the last volume.
 pub(super) fn joining(config: &EngineConfig, range: BlockRange) -> u32 {
     let row = &config.row;
     let until = |block: crate::types::BlockIndex| row.up_to(BlockCount(block.0));

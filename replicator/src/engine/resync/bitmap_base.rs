@@ -16,7 +16,8 @@ use crate::engine::disk::ops::MetaThen;
 use crate::engine::replication::PeerLink;
 use crate::types::Instant;
 
-/// Source: makes the marks relative to the connected peer's replica. `full`: every block is marked.
+/// On the source of a resync: records that the marks are relative to the connected peer's replica. If the resync is
+/// `full`, the base is cleared instead, and [`name_base`] records it later.
 pub(super) fn record_base(
     now: Instant,
     peer: &mut PeerLink,
@@ -32,6 +33,8 @@ pub(super) fn record_base(
         now,
         |superblock| {
             superblock.bitmap_base = base.filter(|_| !full);
+            // The marks are no longer relative to a disk of zeroes, and they or the cleared base now stand for any full
+            // resync that was pending. A full resync also ends an operator's `--assume-clean`.
             superblock.zero_proven = false;
             superblock.full_sync_needed = false;
             superblock.assumed_equal &= !full;
@@ -44,7 +47,8 @@ pub(super) fn record_base(
     }
 }
 
-/// Starts to write the bitmap of a full resync. Every block is marked, and the superblock names no base.
+/// Starts to write the bitmap of a full resync in the background, and notes in the session (the connection to the peer)
+/// that the base is due afterwards. Every block is marked, and the superblock names no base.
 pub(super) fn begin_full_bitmap(
     now: Instant,
     peer: &mut PeerLink,
@@ -57,8 +61,8 @@ pub(super) fn begin_full_bitmap(
     }
 }
 
-/// Records the base of a full resync, if that is still due. The disk must lack no mark: all pages are written, or the
-/// resync is over.
+/// Records the base of a full resync, if that is still due. The caller must make sure that no mark is only in memory:
+/// either all bitmap pages are written, or the resync is over.
 pub(crate) fn name_base(now: Instant, peer: &mut PeerLink, disk: &mut LocalDisk, out: &mut Outbox) {
     if !peer.take_due_base() {
         return;

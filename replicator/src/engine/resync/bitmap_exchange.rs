@@ -4,7 +4,9 @@
 //! followed by a ping, and the next slice leaves when that is answered. This bounds a step of the event loop on both
 //! nodes, the send queue, and what a guest's write may find ahead of it on the link.
 //!
-//! A target accepts no writes before `BitmapEnd`. Until then the source marks guests' writes as it does without a peer.
+//! The source and the target of the resync both send their marks, as `BitmapChunk` messages followed by one
+//! `BitmapEnd`. The target accepts no guest writes before the source's `BitmapEnd`. Until then the source marks those
+//! writes as it does without a peer.
 //!
 //! Invariant: when the source sends `BitmapEnd`, it has sent every mark that it has. The target requests only what it
 //! was told of, so the resync would never end otherwise.
@@ -27,7 +29,8 @@ pub(super) fn send_bitmap_slice(
     from: BlockIndex,
     out: &mut Outbox,
 ) -> bool {
-    // Allowed: a single chunk may have as many runs as a slice.
+    // Only the simulator takes a `buggify!` branch. This one is legal, since a single chunk may cost as much as a
+    // slice.
     let is_short = crate::buggify!("a bitmap is sent a chunk at a time");
     let (mut budget, mut next) = (if is_short { 1 } else { SLICE_COST }, Some(from));
     while budget > 0
@@ -40,6 +43,7 @@ pub(super) fn send_bitmap_slice(
             send_chunk(peer, chunk, out);
         }
     }
+    // `unsent` is the resync's record of the block at which the next slice begins; `None` once all are sent.
     if let Some(unsent) = peer.unsent() {
         *unsent = next;
     }
@@ -51,7 +55,8 @@ pub(super) fn send_bitmap_slice(
     next.is_none()
 }
 
-/// Sends marks that were just set, if the slices have passed them already.
+/// Sends the marks that a guest's write has just set in `range`, if the slices have passed those blocks already. Does
+/// nothing if no resync runs, or if `BitmapEnd` was sent.
 pub(crate) fn send_late_marks(
     peer: &mut PeerLink,
     disk: &LocalDisk,

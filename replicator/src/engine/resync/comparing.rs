@@ -1,22 +1,25 @@
 //! Decides for each request of a resync whether its target compares digests first.
 //!
-//! Comparing costs a read on the target and a digest on both sides. It saves the link and the target's disk whatever is
-//! equal. Two rules follow that gain:
+//! The target requests the dirty blocks from the source, up to 512 KiB at a time. If it sends digests of its own blocks
+//! along, the source leaves out the equal ones. That costs a read on the target and a digest on both sides, and it
+//! saves the transfer and the write of each equal block. Two rules adapt to that gain:
 //!
 //! * While little is equal, ever fewer requests are compared, as *probes*. One that finds equal blocks ends that.
 //! * While only a part is equal, the answer depends on link, disks and processors. So both ways are timed in *laps* of
 //!   some requests, and the faster one is used. If nearly all is equal, copying is not tried: it would cost minutes on
 //!   a slow link, and wear the disk.
 //!
-//! Neither choice needs anything of the source.
+//! The target decides alone: the source only sees whether a request has digests.
 
 use crate::types::Instant;
 
-/// Requests in a lap: four windows, so that requests from before a change of the way hardly count.
+/// Requests in a lap. That is four times as many as may be in flight, so requests from before a switch between
+/// comparing and copying hardly count.
 const LAP_REQUESTS: u64 = 64;
 /// Requests between two probes at most: 64 MiB. Probes then cost under 1 %, and a rotating disk two seeks a second.
 const PROBE_GAP_MAX: u64 = 128;
-/// The gap between probes is this fraction of the requests since the last gain, and so is what they copy needlessly.
+/// The gap between probes is the number of requests since the last gain, divided by this. So when an equal region
+/// begins, at most that fraction is copied needlessly before a probe notices it.
 const PROBE_GAP_DIVISOR: u64 = 4;
 /// Requests that are copied while that is faster, until comparing is timed again: 2 GiB.
 const COPY_REQUESTS: u64 = 64 * LAP_REQUESTS;
@@ -48,7 +51,8 @@ struct Lap {
 }
 
 impl Comparing {
-    /// Unless a resync is `full`, its blocks were written on one side only. A short one then never compares.
+    /// A `full` resync covers every block, and compares from the start. In any other, the blocks were written on one
+    /// side only and probably differ, so its first lap only copies.
     pub(super) fn new(full: bool) -> Self {
         Self {
             copies_left: if full { 0 } else { LAP_REQUESTS },
@@ -83,6 +87,8 @@ impl Comparing {
         }
     }
 
+    /// Records the time per block of a lap that nearly always copied, or that nearly always compared and found at least
+    /// an eighth of the blocks different. Then chooses the way for the next requests. Any other lap is ignored.
     fn end_lap(&mut self, lap: Lap, block_ns: u128) {
         let has_compared = is_little(lap.requests - lap.compared_requests, lap.requests);
         if is_little(lap.compared_requests, lap.requests) {

@@ -1,19 +1,24 @@
 //! Decides when and how fast a resync runs: by operators' orders, the queue of resyncs on a host, and guests' latency.
 //!
-//! Either side may pause a resync; it goes on when neither does. An order about the speed counts on both sides.
-//! Unless it says "unlimited", guests come first (`throttle.rs`). None of this concerns a resync that guests wait for
-//! (both replicas are in `in_sync` and are made equal): it goes on at full speed. The target requests what it lacks,
-//! so it is the target that stops or keeps the pace. Requests that were already sent are still answered, and marks
-//! stay until their blocks are copied, so that a paused resync makes no replica equal (promise 4).
+//! An *order* is an operator's or the daemon's instruction to pause, to wait or to keep a rate. Either side may pause a
+//! resync; it goes on when neither does. An order about the rate counts on both sides. Unless it says "unlimited", the
+//! *throttle* also slows the resync when guests suffer (`throttle.rs`). None of this applies to a resync that
+//! *equalises*: both replicas are listed as in sync, as after a crash, and guests wait until they are equal. The target
+//! requests what it lacks, so it is the target that stops or keeps the pace. Requests that were already sent are still
+//! answered, and marks stay until their blocks are copied, so a pause hides no difference (promise 4 in
+//! docs/dev/rules.md).
 //!
-//! A target may also wait because resyncs of other resources go first. If its replica is still whole, it says so in its
-//! hello, and the resync does not begin: the session is idle, and the Primary marks what guests write. Otherwise every
-//! waiting replica would become a mixture of old and new blocks, of no use if the Primary died. It greets as usual if
-//! the view counts on it. A replica that is already such a mixture waits like a paused one. What takes only a moment
-//! waits for nobody: otherwise a short cut of the link would leave many resources with one copy for long.
+//! A target may also wait for its *turn*, because resyncs of other resources go first. If its replica is still whole,
+//! it says so in its hello, and the resync does not begin: the session is idle, and the Primary marks what guests
+//! write. Otherwise every waiting replica would become a mixture of old and new blocks, of no use if the Primary died.
+//! A replica that the view lists as in sync does not defer its resync, and one that is already such a mixture waits
+//! like a paused one. A resync of at most 8 MiB never waits for its turn: otherwise a short cut of the link would leave
+//! many resources with one copy for long.
 //!
 //! The *pace* is the rate limit in force. *Advice* is the limit that the Primary derives from its guests' write
-//! latency, and sends to the target. A replica is *whole* if it is consistent, though perhaps outdated.
+//! latency, and sends to the target in `ResyncAdvice`. Each node sends its orders to the other in `ResyncControl`. A
+//! replica is *whole* if it is consistent, though perhaps outdated. `authority.is_active()` means that this node is
+//! Primary, and `pull` makes a target request more blocks.
 //!
 //! A *session* is one replication connection to the peer; it begins with a *hello* from each side. A *view* is the
 //! numbered, majority-agreed record of which node is Primary and which replicas are in sync. A *mark* is a dirty bit in
@@ -101,7 +106,7 @@ impl Engine {
         }
     }
 
-    /// Decides again, on either side, now that the target need not wait any more.
+    /// Repeats the handshake's decision on the resync, on either side, now that the target need not wait any more.
     fn begin_deferred_resync(&mut self, out: &mut Outbox) {
         if !self.peer.awaits_turn() {
             return;
@@ -290,13 +295,14 @@ impl Engine {
         let copies = match self.peer.phase() {
             Some(Phase::SyncSource(source)) => !source.is_exchanging() && !source.sync.equalise,
             Some(Phase::SyncTarget(target)) => target.pulling && !target.sync.equalise,
+            // This Primary serves from the peer's disk, and may be copying from there to its own new disk.
             Some(Phase::ForwardSource) => self.own_resync_left() > 0,
             _ => false,
         };
         copies && !self.sync_is_paused()
     }
 
-    /// How long the oldest write has been waiting, under way or at the gate.
+    /// How long the oldest guest write has been waiting, either in flight or for its admission.
     fn longest_wait(&self) -> Duration {
         let waits = [self.guests.oldest_write(), self.throttle.busy_since()];
         let since = waits.into_iter().flatten().min();

@@ -19,10 +19,12 @@ use crate::engine::{CloseReason, DiskCommand, DiskReply, Engine, Outbox};
 use crate::protocol::{Message, WriteId};
 use crate::types::{BlockCount, BlockIndex, BlockRange, HoleMap, Instant, SessionId};
 
-/// The id of a `ResyncAck` for common holes. No request has it.
+/// The id of the `ResyncAck` by which a target tells its source that it has skipped common holes. No request for blocks
+/// has this id.
 pub(super) const HOLES_ACK: WriteId = WriteId(0);
 
-/// Shortest run before the end of the volume that is worth a search: 32 MiB. Copying pauses for a round trip.
+/// Shortest run of blocks that is worth a search, unless it reaches the end of the volume: 32 MiB. Copying pauses for a
+/// round trip during a search.
 const RUN_BLOCKS_MIN: u64 = 1 << 13;
 
 /// The holes that both replicas are known to have in this session, and the search for more.
@@ -119,7 +121,7 @@ impl Engine {
         }
         let is_worthwhile = run.count().0 >= RUN_BLOCKS_MIN
             || run.end() >= BlockIndex(self.volume_blocks().0)
-            // Allowed: the limit only saves round trips.
+            // Only the simulator takes this branch. It is legal, since the limit only saves round trips.
             || crate::buggify!("a short run is searched for holes");
         if !is_worthwhile || !self.may_search(run) {
             return Step::Read;
@@ -128,12 +130,14 @@ impl Engine {
         Step::Wait
     }
 
-    /// With an integrity map every block is read: a hole may be a write that the disk has lost.
+    /// Whether the local disk may be searched in `range`. With an integrity map (block checksums) every block is read
+    /// instead, since a hole may be a write that the disk has lost.
     fn may_search(&self, range: BlockRange) -> bool {
         let fits = range.end().0 <= self.disk.replica_blocks().0;
         fits && self.disk.is_attached() && !self.disk.has_integrity_map()
     }
 
+    /// Starts a search of the local disk. Its candidates are the blocks of `range` that no write has locked now.
     fn begin_search(&mut self, range: BlockRange, stage: Stage, out: &mut Outbox) {
         let candidates = HoleMap {
             range,
@@ -147,6 +151,7 @@ impl Engine {
         }
     }
 
+    /// The peer asks for the holes in `range`. Only one search runs at a time, so a second one is a protocol error.
     pub(crate) fn on_holes_request(&mut self, range: BlockRange, out: &mut Outbox) {
         let is_expected = self.peer.holes().is_some_and(|it| it.search.is_none());
         if !is_expected || range.is_empty() {
@@ -191,6 +196,8 @@ impl Engine {
         }
     }
 
+    /// The peer has answered `HolesRequest`. It may have searched only the beginning of the range; any other answer is
+    /// a protocol error. The resync then requests more blocks (`pull`).
     pub(crate) fn on_peer_holes(&mut self, theirs: &HoleMap, out: &mut Outbox) {
         let is_answered = |search: &mut Search| {
             let (asked, searched) = (search.candidates.range, theirs.range);

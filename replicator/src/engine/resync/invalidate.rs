@@ -1,15 +1,16 @@
-//! Gives this replica's data up, by an operator's order: everything is copied from the peer again.
+//! Discards this replica's data by an operator's order, like DRBD's `invalidate`: everything is copied from the peer
+//! again.
 //!
-//! A replica that the view names in `in_sync` counts: it may be promoted, and writes were acknowledged because it has
-//! them. So the view changes first. The Secondary asks the Primary to leave it out, and goes on as a whole replica
+//! A replica that the view lists in `in_sync` may be promoted, and writes were acknowledged because it has them. So the
+//! view changes first. The Secondary sends `Invalidate` to ask the Primary for a Remove, and goes on replicating
 //! meanwhile. It gives its data up only once it knows of a view without it, and no Add that it prepared can still
-//! follow. One superblock write then makes it a stranger: a resync target without a lineage, whose marks have no
-//! base. The next handshake copies everything, by the rules for a replaced disk.
+//! follow. One superblock write, the *record*, then makes it a resync target without a lineage, whose marks have no
+//! base. The next handshake copies everything, as for a replaced disk.
 //!
 //! The order is only in memory. A crash before the record leaves a replica as good as its view says, a crash after it
 //! a resync target.
 //!
-//! This is DRBD's `invalidate`.
+//! A *session* is one replication connection to the peer; it begins with a *hello* from each side.
 //!
 //! A *view* is the numbered, majority-agreed record of which node is Primary and which replicas are in sync. An *Add*
 //! is the view change that lists a replica as in sync. A *Remove* is the view change that drops the peer from the
@@ -83,6 +84,7 @@ impl Invalidate {
         out.push(Action::Event(Event::Changed));
     }
 
+    /// Asks the Primary for a Remove of this replica, once for each session and view.
     fn ask_to_be_left_out(&mut self, authority: &Authority, peer: &PeerLink, out: &mut Outbox) {
         let known = authority.view_number();
         let Some(session) = peer.session() else {

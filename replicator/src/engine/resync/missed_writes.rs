@@ -1,12 +1,12 @@
-//! What this Primary's own disk misses after it has failed, or an operator has taken it (`detach`). If it comes back
-//! as it left, only that is copied to it (`primary_target.rs`, D2).
+//! Tracks the writes that this Primary's own disk misses after it has failed, or an operator has detached it. If the
+//! disk comes back unchanged, only those blocks are copied to it (`primary_target.rs`; D2 in docs/dev/rules.md).
 //!
 //! Guests use the peer's disk meanwhile, and only this node writes there. So it can mark in memory what its own disk
 //! lacks, and neither node has to record anything. The marks end with the activation or the process: then everything is
 //! copied.
 //!
-//! Invariant: the marks cover every block in which the two disks may differ. What could make them differ in another way
-//! ends the marks: a truncation of this disk, anything else that was done to it, or doubts about the peer's.
+//! Invariant: the marks cover every block in which the two disks may differ. So they are dropped whenever the disks
+//! could differ in another way: if this disk was truncated or otherwise changed, or if the peer's disk is in doubt.
 //!
 //! A *mark* is a dirty bit in the bitmap. An *activation* is a node's right to serve guests, from a view that it has
 //! committed until it steps down or restarts.
@@ -42,7 +42,8 @@ impl MissedWrites {
         may_differ: bool,
     ) {
         self.record = None;
-        // Otherwise the disks may differ already, and copying everything makes them equal.
+        // If a verify suggests a difference, or the disks were only declared equal (`--assume-clean`), nothing is
+        // tracked: copying everything then makes them equal.
         let is_known = !may_differ && !disk.is_assumed_equal();
         let peer = peer.replica();
         let (Some(replica), Some(peer)) = (disk.replica().filter(|_| is_known), peer) else {

@@ -32,8 +32,8 @@ use super::{Engine, Progress};
 use crate::types::slab::Slab;
 use crate::types::{BlockCount, BlockRange};
 
-/// The requests of a resync on either side, its progress, and the orders about it. How far it is within its session is
-/// in that session's phase.
+/// The requests of a resync on either side, its progress, and the operators' orders about it. Its stage is not here,
+/// but in the `Phase` of the connection to the peer, since it ends with that connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resync {
     source_reads: Slab<SourceRead>,
@@ -44,7 +44,8 @@ pub(crate) struct Resync {
     orders: ResyncOrders,
     /// Resyncs and verifies also cover removed volumes. Only the simulator sets this.
     covers_removed: bool,
-    /// Blocks that read as zeroes here may not stay so, unless they are written.
+    /// A local disk is in a thin pool that does not zero new chunks. An unallocated block reads as zeroes, but may show
+    /// old data after a write nearby, so the target must not report it as equal to the source's zeroes.
     exposes_old_data: bool,
     /// This replica has failed, and no resync has ended since. Its disk may return from a cache what it could not store
     /// (promise 6), or hang on a sector that only a write repairs. So it does not compare to save time.
@@ -106,8 +107,8 @@ impl Resync {
         (self.source_reads, self.target_requests, self.target_writes) = Default::default();
     }
 
-    /// Remembers the block that the source could not read, if the request was for one block only. The last
-    /// requests are. Of several such blocks, the first stays named until it is copied.
+    /// Remembers for status which block the source could not read. Only a request for one block identifies it, and
+    /// failed blocks are retried one at a time. Of several such blocks, the first stays named until it is copied.
     fn note_unreadable(&mut self, range: BlockRange) {
         if let Some(progress) = &mut self.progress
             && range.count() == BlockCount(1)

@@ -102,6 +102,7 @@ impl ResyncOrders {
 
     /// A request for `blocks` is sent, at `pace` bytes a second.
     pub(super) fn note_request(&mut self, now: Instant, blocks: BlockCount, pace: u64) {
+        // Computes `now - PACE_BURST` without underflow. The schedule may lag behind the clock by at most that much.
         let age = now.since(Instant::ZERO.plus(PACE_BURST));
         let from = self.due.max(Instant::ZERO.plus(age));
         self.due = from.plus(time_of(blocks, pace));

@@ -1,16 +1,9 @@
-//! A Primary's own disk has failed, and a new one is attached while guests go on: it gets everything from the peer. A
-//! disk that comes back as it left gets only what it has missed (`missed_writes.rs`).
+//! Resyncs a Primary's own disk from the peer's while guests go on, after the old disk has failed and a new one was
+//! attached. A disk that comes back unchanged gets only what it has missed (`missed_writes.rs`).
 //!
-//! ```text
-//!   attach             the view counts on the peer alone (`role/leave.rs`), so guests read there and write there
-//!   begin_own_resync   the replica is recorded as a resync target. Guests' writes go to its disk, too
-//!   pump_own_resync    blocks are copied: locked, read from the peer, written here
-//!   begin_add          nothing is missing. New requests wait for a moment, until both disks are flushed, both replicas
-//!                      have recorded what follows, and the voters have decided (`role/add.rs`)
-//!   end_own_resync     the view counts on both replicas again. In the next session the peer mirrors this one
-//! ```
-//! In any other resync the target requests blocks from the Primary, and the order of the stream replaces a lock. Here
-//! the target itself is the Primary, and has the lock that guests' writes take.
+//! In any other resync the target is the Secondary, and the order of the replication stream keeps a copy from
+//! overwriting a newer guest write. Here the target is the Primary, so each copy takes the same range lock as guests'
+//! writes.
 //!
 //! Invariant: until the Add is decided, this replica's metadata name no base, and until it is prepared no lineage. So
 //! after a crash at any moment everything is copied again, from whichever history the peer has then, and no guest's
@@ -27,7 +20,8 @@
 //! Numbered rules and promises are in docs/dev/rules.md.
 //!
 //! The *pace* is the resync's rate limit. `Caution` makes requests one block long after a read error, to isolate bad
-//! sectors.
+//! sectors. The *controller* is this node's part of the quorum protocol, and `authority.is_active()` means that this
+//! node is Primary. `peer.is_equal()` means here that the peer is connected, and serves this Primary's requests.
 
 use super::caution::Caution;
 use super::holes::Step;
@@ -99,7 +93,7 @@ impl OwnResync {
         };
     }
 
-    /// Copying goes on behind `range`.
+    /// Advances the first pass over the volume to the end of `range`.
     fn pass(&mut self, range: BlockRange) {
         self.cursor = range.end();
         if let Some(missed) = &mut self.missed {
@@ -140,7 +134,7 @@ impl OwnResync {
         }
     }
 
-    /// Notes the replica whose node has recorded that the marks here will be relative to it.
+    /// Remembers the peer's replica, which has recorded the Add. It becomes the base of the marks here.
     pub(crate) fn note_base(&mut self, peer: &PeerLink) {
         self.base = peer.replica();
     }
@@ -195,6 +189,8 @@ impl Engine {
             && self.write_log.unretired_len() == 0
     }
 
+    /// Records that the attached replica is a resync target, and withdraws all that its superblock claimed about its
+    /// old content. Nothing is written to the disk before [`Self::on_own_target_recorded`].
     fn begin_own_resync(&mut self, out: &mut Outbox) {
         crate::rare!("a Primary gets a new disk while it serves");
         self.own_resync.stage = Stage::Recording;
@@ -203,13 +199,14 @@ impl Engine {
         // because the peer could not read it, or failed a write that this disk may have taken.
         self.disk.forget_marks_beyond(BlockCount(0));
         self.disk.settle();
-        // The superblock write below clears `may_be_ahead`, so protocol A must wait until that is recorded again.
+        // The superblock write below clears `may_be_ahead`, the warning that this replica may have acknowledged writes
+        // which the peer lacks. So protocol A must wait until that is recorded again.
         self.ahead_record.change(false);
         self.disk.take_devices(
             self.now,
             &self.config,
             |superblock| {
-                // Half a copy is no history. If the peer is promoted by force, it is not asked about this one.
+                // A half-copied replica gets no lineage, so it causes no split brain if the peer is promoted by force.
                 superblock.data_generation = None;
                 superblock.bitmap_base = None;
                 superblock.zero_proven = false;
@@ -239,7 +236,7 @@ impl Engine {
         self.own_resync.missed = missed;
         self.resync.progress = Some(Progress {
             total_blocks: total.0,
-            // No handshake made it necessary: the rule of this session is about the disk that failed.
+            // `rule` names the handshake decision that caused a resync. None has caused this one.
             rule: None,
             full: self.verify.outdate(full),
             began: self.now,
@@ -285,6 +282,7 @@ impl Engine {
             if self.sync_is_paused() || self.pace_due().is_some() {
                 return;
             }
+            // Blocks that are holes on both replicas are skipped. `Wait` means that a search for holes is running.
             match self.next_missing_run().map(|run| self.step_at(run, out)) {
                 None | Some(Step::Read) => {}
                 Some(Step::Wait) => return,
@@ -396,6 +394,7 @@ impl Engine {
             return self.end_own_copy(key, out);
         };
         self.own_resync.note_read();
+        // The blocks belong to a removed volume, whose disk must not be overwritten.
         if self.is_all_removed(range) {
             return self.on_own_copy_written(key, Ok(()), out);
         }
@@ -457,6 +456,7 @@ impl Engine {
             .authority
             .active_view()
             .map(|view| view.data_generation);
+        // Clear the record of the disk's failure in the voter store, this node's quorum state on the root disk.
         // Otherwise a restart after the Add would find the replica marked as failed.
         self.disk.record_in_store(ReplicaMark::Clean, out);
         self.disk.begin_writeback(self.now, out);
@@ -540,7 +540,8 @@ pub(crate) fn check_own_resync(
     if room.0 < view.size_blocks {
         return Err(AttachError::DeviceTooSmall);
     }
-    // Found to hold data, or declared to hold the same as the peer's disk.
+    // A new replica has a base only if its disk was found to hold data, or was declared equal to the peer's
+    // (`--assume-clean`).
     let claims_data = superblock.is_new() && superblock.bitmap_base.is_some();
     let lineage = superblock.data_generation;
     // Another lineage, or a record that it was once the only copy: the replica may hold writes that the peer lacks.

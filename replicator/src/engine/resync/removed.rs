@@ -18,8 +18,9 @@ impl Engine {
         self.resync.covers_removed = true;
     }
 
-    /// Whether the view of the session's Primary has removed the volume of `block`. A target that has just started may
-    /// know that view only from the hello.
+    /// Whether the Primary's view has removed the volume of `block`. A resync target takes the view's size from the
+    /// Primary's handshake message (its *hello*, in which `active` is set), since it may not know the view yet after a
+    /// start. The Primary uses its own view.
     pub(crate) fn is_removed(&self, block: BlockIndex) -> bool {
         let size_blocks = match self.peer.hello().and_then(|hello| hello.active) {
             Some(_) => self.peer.claim().map(|claim| claim.size_blocks),

@@ -1,11 +1,14 @@
 //! Resync: the source's side, and what both sides share.
 //!
-//! Both sides send the marked parts of their bitmaps and unite them (`bitmap_exchange.rs`). The target durably records
-//! "I am a resync target", reports this, and then requests the blocks. (A full resync has nothing
-//! to unite: see `bitmap_base.rs`.) The order of messages serves as a lock between the two nodes: the source reads a
-//! block under a shared lock and answers in the stream that also carries guests' writes, so the newest data is written
-//! last. Each side clears a mark once the block is on the target's disk. The cleared state reaches a disk only after
-//! both sides have flushed (promise 4).
+//! The source is the Primary. Both sides send the marked parts of their bitmaps and unite them (`bitmap_exchange.rs`);
+//! a full resync has nothing to unite. The target durably records that it is a resync target, and sends `ResyncReady`.
+//! It then sends a `ResyncRequest` for each run of marked blocks. The source answers with `ResyncData`, and the target
+//! confirms with `ResyncAck` once it has written the blocks.
+//!
+//! The order of messages serves as a lock between the two nodes: the source reads a block under a shared lock and
+//! answers in the stream that also carries guests' writes, so the newest data is written last. Each side clears a mark
+//! once the block is on the target's disk. The cleared state reaches a disk only after both sides have flushed (promise
+//! 4 in docs/dev/rules.md).
 //!
 //! A *mark* is a dirty bit in the bitmap. A cleared mark is *settled* once both disks have flushed the block; only then
 //! may it be cleared on disk. A *flush round* flushes the local disk and, by a barrier, the peer's. A *view* is the
@@ -98,7 +101,7 @@ impl Engine {
 
     /// Begins a resync at its source: sends the bitmap, and records that it is relative to the peer's replica.
     pub(crate) fn begin_source(&mut self, sync: Sync, out: &mut Outbox) {
-        // The view counts on the peer's replica, which says itself that it is not whole.
+        // The view lists the peer as in sync, but the handshake has shown that its replica needs more than equalising.
         let stranger = self.authority.peer_in_sync() && !sync.equalise;
         self.peer.set_stranger(stranger);
         self.peer.record_peer_progress(self.now);
@@ -119,7 +122,8 @@ impl Engine {
         }
         self.disk.forget_marks_beyond(self.volume_blocks());
         if stranger {
-            // The peer has to leave the view, so that guests need not wait for it. It is added again once it is whole.
+            // Ask the quorum controller to drop the peer from the view, so that guests need not wait for it. It is
+            // added again after the resync.
             crate::rare!("a peer that the view counts on is not whole");
             out.push(Action::Event(Event::PeerUnprepared));
         }
@@ -352,6 +356,8 @@ impl Engine {
                 .is_some_and(|source| source.sync.equalise)
     }
 
+    /// The target has written `range`, or has skipped it as a hole of both replicas (`id` is then `HOLES_ACK`). Clears
+    /// its marks.
     pub(crate) fn on_resync_ack(&mut self, id: WriteId, range: BlockRange, out: &mut Outbox) {
         if range.end().0 > self.volume_blocks().0 || self.peer.source_mut().is_none() {
             self.end_session(CloseReason::Protocol, out);
@@ -400,7 +406,8 @@ impl Engine {
         }
     }
 
-    /// A flush round has ended. If it was the closing one of a resync, the peer now holds everything durably.
+    /// A flush round has ended; `with_peer` says that the peer has flushed, too. If it was the closing one of a resync,
+    /// the peer now holds everything durably, and ordinary replication (`MirrorSource`) takes over.
     pub(crate) fn on_round_over(&mut self, with_peer: bool, out: &mut Outbox) {
         let Some(source) = self.peer.source_mut() else {
             return;
@@ -411,7 +418,7 @@ impl Engine {
         let equalise = source.sync.equalise;
         if self.disk.dirty_blocks() > 0
             || self.disk.unsettled_blocks() > 0
-            // Allowed: both replicas are as equal after another round.
+            // Only the simulator takes this branch. It is legal, since another round does no harm.
             || crate::buggify!("the last round of a resync is repeated")
         {
             if let Some(source) = self.peer.source_mut() {
@@ -471,8 +478,8 @@ impl Engine {
         self.abandon_target(out);
     }
 
-    /// Begins to send this side's marks. In a full resync both sides have marked everything up to `source_size`, the source's
-    /// size in its greeting, so only marks behind it are sent.
+    /// Begins to send this side's marks. In a full resync both sides have marked everything up to `source_size`, the
+    /// size in the source's hello, so only marks beyond it are sent.
     pub(super) fn send_bitmap(&mut self, sync: Sync, source_size: BlockIndex, out: &mut Outbox) {
         let from = if sync.full {
             source_size

@@ -89,6 +89,7 @@ impl TargetRequest {
 }
 
 impl Engine {
+    /// Begins a resync at its target: cuts the bitmap to the source's size, and starts to send the marks.
     pub(crate) fn begin_target(&mut self, sync: Sync, out: &mut Outbox) {
         let state = self.disk.superblock().map(|it| it.state);
         self.resync.has_failed |= state == Some(ReplicaState::Failed);
@@ -107,8 +108,8 @@ impl Engine {
     /// "Resync target" is recorded durably.
     pub(crate) fn on_target_recorded(&mut self, out: &mut Outbox) {
         self.peer.end_recording();
-        // Tell the host's root disk that this replica is in use. The attach skips that for a disk that it could not
-        // recognise.
+        // Record in the voter store, this node's quorum state on the root disk, that this replica is in use. The attach
+        // skips that for a disk that it could not recognise.
         self.disk.note_opened(out);
         self.target_snapshot.forget();
         if let Some(target) = self.peer.target_mut() {
@@ -130,7 +131,7 @@ impl Engine {
         }
     }
 
-    /// It is recorded that this replica has everything again, for example after a power cut.
+    /// The record of [`Self::record_whole`] is durable. Handles the peer's messages that were deferred meanwhile.
     pub(crate) fn on_whole_recorded(&mut self, out: &mut Outbox) {
         self.peer.end_recording();
         self.pump_deferred(out);
@@ -183,7 +184,7 @@ impl Engine {
             {
                 return;
             }
-            // Allowed: the answer to the request under way leads here again.
+            // Legal, since the answer to the request under way leads here again.
             if has_requests && crate::buggify!("a resync has one request under way") {
                 return;
             }
@@ -212,7 +213,7 @@ impl Engine {
                     continue;
                 }
             }
-            // Allowed: a marked block may be alone, and requests that follow a bad sector are as short.
+            // Legal for `buggify!`, since a marked block may be alone anyway.
             let single =
                 is_single_block_mode || crate::buggify!("a resync requests a single block");
             let max = if single { 1 } else { self.paced_blocks_max() };
@@ -222,6 +223,8 @@ impl Engine {
             if let Some(target) = self.peer.target_mut() {
                 target.cursor = range.end();
                 target.requests += 1;
+                // Compare where that has paid so far. A disk that has failed may return data that it could not store,
+                // so it does not compare merely to save time.
                 digesting |= !self.resync.has_failed && target.comparing.begin_request();
             }
             let request = TargetRequest {
@@ -288,7 +291,8 @@ impl Engine {
         };
         request.digesting = false;
         let range = request.range;
-        // Blocks that the target cannot read are requested without digests, and so are zeroes that may not last.
+        // Blocks that the target cannot read are requested without digests. So are zeroes in a thin pool that does not
+        // zero new chunks (`exposes_old_data`): they may turn into old data unless they are written.
         let may_change = |data: &Payload| self.resync.exposes_old_data && blocks(data).any(is_zero);
         let data = result.ok().filter(|data| !may_change(data));
         let answer = data.map_or_else(Payload::default, |data| digests(&data, &digest_key));
@@ -336,6 +340,7 @@ impl Engine {
             }
         };
         self.resync.count_blocks(copied, same);
+        // The disk of a removed volume is not written to.
         if let Some(kind) = kind.filter(|_| !self.is_all_removed(range)) {
             self.write_resynced(key, range, kind, out);
         }
@@ -501,9 +506,11 @@ impl Engine {
         self.release_locks(gone.into_iter().map(|write| write.ticket), out);
     }
 
-    /// Records "in sync from `view`", if this replica lacks nothing (R19).
+    /// Handles `PrepareAdd`: the Primary is about to propose `view`, which lists this replica as in sync again. Records
+    /// "in sync from `view`", if this replica lacks nothing (R19).
     pub(crate) fn on_prepare_add(&mut self, view: crate::types::ViewNumber, out: &mut Outbox) {
         let phase = self.peer.phase();
+        // This node serves for a Primary whose disk had failed, so it is the Primary's replica that returns.
         if matches!(phase, Some(Phase::ForwardTarget)) {
             return self.on_prepare_return(view, out);
         }
@@ -569,9 +576,9 @@ impl Engine {
         }
     }
 
-    /// Target that the Primary's view names in `in_sync`: records that the source has supplied everything that was
-    /// missing. From then on this replica counts as one that kept everything (R16), so nothing is acknowledged on
-    /// that basis before the record is durable.
+    /// On a target that the Primary's view lists as in sync: records that the source has supplied everything that was
+    /// missing. From then on this replica counts as having every acknowledged write (R16), so the peer's further
+    /// messages wait until the record is durable. Writes nothing if the superblock says so already.
     pub(crate) fn record_whole(&mut self, out: &mut Outbox) {
         let view = self.peer.hello().map_or(ViewNumber::NONE, |peer| peer.view);
         let node = self.config.node;
@@ -620,7 +627,7 @@ impl Engine {
         );
     }
 
-    /// Target: records "in sync from `view` on", which is void unless the register agrees (R19).
+    /// Target: records "in sync from `view` on", which is void unless the voters decide that view (R19).
     fn record_in_sync_from(&mut self, view: ViewNumber, out: &mut Outbox) {
         let Some(session) = self.peer.session_id() else {
             return;
@@ -631,7 +638,8 @@ impl Engine {
         );
         self.disk.set_lost_volatile(false);
         self.disk.set_has_served(false);
-        // Otherwise a restart before this node hears of the view would find the replica marked as failed.
+        // Clear any record of a disk failure in the voter store. Otherwise a restart before this node hears of the view
+        // would find the replica marked as failed.
         self.disk.record_in_store(ReplicaMark::Clean, out);
         self.disk.record(
             self.now,
@@ -645,7 +653,7 @@ impl Engine {
         );
     }
 
-    /// Whether a snapshot must be taken before this resync.
+    /// Whether a snapshot of this disk must be taken before this resync, to keep its old but consistent state.
     pub(crate) fn needs_snapshot(&self, sync: Sync) -> bool {
         // If the view names both replicas in `in_sync`, there is nothing to go back to: this one may be promoted at
         // any moment.
@@ -660,7 +668,7 @@ impl Engine {
         })
     }
 
-    /// At most this many blocks are marked, here or at the peer when it greeted.
+    /// An upper bound for the blocks to copy: the marks here plus those that the peer's hello has reported.
     pub(crate) fn marked_blocks_on_both(&self) -> u64 {
         let theirs = self.peer.claim().map_or(0, |it| it.dirty_blocks);
         let marked = self.disk.dirty_blocks().saturating_add(theirs);

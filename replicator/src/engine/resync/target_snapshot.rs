@@ -1,4 +1,4 @@
-//! Lets a snapshot keep the state of a replica that is whole but left behind, before a resync writes to it.
+//! Delays a resync until a snapshot has preserved the state of its target, a replica that is consistent but outdated.
 //!
 //! Until the resync is over such a replica is part old, part new, and useless alone: if the source died then, both
 //! copies would be lost. A snapshot of its disk, taken before the first block from the source is written, is a way
@@ -9,9 +9,10 @@
 //!                                   next greeting waits for `SnapshotDone` → … → resync
 //! ```
 //!
-//! Guests do not wait meanwhile: the peer is a Primary whose view does without this replica, and marks what they
-//! write. Invariant: with `wanted`, no block of a resync is written to a whole replica before the executor allows it.
-//! The executor has to answer in the end, whether or not there is a snapshot.
+//! Guests do not wait meanwhile: the peer is a Primary whose view does not list this replica as in sync, and it marks
+//! their writes in its dirty bitmap. Invariant: if snapshots are configured (`wanted`), no block of a resync is written
+//! to a whole replica before the executor allows it. The executor has to answer in the end, whether or not there is a
+//! snapshot.
 //!
 //! A replica is *whole* if it is consistent, though perhaps outdated. The *executor* is the engine's caller. A
 //! *greeting*, or hello, opens a *session*, one replication connection.
@@ -60,7 +61,8 @@ impl TargetSnapshot {
         }
     }
 
-    /// Id of the last `Event::SnapshotWanted` that was waited for until its answer: nothing was written meanwhile.
+    /// Id of the last `Event::SnapshotWanted` whose answer came while the resync still waited for it. The snapshot with
+    /// that id is consistent, since nothing was written while it was taken.
     pub(crate) fn accepted(&self) -> u64 {
         self.accepted
     }

@@ -12,8 +12,8 @@
 //! the Primary sends it. A pace is advice: no data is less safe without it.
 //!
 //! The *pace* is the rate limit, and a *window* is one period of measurement. In a *rest* copying nearly stops, to
-//! measure guests without it; in a *free* window it has no limit, to measure its own top speed. `WindowWrites` is the guests'
-//! writes in one window. The *gate* is where requests wait for admission.
+//! measure guests without it; in a *free* window it has no limit, to measure its own top speed. The *gate* is where
+//! guest requests wait for admission.
 
 use core::num::NonZeroU64;
 use core::time::Duration;
@@ -121,6 +121,7 @@ struct Window {
     moved: u64,
     /// Guests' writes that were answered in this window.
     writes: u32,
+    /// The number and latencies of those writes, from which [`rests`] judges the guests' throughput.
     felt: WindowWrites,
     /// Copying has no limit in this window, to measure `free_rate`.
     free: bool,

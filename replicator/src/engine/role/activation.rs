@@ -55,9 +55,11 @@ impl Engine {
         self.guests.forget_suspend(&mut self.rounds);
         self.target_snapshot.forget();
         self.missed.forget();
+        // Disk operations that are under way count as old from now on, and `pump_serving` waits for them.
         self.disk.begin_era();
         self.quiesce.forget();
-        // The peer may still lack writes that an earlier activation acknowledged ahead of it.
+        // Under protocol A a write is acknowledged before the peer has it, and the superblock says `may_be_ahead`. If
+        // blocks are still marked, the peer may lack such writes of an earlier activation.
         let peer_in_sync = view.in_sync.contains(self.config.node.peer());
         let peer_lacks_writes = peer_in_sync && self.disk.dirty_blocks() > 0;
         let record = self.disk.superblock();
@@ -75,6 +77,7 @@ impl Engine {
         // served (`record_loss_visible`). If this process dies before that, the next activation is then lossy, too
         // (R17).
         self.disk.set_lost_volatile(view.lossy);
+        // From now on this replica may have marks that the peer lacks, and that are not durable yet.
         self.disk.set_has_served(true);
         // An earlier failure is forgotten: a failed replica gets here only if it is new, or was promoted by force.
         self.disk.note_whether_failed(false);
@@ -89,7 +92,8 @@ impl Engine {
             self.now,
             |superblock| {
                 if superblock.state == ReplicaState::Failed {
-                    // Promoted by force, or new. The disk may have lost blocks that no mark mentions.
+                    // The replica was promoted by force, or is new. Its disk may have lost blocks that no mark covers,
+                    // so the bitmap is no longer relative to anything, and the next resync is a full one.
                     superblock.bitmap_base = None;
                     superblock.zero_proven = false;
                 }
@@ -113,7 +117,8 @@ impl Engine {
 
     pub(crate) fn on_activation_recorded(&mut self, view: ViewNumber, out: &mut Outbox) {
         if self.authority.note_recorded(view) {
-            // From now on a backup of the new replica is older than the voter store remembers.
+            // This is a new replica's first use. The voter store records the superblock's write count, so that a
+            // restored backup from before is recognised as older.
             self.disk.note_written(out);
         }
         self.pump_serving(out);
@@ -201,8 +206,9 @@ impl Engine {
             && session.hello_sent.is_some()
             && session.prepared != Some(view.number)
         {
-            // A second guard behind `awaits_add`. The peer has no record of this Add, and would never count itself as
-            // in sync. It has to leave and be added again; until then no Leave may hand over to it.
+            // The view adds the peer, but the peer has not recorded this Add in the present session; `awaits_add`
+            // normally prevents that. It would never count itself as in sync. It has to be removed and added again;
+            // until then no Leave may hand over to it.
             self.peer.set_stranger(true);
             out.push(Action::Event(Event::PeerUnprepared));
         }
@@ -376,7 +382,7 @@ impl Engine {
         }
     }
 
-    /// The order is given up. A later one still holds guests' requests.
+    /// Cancels an order to quiesce. Guests' requests stay held if a later order is in force.
     pub(crate) fn end_quiesce(&mut self, order: QuiesceId) {
         if self.quiesce.cancel(order) {
             self.rounds.unqueue_quiesce();
@@ -398,8 +404,9 @@ impl Engine {
         }
     }
 
-    /// The closing round has ended; it began after the last request was answered. If it retired nothing, the
-    /// activity log is still pinned, and another round must follow.
+    /// The closing flush of a quiesce has ended; it began after the last request was answered. `retired`: it has made
+    /// the earlier writes durable, so that their extents may leave the activity log. `with_peer`: the peer has flushed,
+    /// too, which a strict Primary needs. Otherwise another flush must follow.
     pub(crate) fn on_quiesce_round(&mut self, retired: bool, with_peer: bool, out: &mut Outbox) {
         if self
             .quiesce

@@ -1,14 +1,8 @@
 //! Prepares an *Add*: the change of the view that lists a resynced replica as in sync again. From then on that replica may
 //! be promoted, so it must have every acknowledged write before the change is proposed (R19):
 //!
-//! ```text
-//!   begin_add        every new write needs the peer from now on (`strict`); this replica must record that it may soon
-//!                    not be the only one that counts (`split_brain.rs`)
-//!   on_add_recorded  a flush round begins
-//!   on_add_round     everything earlier is on both disks and no block is marked: the peer must record the Add
-//!   on_add_ready     it has, so the controller may propose the view
-//! ```
-//! The new view ends it (`activation.rs`). If a block is marked before that, the attempt ends.
+//! The Primary asks the peer with `PrepareAdd`. The Add is over when the new view is committed (`activation.rs`), and
+//! is aborted if a block is marked before that.
 //!
 //! After a Leave it is the Primary's own replica that returns (`resync/primary_target.rs`). The steps are the same,
 //! except that guests' requests wait meanwhile, and that this replica, too, records "in sync from this view on" before
@@ -43,6 +37,7 @@ impl Engine {
         let mirrors = self.peer.is_equal() && self.peer.is_source() && self.local_usable();
         let ready = mirrors || self.is_own_resync_complete();
         let session = self.peer.session();
+        // A repeated request is answered at once if the peer has recorded this Add in the present session.
         let is_prepared = session.is_some_and(|session| session.prepared == Some(view));
         let prepared = self.added_replica().filter(|_| is_prepared);
         if !self
@@ -51,7 +46,8 @@ impl Engine {
         {
             return;
         }
-        // The peer must not begin later writes, under protocol A or B, before the earlier ones under C are over.
+        // Under protocols A and B the peer may run writes in parallel. This makes the next write wait there for all
+        // that were sent so far under protocol C.
         self.write_log.close_turn();
         // The replica stops recording that it is the only copy. Otherwise a later view without it would look like a
         // split brain.

@@ -157,6 +157,8 @@ impl Authority {
     pub(super) fn is_news(&self, view: &View) -> bool {
         self.view.is_none_or(|known| {
             let replaces = known.number == view.number && known.primary != view.primary;
+            // A view that needs only one vote was forced by this node. The views of the others then stay in an earlier
+            // era, and so have lower numbers.
             let was_alone = known.primary == self.node && known.voters.needed() == 1;
             let others_went_on = was_alone && view.number.era() < known.number.era();
             known.number < view.number || ((replaces || others_went_on) && self.active.is_none())
@@ -222,7 +224,7 @@ impl Authority {
 
     // --- Activation and views ----------------------------------------------------------------
 
-    /// Begins an activation, without a lease. `is_first`: the replica is new.
+    /// Begins an activation, without a lease. `is_first`: the replica was never served or resynced before.
     pub(super) fn activate(&mut self, view: View, is_first: bool) {
         self.lease_until = Instant::ZERO;
         self.draining = None;
@@ -326,8 +328,9 @@ impl Authority {
             .is_some_and(|add| add.view == view && add.stage == stage)
     }
 
-    /// Returns whether the Add `view` begins; otherwise the controller has its answer, or will get it. `ready`: the
-    /// replicas are equal. `prepared`: the replica that has recorded this Add in the present session.
+    /// Handles the controller's request for an Add that would become `view`, and returns whether its preparation begins
+    /// now. If not, the controller has been answered, or will be when the running preparation ends. `ready`: the
+    /// replicas are equal. `prepared`: the replica that has recorded this Add over the present connection.
     pub(super) fn begin_add(
         &mut self,
         view: ViewNumber,
@@ -467,8 +470,8 @@ struct Add {
     /// The view that the Add will make.
     view: ViewNumber,
     stage: AddStage,
-    /// `Event::AddPrepared` was sent, be it in an earlier session, so the accept may have left: only a view, or the
-    /// controller's word that none will come, ends `strict` (R4).
+    /// `Event::AddPrepared` was sent, perhaps during an earlier connection, so the accept may have left. The peer is
+    /// then needed until a view arrives, or the controller says that none will (R4).
     may_be_decided: bool,
 }
 
@@ -479,7 +482,8 @@ pub(crate) enum AddStage {
     Recording,
     /// Its flush round is requested or runs.
     Round,
-    /// This Primary's own replica returns, and is recording that. An answer of the peer is to an earlier attempt.
+    /// This Primary's own replica returns after a Leave, and is recording that. The peer has not been asked yet, so an
+    /// answer from it belongs to an earlier attempt.
     Returning,
     /// The peer was asked to record it.
     Asked,

@@ -1,8 +1,9 @@
 //! Prepares a *Leave*: after the Primary's own disk has failed, or an operator has detached it, its replica is dropped
 //! from the view, and guests are served from the peer's disk (R18 in docs/dev/rules.md).
 //!
-//! The Primary waits until the peer has every acknowledged write, records its own replica as failed, and asks the peer
-//! to record that it now holds the only copy. Then the controller may propose the view.
+//! The Primary waits until the peer has every acknowledged write, records its own replica as failed, and sends
+//! `LeaveMarks`. The peer records that it now holds the only copy, and confirms. Then the controller may propose the
+//! view. This file has both sides.
 //!
 //! Invariant: a replica is recorded as failed only while the peer has every acknowledged write.
 //!
@@ -12,7 +13,8 @@
 //! round* flushes the local disk and, by a barrier, the peer's.
 //!
 //! `self.leaving()` means that the local disk is out of use, and the Leave is not committed yet. `ahead_bytes` counts
-//! acknowledged writes that the peer has not completed (protocols A and B).
+//! acknowledged writes that the peer has not completed (protocols A and B). An *epoch* is the group of writes between
+//! two barriers. `self.strict()` means that the peer may be listed as in sync.
 
 use crate::engine::disk::ops::MetaThen;
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
@@ -66,7 +68,8 @@ impl Engine {
             && !self.authority.is_adding_own_replica()
             && self.disk.is_attached()
         {
-            // It is still being resynced, so nothing depends on it.
+            // Guests are already served from the peer's disk, and this one is still being resynced, so it can be
+            // dropped at once.
             self.missed.forget();
             self.stop_local_disk(DiskError::Gone, out);
         } else if !self.can_serve_from_peer() {
@@ -158,9 +161,9 @@ impl Engine {
         }
     }
 
-    /// Secondary: the Primary's disk failed. Its replica gets everything when it returns, so no marks are kept for it
-    /// (R18). This replica has every acknowledged write, and gets the next ones under protocol C: it answers for
-    /// everything from now on, even if it had recorded another protocol.
+    /// On the Secondary: handles `LeaveMarks`. This replica keeps no dirty bits for the Primary's, so its bitmap loses
+    /// its base, the replica that it was relative to (R18). It has every acknowledged write, and gets the next ones
+    /// under protocol C, so it no longer `may_be_behind`, even if it had recorded another protocol.
     pub(crate) fn on_leave_marks(&mut self, view: ViewNumber, out: &mut Outbox) {
         let Some(session) = self.peer.session_id() else {
             return;

@@ -1,4 +1,5 @@
-//! Two disks that an administrator declared equal (`create-md --assume-clean`): first believed, then compared.
+//! Reports whether two replicas are known to be equal, or only assumed so because an administrator declared it
+//! (`create-md --assume-clean`). The assumption is believed at first, and checked by a later verify:
 //!
 //! ```text
 //!   create-md --assume-clean on both nodes
@@ -11,6 +12,10 @@
 //! ```
 //! One difference disproves the claim for all blocks. Repairing only that block would leave a Secondary with unknown
 //! data in `in_sync`, and a takeover would give guests a mixture of two disks (promise 3).
+//!
+//! With `--assume-clean`, `create-md` stores a digest of what it found on the disk in `bitmap_base`, the field that
+//! otherwise names the replica to which the dirty bitmap is relative. So two new replicas were both declared equal, and
+//! look alike, if their bases match. A `ReplicaClaim` is what a node's handshake says about its replica.
 
 use crate::engine::disk::LocalDisk;
 use crate::engine::replication::PeerLink;
@@ -46,7 +51,7 @@ pub(crate) fn equality(
     disk: &LocalDisk,
     own: Option<ReplicaClaim>,
 ) -> Equality {
-    // A new replica whose disk has failed does not claim to be blank, but still what was said of it.
+    // A new replica whose disk has failed is no longer `blank`, but still has its base, and no data generation.
     let is_new = |claim: &ReplicaClaim| {
         claim.blank || (claim.data_generation.is_none() && claim.bitmap_base.is_some())
     };
@@ -54,7 +59,8 @@ pub(crate) fn equality(
         && is_new(&own)
         && is_new(peer)
     {
-        // A replica that names itself only protects its data (`Superblock::protected`).
+        // A base that is the replica's own id is no declaration: it only protects existing data from being overwritten
+        // (`Superblock::protected`).
         let said = |claim: &ReplicaClaim| claim.bitmap_base.filter(|it| *it != claim.replica);
         match (said(&own), said(peer)) {
             (Some(_), None) => return Equality::SaidOfOne(config.node),

@@ -1,6 +1,7 @@
 //! Digests of blocks, which two replicas compare instead of the data.
 //!
-//! Their key belongs to the session, so that a guest cannot prepare different blocks with equal digests.
+//! A digest is a truncated, keyed BLAKE3 hash. Each connection between the nodes has its own key, so that a guest
+//! cannot prepare different blocks with equal digests.
 
 pub(super) use crate::protocol::frame::DIGEST_LEN;
 use crate::types::{BLOCK_LEN, Payload};

@@ -83,8 +83,8 @@ impl Verify {
         self.outdated
     }
 
-    /// A resync has copied all marked blocks. Without this the differences that the last verify found would seem to be
-    /// back after the next resync, which copies only a few blocks.
+    /// Called when a resync has copied all marked blocks. If everything was copied since the last verify, its
+    /// differences count as repaired from now on.
     pub(crate) fn settle(&mut self) {
         if core::mem::take(&mut self.outdated)
             && let Some(report) = &mut self.report

@@ -1,20 +1,14 @@
 //! Online verify, the Primary's side: compares both replicas while guests use them.
 //!
-//! ```text
-//!   pass   both sides read a range and digest it, without a lock ── equal: done
-//!            │ some digests differ: perhaps only because of a write in between
-//!            ▼
-//!   look   one block, locked here against writes, read there after every write sent before
-//!            │ still differs: a real difference       (guests' writes of this block wait meanwhile)
-//!            ▼
-//!   repair if wanted: the block is written again as it is here, to both, like a guest's write
-//! ```
-//! A pass takes no lock, so it delays nothing, and it proves nothing but equality: equal digests come from equal
-//! bytes, and a write in between makes the block equal again. A look holds its block under a shared lock: earlier
-//! writes have ended here and were sent, later ones wait. The peer handles the request in stream order through
-//! its own tracker, so both sides read the result of exactly the same writes.
+//! The Primary sends a `VerifyRequest` for each range, and the Secondary answers with `VerifyDigests`. A *pass* takes
+//! no lock, so it delays nothing, and it proves nothing but equality: equal digests come from equal bytes, and a write
+//! in between makes the block equal again. A *look* holds its block under a shared lock: earlier writes have ended here
+//! and were sent, later ones wait. The peer orders that request behind the writes that it received before, so both
+//! sides read the result of exactly the same writes.
 //!
 //! Blocks that are holes on both replicas need no pass (`resync/holes.rs`).
+//!
+//! The end of this file also drives the repair of blocks that a guest's read found unreadable on this disk.
 //!
 //! Nothing is marked. A mark says that the peer lacks a write, and would hold up guests' reads of a block
 //! although nobody knows which copy is the good one. A repaired block goes through the activity log like any
@@ -93,7 +87,8 @@ struct Suspect {
     differed: bool,
 }
 
-/// A range for which both sides compute digests.
+/// A range for which both sides compute digests. `ours` and `theirs` are `None` until that side has answered, and then
+/// hold its digests or its read error.
 #[derive(Clone, Debug)]
 pub(crate) struct Compare {
     range: BlockRange,
@@ -412,7 +407,8 @@ impl Engine {
         };
         let number = *begun;
         let reason = match (&compare.ours, &compare.theirs) {
-            // A bad sector is repaired from the peer as after a guest's read, even without `repair`.
+            // A bad sector here is repaired from the peer, as after a guest's read, even without `repair`. Not if the
+            // peer's block may differ: the pass found that, or the replicas are only assumed equal.
             (Some(Err(error)), Some(Ok(_)))
                 if !assumed && !differed && repair::is_bad_sector(*error) =>
             {
@@ -475,6 +471,7 @@ impl Engine {
             report.end = Some((self.now, end));
             out.push(Action::Event(Event::Verified(report.clone())));
         }
+        // `same` tells the peer that the assumption of equality is now proven.
         let (running, same) = (false, self.proves_equality(end, out));
         self.peer.send(Message::VerifyState { running, same }, out);
         out.push(Action::Event(Event::Changed));
@@ -634,6 +631,7 @@ impl Verify {
         waiting.filter_map(|(_, it)| it.asked).min()
     }
 
+    /// Advances the cursor to the end of `range`.
     fn move_behind(&mut self, range: BlockRange) {
         if let Some(run) = &mut self.run {
             run.cursor = range.end();

@@ -1,9 +1,9 @@
-//! Reads of an online verify that do not end.
+//! Times out the disk reads of an online verify, on the Primary and on the Secondary.
 //!
-//! A verify reads sectors that nobody has read for years, and some take a disk very long. No guest, resync or
-//! takeover waits for such a read: it does not count as a disk failure (`disk/stall.rs`), and delays no session and no
-//! drain. The verify treats it as failed after the disk timeout, or after 10 s if that is shorter, so that the
-//! lock on the block is released. What the disk returns later is ignored.
+//! A verify reads sectors that nobody has read for years, and some take a disk very long. Such a read does not count as
+//! a disk failure (`disk/stall.rs`), and no guest, resync, new connection or takeover waits for it. The verify treats
+//! it as failed after the disk timeout, or after 10 s if that is shorter, so that the lock on the block is released.
+//! What the disk returns later is ignored.
 
 use core::time::Duration;
 
@@ -26,14 +26,15 @@ impl Verify {
         Some(oldest.plus(compare_timeout(config)))
     }
 
+    /// When [`Self::take_overdue`] must be called next: when the oldest read becomes late, or its grace period ends.
     pub(crate) fn read_deadline(&self, config: &EngineConfig) -> Option<Instant> {
         let due = self.read_due(config)?;
         let late = self.late_since;
         Some(late.map_or(due, |since| since.plus(Engine::LATE_GRACE)))
     }
 
-    /// The time after which reads count as late, if those are to be given up now. As in `tick_disk`, answers that have
-    /// arrived unread get a moment to be handled first.
+    /// If late reads are to be given up now, returns the age from which a read counts as late. They first get a grace
+    /// period of [`Engine::LATE_GRACE`]: after the process was stopped, their completions may only be unread.
     pub(super) fn take_overdue(&mut self, now: Instant, config: &EngineConfig) -> Option<Duration> {
         let late = self.read_due(config).is_some_and(|at| at <= now);
         self.late_since = late.then(|| self.late_since.unwrap_or(now));

@@ -5,8 +5,11 @@
 //! peer's data are written to both disks. That is an ordinary write in every respect (activity log, barrier, marks),
 //! except that no guest waits for it.
 //!
-//! Invariant: only an equal peer supplies data (`request/read.rs`), so the write changes nothing that guests can see. A
-//! disk that fails the write is out, as after any write: while both replicas are UpToDate, either node may be lost.
+//! Invariant: the peer supplies data only while it is in sync (`request/read.rs`), so the write changes nothing that
+//! guests can see. A disk that fails the write counts as failed, as after any write.
+//!
+//! This file holds the queue of blocks to repair, and [`RepairReason`], which an online verify uses for its repairs,
+//! too.
 
 use std::collections::VecDeque;
 
@@ -34,7 +37,7 @@ pub(crate) struct Repair {
     waiting: VecDeque<BlockRange>,
     /// How many blocks were begun; the newest has this number.
     begun: u64,
-    /// Number and place of the block that is being repaired.
+    /// The repair that is running: its number, and its block.
     under_way: Option<(u64, BlockIndex)>,
 }
 
@@ -104,7 +107,8 @@ impl Repair {
         self.has_waiting() && self.under_way.is_none()
     }
 
-    /// The write that repairs the next block.
+    /// Takes the next block, and returns the write that rewrites it. The caller submits that like a part of a guest's
+    /// write.
     pub(super) fn begin_next(&mut self) -> Option<Part> {
         let block = self.next()?;
         self.begun += 1;
@@ -112,8 +116,8 @@ impl Repair {
         Some(Part::reread(block, RepairReason::Unreadable(self.begun)))
     }
 
-    /// Ends the repair with this number, and returns its block. One of an earlier activation may end late, and has
-    /// none.
+    /// Ends the repair with this number, and returns its block. `None` for a repair that ends late, after a change of
+    /// role or disk has made [`Self::forget`] drop it.
     pub(super) fn end(&mut self, nr: u64) -> Option<BlockIndex> {
         Some(self.under_way.take_if(|(begun, _)| *begun == nr)?.1)
     }

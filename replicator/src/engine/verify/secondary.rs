@@ -1,7 +1,10 @@
 //! Online verify on the Secondary: sends digests of its blocks to the Primary.
 //!
-//! A range requested "in turn" is read after every write that arrived before the request: the overlap tracker orders
-//! both. Any other is read at once, beside writes under way, so its digests can only prove that blocks are equal.
+//! The Primary announces the start and end of a verify with `VerifyState`, and sends a `VerifyRequest` for each range.
+//! This node reads the range, and answers with `VerifyDigests`. A *session* is one connection between the nodes.
+//!
+//! A range requested "in turn" takes a range lock, so it is read after every write that arrived before the request. Any
+//! other is read at once, beside writes under way, so its digests can only prove that blocks are equal.
 
 use core::time::Duration;
 
@@ -29,6 +32,8 @@ pub(crate) struct Digesting {
 }
 
 impl Engine {
+    /// A verify has begun (`running`) or ended on the Primary. `same`: it has proved that replicas which were only
+    /// assumed equal (`--assume-clean`) are equal, which this side records, too.
     pub(crate) fn on_verify_state(&mut self, running: bool, same: bool, out: &mut Outbox) {
         self.peer.note_verify_state(running);
         self.verify.begun += u64::from(running);
@@ -54,6 +59,7 @@ impl Engine {
         let Some(session) = self.peer.session() else {
             return;
         };
+        // Only a Secondary that has all data, and is not in a resync, can be verified.
         let whole = matches!(session.phase, Phase::MirrorTarget);
         if !fits || !whole || self.verify.digesting.len() >= Self::DIGESTS_MAX {
             self.end_session(CloseReason::Protocol, out);
@@ -116,6 +122,7 @@ impl Engine {
         }
     }
 
+    /// Answers with a timeout for each range whose read began at least `timeout` ago.
     pub(super) fn give_up_digest_reads(&mut self, timeout: Duration, out: &mut Outbox) {
         let is_late = |it: &Digesting| it.began.is_some_and(|at| self.now.since(at) >= timeout);
         let late: Vec<Key> = (self.verify.digesting.iter())

@@ -3,9 +3,9 @@
 //! Every filesystem depends on flushes, so a layer that drops them is soon noticed. One that drops FUA is not: LVM's
 //! writecache did so for years. So FUA is used only through the layers that `layers.rs` lists.
 //!
-//! `lvconvert` and `pvmove` exchange layers beneath an open volume, and each exchange raises a uevent. So on a stack, a
-//! write with FUA counts only if the kernel's count of uevents is still that of the last inspection when the write
-//! completes. Otherwise it is repeated with a flush.
+//! `lvconvert` and `pvmove` exchange layers beneath an open volume, and each exchange raises a uevent. So on
+//! device-mapper or md, a write with FUA counts only if the kernel's count of uevents is still that of the last
+//! inspection when the write completes. Otherwise it is repeated with a flush.
 
 mod layers;
 

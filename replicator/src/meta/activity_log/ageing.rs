@@ -14,10 +14,10 @@ use crate::types::Instant;
 
 /// An extent that was unused for this long makes way for a new one.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
-/// After this long it may leave although no other one comes.
+/// An extent that was unused for this long is evicted when the log shrinks, even if no new extent needs its slot.
 const VACATE_AFTER: Duration = Duration::from_secs(60);
-/// After this long it makes the log shrink. Later than [`VACATE_AFTER`], so that extents leave in batches, and not with a
-/// transaction beside each flush.
+/// An extent that was unused for this long makes the log shrink. This is later than [`VACATE_AFTER`], so that extents
+/// leave in batches, and not with a transaction beside each flush.
 const OVERDUE_AFTER: Duration = Duration::from_secs(90);
 
 /// Which extents are old, for one transaction.
@@ -25,11 +25,11 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(90);
 pub(crate) struct Ageing {
     /// This many extents stay however old they are.
     pub(super) resident: usize,
-    /// Latest last use of an extent that makes way for a new one.
+    /// An extent that was last used at or before this time gives its slot to a new one, even if others are free.
     pub(super) replace_until: Instant,
-    /// Latest last use of an extent that leaves when the log shrinks.
+    /// An extent that was last used at or before this time is evicted when the log shrinks.
     pub(super) vacate_until: Instant,
-    /// Latest last use of an extent that makes the log shrink.
+    /// An extent that was last used at or before this time makes the log shrink.
     pub(super) overdue_until: Instant,
 }
 
@@ -61,7 +61,7 @@ impl Ageing {
         }
     }
 
-    /// The ageing of a log with this many slots.
+    /// The ageing of a log with this many slots. A log is elastic exactly if it has `SLOTS_ELASTIC` slots.
     pub(crate) fn of(slots: u16, now: Instant) -> Self {
         if slots != SLOTS_ELASTIC {
             return Self::NEVER;

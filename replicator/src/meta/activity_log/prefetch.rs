@@ -16,11 +16,12 @@ use crate::types::{ExtentNr, Instant};
 const MISSES_MAX: usize = 16;
 /// For how long a miss counts.
 const RECENT: Duration = Duration::from_secs(2);
-/// A stream may miss this many extents behind the last prefetched one: those between may be hot, or skipped.
+/// A miss still continues a stream if it lies up to this many extents beyond the last prefetched one: those between may
+/// be hot, or skipped.
 const STREAM_GAP_MAX: u32 = 8;
 /// Extents prefetched ahead of a stream: the rest of a transaction.
 const AHEAD_MAX: u32 = 63;
-/// Recent misses in one area from which on writes count as scattered over it.
+/// Writes count as scattered over an area once it has had this many recent misses.
 const SCATTERED_MIN: usize = 7;
 /// How far from a miss cold neighbours are looked for. This bounds the search in an area that is nearly all hot.
 const DISTANCE_MAX: u32 = 1024;
@@ -99,6 +100,8 @@ impl MissHistory {
     pub(super) fn classify(&self, at: Instant, ExtentNr(extent): ExtentNr, slots: u16) -> Miss {
         let recent = self.misses.iter().filter(|it| at.since(it.at) < RECENT);
         let stream = recent.clone().rfind(|it| it.is_continued_at(extent));
+        // The recent misses that belong to no stream (`ahead` is 0), and are so near that the log could hold all
+        // extents between them.
         let near = recent
             .filter(|it| it.ahead() == 0 && it.extent.abs_diff(extent) < u32::from(slots / 2))
             .map(|it| it.extent);

@@ -6,10 +6,11 @@
 //! one must be) means that pages were lost *after* they were durable. Then the table is not guessed, and the
 //! caller marks every block.
 //!
-//! A torn transaction stays in its place until the next one is written there. If that write is torn, too,
-//! sectors of both may together make the first transaction whole again. It replaces extents of the table that
-//! was replayed in between, so nothing may be written to these before a further transaction is durable. That is
-//! why a replayed log is cold, and its first transaction begins with an empty table.
+//! A torn transaction stays in its place until the next one is written there. If that write is torn, too, sectors of
+//! both may together make the first transaction whole again. A later replay would then evict extents that the replay in
+//! between has listed, so no write may rely on those before a further transaction is durable. That is why a replayed
+//! log is *cold*: none of its extents is *hot* (writable without a transaction), and its first transaction begins with
+//! an empty table.
 
 use thiserror::Error;
 

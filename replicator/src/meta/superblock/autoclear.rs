@@ -40,12 +40,13 @@ pub(super) fn put(page: &mut PageBytes, compat: u64) {
     page[REPEATED_AT] = (compat & ALL).to_le_bytes()[0];
 }
 
-/// The bits of `compat` that still count.
+/// The bits of `compat` that still count: an autoclear bit is dropped unless its second copy is set, too.
 pub(super) fn valid(page: &PageBytes, compat: u64) -> u64 {
     compat & (!ALL | u64::from(page[REPEATED_AT]))
 }
 
 impl Superblock {
+    /// Decodes the three sampling bits. `Stale` has no bit of its own, and is stored as both `KEPT` and `WAIVED`.
     pub(crate) fn sampling(&self) -> Sampling {
         match self.features.compat & SAMPLING {
             SAMPLES_KEPT => Sampling::Kept,

@@ -1,7 +1,11 @@
 //! Identities of the volumes' devices, stored in a superblock copy behind its first sector.
 //!
-//! Besides the checksum of the page, each sector has its own. So it is still recognised as ours when a crash
-//! tore the first sector (`lost_its_first_sector`).
+//! An *identity* is the text by which the system tells a disk from others, such as its serial number. A superblock copy
+//! is a 4 KiB page, and each of its sectors ends with a fixed *mark*.
+//!
+//! Besides the checksum of the page, each sector with identities has its own. So when a crash has torn the first
+//! sector, which holds the magic, the page is still recognised as a damaged superblock, and not taken for another
+//! program's data (`lost_its_first_sector`).
 
 use zerocopy::little_endian::U32;
 use zerocopy::{FromBytes, IntoBytes};

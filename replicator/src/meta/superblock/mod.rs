@@ -234,7 +234,8 @@ impl Superblock {
         self.map_era = 0;
     }
 
-    /// Records that the disks were changed on purpose: the next attach accepts any content, and takes new samples.
+    /// Records that the disks were changed on purpose: the next attach accepts any content, and takes new *samples*,
+    /// the checksums of a few sectors by which a disk is recognised.
     pub fn forget_content(&mut self) {
         self.forget_checksums();
         self.set_sampling(Sampling::Waived);
@@ -283,7 +284,8 @@ impl Superblock {
         DataGeneration(!replica.0)
     }
 
-    /// Whether only `replica` can have this lineage: others wrote to its disk, or it was served apart.
+    /// Whether only `replica` can have this lineage. Such lineages are derived from its id: the id itself after others
+    /// wrote to its disk, and its complement after a split brain.
     pub(crate) fn is_unshared(lineage: DataGeneration, replica: ReplicaId) -> bool {
         lineage == DataGeneration(replica.0) || lineage == Self::own_lineage(replica)
     }
