@@ -218,6 +218,8 @@ impl Shard {
         ControlFlow::Continue(())
     }
 
+    /// Queues the completion of a large disk read for [`Self::end_large_reads`], and returns any other. Copying the
+    /// data of many such reads in one turn would delay the commits of other guests.
     fn hold_if_large_read(&mut self, completion: Completion) -> Option<Completion> {
         if let (Op::Read { .. }, Ok(len)) = (&completion.op, completion.count())
             && let Some(Owner::Disk(place)) = Owner::of(completion.token)
@@ -243,6 +245,7 @@ impl Shard {
         match Owner::of(completion.token) {
             Some(Owner::Disk(place)) => self.on_disk(place, completion, Disks::on_disk),
             Some(Owner::Meta(place)) => self.on_disk(place, completion, Disks::on_meta),
+            // A read that bypassed the engine, for the QEMU on the target of a live migration.
             Some(Owner::Peek(request)) => {
                 let result = self.requests.on_peeked(request, completion);
                 self.frontends().reply(request, result);
@@ -353,6 +356,7 @@ impl Shard {
         match action {
             Action::Disk { op, command } => self.disks.begin_disk(io, resources, key, op, command),
             Action::Meta { op, request } => self.disks.begin_meta(io, resources, key, op, request),
+            // A `Mark` is a fact about the replica, which another thread stores on the root disk.
             Action::Mark { op, mark } => {
                 self.disks.note_mark(key, mark);
                 if let Some(resource) = resources.get(key).map(|it| it.setup().resource) {
@@ -470,6 +474,7 @@ impl Shard {
     fn publish(&mut self) {
         let mut snapshots = Vec::new();
         let mut nr = 0;
+        // The *stirred* resources are those that may have changed in this turn.
         while let Some(key) = self.resources.stirred(nr) {
             nr += 1;
             if self

@@ -18,7 +18,9 @@ const PASSES_MAX: usize = 5;
 const FREE_TIMEOUT: Duration = Duration::from_secs(300);
 const FREE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns at once without such guests. `on_progress` is called many times a second.
+/// Drops the page table entries for guests' memory, in passes until one is short. Each pass also waits for threads that
+/// are freeing the memory of ended guests, since `exec` would wait for them. Returns at once without vhost-user guests.
+/// `on_progress` is called many times a second.
 pub fn prepare_for_exec(mut on_progress: impl FnMut()) {
     for _ in 0..PASSES_MAX {
         let began = clock::now();

@@ -22,11 +22,14 @@ use twinblk_net::wire::Wire;
 /// Something that one shard hands to another.
 pub struct Moved(pub(super) MovedTo);
 
-/// The part that it is for.
+/// The connection, by the component that receives it.
 pub(super) enum MovedTo {
+    /// For the NBD server: a TCP client that has chosen a volume, or the news that TCP clients may be accepted again.
     Nbd(NbdHandover),
+    /// A replication connection that the peer has dialled.
     Links(LinkHandover),
-    /// From the thread that has taken the peer's call.
+    /// An NBD client that connected to the peer, which forwards it here because this node is Primary. It comes from the
+    /// thread that has accepted the peer's connection, with the peer's word on whether it is a guest.
     Forwarded(ResourceId, Wire, ClientKind),
 }
 

@@ -1,4 +1,8 @@
-//! Changes the metadata of a replica that is not attached. An attached one is changed by its engine alone.
+//! Changes the superblock of a replica that is not attached, with blocking I/O. An attached one is changed by its
+//! replication engine alone.
+//!
+//! The superblock has two copies. The newest valid one is read, and the changed superblock is written over the other,
+//! so a crash leaves either the old state or the new one.
 
 use std::fs::File;
 use std::io;
@@ -44,7 +48,8 @@ pub(crate) fn change_locked(
     if wanted == found {
         return Ok(());
     }
-    // A copy that cannot be read is written over, and the next attach does not notice any more that it was lost.
+    // An unreadable copy may have been the newer one, so an attach would mark every block dirty. This write replaces
+    // that copy and hides the damage, so it records the need for a full resync instead.
     wanted.full_sync_needed |= [first, second].contains(&unreadable_page());
     let page = SuperblockWriter::new(found, copy).next_write(|superblock| *superblock = wanted);
     file.write_all_at(&page.bytes, page.offset.0)?;

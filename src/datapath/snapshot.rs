@@ -19,7 +19,7 @@ use twinblk_quorum::controller::VoterRecord;
 /// For the disk of each volume, and for the metadata (`None`): why it does not use FUA.
 pub type FlushReasons = Vec<(Option<VolumeId>, Option<FlushReason>)>;
 
-/// For the disk of each volume, and for separate metadata (`None`).
+/// The handle for health probes and latency statistics of each volume's disk, and of separate metadata (`None`).
 pub type DiskProbes = Vec<(Option<VolumeId>, DiskProbe)>;
 
 /// Suffix in the name of a read-only export.
@@ -42,7 +42,7 @@ pub struct StoredMarks {
 }
 
 impl StoredMarks {
-    /// The marks in the `record` that `node` has of a resource.
+    /// Extracts these facts from the `record` that `node` has of a resource. They are no dirty bits, despite the name.
     pub fn of(node: NodeId, record: &VoterRecord) -> Self {
         Self {
             failed: record.replica_failed,
@@ -78,7 +78,7 @@ pub struct NbdClient {
     pub is_device: bool,
 }
 
-/// The claim of a block device on its volume.
+/// The *claim* of a `/dev/nbdX` device on its volume: the exclusive right to write, which outlasts its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DeviceClaim {
     /// The volume.
@@ -140,8 +140,8 @@ pub struct ShardSnapshot {
     pub attach_error: Option<AttachFailure>,
     /// The state of each volume; empty if there is only one.
     pub volumes: Vec<VolumeSnapshot>,
-    /// Position of the volume whose disk failed, until an attach succeeds. `None` if that is not known, or if the
-    /// metadata failed.
+    /// Index of the disk that failed, in the configuration's order, until an attach succeeds. `None` if that is not
+    /// known, or if the metadata failed.
     pub failed_place: Option<usize>,
     /// Why the disk failed, until an attach succeeds.
     pub disk_failure: Option<DiskError>,

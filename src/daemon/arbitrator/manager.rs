@@ -3,9 +3,9 @@
 //! each cluster's periodic checks and notifications. It has its own thread, since the files may be on a disk that
 //! hangs.
 //!
-//! A cluster that cannot be opened, or has failed, is opened again a little later. For that cluster this is a restart
-//! of the process: its store is read again and counts a new incarnation, so a failed flush is never simply repeated.
-//! The process stays even if no cluster is left, since a new one could not start from a failing disk.
+//! A cluster that cannot be opened, or has failed, is opened again a little later. For that cluster this is like a
+//! restart of the process: its *voter store*, the file with its votes, is read again, so a failed flush is never simply
+//! repeated. The process stays even if no cluster is left, since a new process could not start from a failing disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

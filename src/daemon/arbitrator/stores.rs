@@ -28,7 +28,7 @@ const THREADS_MAX: usize = 16;
 /// What the threads wait for.
 pub(super) struct Stores {
     ready: Epoll,
-    /// Never emptied, so it wakes every thread.
+    /// Signalled when the process stops. Nobody empties it, so it wakes every thread.
     stop: Mailbox<()>,
     threads: AtomicUsize,
 }
@@ -67,7 +67,8 @@ impl Stores {
     }
 }
 
-/// Has the cluster's store tested if it is quiet for long enough: see [`store::Watched::next_test_at`].
+/// Wakes a store thread to test whether the cluster's store can still be written, if that test is due
+/// ([`store::Watched::next_test_at`]). A store that is locked is being written, and needs no test.
 pub(super) fn try_if_due(cluster: &Cluster) {
     let is_due = |store: &store::Watched| clock::now() >= store.next_test_at();
     if cluster.store.try_lock().is_ok_and(|store| is_due(&store)) {

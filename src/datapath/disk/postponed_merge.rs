@@ -12,7 +12,9 @@ use replicator::meta::{ReplicaState, Superblock};
 use twinblk_host::snapshot::resync::SUFFIX;
 use twinblk_host::storage_hazards::{Hazard, Inspection};
 
-/// Asks LVM only about a replica that is marked as `undo-resync` marks it, so a usable one never waits for LVM.
+/// Refuses the attach if a merge into one of `disks` is postponed. `undo-resync` leaves the superblock `own` as a
+/// resync target that needs a full resync and has no bitmap base. LVM is asked only in that state, so a usable replica
+/// never waits for it.
 pub(super) fn check(own: &Superblock, disks: &[PathBuf]) -> Result<(), OpenError> {
     if own.state != ReplicaState::SyncTarget || !own.full_sync_needed || own.bitmap_base.is_some() {
         return Ok(());
@@ -23,6 +25,8 @@ pub(super) fn check(own: &Superblock, disks: &[PathBuf]) -> Result<(), OpenError
         .try_for_each(|disk| judge(disk, inspection.of_lvm(disk)))
 }
 
+/// Refuses `disk` if the postponed merge is of twinblk's own snapshot, whose name ends with `SUFFIX`, or if LVM gave no
+/// answer.
 fn judge(disk: &Path, hazards: Vec<Hazard>) -> Result<(), OpenError> {
     for hazard in hazards {
         let cause = match hazard {
@@ -30,7 +34,7 @@ fn judge(disk: &Path, hazards: Vec<Hazard>) -> Result<(), OpenError> {
                 format!("the merge of {snapshot} is postponed")
             }
             Hazard::Unknown(cause) => cause,
-            // The self check reports these.
+            // Other hazards do not block an attach. The daemon's periodic check of the host reports them.
             _ => continue,
         };
         return Err(OpenError::MergePostponed {

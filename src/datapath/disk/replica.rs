@@ -46,7 +46,8 @@ pub(crate) struct Replica {
     wanted: Wanted,
     /// A job is running; there is at most one at a time.
     has_job: bool,
-    /// Which record of its metadata is valid once the replica has ended.
+    /// The replica's id and the write count of its superblock, as the engine last reported them. The records made at
+    /// the close name both, and are valid only for that superblock.
     last_record: LastRecord,
     /// Records the disks' times or write counters at the close, so that the next attach notices foreign writes.
     pub(super) stamp: StampFile,
@@ -127,7 +128,8 @@ impl Replica {
         data.chain(self.meta.as_ref().map(MetaQueue::disk))
     }
 
-    /// Reports the devices that it has from now on. Internal metadata are probed with their disk.
+    /// Gives the daemon a health probe for each open device. Internal metadata, which begin at an offset other than 0,
+    /// get none: they are probed with their disk.
     pub(super) fn report_disks(&self, io: &Reactor, setup: &ResourceSetup) {
         let volumes = setup.row.disk_ids().map(Some).chain([None]);
         let separate = self.all_disks().filter(|disk| disk.origin().0 == 0);
@@ -250,6 +252,8 @@ impl Replica {
         Some(self.errors.swap_remove(nr).1)
     }
 
+    /// Notes what the engine has just asked to be recorded about this replica on the root disk. A [`ReplicaMark`] is
+    /// such a record, not a dirty bit.
     pub(super) fn note_mark(&mut self, mark: ReplicaMark) {
         self.last_record.note(mark);
     }
@@ -391,9 +395,11 @@ impl Replica {
         }))
     }
 
-    /// Inspects the devices of the new row before it is taken, so that the engine learns of both at once.
+    /// If the volumes are to change, a job that reads the identities and lengths of the new row's devices. It runs
+    /// before the change, so that the engine learns of the row and its devices at once.
     fn change_job(&mut self) -> Option<Job> {
         let change = self.wanted.change.take()?;
+        // The first `stay` places keep their open disks, and `change.disks` has those for the rest.
         let stay = change.row.count().saturating_sub(change.disks.len());
         let disk_at = |place: usize| {
             let queue = self.queue()?;
@@ -414,8 +420,8 @@ impl Replica {
         }))
     }
 
-    /// Keeps the first `stay` disks and adds those of `change`, which gets the disks that leave instead. Returns `false`
-    /// if one of these is busy.
+    /// Keeps the first `stay` disks and appends those of `change`. The disks that are no longer used are put into
+    /// `change.disks`, for the caller to close. Returns `false`, and changes nothing, if one of those is busy.
     pub(super) fn set_row(&mut self, change: &mut VolumeChange, stay: usize) -> bool {
         let row = &change.row;
         if let Some(queue) = &mut self.disk {

@@ -241,8 +241,9 @@ impl Counter {
         })
     }
 
-    /// After a reboot, or a new activation of a logical volume, the count begins at 0: then others have written all of
-    /// it. Only an identity shows that this is still the same disk.
+    /// Whether another program has written to the device since the count `then`. After a reboot, or a new activation of
+    /// a logical volume, the count restarts at 0. So 0 shows no write, and any other changed value does. Only an
+    /// identity then shows that this is still the same disk.
     fn shows_writes_since(&self, then: &Self, is_identified: bool) -> bool {
         let is_same_count = self.generation.is_some()
             && (self.boot, self.number, self.generation)

@@ -6,12 +6,13 @@
 //! restarts. A *forwarded* client connects to the Secondary, which relays it to the Primary. A *view* is the voters'
 //! committed decision on who is Primary and in sync; a *loss* means that acknowledged writes are gone.
 //!
-//! A reservation lets one process in, so that what it has read is still true when it writes.
+//! A *reservation* lets only one process in, so that what it has read is still true when it writes. A *guest* is a QEMU
+//! that runs a VM, and a *tool* any other client, such as `qemu-img`. The *owners' file* stores the claims.
 //!
 //! In a live migration (docs/dev/design.md#live-migration) the QEMU on the target opens its disk long before the volume
-//! moves, and looks at its beginning: for the partition table, or the header of an image. Its guest is paused then, and
-//! QEMU trusts nothing of this once the guest runs. So the Secondary lets it in, and answers its reads from the replica
-//! here. The session is the one that serves it afterwards: with libvirt 9.0, QEMU stops a guest whose connection was
+//! moves, and reads its first sectors, for the partition table or the header of an image. Its guest is paused then, and
+//! QEMU trusts nothing of this once the guest runs. So the Secondary lets it in, and answers its reads from the local
+//! replica. The same connection serves the guest afterwards: with libvirt 9.0, QEMU stops a guest whose connection was
 //! lost.
 //!
 //! Invariants:
@@ -176,7 +177,8 @@ impl Admission {
         self.rules.remove(key);
     }
 
-    /// Why this node cannot serve `client` now, or any new client (`None`). Returns `None` if it can.
+    /// Why this node cannot serve `client` now; `None` if it can. Without a `client`, only the rules that apply to
+    /// every new client are checked.
     pub(super) fn denial(
         &self,
         clients: &Clients,
@@ -360,7 +362,8 @@ impl Admission {
         })
     }
 
-    /// Why a client may not change the volume at `place` now: it is a tool, and a guest of either host has the volume.
+    /// Refuses a tool's write to the volume at `place` while a guest of either host has that volume; `None` if the
+    /// write may proceed.
     ///
     /// NBD does not say whether a client means to write, so this is asked for each write. A client that an older peer
     /// forwards is exempt, since it may be the same guest after `virsh migrate`.
@@ -480,6 +483,7 @@ impl Admission {
                 .filter(|it| sharing.excludes_others(*it))
         };
         let newcomer = guest(client.pid?).filter(|_| !resource.setup().row.is_several())?;
+        // The resource's only volume has place 0.
         let on_record = owners.holder(0, newcomer, *sharing, |pid| clients.is_connected(key, pid));
         // Guests that the Primary has not answered yet are not recorded.
         let pids = clients.forwarded(key).filter_map(|it| it.identity.pid);

@@ -110,7 +110,8 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Why this node cannot serve `client` now, or any new client (`None`); `None` if it can.
+    /// Why this node cannot serve `client` now; `None` if it can. Without a `client`, only the rules that apply to
+    /// every new client are checked.
     pub(super) fn denial(&self, key: Key, client: Option<&Identity>) -> Option<Denial> {
         self.admission
             .denial(self.clients, key, self.resources.get(key)?, client)
@@ -133,7 +134,8 @@ impl Context<'_> {
         Some(denial)
     }
 
-    /// Like [`Self::denial`], for a client that has just connected: also refuses a stale process.
+    /// Like [`Self::denial`], for a client that has just connected. Also refuses a *stale* process: one whose cached
+    /// data may no longer match the volume, because that was served elsewhere or has lost writes since.
     pub(super) fn screen(&self, key: Key, client: &Identity) -> Option<Denial> {
         self.denial(key, Some(client)).or_else(|| {
             let (name, denial) = (
@@ -230,6 +232,8 @@ impl Context<'_> {
         in_flight: usize,
     ) -> Allowance<'a> {
         let resource = self.clients.resource_of(client);
+        // Writes that `suspend-io` holds have a memory limit of their own, which applies only to the clients of
+        // resources that hold such writes.
         let suspended = resource.map_or(0, |key| self.resources.suspended_bytes_beside(key));
         self.buffers.allowance(account, in_flight, suspended)
     }

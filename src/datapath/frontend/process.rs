@@ -1,6 +1,8 @@
-//! Recognises the processes of this host that keep data of their volume in memory and connect again by themselves.
+//! Recognises the local client processes that cache data of their volume and reconnect by themselves: QEMU with a
+//! guest, `qemu-storage-daemon` and `qemu-nbd`. The daemon remembers such a process across disconnects, so that no
+//! second guest gets its volume, and so that it is refused if its cached data have become stale.
 //!
-//! Invariant: nothing here waits, although a process may not let its memory be read.
+//! Invariant: nothing here blocks the caller. Reading `/proc/PID/cmdline` can, so that is done on another thread.
 
 use std::fs;
 use std::sync::{Arc, OnceLock};
@@ -41,7 +43,8 @@ pub fn is_guest(pid: i32) -> bool {
         .is_ok_and(|stat| !stat.is_ending && program_of(&stat) == Some(Program::Guest))
 }
 
-/// What to tell the Primary about a forwarded process. One that cannot be examined may be a guest.
+/// Classifies a client that this Secondary forwards to the Primary, which cannot see the process. One that cannot be
+/// examined is `Unknown`, since it may be a guest.
 pub(crate) fn kind_of(pid: i32) -> ClientKind {
     match ProcessStat::of(pid).map(|stat| program_of(&stat)) {
         Ok(Some(Program::Guest)) => ClientKind::Guest,

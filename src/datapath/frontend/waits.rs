@@ -1,7 +1,8 @@
 //! Reports the local processes that have been waiting for a reply for a second or more.
 //!
-//! The engine's state does not show that: one write may hang while a thousand reads pass it. The open requests are
-//! searched from time to time, so a request itself costs only its timestamp.
+//! The daemon gets the process, the resource and the arrival time of the oldest request, and is told again when the
+//! wait ends. The replication engine's state does not show such waits: one write may hang while a thousand reads pass
+//! it. The open requests are searched from time to time, so a request itself costs only its timestamp.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,8 @@ use crate::resources::Resources;
 
 const REPORT_AFTER: Duration = Duration::from_secs(1);
 
-/// The interval of searches while a wait is reported. A paused guest is resumed only after the next one.
+/// The interval of searches while a wait is reported. It is short, since a guest that was paused because of the wait is
+/// resumed only after a search has found it over.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]
@@ -26,7 +28,7 @@ pub(crate) struct LongWaits {
 }
 
 impl LongWaits {
-    /// `None` on an idle shard.
+    /// When the next search is due; `None` while no request is open.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.search_at
     }

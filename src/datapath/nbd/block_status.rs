@@ -40,9 +40,8 @@ use crate::resources::Resource;
 use twinblk_bridge as bridge;
 use twinblk_bridge::StatusQuestion;
 
-/// Most searches for holes at once, of all resources. Each occupies one of the backend's eight threads for blocking
-/// file operations, for as long as its disk hangs; the other threads are left for reads and writes. Further
-/// requests are answered without a search.
+/// Most searches for holes at once, of all resources. Each occupies a thread for as long as its disk hangs. A file gets
+/// at most eight threads, so others are left for its reads and writes. Further requests are answered without a search.
 const HOLE_SEARCHES_MAX: usize = 4;
 /// How long one search may take: a healthy filesystem answers in microseconds, or after a few reads.
 const HOLE_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -149,6 +149,7 @@ impl Client {
             },
             receives_since: None,
             sends_since: None,
+            // A TCP connection reveals no process id. A mapped device has none either, and is treated alike.
             is_by_tcp: identity.pid.is_none(),
             needs_larger_buffer: false,
             was_full: false,
@@ -333,6 +334,7 @@ impl Client {
         if !self.is_by_tcp {
             return self.unread;
         }
+        // The receive has been in flight for enough turns that every socket was polled in between.
         let finds_nothing = |since: u64| turn >= since + u64::from(TURNS_TO_POLL) - 1;
         // A receive into a payload stays in flight until that is complete, or has come a long way.
         let is_stream_receive = matches!(self.incoming, Incoming::Receiving);
@@ -432,8 +434,9 @@ impl nbd_frontend::BufferPool for SessionPool<'_> {
 
     fn reserved(&self) -> usize {
         let room = self.allowance.read_room();
-        // Replies to a disconnected client are dropped at once, so no completed send would resume a session that has
-        // paused for them. Report a fixed amount plus the new reservations instead of the true total.
+        // The session pauses when its unsent replies exceed this value, and resumes when a send completes. Replies to a
+        // disconnected client are dropped without a send, so it must not pause for them. It therefore gets a generous
+        // fixed amount plus the new reservations instead of the true total.
         self.reserved_at_disconnect
             .map_or(room, |before| UNSENT_BYTES_MAX + (room - before))
     }

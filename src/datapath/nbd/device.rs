@@ -40,6 +40,7 @@ pub(super) fn carry_out(
             return Ok(size);
         }
         _ if !is_primary => return Err(DeviceRefusal::NotServed),
+        // The volume is configured but has not joined the resource yet, or it was removed.
         _ if size == 0 => return Err(DeviceRefusal::NoSuchVolume),
         DeviceAction::Claim(socket) => {
             // What is left of an earlier device must not be served under the new claim.

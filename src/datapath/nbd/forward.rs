@@ -1,5 +1,6 @@
 //! Proxies the NBD clients of a Secondary to the Primary (the `forward` key), for example for a guest that runs on the
-//! Secondary during a migration.
+//! Secondary during a migration. Such a client is *forwarded*, or *passed on*. [`Forwarder`] is the Secondary's side,
+//! and [`accept_forwarded`] the Primary's.
 //!
 //! The bytes are not interpreted: the NBD session runs on the Primary, which refuses clients and checks that it may
 //! still serve (R2). Each direction has one buffer, which is filled, sent and filled again, so a side that does not
@@ -216,6 +217,8 @@ impl Forwarder {
         {
             return Err(denial.describe(resource.name()));
         }
+        // Only a process that started after this node became Secondary, and after the last loss of acknowledged writes,
+        // cannot have stale data in its cache.
         match client.pid.map(|pid| (pid, process_began(pid))) {
             Some((_, Some(began))) if cx.admission.may_forward(key, resource, began) => Ok(true),
             // Without a replication link, this node may be about to become Primary again after a restart. The client

@@ -73,7 +73,8 @@ pub(super) fn log_tls_failure(
 ) {
     let client = address.map_or_else(|| "?".to_owned(), |address| address.to_string());
     let Some(acceptor) = acceptor else {
-        // The client came from another shard, or is passed on by the peer.
+        // This data path thread (shard) does no handshakes, so an established connection has failed: the client was
+        // handed over by the listening shard, or is forwarded by the peer.
         static TOLD: LogRateLimiter = LogRateLimiter::new();
         if TOLD.is_due(now, LOG_INTERVAL) {
             tracing::warn!(client, %error, "the TLS connection to an NBD client broke");
@@ -90,7 +91,8 @@ pub(super) fn log_tls_failure(
     tracing::warn!(client, %error, untold, "the TLS handshake with an NBD client failed");
 }
 
-/// The site that a client comes from: addresses that one owner can easily have many of count as one.
+/// The *site* that a client comes from: its IPv4 address, or its IPv6 /64 prefix. When there are too many handshakes,
+/// one from the busiest site is dropped, so a flood locks out only its own source. `None` without TCP.
 pub(super) fn site_of(client: &Identity) -> Option<u128> {
     client.address.map(|address| match address.ip() {
         IpAddr::V4(ip) => u128::from(ip.to_bits()),

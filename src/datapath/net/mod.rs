@@ -1,4 +1,5 @@
-//! What the connections of clients and the links to the peer have in common: TLS and socket options.
+//! What the connections of NBD clients and the replication links to the peer have in common: TLS, a limit on the CPU
+//! time of TLS handshakes, and socket helpers.
 
 mod tls;
 
@@ -51,7 +52,7 @@ pub(super) fn peer_address(socket: &Socket) -> Option<SocketAddr> {
     Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
 }
 
-/// Turns Nagle's algorithm off: frames are batched for a whole turn already.
+/// Turns Nagle's algorithm off: the event loop already batches all messages of one iteration into one send.
 pub(super) fn send_at_once(socket: &Socket) {
     if let Err(errno) = setsockopt(socket, sockopt::TcpNoDelay, &true) {
         tracing::debug!(%errno, "TCP_NODELAY");

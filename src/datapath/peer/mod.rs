@@ -164,7 +164,8 @@ impl PeerLinks {
         }
     }
 
-    /// Lets a resource's dialer know that its view has changed.
+    /// Lets a resource's dialer know that the voters have decided a new view (who is Primary and in sync). That may
+    /// close the link without any fault, so the peer is dialled again soon.
     pub(super) fn note_view(&mut self, resources: &mut Resources, key: Key, now: Instant) {
         if let Some(peering) = self.peerings.get_mut(resources, key) {
             peering.dialer.note_view(now);
@@ -758,6 +759,8 @@ impl PeerLinks {
         link.queue.end_send(batch);
         link.packer.note_sent(io.now(), count.unwrap_or(0));
         let resource = || link.resource.and_then(|it| resources.get(it));
+        // The send buffer is limited while a resync or an asynchronous stream shares the network with other resources,
+        // so that their commits do not queue behind it.
         let yields = || resource().is_some_and(|it| it.engine().yields_link());
         link.send_limit
             .note_sent(io.now(), &link.socket, len, yields);

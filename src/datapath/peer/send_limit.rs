@@ -1,8 +1,9 @@
 //! Keeps a resync, or writes under protocols A and B, from filling the queue of a link that other resources use.
 //!
-//! No window of the engine holds these back, and TCP would queue milliseconds of them before a neighbour's commit. So
-//! the socket's send buffer, which has all bytes that the other host has not acknowledged, is cut to the round trip and
-//! a short queue. The rest waits in the link's own queue, where it delays nobody else.
+//! The replication engine limits the large writes in flight under protocol C, but not this traffic. TCP would queue
+//! milliseconds of it in the network device, ahead of another resource's synchronous write. So the socket's send
+//! buffer, which has all bytes that the other host has not acknowledged, is cut to what one round trip and a short
+//! queue hold. The rest waits in the daemon's send queue for this connection, where it delays nobody else.
 
 use core::time::Duration;
 
@@ -11,16 +12,17 @@ use replicator::types::Instant;
 
 /// The limit is adapted this often.
 const PERIOD: Duration = Duration::from_millis(50);
-/// The link's queue gets this much of the rate so far, and [`QUEUE_LEN`]. The fixed part makes the rates of several
-/// links converge.
+/// Beyond the round trip, a connection may queue what it sends in this time at its recent rate, plus [`QUEUE_LEN`]
+/// bytes. That fixed part makes the rates of several connections converge.
 const QUEUE_TIME: Duration = Duration::from_millis(1);
 const QUEUE_LEN: u64 = 64 << 10;
 /// With fewer segments under way, TCP waits for delayed acknowledgements.
 const SEGMENTS_MIN: u64 = 8;
-/// Bytes a microsecond that a link may send however long another program keeps the queue: as many as the resync's
-/// throttle always allows.
+/// The lowest rate that the limit allows, in bytes a microsecond (8 MB/s), even if another program fills the network's
+/// queue and so lengthens the round trip. The resync's throttle has about the same floor.
 const RATE_MIN: u128 = 8;
 
+/// Adapts the send buffer of one connection to its measured rate and round trip.
 #[derive(Debug, Default)]
 pub(super) struct SendLimit {
     /// When the period began, and the bytes that were sent since.
@@ -32,7 +34,8 @@ pub(super) struct SendLimit {
 }
 
 impl SendLimit {
-    /// Notes `len` sent bytes. `yields`: whether the engine wants the limit.
+    /// Notes `len` sent bytes, and sets or lifts the limit once in each [`PERIOD`]. `yields` says whether the engine
+    /// wants the limit. A connection that has sent little gets none.
     pub(super) fn note_sent(
         &mut self,
         now: Instant,

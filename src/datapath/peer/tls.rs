@@ -1,4 +1,5 @@
-//! The state of a data link within TLS (`[net] tls = "required"`).
+//! The TLS state of a *link*, the connection that replicates one resource to the peer (`[net] tls = "required"`): the
+//! TLS session, and the decrypted bytes that the frame decoder has not used yet.
 //!
 //! Invariant: once a link uses TLS, it never sends or accepts a byte outside of it again. Without TLS, all of this
 //! costs one check of an `Option`.
@@ -30,7 +31,8 @@ impl LinkTls {
         }
     }
 
-    /// Removes bytes that have been used; what is left is shorter than a frame header.
+    /// Called before the next record is decrypted: removes the used bytes from `plain`. What is left is shorter than a
+    /// frame header.
     pub(super) fn begin_round(&mut self) {
         self.plain.drain(..self.taken);
         self.taken = 0;

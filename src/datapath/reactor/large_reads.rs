@@ -1,8 +1,9 @@
-//! Spreads the completions of large reads over several turns of the event loop, so that commits pass them.
+//! Spreads the completions of large disk reads over several *turns* (iterations) of the event loop, so that the small
+//! synchronous writes of other guests, their *commits*, need not wait behind them.
 //!
 //! The data of a read are checked and copied when it completes, and nothing is sent before the turn ends. A guest with
-//! 32 MiB in flight would make a turn last for milliseconds, and a commit in the same shard needs several turns. To an
-//! engine, a completion that waits here is only a slower disk.
+//! 32 MiB in flight would make a turn last for milliseconds, and a commit on the same thread needs several turns. To a
+//! resource's replication engine, a completion that waits here only looks like a slower disk.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,7 @@ const SMALL_LEN_MAX: usize = 32 << 10;
 /// Completions `C` that wait, each with the number of its resource and its length.
 pub(crate) struct LargeReads<C> {
     waiting: VecDeque<(u32, usize, C)>,
-    /// The resource of the last one that has left.
+    /// The resource whose completion [`Self::next`] returned last.
     last: u32,
 }
 
@@ -36,11 +37,13 @@ impl<C> LargeReads<C> {
         None
     }
 
-    /// The next completion, if the turn has `room` left for any bytes. Resources take turns.
+    /// The next completion, if the turn has `room` left for any bytes; its length is deducted. Resources are served
+    /// round robin.
     pub(crate) fn next(&mut self, room: &mut usize) -> Option<C> {
         if *room == 0 {
             return None;
         }
+        // Resources with a higher number than `last` come first, then the lowest number, then the oldest read.
         let ranks = self.waiting.iter().map(|it| (it.0 <= self.last, it.0));
         let (_, at) = ranks.zip(0..).min()?;
         let (resource, len, completion) = self.waiting.remove(at)?;

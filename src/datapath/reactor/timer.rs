@@ -38,9 +38,10 @@ pub(crate) enum LinkTimer {
 pub(crate) enum NbdTimer {
     /// A client's handshake or the end of its connection takes too long, or a waiting client is checked again.
     Client(Key),
-    /// Searching a file for holes takes too long.
+    /// A block status request has waited too long for a search for holes, and is answered without it.
     Look(Key),
-    /// A client to be passed on has waited long enough for earlier clients that have left.
+    /// A client that this Secondary is to forward to the Primary has waited long enough, either for the last requests
+    /// of earlier clients or for this node to become Primary.
     Forward(Key),
     /// Checks whether a TCP client that may have disconnected has acknowledged a reply, so that it can be read again.
     Passed(Key),
@@ -64,7 +65,8 @@ pub(crate) enum VhostTimer {
     Accept(Key),
     /// A client that waits for its volume is judged again.
     Admission(Key),
-    /// A client has sent no message for a while.
+    /// A client has sent no vhost-user message for a while, so guest memory that its device no longer needs is
+    /// unmapped.
     Settle(Key),
 }
 

@@ -20,7 +20,7 @@ pub(crate) trait ReplicationEngine {
     fn next_deadline(&self) -> Option<Instant>;
     /// A snapshot of its state, for the rest of the daemon.
     fn snapshot(&self) -> Snapshot;
-    /// Like [`Engine::role`]. It is called for each input, where a whole snapshot would cost too much.
+    /// This node's role. It is called for each input, where a whole snapshot would cost too much.
     fn role(&self) -> Role {
         self.snapshot().role
     }
@@ -61,11 +61,12 @@ pub(crate) trait ReplicationEngine {
     fn allow_durable_writes(&mut self, is_allowed: bool) {
         let _ = is_allowed;
     }
-    /// Like [`Engine::trade_link_use`].
+    /// Takes the use of the network by all resources of the host, and returns this resource's use since the last call.
+    /// Engines use that to keep their bulk traffic from delaying each other.
     fn trade_link_use(&mut self, _host: LinkUse) -> LinkUse {
         LinkUse::default()
     }
-    /// Like [`Engine::yields_link`].
+    /// Whether the socket must keep this resource's queue on the network short, since other resources share it.
     fn yields_link(&self) -> bool {
         false
     }

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use replicator::types::Instant;
 
-/// Which value of [`ResourceSetup::lease`](crate::api::ResourceSetup::lease) the engine has.
+/// Tracks which value of the atomic [`ResourceSetup::lease`](crate::api::ResourceSetup::lease) the engine was last
+/// given (`seen`).
 pub(super) struct Lease {
     stored: Arc<AtomicU64>,
     seen: u64,
@@ -26,13 +27,14 @@ impl Lease {
         }
     }
 
+    /// Whether the engine must be given a new value. While leases are void, only a stored zero counts.
     pub(super) fn has_changed(&self) -> bool {
         let stored = self.stored.load(Ordering::Acquire);
         stored != self.seen && (!self.is_void || stored == 0)
     }
 
-    /// Makes the stored lease count as new. An engine forgets its lease when it is activated, but the stored one
-    /// may have been granted for this very activation and have arrived first.
+    /// Makes the stored lease count as new. An engine forgets its lease when it becomes Primary, but the stored one may
+    /// have been granted for this very promotion and have arrived first.
     pub(super) fn repeat(&mut self) {
         if !self.is_void {
             self.seen = 0;

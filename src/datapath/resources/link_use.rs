@@ -1,20 +1,29 @@
-//! Adds up the use of the link by the resources of all shards, so that each engine knows of its neighbours.
+//! Adds up how all resources of the daemon use the network link to the peer. The replication engine of each resource
+//! reads the sum, and keeps fewer large writes in flight while others need the link, so that their small writes are not
+//! delayed (docs/dev/design.md#neighbours).
 //!
-//! A shard reads the sum twice in a turn for each resource with work, and adds to it only for large writes and ten times
-//! a second for others. The fields are not read as one: an engine takes them as advice.
+//! The resources run on several threads, so the sum consists of atomics. A thread reads it twice in each iteration of
+//! its event loop for each resource with work. A resource adds to it for large writes, and otherwise at most ten times
+//! a second. The fields are not read atomically together, which is harmless, since an engine takes them only as advice.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use replicator::engine::LinkUse;
 use replicator::types::Instant;
 
-/// The fields of a [`LinkUse`].
+/// The host's total [`LinkUse`]. The counters wrap around.
 #[derive(Debug, Default)]
 pub(crate) struct SharedLinkUse {
+    /// How often data have crossed the link, in either direction.
     uses: AtomicU64,
+    /// When the last of those uses was counted.
     used_at: AtomicU64,
+    /// When the latest acknowledged *held part* reached the peer. That is a slice of a large write that had to wait for
+    /// the engine's limit on the bytes in flight.
     arrived_at: AtomicU64,
+    /// Bytes of all held parts.
     bytes: AtomicU64,
+    /// Nanoseconds for which streams of large writes needed the link, summed over all streams.
     nanos: AtomicU64,
 }
 
@@ -29,7 +38,7 @@ impl SharedLinkUse {
         }
     }
 
-    /// Like [`LinkUse::add`].
+    /// Adds one resource's use since its last report: the counters are summed, and the later times are kept.
     pub(super) fn add(&self, report: LinkUse) {
         if report != LinkUse::default() {
             self.used_at.fetch_max(report.used_at.0, Relaxed);

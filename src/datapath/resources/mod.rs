@@ -45,7 +45,8 @@ pub(super) struct Resources {
     /// Value of [`ShardSetup::lease_changes`] when the leases were last checked; `None`: check them in any case,
     /// since a resource was added or activated.
     leases_seen: Option<u64>,
-    /// An engine reads it and adds to it when it is stirred, and when it is settled.
+    /// How all resources of the daemon use the network link. An engine reads this and adds its own use when it is
+    /// stirred, and when it is settled.
     link_use: Arc<SharedLinkUse>,
 }
 
@@ -210,7 +211,8 @@ impl Resources {
             .sum()
     }
 
-    /// Like [`Self::suspended_bytes`], but 0 if this resource holds no suspended writes itself.
+    /// Like [`Self::suspended_bytes`], but 0 if this resource holds no suspended writes itself: the memory limit for
+    /// such writes must not stop the clients of other resources.
     pub(super) fn suspended_bytes_beside(&self, key: Key) -> usize {
         match self.get(key).map_or(0, |it| it.engine().suspended_bytes()) {
             0 => 0,

@@ -98,6 +98,7 @@ impl Resource {
         self.engine.as_ref()
     }
 
+    /// Tells the engine how all resources of the host use the network link, and adds its own recent use to that sum.
     pub(super) fn trade_link_use(&mut self, host: &SharedLinkUse) {
         host.add(self.engine.trade_link_use(host.get()));
     }

@@ -1,5 +1,7 @@
-//! The listening vhost-user sockets. The protocol cannot name a volume, so each volume has its own: one for each
-//! [`SocketKind`], since it cannot name a kind of device either.
+//! The listening vhost-user sockets. The protocol lets a client choose neither a volume nor the properties of the
+//! device, so the socket's path says both. Each volume has four sockets, one for each [`SocketKind`]: the device that
+//! the guest sees is write-back or write-through, and asks for requests of the usual size or for small ones that suit a
+//! short queue.
 //!
 //! Every resource has these sockets, since a domain definition may name one at any time, after `virsh edit` or a
 //! restore. Failing to create one does not affect NBD clients; the readiness check of a guest that needs it reports the
@@ -35,8 +37,8 @@ struct VolumeSocket {
 }
 
 impl VolumeSocket {
-    /// Creates a volume's socket, replacing one that a killed daemon has left. `None` if the resource has no separate
-    /// vhost-user path.
+    /// Creates a volume's socket, replacing one that a killed daemon has left. `None` if the resource has no vhost-user
+    /// path, or only that of its NBD socket. The paths of all its sockets are derived from that one, `first`.
     fn open(
         io: &Reactor,
         setup: &ResourceSetup,

@@ -288,6 +288,7 @@ impl VhostServer {
         has_found
     }
 
+    /// Adds a client to `active`, unless it is listed already.
     fn activate(&mut self, key: Key) {
         if let Some(session) = self.sessions.get_mut(key).filter(|it| !it.is_active) {
             session.is_active = true;
@@ -341,7 +342,9 @@ impl Polled for VhostServer {
     }
 }
 
-/// The device that a socket of this kind offers.
+/// Configures the device for the socket by which the client came. The protocol cannot choose these properties, so each
+/// volume has a socket for each combination: with or without a write cache that the guest must flush, and with the
+/// usual request size or a small one (`is_short`) that suits a short virtqueue.
 fn of_kind(mut device: Device, kind: SocketKind) -> Device {
     if kind.is_short {
         device = device.with_segment_limits(SHORT_SEGMENT_LIMITS);

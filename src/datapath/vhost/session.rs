@@ -114,6 +114,7 @@ impl Session {
             return false;
         };
         let admission = self.check_admission(cx).and_then(|selection| {
+            // `attach` gives no reason for a refusal. `SizeUnknown` stands in for it, and leads to a retry.
             let volume = cx.attach(self.key, selection).ok_or(Denial::SizeUnknown)?;
             Ok((volume, selection.len))
         });

@@ -80,7 +80,8 @@ pub(crate) fn note_versions(daemon: &Daemon) {
     });
 }
 
-/// Changes the ledger. A failure to store it is only logged, since the change still counts in this process.
+/// Changes the ledger, which has the states of the files for each node, by that node's index. A failure to store it is
+/// only logged, since the change still counts in this process.
 pub(super) fn update_ledger(daemon: &Daemon, change: impl FnOnce(&mut [FileStates; 3])) {
     if let Err(error) = daemon.ledger().update(change) {
         tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
@@ -139,14 +140,15 @@ pub(super) fn resources_in(text: &str) -> Vec<String> {
     resources.map_or_else(Vec::new, |it| it.keys().cloned().collect())
 }
 
-/// Whether `apply` of `resource`, or of everything, concerns a file with this text.
+/// Whether a file with this text is part of an `apply`: it defines `resource`, or no resource was named (`None`).
 pub(super) fn is_asked(resource: Option<&str>, text: Option<&String>) -> bool {
     resource
         .is_none_or(|asked| text.is_some_and(|it| resources_in(it).iter().any(|it| it == asked)))
 }
 
-/// Refuses files with which this node would be in another cluster, lose a resource, or fail at its next start.
-/// A file that is wrong already, and is not `concerned`, is left out as a start would do it.
+/// Refuses the files `texts` if with them this node would be in another cluster, lose a resource, or fail at its next
+/// start. `concerned` selects the files that are being applied. Any other file that is invalid already is left out, as
+/// it would be at a start.
 pub(super) fn check(
     daemon: &Daemon,
     texts: &Texts,
@@ -207,8 +209,9 @@ pub(super) fn check(
     )
 }
 
-/// Refuses files with which the next start of the daemon would fail or lack a feature. A setback that the configuration
-/// in force has as well does not count: a host that has lost its keys must still accept an urgent change.
+/// Refuses files with which the next start of the daemon would fail or lack a feature. Such a *setback* is found by
+/// rehearsing the start. One that the configuration in force has as well does not count: a host that has lost its keys
+/// must still accept an urgent change.
 fn check_start(daemon: &Daemon, new: &Config) -> Result<(), ErrorReport> {
     let setbacks = rehearse_restart(daemon, new);
     if setbacks.is_empty() {
@@ -227,7 +230,8 @@ fn check_start(daemon: &Daemon, new: &Config) -> Result<(), ErrorReport> {
     let why = format!("{}: {}", cause.what, cause.why);
     Err(
         match cause.exit == exit::CONFIG && daemon.node().is_data() {
-            // Scripts know the ids of missing keys and certificates.
+            // A configuration error on a data node, such as a missing key or certificate, keeps its own error id, on
+            // which scripts rely.
             true => ErrorReport { what, why, ..cause },
             false => ErrorReport {
                 next: cause.next,

@@ -132,7 +132,8 @@ impl Apply<'_> {
             .or_else(|error| self.judge_refusal(plan.other, error))
     }
 
-    /// Whether the files may be applied although their check on `other` has failed.
+    /// Decides whether the files may be applied although their check on `other` has failed. They may not if any node
+    /// could not parse them or start with them, nor after any other failure on a data node.
     fn judge_refusal(&self, other: NodeId, error: RpcError) -> Result<(), ErrorReport> {
         let node = self.adjuster.daemon.node_name(other);
         match error {
@@ -147,7 +148,8 @@ impl Apply<'_> {
         }
     }
 
-    /// What `adjust` would do on a node that has the files already.
+    /// For a dry run: what `adjust` would do on the other node. That is known only if it has these files already;
+    /// otherwise the result is empty.
     fn preview_remote_adjust(&self, plan: &Plan, resource: Option<&str>) -> Vec<ConfigChange> {
         let has_them = plan.report.files.is_empty() && plan.report.kept.is_empty();
         let ask = || {
@@ -183,6 +185,8 @@ impl Apply<'_> {
         for name in names.into_iter().filter(|it| is_asked(it)) {
             let [own, there] = [&ours, &theirs].map(|it| it.get(name).cloned().unwrap_or_default());
             let mut replaces = None;
+            // `Send`: this node's version descends from the other's. `Take`: the other's is newer, so it is kept unless
+            // `force` is set. `Conflict`: both were edited.
             match files::direction(own.text.as_deref(), &own, &there) {
                 Direction::Same | Direction::Send => {}
                 _ if force => replaces = Some(digest(there.text.as_deref())),

@@ -56,7 +56,9 @@ pub(super) fn default_schedule(resource: &str) -> BackupEvent {
 }
 
 impl BackupLog {
-    /// From the time that version 0.2.0 has recorded. It did so for one-off backups too, but only a timer recorded 0.
+    /// Builds a log from the time of the last backup, which is all that version 0.2.0 has recorded. It recorded one-off
+    /// backups, too, so the backups count as scheduled only with an enabled timer, or if the time is 0, which only a
+    /// timer wrote.
     pub(super) fn of_time(resource: &str, unix_seconds: u64, has_timer: bool) -> Self {
         let mut log = Self::default();
         if has_timer || unix_seconds == 0 {
@@ -134,6 +136,7 @@ impl BackupLog {
 
     /// Node, cause and remedy of a failure that no success has followed.
     fn failure(&self) -> Option<(&str, &str, &str)> {
+        // The newest result decides: `Some(None)` ends the search at a success, and `None` skips other events.
         self.0.iter().rev().find_map(|it| match &it.event {
             BackupEvent::Failed { node, why, next } => {
                 Some(Some((node.as_str(), why.as_str(), next.as_str())))
@@ -157,6 +160,7 @@ impl BackupLog {
             } => Some((it.stamp / 1000, *age_seconds, command)),
             _ => None,
         })?;
+        // An age of 0 makes a backup at every run, and says nothing about the timer's period.
         let age = if age == 0 { DEFAULT_AGE_SECONDS } else { age };
         // A time far in the future must not silence the warning until then.
         let waited = unix_seconds.abs_diff(last_success.filter(|it| *it > 0).unwrap_or(since));

@@ -208,6 +208,7 @@ impl Sessions {
             status: None,
         };
         let only_reads = open.read_len > 0;
+        // While `guest protect` copies a thin disk through this client, its writes of zeroes become holes.
         let kind = match client.is_sparse {
             true => bridge::sparse(request.kind),
             false => request.kind,
@@ -277,7 +278,8 @@ impl Sessions {
             if error == NbdError::NotPermitted
                 && client.is_some_and(|info| info.identity.address.is_some())
             {
-                // A TCP client may be the guest itself, just migrated. It resends the write; a tool gives up.
+                // A TCP client is disconnected instead of getting `EPERM`. It may be the guest itself, just migrated,
+                // which then resends the write; a tool gives up.
                 self.drop_client(cx, requester.client);
                 return true;
             }
@@ -432,7 +434,8 @@ impl Sessions {
     }
 }
 
-/// Whether a client may change its volume now. Logs why not, since the client gets only `EPERM`.
+/// Whether a client may change its volume now: a tool may not while a guest has it. Logs why not, since the client gets
+/// only `EPERM`.
 fn may_write(cx: &mut Context<'_>, client: Key, volume: Volume) -> bool {
     static LOGGED: LogRateLimiter = LogRateLimiter::new();
     let key = volume.resource();
@@ -446,7 +449,8 @@ fn may_write(cx: &mut Context<'_>, client: Key, volume: Volume) -> bool {
         return true;
     };
     let resource = resource.name();
-    // `qualify` puts its load on a part of the scratch volume that its guest does not use.
+    // The command `twinadm qualify` tests a cluster on a scratch resource. It writes beside that resource's guest, to a
+    // part of the volume that the guest does not use.
     if resource == QUALIFY_RESOURCE {
         return true;
     }

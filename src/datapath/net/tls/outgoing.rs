@@ -86,7 +86,8 @@ impl Outgoing {
         self.forget_consumed();
     }
 
-    /// Only when that is half of `copied`, so that no more is moved than was consumed.
+    /// Removes the consumed bytes from the front of `copied`, but only once they are at least half of it, so that no
+    /// more bytes are moved than were consumed.
     fn forget_consumed(&mut self) {
         if self.start >= self.copied.len() - self.start {
             self.copied.drain(..std::mem::take(&mut self.start));
