@@ -31,9 +31,9 @@ pub enum Access {
     /// Overwrites a replica, or lets one serve that may lack acknowledged writes. Only a host can judge that, and the
     /// arbitrator is often a small machine that is less protected.
     Discard,
-    /// Belongs to the process that sends it, or names one of its files.
+    /// Refers to the sending process or to one of its files, and so is meaningful only on the sender's node.
     Local,
-    /// A step of a host's daemon, which the called node completes with that host.
+    /// An internal step of a command, which only the daemon of another host may request.
     Daemon,
 }
 

@@ -24,13 +24,14 @@ pub struct NodeApplied {
     pub node: String,
     /// Whether it is the arbitrator, which gets only `twinblk.toml`.
     pub arbitrator: bool,
-    /// Whether it could be given the files.
+    /// Whether the node could be reached to receive the files.
     pub delivery: Delivery,
     /// The files that change there.
     pub files: Vec<FileChange>,
     /// Files that differ and stay as they are, since they were edited there.
     pub kept: Vec<String>,
-    /// What `adjust` reports there. In a dry run that is known only if no file changes.
+    /// The changes that the node finds when it reloads its configuration, as `twinadm adjust` reports them. A dry run
+    /// knows them only if no file changes.
     pub changes: Vec<ConfigChange>,
 }
 
@@ -38,10 +39,10 @@ pub struct NodeApplied {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Delivery {
-    /// It has answered.
+    /// The node has answered.
     #[default]
     Reached,
-    /// It gets them when it returns.
+    /// The node is unreachable, and gets the files when it returns.
     Away,
 }
 

@@ -16,11 +16,11 @@ pub const TASK_RESULT_VARIABLE: &str = "TWINBLK_TASK_RESULT";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackgroundRequest {
-    /// List them, each as an operation.
+    /// List the background tasks, each as an operation record. `with_peer` adds those of the other host.
     List { with_peer: bool },
     /// Start the command of this operation. The answer lists it with its id.
     Start(Box<TaskRecord>),
-    /// Run a command that changes nothing, and wait for its [`CommandOutput`].
+    /// Run a read-only `twinadm` command with the arguments `words`, and wait for its [`CommandOutput`].
     Query { words: Vec<String>, json: bool },
     /// Look at the backup storage, and wait for the [`CommandOutput`].
     Backups(super::BackupQuery),

@@ -1,4 +1,9 @@
 //! What the daemons and `twinadm backup` tell each other: scheduled backups, and their results.
+//!
+//! A backup is scheduled by an external timer, or by a `[backup]` table in the configuration, which resolves to a
+//! [`BackupPlan`] for each resource. A [`BackupEvent`] tells a daemon about a schedule or a result, so that `status`
+//! can warn of missing backups. The file also has the queries of a host's backup storage, and the request to copy
+//! backups off site with an administrator's shell command.
 
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
@@ -72,7 +77,8 @@ pub struct BackupTarget {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BackupQuery {
-    /// Whether a backup could be written. The answer is a [`Reply`](super::Reply). Only `may_write` wakes idle disks.
+    /// Whether a backup could be written to `target`. Without `may_write` the check writes nothing, so that idle disks
+    /// stay asleep.
     Check {
         target: BackupTarget,
         may_write: bool,
@@ -85,7 +91,7 @@ pub enum BackupQuery {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsiteCopy {
     pub plan: BackupPlan,
-    /// A line for the shell.
+    /// The shell command that makes the copy, from `backup.offsite-command`.
     pub command: String,
     /// The time of the last good backup, which may be in any directory of either host.
     pub last_unix_seconds: u64,
@@ -95,7 +101,8 @@ pub struct OffsiteCopy {
     pub is_fallback: bool,
 }
 
-/// How the `[backup]` tables have a resource backed up.
+/// The backup settings of one resource, resolved from the `[backup]` tables. Most fields become options of `twinadm
+/// backup`; the `keep_*` limits say how many backups are retained.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupPlan {
@@ -108,7 +115,7 @@ pub struct BackupPlan {
     pub keep_daily: Option<NonZeroUsize>,
     pub keep_weekly: Option<NonZeroUsize>,
     pub keep_monthly: Option<NonZeroUsize>,
-    /// The zone of the days that are kept; `None`: UTC.
+    /// The time zone in which retention counts days; `None` means UTC.
     pub time_zone: Option<String>,
     pub verify_every: Option<Duration>,
     pub bytes_per_second_max: Option<NonZeroU64>,

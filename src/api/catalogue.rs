@@ -2,6 +2,9 @@
 //!
 //! An id never changes its meaning, and a retired one is never reused. The text of a report is written where the
 //! error occurs, with its own numbers; the next steps here hold for every case of the id.
+//!
+//! Each entry of `catalogue!` reads `Variant = "id", exit code, [next steps];`, and becomes a variant of [`Code`]. Its
+//! doc comment is the explanation that users see.
 
 use std::fmt;
 

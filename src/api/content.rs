@@ -49,7 +49,9 @@ pub enum ContentQuery {
     Omissions,
     /// The space that writes to a volume can take.
     Space { volume: u16 },
-    /// The generations that this node and its peer know. The peer sends its own.
+    /// Asks for the [`Generations`] of the resource's volumes, as far as this node and its peer know them. A client
+    /// sends `None`. Between the two nodes, the request carries the sender's own generations, which the receiver
+    /// merges.
     Generations(Option<Generations>),
     /// Refuse if a guest or client of this host has the resource.
     CheckUnused,
@@ -75,7 +77,7 @@ impl ContentQuery {
     pub const DIGESTS_MAX: usize = 64;
 }
 
-/// The answer to a [`ContentQuery`], which fills the field of its name.
+/// The answer to a [`ContentQuery`]. Each query fills only its own field; the others keep their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContentReport {
@@ -85,7 +87,7 @@ pub struct ContentReport {
     pub digests: Vec<Option<String>>,
     /// `None` for a disk that has all its space.
     pub space: Option<PoolSpace>,
-    /// See [`Generations`].
+    /// When a volume with each number was last removed.
     pub generations: Generations,
     /// `None` for a resource that has never had a Primary.
     pub identity: Option<ResourceIdentity>,

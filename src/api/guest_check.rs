@@ -3,11 +3,13 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Extension of the file beside a resource's NBD socket that lists, one a line, the processes which got the resource as
-/// their disk while they ran. The socket is not on their command lines, by which the daemon otherwise finds a guest.
+/// Extension of a file beside a resource's NBD socket. The file lists, one per line, the QEMU processes whose disk was
+/// pivoted to the resource while they ran. The daemon normally recognises a guest by the socket on its command line,
+/// which these processes lack.
 pub const PIVOTED_EXTENSION: &str = "pivoted";
 
-/// What `guest protect` asks of the other host. The check of readiness covers all other needs of a guest.
+/// A condition that the other host must meet before `guest protect` proceeds. The guest's other needs, such as networks
+/// and files, are checked by a separate request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HostRequirement {
@@ -22,7 +24,8 @@ pub struct GuestCheckReport {
     pub unmet: Vec<UnmetRequirement>,
     /// The name of its processor.
     pub cpu_model: Option<String>,
-    /// The values of `migrate-to` that it offers, the best one first.
+    /// The values that the host proposes for the setting `migrate-to`, which says how a guest is migrated to the peer;
+    /// the best one first.
     pub migration_uris: Vec<String>,
 }
 

@@ -16,13 +16,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// What [`Verb::GuestState`](super::Verb::GuestState) asks for. None of the steps needs a `[guest]` table.
+/// A request about the transfer of a guest's state. The Primary is the host that serves the guest's volumes. `domain`
+/// names the guest in libvirt, so the resource's configuration need not name a guest yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GuestStateStep {
-    /// To the Primary: done once the peer has the present state, durably.
+    /// To the Primary: send the present state to the peer, and answer once the peer has stored it durably.
     Send { domain: String },
-    /// From the Primary to its peer: fetch the state, and install it. A request is too short to carry it.
+    /// From the Primary to its peer: fetch the state with `Fetch`, and install it. The state exceeds the size limit of
+    /// a request, so it has to travel in a reply.
     Pull { domain: String },
     /// From the Primary to its peer: the guest's disk `target` is a `file` there, so the volume lacks its newest data.
     Unmirrored {
@@ -30,7 +32,7 @@ pub enum GuestStateStep {
         target: String,
         file: String,
     },
-    /// To the Primary, from its peer or its own host; answered by [`Reply::GuestState`](super::Reply::GuestState).
+    /// To the Primary, from its peer or its own host: return the present state as a [`GuestStateReport`].
     Fetch { domain: String },
     /// To a node that is not Primary: keep a copy of the state, and undefine the domain.
     Forget { domain: String },
@@ -159,17 +161,19 @@ impl StateLayout {
     }
 }
 
-/// What [`Verb::GuestPart`](super::Verb::GuestPart) asks for. A [`PartReport`](super::PartReport) answers each.
+/// A request for one host's share of renaming or deleting a guest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GuestPart {
     /// Refuse unless the resource's guest has this UUID here, and can get this name.
     CheckName { uuid: String, name: String },
-    /// Delete the disks of a resource that has ended, and its guest, which is called `domain` or as its table says.
+    /// Delete this host's disks of a removed resource, and its guest. The guest is the one that is called `domain`, or
+    /// that the resource's `[guest]` table names.
     Delete { domain: String, dry_run: bool },
 }
 
-/// What [`Verb::GuestGeneration`](super::Verb::GuestGeneration) asks for.
+/// A request about the earlier states that the hosts have kept. `copy` is the name of such a state, as in
+/// [`KeptState::copy`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GenerationStep {
@@ -177,11 +181,13 @@ pub enum GenerationStep {
     List,
     /// To the Primary: install a state that either host has kept.
     Restore { copy: Option<String> },
-    /// To the Primary: begin a generation without these files, or if there are none, with the present state.
+    /// To the Primary: begin a new generation in which the files in `reset` are discarded. With an empty list, it
+    /// begins from the present state.
     Begin { reset: Vec<StatePart> },
-    /// From the Primary to its peer: give these files up, too.
+    /// From the Primary to its peer, after a reset: discard the peer's copies of these files, too.
     FollowReset { parts: Vec<StatePart> },
-    /// Between hosts; answered by a [`GuestStateReport`], or by `done` if there is no such state.
+    /// From one host to the other: return a kept state as a [`GuestStateReport`]. The reply is `done` if the host has
+    /// no such state.
     Fetch { copy: Option<String> },
 }
 

@@ -34,7 +34,8 @@ pub struct HostReport {
     /// Disks with a write cache that the kernel was told not to flush: a power cut loses writes that were reported
     /// as durable.
     pub unflushed_disks: Vec<String>,
-    /// Where the voter store is kept; `None` if the kernel does not say.
+    /// The storage below the *voter store*, the file in which the node durably records its quorum votes; `None` if the
+    /// kernel does not say.
     pub store: Option<StoreReport>,
     /// Disks of replicas in thin pools that a full resync may fill: it has to write zeroes there, and the pool has less
     /// room than all its volumes need.
@@ -50,7 +51,8 @@ pub struct HostReport {
     /// Hardware addresses of the machine's network interfaces, also of those that it has for its guests.
     #[serde(default)]
     pub cards: Vec<String>,
-    /// Which means of staying on time on a busy machine the kernel refused to this daemon: `priority`, `memory`.
+    /// The protections against delays on a busy machine that the kernel has denied this daemon: real-time scheduling
+    /// (`priority`) and locked memory (`memory`).
     #[serde(default)]
     pub refused: Vec<String>,
     /// State of the watchdog, if the machine has guests and a watchdog is configured.
@@ -73,11 +75,13 @@ pub struct StoreReport {
     pub options: Vec<String>,
     /// The disks below it, as far as they are known.
     pub disks: Vec<String>,
-    /// How long a write with its sync takes there, if all these disks rotate and no platter is that fast.
+    /// The measured time of a write and its fsync, set only if it is implausibly short: all these disks rotate, and no
+    /// platter is that fast. A volatile cache then probably acknowledges the flush.
     pub hasty_sync_seconds: Option<f64>,
 }
 
-/// How long a node needs to record a vote on all its resources at once, as when a host dies.
+/// How long a node needs to make its quorum votes durable for all resources at once. A failover after the death of a
+/// host waits for that.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct VotesReport {
     /// The time that the last test took.

@@ -36,7 +36,8 @@ pub enum Job {
         step: ResyncSnapshotStep,
         disks: Vec<PathBuf>,
     },
-    /// Make the backup of that due time, if it is this node's turn, or if it steps in for its Secondary.
+    /// Make the scheduled backup that is due at this time, if this node is the one to make it. With `is_fallback`, the
+    /// Primary makes it in place of its Secondary.
     Backup {
         plan: Box<BackupPlan>,
         due_unix_seconds: u64,
@@ -50,7 +51,9 @@ pub enum Job {
     },
     /// Look at this host's backup storage.
     BackupQuery(super::BackupQuery),
-    /// Become `twinadm` with these arguments, if a client may ask for that.
+    /// Execute `twinadm` with the arguments `words`, on behalf of a client of the daemon. The worker first checks that
+    /// the command is allowed, given whether the request is a read-only query, and whether it comes from the
+    /// arbitrator.
     Command {
         words: Vec<String>,
         is_query: bool,
@@ -62,7 +65,8 @@ pub enum Job {
     /// Extend thick snapshots that are short of space. The answer is a `Result` of a
     /// [`ContentReport`](super::ContentReport).
     GrowSnapshots(Vec<GrowthRequest>),
-    /// Read these chunks as a guest would, and answer likewise.
+    /// Read the chunks at `offsets` from the Primary, as a guest would, and compute their digests. The answer has the
+    /// same form as that of `GrowSnapshots`.
     ServedDigests {
         volume: ServedVolume,
         size_bytes: u64,
@@ -70,11 +74,13 @@ pub enum Job {
     },
     /// Finish or undo what an interrupted operation has left.
     Recover(Box<TaskRecord>),
-    /// Answer with `done` if the goal of an interrupted operation holds, and otherwise not at all.
+    /// Check whether an interrupted operation has in fact achieved its result. The worker answers `done` if so, and
+    /// otherwise exits without an answer.
     CheckGoal(Box<TaskRecord>),
     /// Give the peer the definition of a guest whose disks were just pivoted.
     Handoff { resource: String, domain: String },
-    /// Answer a probe of `twinadm qualify`, which only that understands.
+    /// Run a test for `twinadm qualify`, which checks the fitness of the cluster. The daemon does not interpret
+    /// `payload`.
     Probe { payload: String, state_dir: PathBuf },
 }
 

@@ -56,7 +56,8 @@ impl LatencyStatus {
 
     /// The latency that `per_mille` of 1000 measurements stay below; `None` if nothing was measured.
     pub fn per_mille(&self, per_mille: u64) -> Option<Duration> {
-        // Another node may say any numbers. Their sum has more digits than each of them.
+        // The counts may come from another node and be arbitrarily large, so they are summed as `u128` to avoid an
+        // overflow.
         let counts = self.buckets.iter().map(|(_, count)| u128::from(*count));
         let total: u128 = counts.sum();
         let wanted = (total * u128::from(per_mille)).div_ceil(1000).max(1);

@@ -1,7 +1,7 @@
 //! The protocol of the control socket: requests, answers, the status snapshot, events, errors.
 //!
-//! Owns the types that `twinblkd` and `twinadm` share, and the pure functions over them. It knows no socket, no
-//! clock and no JSON library: both sides bring their own.
+//! This crate has the types that the daemon `twinblkd` and the command-line tool `twinadm` share, and the pure
+//! functions over them. It uses no socket, clock or JSON library: both sides bring their own.
 //!
 //! One connection carries one request. Each line is one JSON value:
 //!

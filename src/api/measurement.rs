@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "subject", rename_all = "kebab-case")]
 pub enum Measurement {
-    /// Whether small and large packets reach each address of the other nodes. Answered by [`super::Reply::Paths`].
+    /// Whether small and large packets reach each address of the other nodes. The reply has a [`PathProbe`] for each
+    /// address.
     Paths,
-    /// Like [`super::Verb::BenchNet`] to the other host, but only to its address number `path`, and with queues so short
-    /// that beacons stay on time.
+    /// TCP latency and throughput to the other host's address number `path`, measured for `time_ms`. Unlike `twinadm
+    /// bench net`, this keeps the queues so short that beacons stay on time.
     Link { path: usize, time_ms: u64 },
-    /// How long the voter store takes for a vote on all resources. Answered by [`super::Reply::Votes`].
+    /// How long the voter store takes to record a vote on all resources. The reply has the [`VoteTimes`].
     Votes,
 }
 
@@ -57,7 +58,7 @@ pub struct VoteTimes {
     pub seconds: Vec<f64>,
     /// The longest time that the node's `[quorum] timing` allows.
     pub seconds_max: f64,
-    /// The slower profiles with the time that each allows, from fast to slow.
+    /// The names of the slower values of `[quorum] timing`, each with the seconds that it allows, from fast to slow.
     pub slower_timings: Vec<(String, f64)>,
 }
 

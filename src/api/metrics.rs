@@ -38,6 +38,7 @@ pub struct Metric {
     pub drbd: Option<&'static str>,
 }
 
+// An entry reads `name Kind ["labels"] "help"`, optionally followed by `= "the matching metric of drbd-reactor"`.
 macro_rules! metrics {
     ($($name:ident $kind:ident [$labels:literal] $help:literal $(= $drbd:literal)?;)+) => {
         /// All metrics.

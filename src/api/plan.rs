@@ -1,6 +1,8 @@
 //! What a command would do: the answer to a dry run (`twinadm -n`), and the plan that a move or a drain follows.
 //!
 //! The node that would carry out the command makes the plan, with the checks that the command itself runs.
+//!
+//! [`FileEdit`] carries a proposed change of a configuration file, so that a daemon can check it before it is written.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -38,9 +40,9 @@ impl CommandPlan {
 /// What a move, a drain or an evacuation does to one guest or service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestPlan {
-    /// `None` for a refused resource that has no guest.
+    /// The name of the guest; `None` for a refused resource that has no guest.
     pub guest: Option<String>,
-    /// `None` for a guest that is not protected.
+    /// The guest's resource; `None` for a guest that twinblk does not protect.
     pub resource: Option<String>,
     /// What happens to it.
     pub fate: GuestFate,
@@ -93,7 +95,8 @@ impl fmt::Display for GuestPlan {
     }
 }
 
-/// An edit of a configuration file that is not written yet. A request is too short for the whole file.
+/// An edit of a configuration file that is not written yet. It has only the changed byte range and its new text, since
+/// the whole file may exceed the size limit of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileEdit {
     /// The file's path below the configuration directory.

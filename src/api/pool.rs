@@ -118,6 +118,7 @@ impl PoolStatus {
             return Some(problem.steps([format!("on {node}: repair the storage of {name}")]));
         };
         let used = 1.0 - free as f64 / all.max(1) as f64;
+        // Of a thin pool's data and metadata, the fuller one is reported.
         let metadata = self.metadata_used_ratio.filter(|metadata| *metadata > used);
         let (level, remedy) = match (metadata, self.kind) {
             (Some(metadata), _) => (
@@ -126,6 +127,7 @@ impl PoolStatus {
             ),
             (None, PoolKind::ThinPool) => (
                 format!("is {:.0} % full", used * 100.0),
+                // Half of the pool's size, in MiB.
                 format!("lvextend -L +{}m {name}", all.div_ceil(2 << 20)),
             ),
             (None, _) => (

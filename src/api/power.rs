@@ -27,7 +27,8 @@ pub enum PowerRequest {
     },
     /// From `guest protect`: records a stop for the guest that the resource is about to get.
     KeepOff { resource: String },
-    /// `cluster stop`.
+    /// `cluster stop`: shut everything down within `within_ms`. A host that stays powered on resumes after
+    /// `resume_after_ms`.
     ClusterStop {
         within_ms: u64,
         resume_after_ms: u64,
@@ -176,7 +177,7 @@ pub struct StopBeginning {
 pub struct StopLeftovers {
     /// Workloads that did not shut down in time.
     pub killed: Vec<String>,
-    /// Resources whose guests have written past the mirror.
+    /// Resources whose guests have made writes that bypassed replication, for example to a snapshot overlay.
     pub unmirrored: Vec<String>,
     /// Resources that are still served for clients which twinblk does not manage.
     pub in_use: Vec<String>,
@@ -188,9 +189,9 @@ pub struct StopLeftovers {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PowerReport {
-    /// Identifies the daemon's process, and orders its reports.
+    /// The start time of the sending daemon, and its count of state changes. The receiver uses them to order reports.
     pub version: (u64, u64),
-    /// By resource; all are durable.
+    /// The intents that the host has stored durably, by resource.
     pub intents: BTreeMap<String, RunIntent>,
     /// Intents newer than those in `intents`, which the host follows but could not store.
     pub unsaved_intents: BTreeMap<String, RunIntent>,

@@ -14,10 +14,11 @@ use core::time::Duration;
 /// A guest is paused when a request is this old.
 pub const PAUSE_AFTER: Duration = Duration::from_secs(15);
 
-/// How long the hypervisor gets for a pause. A guest may first have to wait as long for those of other guests.
+/// Timeout of a request to the hypervisor to pause a guest. The request may first be queued for as long behind those
+/// for other guests.
 pub const PAUSE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Requests that have waited for a lease get this time for their answers.
+/// After the lease has returned, no pause is begun for this long, so that the requests that waited for it can complete.
 const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 
 /// What is known about one guest.

@@ -73,10 +73,12 @@ pub fn decide(operation: LibvirtOperation, facts: Facts) -> HookDecision {
             Served::Here => HookDecision::Allow,
             _ => HookDecision::Refuse(HookRefusal::NotPrimary),
         },
-        // Either is enough: the guest may be renamed, or have been saved with the disks that it had before `protect`.
+        // A matching name or a matching disk suffices for a refusal: the guest may have been renamed, or saved with the
+        // disks that it had before `twinadm guest protect` moved it onto volumes.
         LibvirtOperation::Restore if facts.is_named || facts.has_volume => {
             HookDecision::Refuse(HookRefusal::SavedMemory)
         }
+        // Not this resource's guest, twinblk's own migration, or a case of doubt.
         _ if !is_guest || facts.is_awaited || facts.served == Served::Unknown => {
             HookDecision::Allow
         }
@@ -84,6 +86,7 @@ pub fn decide(operation: LibvirtOperation, facts: Facts) -> HookDecision {
         LibvirtOperation::Migrate if !facts.forwards => {
             HookDecision::Refuse(HookRefusal::UnawaitedMigration)
         }
+        // libvirt is about to start QEMU, which needs a node that serves its disk or forwards to one.
         LibvirtOperation::Prepare => match facts.served {
             Served::Here => HookDecision::Allow,
             Served::OnPeer if facts.forwards => HookDecision::Allow,

@@ -3,8 +3,8 @@
 //! A move waits for the peer's next heartbeat, which is nearly all the time that a bare volume takes. So such moves go
 //! together, in a *wave*. A guest or a service moves alone: its migration or start needs the link and both hosts.
 
-/// The most moves in a wave. If the command is typed on another node, each takes one of a daemon's slots for relayed
-/// requests.
+/// Maximum number of moves in a wave. If the command is typed on another node, that node's daemon forwards each move as
+/// a request of its own, and it forwards only a limited number at once.
 pub const WAVE_LEN_MAX: usize = 8;
 
 /// Divides `moves` into waves, and keeps their order.

@@ -32,6 +32,8 @@ pub enum NewestData {
 
 /// Where the newest data are according to `report`; `None` if it proves nothing, and the note stays unchanged.
 pub fn locate(report: GuestReport) -> Option<NewestData> {
+    // `Unguarded` also runs from the volume; it only lacks the process that would fence it. `Unmirrored` means that the
+    // guest writes to something else, such as an overlay file.
     let is_on_volume = matches!(report.phase, GuestPhase::Running | GuestPhase::Unguarded);
     if report.phase == GuestPhase::Unmirrored {
         Some(NewestData::OnPeer)

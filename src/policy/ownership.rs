@@ -108,7 +108,8 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Stands for the place of a volume when only the Primary knows it.
+    /// The place of a claim whose volume is unknown here, because the process is forwarded and only the Primary knows
+    /// it.
     pub const SOME_VOLUME: usize = usize::MAX;
 
     fn is_of(&self, place: usize, pid: i32) -> bool {

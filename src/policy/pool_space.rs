@@ -1,9 +1,10 @@
-//! Decides when a pool is a problem, and when it will be full.
+//! Decides when a *pool*, the LVM thin pool or filesystem that holds a host's replicas, is reported as filling up, and
+//! forecasts when it will be full.
 //!
-//! A pool's *room* is its free space plus what LVM can add automatically. A pool is *overcommitted* if its volumes may
-//! take more than that. Only then can their writes fill it, so only then do the lower level and the rate count. Other
-//! pools are a problem at the upper level: a thin pool takes no snapshot from there on, and on a filesystem other
-//! files may take the rest.
+//! A pool's *room* is its free space plus what LVM can add automatically. Its *promises* are the space that its thin
+//! volumes or sparse files may still allocate. A pool is *overcommitted* if its promises exceed its room. Only then can
+//! writes to the volumes fill it, so only then is it reported at 80 % or when it grows fast. Other pools are reported
+//! at 95 %: no snapshot is taken in a thin pool that is so full, and on a filesystem other files may take the rest.
 //!
 //! A problem ends at lower limits than it begins, so that it does not flap.
 
@@ -90,7 +91,8 @@ impl PoolWatch {
         self.is_filling = is_nearly_full || is_overcommitted && self.data.exceeds(limits);
         let mut full_in =
             (self.data.full_in(limits)).filter(|_| is_overcommitted || is_nearly_full);
-        // LVM extends the metadata like the data.
+        // A thin pool's metadata can fill up, too. They are ignored while LVM can grow the pool automatically
+        // (`growth_bytes`), since it then extends them as well.
         if let Some(used) = pool.metadata_used_ratio.filter(|_| pool.growth_bytes == 0) {
             self.metadata.record(read_at, used, 1.0);
             if self.metadata.exceeds(limits) {

@@ -123,7 +123,8 @@ struct Outage {
     works_since: Option<Instant>,
     /// The result of the probe that has just ended.
     probed: Option<Outcome>,
-    /// It began with a replica in use, and not at the start of the daemon.
+    /// The outage began with the failure of an attached replica, and not with one that was missing at the daemon's
+    /// start.
     is_failure: bool,
     is_left_out: bool,
     /// Attaches that have failed in this outage. Each doubles the pause before the next.

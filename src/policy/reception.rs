@@ -63,7 +63,7 @@ pub enum Requirement {
     Automated,
     /// Its own configuration and its operators want the failback.
     WantsFailback,
-    /// It takes back a guest that does not start here.
+    /// The peer accepts the return of a guest that has moved here and failed to start.
     TakesBack,
     /// For the whole hold-down time, it has reached as many of the `[quorum] ping` addresses as this host.
     ReachesAsMuch,

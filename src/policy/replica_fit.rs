@@ -7,6 +7,8 @@
 //! The volumes must match those that the metadata record, up to the resource's current size. The paths must lead to the
 //! same replica, except that one replica at a time may be replaced by a new disk while the other one has all data.
 //! Metadata options never matter: an attach converts them, or keeps the old ones.
+//!
+//! A `VolumeRow` is the layout of a resource's volumes, which lie one after another in one address space.
 
 use replicator::types::{BlockCount, VolumeRow};
 
@@ -116,6 +118,8 @@ pub fn judge(facts: &Facts) -> Result<(), Misfit> {
     let keeps_disks = facts.disks.iter().all(|disk| *disk == Disk::Own);
     match facts.metadata {
         Metadata::Foreign => Err(Misfit::ForeignMetadata),
+        // The paths lead to the same replica. Other disks or new metadata replace it, which is allowed only if it is
+        // lost anyway, or the peer keeps an up-to-date copy.
         Metadata::Own if keeps_disks => Ok(()),
         Metadata::Empty if keeps_disks && is_working => Err(Misfit::NoMetadata),
         _ if facts.replica == Replica::Lost => Ok(()),

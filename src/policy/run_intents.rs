@@ -41,7 +41,7 @@ pub enum Receipt {
 }
 
 impl RunIntents {
-    /// Those of a daemon that has just read its file.
+    /// The intents of a daemon that has just read `stored` from its file.
     pub fn from_file(stored: Intents) -> Self {
         let current = stored.clone();
         Self { current, stored }
@@ -81,7 +81,8 @@ impl RunIntents {
         *intent = intent.next(stopped, unix_millis);
     }
 
-    /// Takes back a `start` of a workload whose intent was lost. A stop in its place would overrule the peer's record.
+    /// Reverts a `start` of a workload whose intent was unknown before. Recording a stop instead would overrule the
+    /// peer's intent.
     pub fn set_unknown(&mut self, resource: &str) {
         self.current.insert(resource.to_owned(), RunIntent::UNKNOWN);
     }

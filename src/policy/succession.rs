@@ -53,6 +53,9 @@ pub struct Successions {
 
 impl Succession {
     fn of(view: &View) -> Self {
+        // `Founded` is the first view of a new resource, and `Claimed` an operator's promotion after the other node was
+        // demoted. `TookOver` is a failover or a handover, and `Forced` an operator's forced promotion. With any other
+        // cause the Primary stays the same.
         let (change, follows_another) = match view.cause {
             ViewCause::Founded => (PrimaryChange::Planned, false),
             ViewCause::Claimed => (PrimaryChange::Planned, true),

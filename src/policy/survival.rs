@@ -10,7 +10,7 @@ use replicator::types::Failover;
 use twinblk_api::{SurvivalReason, SurvivalVerdict};
 use twinblk_quorum::controller::Blocker;
 
-/// What the host that is asked has to do with the resource.
+/// The role of the answering host for the guest's resource, its set of replicated disks.
 #[derive(Clone, Copy, Debug)]
 pub enum Standpoint {
     /// It does not hear the other host.
@@ -27,14 +27,16 @@ pub enum Standpoint {
 #[derive(Clone, Copy, Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct SuccessorFacts {
-    /// Why its controller would not take the resource over, by the checks of `twinadm why`.
+    /// Why the successor's quorum logic would not take the resource over; `None` if it would.
     pub blocker: Option<Blocker>,
-    /// Its own voter store and that of the arbitrator can record a vote.
+    /// The successor and the arbitrator, the third voter, can both write their votes to disk. A takeover needs both
+    /// votes.
     pub can_record_votes: bool,
+    /// The configured failover mode. With `Manual`, only an operator promotes a node.
     pub failover: Failover,
     /// Writes are acknowledged before it has them: protocol A.
     pub lags: bool,
-    /// It has the hook `pre-promote`.
+    /// The successor has the hook `pre-promote`, a script that may veto the takeover.
     pub has_veto_hook: bool,
     /// `on-failover` lets it start the guest.
     pub starts: bool,
@@ -55,7 +57,7 @@ pub enum Fitness {
     Unchecked,
 }
 
-/// The verdict, and what stands against a plain yes.
+/// The verdict, and the reason why it is not an unconditional yes.
 pub type Prospect = (SurvivalVerdict, Option<SurvivalReason>);
 
 /// Whether the guest would run on the other host after its own has died, without any command.
@@ -75,6 +77,7 @@ pub fn prospect(standpoint: Standpoint) -> Prospect {
         return (No, Some(reason_of(blocker, facts.failover)));
     }
     let fitness = facts.fitness;
+    // The first rule that applies gives the verdict. Under protocol A the guest survives, but may lose its last writes.
     let rules = [
         (!facts.can_record_votes, No, Reason::Quorum),
         (!facts.starts, No, Reason::Leave),
@@ -90,6 +93,8 @@ pub fn prospect(standpoint: Standpoint) -> Prospect {
     first.map_or((Yes, None), |(_, verdict, reason)| (verdict, Some(reason)))
 }
 
+/// Maps the cause of a refused takeover to the reason that is shown. `ByHandOnly` means that the takeover needs an
+/// operator.
 fn reason_of(blocker: Blocker, failover: Failover) -> SurvivalReason {
     match blocker {
         Blocker::NotUp

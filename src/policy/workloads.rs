@@ -48,7 +48,7 @@ pub fn waits(progress: Progress, waited: Duration, predecessors: usize) -> bool 
 /// A running workload in a group that `apart-from` rules connect.
 #[derive(Clone, Copy, Debug)]
 pub struct Member {
-    /// Members of different sides belong on different hosts.
+    /// The rules split the group into two sides, `true` and `false`, which belong on different hosts.
     pub side: bool,
     /// The host on which it runs.
     pub node: NodeId,
@@ -77,6 +77,7 @@ pub enum Separation {
 /// A group has only two valid placements, which mirror each other. Each move brings the chosen one nearer and the other
 /// one further away, so both hosts keep choosing the same, and no member moves twice.
 pub fn separate(members: &[Member]) -> Vec<Separation> {
+    // A placement is identified by `base`, the host that gets the side `false`.
     let target = |member: &Member, base: NodeId| if member.side { base.peer() } else { base };
     let respects_homes = |base: &NodeId| {
         (members.iter()).all(|member| member.home.is_none_or(|home| home == target(member, *base)))

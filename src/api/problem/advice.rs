@@ -70,7 +70,9 @@ macro_rules! advice {
 pub(super) use advice;
 
 impl Advice {
-    /// Reads advice that is plain text. `nodes` are the names that it may use for the place of a command.
+    /// Reads advice that is plain text. `nodes` are the names that it may use for the place of a command. A command's
+    /// place is the node in its `--node` option, or else the last "on NODE" before it, or else the last one in the
+    /// whole text.
     pub(super) fn parse(text: &str, nodes: &[&str]) -> Self {
         let last_named = |text: &str, lead: &str| {
             let at = |node| Some((text.rfind(&format!("{lead} {node}"))?, node));
@@ -140,7 +142,8 @@ impl Advice {
         self.steps.iter().any(|step| step.span.contains(&offset))
     }
 
-    /// The advice of `reporter` for a reader on another node.
+    /// Rewrites the advice of `reporter` for a reader on another node: if its first command runs on the reporter, the
+    /// text gets the prefix "on REPORTER: ".
     pub(super) fn read_elsewhere(mut self, reporter: &str) -> Self {
         let is_unplaced = |step: &Step| step.place == Place::Reporter;
         if !self.steps.first().is_some_and(is_unplaced) {

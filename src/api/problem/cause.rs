@@ -44,6 +44,7 @@ pub(super) fn of(
     resource: Option<&ResourceStatus>,
 ) -> Option<Cause> {
     let cluster = &status.cluster;
+    // The problem, such as a firewall, that keeps this node from working with `other` although both run.
     let blocked = |other: &NodeStatus| links::to(&status.node, cluster, other);
     let link = |node: &String| Cause::Link { node: node.clone() };
     let silent = |node: &String| Cause::SilentNode { node: node.clone() };
@@ -76,11 +77,13 @@ pub(super) fn of(
             ))
         }
         Code::Flapping => Some(link(&resource?.peers.first()?.node)),
-        // On a Secondary, a silent peer may also mean an outage, which needs its own words.
+        // Only a Primary attributes these to the peer or the link. On a Secondary, a silent peer may mean that nobody
+        // serves the resource, which must remain a problem of its own.
         Code::PeerAway | Code::GuestStateStale if resource?.role == Some(Role::Primary) => {
             let peer = resource?.peers.first()?;
             let other = cluster.other_node(&peer.node)?;
             match blocked(other) {
+                // The connection is not merely waiting for the peer: it exists, or was refused or ended on purpose.
                 _ if peer.connection != ConnectionState::Connecting || peer.refused.is_some() => {
                     None
                 }

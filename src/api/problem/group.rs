@@ -13,7 +13,7 @@ use crate::text::{brief_list, classes, shared_wording};
 /// The verbs that take several resources, and that are harmless enough to be advised for all at once.
 const VERBS_FOR_MANY: [&str; 5] = ["up", "connect", "attach", "resume-sync", "resume-io"];
 
-/// Longest list of names in a command. A line of a mail has room for two.
+/// Longest list of resource names, in bytes, that is put into a command. Two such lists fit into one line of a mail.
 const NAMES_LEN_MAX: usize = 400;
 
 /// Every resource of the node, and the name of its guest if it has one.
@@ -31,9 +31,12 @@ pub fn by_cause(mut problems: Vec<Problem>, guests: &GuestNames<'_>) -> Vec<Prob
             .filter(|cause| *cause != Cause::Unknown)?;
         Some((problem.severity, cause))
     };
+    // First pass: group by cause. `classes` groups the items that have equal keys and satisfy the predicate; an item
+    // without a key stays alone.
     let causes = classes(problems, cause_of, |_, _| true);
     let causes = causes.iter().map(|members| joined(members, guests));
 
+    // Second pass: group the results whose texts are equal apart from the names of their resources and guests.
     let names = guests
         .iter()
         .flat_map(|(name, guest)| guest.iter().chain([name]));
@@ -84,7 +87,8 @@ fn all_words(problem: &Problem) -> Option<String> {
     ))
 }
 
-/// The wording that fits this `part` of two problems about different resources.
+/// The common text of this `part` of two problems about different resources, with `RES` and `GUEST` in place of their
+/// names; `None` if the texts differ in more than those.
 fn shared(
     one: &Problem,
     other: &Problem,
@@ -132,6 +136,7 @@ fn joined(members: &[Problem], guests: &GuestNames<'_>) -> Problem {
         None => format!("{}; this concerns {list}", lead.what),
     };
     joined.why = general(&|problem| problem.why.clone()).or(joined.why);
+    // The argument for the advised commands: `all` if every resource of the node is affected.
     let selector = match names.iter().eq(guests.keys()) {
         true => "all".to_owned(),
         false => names.join(" "),

@@ -18,13 +18,14 @@ use super::receiver::{DeliveryError, OUTPUT_LEN_MAX, run};
 
 const SOCKET_VARIABLE: &str = "TWINBLK_SENDMAIL_SOCKET";
 
-/// Characters in an encoded word, which may have 75 bytes (RFC 2047).
+/// Characters in one encoded word of a header, which may have 75 bytes (RFC 2047). A character takes up to four bytes
+/// before base64.
 const WORD_CHARS_MAX: usize = 9;
 
 /// Bytes that fill a line of base64 (RFC 2045).
 const BASE64_LINE_BYTES: usize = 57;
 
-/// Addresses that the configuration has checked.
+/// The sender and the recipients. The configuration parser has validated these addresses.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
     pub(super) from: Option<String>,
@@ -45,7 +46,8 @@ pub(super) fn send(envelope: &Envelope, message: &Message) -> Result<(), Deliver
     }
 }
 
-/// Sends a line with the sender, and the mail. The answer is the output of sendmail, and a line with its exit code.
+/// Submits the mail through the socket: first a line with the sender, then the text. The service answers with the
+/// output of sendmail, and then the line `exit code N`.
 fn submit(socket: &Path, from: &str, text: &str) -> Result<(), DeliveryError> {
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::WouldBlock => DeliveryError::TimedOut,
@@ -59,7 +61,7 @@ fn submit(socket: &Path, from: &str, text: &str) -> Result<(), DeliveryError> {
         .map_err(failed)?;
     stream.shutdown(Shutdown::Write)?;
     let mut output = String::new();
-    // A background delivery may keep the socket open.
+    // Stop at the exit code, and not at the end of the stream: a background delivery may keep the socket open.
     for line in BufReader::new(stream.take(OUTPUT_LEN_MAX as u64)).split(b'\n') {
         let line = line.map_err(failed)?;
         output += &format!("{} ", String::from_utf8_lossy(&line));
@@ -72,9 +74,9 @@ fn submit(socket: &Path, from: &str, text: &str) -> Result<(), DeliveryError> {
     Err(DeliveryError::Sendmail(one_line(output.trim())))
 }
 
-/// sendmail adds `Date`, and `From` if that is missing.
+/// The text of the mail, with its headers. sendmail adds `Date`, and `From` if that is missing.
 fn format(envelope: &Envelope, message: &Message) -> String {
-    // The message may come from another node.
+    // The message may have been relayed from another node, so remove line breaks that would inject headers.
     let [id, node, event] = [&message.id, &message.node, &message.event].map(|text| one_line(text));
     let from = (envelope.from.as_ref()).map_or_else(String::new, |from| format!("From: {from}\n"));
     let (to, subject) = (envelope.to.join(",\n "), header_text(&message.title));

@@ -50,7 +50,7 @@ const SWITCH_VARIABLE: &str = "TWINBLK_NOTIFY";
 const DELIVERIES_MAX: usize = 32;
 static DELIVERIES: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 
-/// By the name of their receiver.
+/// The queues of undelivered messages, by the name of their receiver.
 type Outboxes = BTreeMap<String, Outbox<Message>>;
 
 /// The content of the state file.
@@ -60,7 +60,7 @@ struct Record {
     outboxes: Outboxes,
 }
 
-/// Only the stored fields count, not those of an attempt that is under way.
+/// Compares the serialised forms, so that the state of an attempt in flight, which is not stored, is no change.
 impl PartialEq for Record {
     fn eq(&self, other: &Self) -> bool {
         serde_json::to_string(self).ok() == serde_json::to_string(other).ok()
@@ -207,7 +207,8 @@ impl Notifier {
         are_gone(threads.collect(), Timeout::Brief.get());
     }
 
-    /// Decides on the findings of `observe`, which is not called without receivers, and starts the due deliveries.
+    /// One periodic pass: decides which messages the node's current problems call for, saves them, and starts the due
+    /// deliveries. `observe` collects those problems, and is not called if no receiver is configured.
     pub(crate) fn pass(self: &Arc<Self>, observe: impl FnOnce() -> Observation) {
         let receivers = self.receivers();
         let is_configured = |name: &String| receivers.iter().any(|one| one.to_string() == *name);
@@ -322,7 +323,8 @@ impl Notifier {
         })
     }
 
-    /// Shows in the status which receivers have failed, or would.
+    /// Publishes a problem in the status for each receiver whose delivery has failed, or whose program or file is
+    /// unusable.
     fn publish(&self) {
         let node = self.daemon.name();
         let problem = |receiver: &Receiver| {

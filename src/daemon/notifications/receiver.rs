@@ -1,4 +1,8 @@
-//! The receivers of `[notify]`, and why a delivery fails.
+//! The receivers of notifications, as the `[notify]` table configures them: a list of mail addresses, and webhooks.
+//!
+//! Mail is sent with `sendmail`, and a webhook is called with `curl`. A webhook's URL and headers are secret, so they
+//! are in a file of their own below `webhooks/` in the configuration directory. This file also has the errors of a
+//! delivery, and runs those two programs with a timeout.
 
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -14,6 +18,7 @@ use twinblk_host::wait::fixed;
 use twinblk_os::subprocess::tied_command;
 use twinblk_policy::notify::outbox::Failure;
 
+/// How many bytes of a program's output are kept.
 pub(super) const OUTPUT_LEN_MAX: usize = 4096;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -22,7 +27,8 @@ pub(super) enum Receiver {
     Webhook { name: String, file: PathBuf },
 }
 
-/// These reach the log and the status, so none quotes a webhook's file or response.
+/// Why a delivery has failed. These errors appear in the log and in the status, so none of them quotes the content of a
+/// webhook's file or its response, which may have secrets.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeliveryError {
     #[error("{0} is not installed")]
@@ -60,6 +66,7 @@ pub(super) enum DeliveryError {
 impl From<DeliveryError> for Failure {
     fn from(error: DeliveryError) -> Self {
         Self {
+            // A rejection means that the receiver works but refuses this message, so the outbox may give it up.
             is_rejection: matches!(
                 error,
                 DeliveryError::Rejected(_) | DeliveryError::WrongFormat(..)
@@ -119,6 +126,7 @@ fn locate(program: &'static str) -> Result<PathBuf, DeliveryError> {
         .ok_or(DeliveryError::NotInstalled(program))
 }
 
+/// Runs `program` with `input` on its standard input, under the timeout for hooks.
 pub(super) fn run(
     program: &'static str,
     arguments: &[&str],

@@ -17,13 +17,15 @@ use twinblk_net::accept::ConnectionPermit;
 use twinblk_net::request::Asker;
 use twinblk_policy::notify::outbox::Failure;
 
-/// Receivers that hang must leave room for the requests of commands to other nodes.
+/// Limit of concurrent relay requests. They share the daemon's `RELAYS_MAX` slots for requests to other nodes, and a
+/// mail server or webhook that hangs must not take all of those from commands.
 const REQUESTS_MAX: usize = RELAYS_MAX / 2;
 static REQUESTS: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 
-/// The rest of a request is for the names of node and receiver.
+/// Size limit of the encoded message. The remaining 512 bytes of a request are for the names of node and receiver.
 const MESSAGE_LEN_MAX: usize = REQUEST_LEN_MAX - 512;
 
+/// Asks the node `relay` to deliver `message` to its receiver of the same name, and waits for the result.
 pub(super) fn ask(
     peers: &PeerClient,
     relay: NodeId,

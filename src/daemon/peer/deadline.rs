@@ -1,8 +1,8 @@
-//! Passes a caller's deadline on to the node that it asks.
+//! Adds the caller's deadline to a request for another node, so that the other node answers before the caller gives up.
 //!
-//! libvirt's hook has three seconds to get a guest's state from the peer, whose own libvirt may hang. The peer then
-//! says so in time, instead of seeming dead. Only questions inherit the deadline: a change that was cut short would
-//! have no time left for its cleanup.
+//! For example, libvirt's hook has three seconds to get a guest's state from the peer, whose own libvirt may hang. With
+//! the deadline, the peer reports that in time, instead of seeming dead. Only read-only requests (*questions*) get a
+//! deadline: a change that was cut short would have no time left for its cleanup.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use twinblk_api::{ContentQuery, GenerationStep, ReadinessStep, Request, Verb};
 
 use twinblk_host::wait::Timeout;
 
-/// `limit` is how long the caller waits. A part of it is kept for the round trip.
+/// Sets the deadline of `call` if it is a question. `limit` is how long the caller waits. Up to a quarter of it is
+/// subtracted for the network round trip.
 pub(super) fn with_deadline(mut call: Request, limit: Duration) -> Request {
     if is_question(&call.verb) {
         let time = limit.saturating_sub(Timeout::Peer.get().min(limit / 4));
@@ -22,6 +23,8 @@ pub(super) fn with_deadline(mut call: Request, limit: Duration) -> Request {
 /// Whether the command changes nothing, and its answer may wait for a thread, a disk or libvirt.
 fn is_question(command: &Verb) -> bool {
     match command {
+        // Asks how large a volume could become. With `size` or `allows_overwrite` it also prepares a change of the
+        // replica.
         Verb::Room {
             size,
             allows_overwrite,
@@ -31,6 +34,7 @@ fn is_question(command: &Verb) -> bool {
         Verb::VolumeUse { .. } | Verb::WhatIf { .. } => true,
         Verb::Content { query, .. } => matches!(query, ContentQuery::CheckUnused),
         Verb::GuestGeneration { step, .. } => matches!(step, GenerationStep::Fetch { .. }),
+        // Of the checks whether a host could run a guest, only `Prepare` changes the host.
         Verb::Readiness(step) => !matches!(step, ReadinessStep::Prepare { .. }),
         Verb::CheckFiles { .. } | Verb::TunnelCheck { .. } => true,
         _ => false,

@@ -28,6 +28,8 @@ pub(super) fn resolve(config: &mut Config, node: NodeId) -> Result<Vec<String>, 
         return Err(Code::AddressTaken.error(what, why).next(next));
     }
     if node.is_data() {
+        // A data node keeps the addresses whose interface is missing, since it can attach its sockets once the
+        // interface appears.
         config.resolve_interfaces(node, |name| Some(scopes::scope_of(name)));
         let note = |address| format!("{address} is not used yet: {why}");
         return Ok(missing.iter().map(note).collect());

@@ -1,4 +1,6 @@
-//! What a start needs and checks. `set`, `apply`, `reexec` and the self-check rehearse it beside the running daemon.
+//! The checks and preparations that precede a start of the daemon: addresses, directories, listeners and configuration
+//! files. The commands `set`, `apply` and `reexec`, and the periodic self-check, *rehearse* the same steps beside the
+//! running daemon, to find out early whether the next start would fail.
 
 mod addresses;
 pub(crate) mod listener;

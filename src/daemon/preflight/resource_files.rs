@@ -1,7 +1,9 @@
-//! Loads a data node's configuration without the files of `resources.d` that are wrong, and records those in use.
+//! Loads a data node's configuration, skipping the invalid files of `resources.d`, and keeps a copy of the files that
+//! are in use: the [`Record`].
 //!
-//! The record decides which of two conflicting files is the newcomer. Until the host boots again it also stands in for
-//! a file that has broken, so that neither `adjust` nor a restart of the daemon takes a disk from a running guest.
+//! If two files conflict, the record shows which one is new, and that one is refused. If an edit breaks a file that is
+//! in use, its recorded text is used instead until the host reboots. So neither `twinadm adjust` nor a restart of the
+//! daemon takes a disk from a running guest.
 
 use std::path::Path;
 
@@ -27,7 +29,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// The record in `state_dir`; one that cannot be read stands in for no file.
+    /// Reads the record in `state_dir`. A missing or unreadable one counts as empty.
     pub(crate) fn read(state_dir: &Path) -> Self {
         let record = KIND.at(state_dir, NAME).read();
         record.ok().flatten().unwrap_or_default()
@@ -55,7 +57,7 @@ impl Record {
         config::load_usable(config_dir, earlier)
     }
 
-    /// Whether `file` was in use, and nothing stands in for it now.
+    /// Whether the refused `file` was in use, and no recorded text replaces it, so that its resources would be lost.
     pub(crate) fn loses(&self, file: &RefusedFile) -> bool {
         let name = Path::new(&file.path).file_name();
         let is_it = |(path, _): &(String, String)| Path::new(path).file_name() == name;
@@ -126,7 +128,7 @@ fn reason(file: &RefusedFile) -> String {
 /// The error for a refused file of `config_dir`.
 pub(crate) fn refusal(file: &RefusedFile, config_dir: &Path) -> ErrorReport {
     let id = match file.id() {
-        // The exit code of a missing permission would be about the operator.
+        // `Code::Permission` would tell the operator that they lack a permission, but it is the daemon that does.
         Code::Permission => Code::ConfigUnreadable,
         id => id,
     };

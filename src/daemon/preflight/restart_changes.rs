@@ -1,5 +1,6 @@
-//! Finds changes that a restart of the daemon would make under what runs here: a start takes the files as they are,
-//! including the changes that `adjust` holds back while a resource is up.
+//! Finds the pending configuration changes that would harm running guests or clients at the next restart of the daemon.
+//! A start uses the files as they are, including the changes that `twinadm adjust` does not apply while a resource is
+//! up.
 //!
 //! Pure: the configuration in force, the files and what runs are inputs. Reports only what would take a disk away
 //! from a guest or give it another one: the other changes may be the reason for the restart.
@@ -23,7 +24,7 @@ pub(crate) struct LocalUse {
     pub(crate) guest: bool,
     /// A client is connected to its socket.
     pub(crate) clients: bool,
-    /// Size of its view, if known.
+    /// The resource's size as the voters have agreed on it, if known.
     pub(crate) blocks: Option<BlockCount>,
 }
 

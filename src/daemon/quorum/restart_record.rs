@@ -21,7 +21,7 @@ const NAME: &str = "peer-restarts";
 
 const KIND: Kind<String> = Kind::new(Format::TEXT, OnDamage::Replace, OnFull::Fail);
 
-/// Whether an earlier process may have left the file.
+/// Whether an earlier process may have left the file. A read error counts as yes, which only delays a takeover.
 pub(crate) fn exists(state_dir: &Path) -> bool {
     !matches!(KIND.at(state_dir, NAME).read(), Ok(None))
 }

@@ -54,8 +54,9 @@ pub(crate) enum StoreRequest {
         /// The record.
         record: Box<VoterRecord>,
     },
-    /// What the engine reports about this node's replica during an orderly stop. Otherwise the controller records
-    /// this, but it has ended before the disks are released.
+    /// A fact about this node's replica, such as a disk failure, that the replication engine reports during an orderly
+    /// stop. The controller normally adds such a *mark* to the resource's record, but it has ended before the disks are
+    /// released.
     LastMark {
         /// The resource that the mark is about.
         resource: ResourceId,
@@ -125,7 +126,7 @@ pub(crate) fn start(
     })
 }
 
-/// The store, and what was reported about it.
+/// The store and its last known health, so that only changes are reported to the [`StoreSink`].
 pub(crate) struct Watched {
     store: VoterStore,
     /// Whether the store works. After a failure, a test must succeed first.
@@ -184,7 +185,7 @@ impl Watched {
         let tried = self.store.test_write();
         self.was_tested = true;
         if tried.is_ok() {
-            // A disk that is just returning says nothing about its usual speed.
+            // The first test after a failure is no measure of the disk's usual speed, so another one follows soon.
             match core::mem::replace(&mut self.ok, true) {
                 true => sink.tried(clock::now().since(begun)),
                 false => {

@@ -27,7 +27,8 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// `None` without `domains`. `time` replaces the timeout that suits a monitor.
+    /// Fetches the peer's profile and its descriptions of `domains`, and describes this host. Returns `None` if
+    /// `domains` is empty. `time` overrides the default timeout, which is meant for periodic checks.
     pub(super) fn fetch(
         daemon: &Daemon,
         peers: &PeerClient,
@@ -60,6 +61,7 @@ impl Comparison {
     }
 }
 
+/// Derives the [`Route`] from a guest's migration settings, whose `options` are arguments of `virsh migrate`.
 pub(super) fn route(how: &MigrationConfig) -> Route {
     let has = |option| {
         how.options
@@ -67,7 +69,8 @@ pub(super) fn route(how: &MigrationConfig) -> Route {
             .any(|it| it.split('=').next() == Some(option))
     };
     Route {
-        // virsh takes a word that is no option for the URI of the memory.
+        // Without a tunnel or an explicit migration URI among the options, libvirt sends the memory to the host name
+        // that the target reports for itself.
         uses_hostname: !how.is_tunnelled()
             && !has("--tunnelled")
             && !how

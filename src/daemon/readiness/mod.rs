@@ -47,8 +47,8 @@ pub(crate) struct Assessment {
 }
 
 impl Assessment {
-    /// Words the findings, adds remedies that need the resource's name, and sorts them into obstacles, warnings and
-    /// ties.
+    /// Turns the findings into problems for `status`, with advice, and sorts them into obstacles, warnings and
+    /// [`Self::ties`]. `subject` has the names of the guest and the hosts for their texts.
     fn of(
         findings: &[GuestFinding],
         guest: &Guest,
@@ -64,6 +64,8 @@ impl Assessment {
             } => Some(store.place.clone()),
             _ => None,
         }));
+        // A directory that the guest writes to. If it is missing, creating an empty one would not help, so the advice
+        // is to mount it from a file server.
         let is_shared_directory = |path: &String| {
             let mut stores = guest.defined.stores.iter();
             !guest.is_allowed(path)

@@ -57,7 +57,8 @@ impl OwnStorage<'_> {
         Some(probed.map_or_else(Vec::new, |(guest, host)| local_stores(&guest, &host)))
     }
 
-    /// Records the stores of the peer's definition, of which it has those `on_peers_disks` on storage of its own.
+    /// Records the stores of a definition that the peer has sent. `on_peers_disks` lists the places that the peer keeps
+    /// on its own disks, if it could tell.
     pub(crate) fn note_received(
         self,
         definition: &str,

@@ -66,7 +66,8 @@ pub(super) fn describe_ancestors(directory: &Path) -> impl Iterator<Item = (Stri
     (directory.ancestors()).filter_map(|path| Some((path.to_str()?.to_owned(), describe(path)?)))
 }
 
-/// Whether a user may reach `directory` here who may not on the guest's host.
+/// Whether some user can reach `directory` here but not on the guest's host: one of its ancestors is closed to others
+/// there (`0o001`), and open to others or to a further group (`0o010`) here.
 pub(super) fn is_easier_to_reach(directory: &Path, originals: &Directories) -> bool {
     describe_ancestors(directory).any(|(path, here)| {
         let Some(original) = originals.get(&path) else {
@@ -92,6 +93,7 @@ pub(super) fn copy_owner_and_mode(
 ) -> io::Result<()> {
     let user = User::from_name(&original.user).ok().flatten();
     let group = Group::from_name(&original.group).ok().flatten();
+    // A directory keeps its set-group-id and sticky bits.
     let mut mode = original.mode
         & if file.metadata()?.is_dir() {
             0o3777
@@ -99,14 +101,15 @@ pub(super) fn copy_owner_and_mode(
             0o777
         };
     if group.is_none() {
-        // The members of another group get no more than everybody.
+        // The original's group does not exist here, so the copy keeps another group. Limit that group's rights to those
+        // of all other users.
         mode &= !0o070 | (mode << 3);
     }
     if is_exposed {
         mode &= !0o077;
     }
     for inherited in [ACL, DEFAULT_ACL] {
-        // It is usually absent, or the filesystem has no ACLs.
+        // Remove ACLs inherited from the parent directory. An error usually means that there is none.
         rustix::fs::fremovexattr(file, inherited).ok();
     }
     fchown(

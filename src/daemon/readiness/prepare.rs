@@ -48,7 +48,8 @@ pub(crate) fn describe(daemon: &Daemon, domain: &str) -> Result<GuestDescription
         .retain(|it| matches!(it, Need::File { .. } | Need::PoolVolume { .. }));
     let host = check.survey(daemon, from_ref(&guest)).map_err(failed)?;
     for fact in host.facts_behind(&guest.defined.needs) {
-        // The other host should mount a file server, and not get a copy beneath the mount point.
+        // Offer only local files for copying. For a file on a file server (`Supply::Remote`), the other host should
+        // mount that server, and not get a copy beneath the mount point.
         if let (Need::File { path, .. }, Supply::Present | Supply::Lacking(Lack::LostAtBoot)) =
             (&fact.need, &fact.supply)
             && Path::new(path).is_file()
@@ -72,7 +73,8 @@ fn guest_of(description: &GuestDescription) -> Result<Guest, Fault> {
     })
 }
 
-/// Carries out the `agreed` remedies, and reports what is left.
+/// Carries out the `agreed` remedies on this host, and reports what is left. `subject` names the guest (`domain`), this
+/// host (`node`) and the guest's `home`.
 pub(crate) fn prepare(
     daemon: &Daemon,
     peers: &PeerClient,
@@ -184,7 +186,8 @@ pub(crate) fn prepare(
     Ok(report)
 }
 
-/// Why the peer's guest should not be set to migrate live, in either direction; and what else would stop a migration now.
+/// Returns two lists: the lasting reasons why the peer's guest should not be set to migrate live, in either direction,
+/// and the temporary blockers that would stop a migration now.
 fn objections(
     daemon: &Daemon,
     check: &mut HostCheck,

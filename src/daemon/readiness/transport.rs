@@ -30,7 +30,7 @@ use twinblk_policy::readiness::transport::{
     Conflict, GuestQemu, QEMU_RECONNECTS_SINCE, Surroundings, conflicts, has_stopped_devices,
 };
 
-/// The guests of one pass share the requests for the versions of the peer and of QEMU.
+/// How long the versions of the peer and of QEMU are cached, so that all guests of one pass share one query.
 const VERSION_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// An obstacle if the guest names a socket that this host lacks, although the resource is up.
@@ -57,13 +57,15 @@ pub(super) fn missing_socket(
     ]))
 }
 
-/// Whether the peer runs version 0.5.0, which has no sockets for write-through disks. `None` if it does not answer.
+/// Whether the peer runs version 0.5. A vhost-user disk selects its cache mode by the socket that it connects to, and
+/// that version has no write-through socket. `None` if the peer does not answer.
 pub(crate) fn is_peer_older(daemon: &Daemon, peers: &PeerClient) -> Option<bool> {
     let answer = peers.query(daemon.peer(), rpc::version()).ok()?;
     Some(answer.version.starts_with("0.5."))
 }
 
-/// Whether the guest's vhost-user disks would never work again if the daemon restarted now.
+/// Whether the guest's vhost-user disks would never work again if the daemon restarted now. An old QEMU
+/// (`Code::QemuLosesDisks`) does not reconnect a disk that was disconnected while the guest was paused or asleep.
 pub(crate) fn would_lose_disks(guest: &GuestBoard) -> bool {
     let mut warnings = guest.readiness.warnings.iter();
     (guest.is_paused_for_io || guest.condition.is_some_and(has_stopped_devices))
@@ -79,7 +81,7 @@ pub(crate) struct TransportCheck {
     /// Tracks the QEMU version of each running guest, which may be older than the installed one.
     guest_qemus: BTreeMap<ResourceId, GuestQemu>,
     version_asked_at: Option<Instant>,
-    /// It is kept while the peer does not answer.
+    /// The last result of [`is_peer_older`]. It is kept while the peer does not answer.
     has_older_peer: bool,
     /// The major and minor version of the installed QEMU. It is kept while libvirt does not answer, so that warnings
     /// persist.
@@ -129,6 +131,8 @@ impl TransportCheck {
             has_older_peer: self.has_older_peer,
             qemu,
         };
+        // If the definition is replicated (`replicate_state`), it has to be edited on the Primary. Otherwise each host
+        // has its own.
         let primary = daemon
             .read(|board| primary_of(board, id))
             .filter(|_| table.replicate_state);

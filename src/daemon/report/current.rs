@@ -22,12 +22,14 @@ pub(crate) fn board_status(daemon: &Daemon, resource: Option<&str>) -> Status {
     conclude(facts_of(daemon, &daemon.resources().all()), resource)
 }
 
-/// Like [`board_status`] of one resource, without a look at the others. So it does not count their problems.
+/// Like [`board_status`] for one resource, but cheaper: the other resources are not examined, so their problems are not
+/// counted.
 pub(crate) fn brief_status(daemon: &Daemon, name: &str) -> Status {
     let resource = daemon.resources().named(name);
     conclude(facts_of(daemon, resource.as_slice()), Some(name))
 }
 
+/// The raw status of `resources`. `conclude` then derives the problems from it, without holding the board's lock.
 fn facts_of(daemon: &Daemon, resources: &[Arc<ResourceConfig>]) -> Status {
     let moment = moment();
     let context = StatusContext {

@@ -1,5 +1,9 @@
 //! Puts the exits of guests and services into words: for `history`, for notifications, and for the warning about a
 //! guest that stays off.
+//!
+//! An [`Exit`] says how the process ended, and a [`Kill`] why twinblk has ended it by force. A guest may run only under
+//! a *lease*, the peer's promise not to take over. A *view* is the voters' record of who is Primary; it is *lossy* if
+//! acknowledged writes may be missing. A service's *keeper* is the process that runs it.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
@@ -85,6 +89,7 @@ pub(crate) fn stays_off(
 ) -> Option<Problem> {
     let known = &board.resources.get(&resource.id())?.guest;
     let (exit, guest) = (known.exits.stays_off?, resource.guest.as_ref()?);
+    // The process still exists: the guest has panicked, and the hypervisor preserves it.
     let is_preserved = known.shown.as_ref().is_some_and(|shown| shown.here);
     let resource = &resource.name;
     let (name, domain) = (quoted(resource), quoted(&guest.domain));

@@ -1,4 +1,4 @@
-//! Words the result of the replicas' handshake, for `status`, `events2` and the log. Pure.
+//! Describes the result of the replicas' handshake, for `status`, `events2` and the log.
 //!
 //! When two replicas connect, the replication engine compares their states, and the first `Rule` that applies gives a
 //! verdict: mirror, resync, forward the Primary's I/O to the peer's disk, stay idle, or refuse. `Snapshot` is a copy of
@@ -19,7 +19,8 @@ pub(crate) fn word(engine: &Snapshot) -> Option<&'static str> {
         | Rule::Sealed
         | Rule::Diverged
         | Rule::NotAsSaid => "refuse",
-        // The only rule with two verdicts: it depends on whether the peer can serve for that Primary.
+        // The Primary has no usable disk. This is the only rule with two verdicts: replication is active only if the
+        // peer's disk can serve the Primary's I/O.
         Rule::PrimaryDiskless if engine.replication != ReplicationState::Off => "forward",
         Rule::PrimaryDiskless
         | Rule::NoPrimary

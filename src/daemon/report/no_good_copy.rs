@@ -12,8 +12,8 @@ use crate::state::daemon::Daemon;
 use twinblk_host::config::ResourceConfig;
 use twinblk_quorum::controller::{Blocker, PeerClaim};
 
-/// The steps in place of those for `blockers`, which keep this node from serving; `None` if the other node may be
-/// able to serve.
+/// The advice that replaces the usual one for `blockers`, the reasons why this node may not serve. `None` if the peer
+/// may be able to serve.
 pub(crate) fn steps_without_copy(
     daemon: &Daemon,
     resource: &ResourceConfig,
@@ -27,6 +27,7 @@ pub(crate) fn steps_without_copy(
     is_circle.then(|| steps(&names_of(daemon, resource)))
 }
 
+/// Whether the main blocker is a fault of this node's replica, for which the usual advice is to promote the peer.
 fn sends_to_peer(blockers: &[Blocker]) -> bool {
     matches!(
         Blocker::first_of(blockers.iter().copied()),
@@ -34,9 +35,10 @@ fn sends_to_peer(blockers: &[Blocker]) -> bool {
     )
 }
 
-/// Whether `primary` is refused on `peer` because of its replica. `claim`: what it says, if it is heard.
+/// Whether `twinadm primary` would be refused on `peer` because of its replica: that is outdated, or attached but
+/// incomplete or failed (not `eligible`). `claim` is `None` if the peer is not heard.
 fn is_unfit(peer: NodeId, view: &View, claim: Option<PeerClaim>) -> bool {
-    // A peer that is silent, or knows more, may have been added since.
+    // A peer that is silent, or knows a newer view, may have come back into sync since this view.
     claim.is_some_and(|claim| {
         let is_left_out = claim.view <= view.number && !view.in_sync.contains(peer);
         !claim.active && (is_left_out || claim.attached && !claim.eligible)

@@ -1,4 +1,4 @@
-//! Words, for `status` and `why`, whether a resource is on its preferred node, and what keeps it from failing back.
+//! Describes, for `status` and `why`, whether a resource is on its preferred node, and what keeps it from failing back.
 //!
 //! The placement monitor computes a `PlacementState` each second. On the Primary, a `Stay` gives the reason for not
 //! moving. On the preferred node, the short word of the result also tells the Primary whether to fail back, so those
@@ -35,7 +35,7 @@ pub(crate) struct PlacementDescription<'a> {
     pub(crate) is_verify_lost: bool,
     /// The failback policy in this node's configuration, as [`policy_text`] gives it.
     pub(crate) failback: &'a str,
-    /// Result of the newest check.
+    /// The placement monitor's newest result, and its time; `None` before the first check.
     pub(crate) shown: Option<PlacementShown>,
     pub(crate) now: Instant,
     /// Present wall-clock time, in seconds since 1970-01-01 UTC.

@@ -1,4 +1,5 @@
-//! The problems of a node that has lost records, because a file of its state directory was unreadable.
+//! The problems that `status` shows when a file in the daemon's state directory is unreadable: one for the file itself,
+//! and one for each resource that depended on its records.
 
 use std::io;
 use std::path::Path;
@@ -6,13 +7,13 @@ use std::path::Path;
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
 
-/// A file that is still in its place.
+/// The problem for an unreadable file that the daemon has left in place.
 pub(crate) fn unreadable(node: &str, file: &Path, error: &io::Error) -> Problem {
     let what = format!("{node} cannot read {}: {error}", file.display());
     of_file(node, file, what)
 }
 
-/// A file that the daemon has given up, and kept as `file`.
+/// The problem for an unreadable file that the daemon has renamed to `file`, and no longer uses.
 pub(crate) fn set_aside(node: &str, file: &Path) -> Problem {
     let kept = file.display();
     let what = format!("{node} could not read a state file, and has kept it as {kept}");
@@ -26,7 +27,8 @@ fn of_file(node: &str, file: &Path, what: String) -> Problem {
         .steps([format!("check the disk of that file; then, on {node}: rm {}", quoted(&file))])
 }
 
-/// A resource whose replicas may differ, since `node` has lost its record of `subject`.
+/// The problem for a resource whose replicas may differ unnoticed, since `node` has lost the record that would say so.
+/// `subject` names that record in the message.
 pub(crate) fn needs_verify(node: &str, resource: &str, subject: &str) -> Problem {
     let what = format!("{resource}: {node} has lost its record of {subject}");
     Problem::new(Code::StateUnreadable, what)
@@ -35,7 +37,7 @@ pub(crate) fn needs_verify(node: &str, resource: &str, subject: &str) -> Problem
         .steps([format!("twinadm verify {resource}")])
 }
 
-/// A workload that stays off, since `node` has lost its record of stops.
+/// The problem for a guest or service that stays off, since `node` no longer knows whether an operator has stopped it.
 pub(crate) fn needs_intent(node: &str, resource: &str) -> Problem {
     let what = format!("{resource}: {node} has lost its record of stopped guests and services");
     Problem::new(Code::StateUnreadable, what)

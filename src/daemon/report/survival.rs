@@ -48,6 +48,7 @@ impl<'a> Candidate<'a> {
         if !is_heard(self.board, peer) {
             return self.judge(Standpoint::Alone, None);
         }
+        // `activated`: this host is the Primary. Otherwise it is the successor, or no host serves.
         let Some(serving) = controller.filter(|controller| controller.activated) else {
             let unserved = || self.judge(Standpoint::Unserved, None);
             return self.for_primary().unwrap_or_else(unserved);
@@ -58,7 +59,8 @@ impl<'a> Candidate<'a> {
         };
         let mut reported = self.board.power.peer.workloads.iter();
         let reported = reported.find(|workload| workload.resource == *name);
-        // A successor that is outdated may not know that yet.
+        // Repeat the successor's answer. If its replica is outdated, it may not know that yet, so only a "no" is
+        // believed then.
         reported
             .and_then(|workload| workload.survival.clone())
             .filter(|theirs| is_successor_in_sync || theirs.verdict == SurvivalVerdict::No)
@@ -79,6 +81,7 @@ impl<'a> Candidate<'a> {
         let (fitness, shortfall) = self.fitness(known);
         let mut voters = board.node.iter().flat_map(|node| node.voters).enumerate();
         let primary = self.daemon.peer().index();
+        // The takeover needs the votes of both survivors, so only the Primary's voter store may hang or fail.
         let is_store_ailing = voters.any(|(nr, voter)| nr != primary && voter.store.is_some());
         let protocol = board.engine(resource.id()).map(|engine| engine.protocol);
         let mut shown = known.shown.iter();
@@ -90,6 +93,8 @@ impl<'a> Candidate<'a> {
             has_veto_hook: board.hooks.installed.pre_promote,
             starts: self.guest.start_on_failover,
             is_stopped: board.power.stays_off(&resource.name),
+            // `needed_limit_bytes` is set only if the guest would not fit here, alone or beside the peer's guests that
+            // start first. It is the `guest-memory` with which all would fit.
             has_memory: shown.all(|shown| shown.needed_limit_bytes.is_none()),
             fitness,
         };
@@ -116,6 +121,8 @@ impl<'a> Candidate<'a> {
         let Some(shown) = known.shown.as_ref().filter(|shown| is_probed(shown.looked)) else {
             return (Fitness::Unchecked, None);
         };
+        // `astray` says why the guest's disk here would not be the replicated volume. A lack of memory (`shortage`) is
+        // judged separately.
         let (node, astray) = (self.daemon.name(), shown.astray.as_ref().map(guest_fault));
         if !shown.can_start && shown.shortage.is_none() {
             let absent = "it is not defined there, or its hypervisor does not answer";
@@ -125,6 +132,7 @@ impl<'a> Candidate<'a> {
                 Some(format!("{node} cannot start it: {why}")),
             );
         }
+        // `trial.failed` is the error of the guest's last start on this host.
         let doubt = astray.or(known.trial.as_ref().and_then(|trial| trial.failed.clone()));
         match doubt.map(|why| format!("it may not start on {node}: {why}")) {
             Some(doubt) => (Fitness::Doubtful, Some(doubt)),
@@ -207,6 +215,8 @@ pub(super) fn crowded_out(context: StatusContext<'_>, board: &BoardState) -> Opt
         let known = board.known(resource.id());
         let shown = known.guest.shown.as_ref()?;
         let fails_over = known.controller.as_ref()?.takeover_blocker.is_none();
+        // `needed_limit_bytes` says that the guest does not fit beside the others, and `shortage` that it would not
+        // even fit alone, which is reported elsewhere.
         let limit = shown
             .needed_limit_bytes
             .filter(|_| fails_over && shown.shortage.is_none())?;

@@ -70,8 +70,8 @@ pub(crate) fn transitions(old: &ShardSnapshot, shard: &ShardSnapshot) -> Vec<Tra
     let mut changes: Vec<_> = changes.into_iter().flatten().filter(is_reported).collect();
     for change in &mut changes {
         change.is_worse = match change.message_id {
-            // Each change of roles makes a new connection. Only a loss that lasts is a problem, and is logged as
-            // one.
+            // Each change of roles makes a new connection, so only a new refusal is a warning here. A lasting loss of
+            // the connection is logged separately, as a problem.
             message_ids::CONNECTION => {
                 !connected && new.refused.is_some() && new.refused != old.refused
             }

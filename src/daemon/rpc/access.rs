@@ -56,6 +56,8 @@ pub(super) fn authorize(
     Err(Code::NotFromElsewhere.error(what, why).next(next))
 }
 
+/// The refusal for a caller who may only read. `asker.doubted` means that a forwarded request claims more rights, but
+/// its node has not proved its identity, which without TLS takes a privileged source port.
 fn only_reads(daemon: &Daemon, asker: Asker) -> ErrorReport {
     let by = asker.relayed_by.filter(|_| asker.doubted);
     let Some(by) = by.map(|by| daemon.node_name(by)) else {

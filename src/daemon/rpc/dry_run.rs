@@ -7,6 +7,8 @@
 //!
 //! Invariant: only verbs with [`Verb::has_dry_run`] get that flag, and a dry run leaves this node only inside a
 //! [`Verb::DryRun`].
+//!
+//! The [`Asker`] describes the sender of a request. `Verb::DryRun` carries its command as JSON text.
 
 #[cfg(test)]
 mod tests;
@@ -43,13 +45,15 @@ pub(super) fn pack(mut request: Request, asker: Asker) -> Request {
 pub(super) fn reply(daemon: &Daemon, asker: Asker, outcome: Outcome) -> Reply {
     let mut plan = match outcome {
         Ok(Reply::Plan(plan)) => plan,
-        // Outside a plan, this error means that the daemon is too old for a dry run.
+        // `twinadm` takes a plain `BadRequest` to mean that the daemon is too old for dry runs. So a command's own
+        // `BadRequest` is sent inside a plan.
         Err(report) if asker.is_dry_run && report.id == Code::BadRequest => Box::new(CommandPlan {
             refusal: Some(report),
             ..CommandPlan::default()
         }),
         outcome => return outcome.unwrap_or_else(Reply::Error),
     };
+    // The user is on another node, so the advice has to say on which node its commands run.
     if asker.relayed_by.is_some() {
         plan.refusal = (plan.refusal.take()).map(|report| report.read_elsewhere(daemon.name()));
     }

@@ -1,7 +1,8 @@
 //! Holds back the commands that depend on whether a guest runs, until a daemon that has just started knows that.
 //!
-//! `reexec` returns before libvirt has answered for the first time. A `node drain` right after it would take a running
-//! guest for one that is off, and reboot it instead of migrating it; a snapshot would not freeze it.
+//! For example, `twinadm reexec`, which restarts the daemon, returns before the daemon's first *probe* (state query) of
+//! each guest. A `node drain` right after it would take a running guest for one that is off, and reboot it instead of
+//! migrating it. A snapshot would not freeze the guest's filesystems.
 
 use replicator::types::ResourceId;
 use twinblk_api::{Code, ErrorReport, Verb};
@@ -9,6 +10,8 @@ use twinblk_host::wait::Timeout;
 
 use crate::state::board::{Board, BoardState};
 
+/// Waits until the guests that `verb` concerns were probed, and fails after a timeout. Other verbs do not wait. The
+/// `board` is the daemon's shared state.
 pub(super) fn await_first_probe(board: &Board, verb: &Verb) -> Result<(), ErrorReport> {
     use twinblk_api::SnapshotStep::{Begin, Create, Reserve, RestoreGuest};
     let depends_on_guests = matches!(
@@ -45,6 +48,7 @@ pub(super) fn await_first_probe(board: &Board, verb: &Verb) -> Result<(), ErrorR
 fn is_probed(board: &BoardState, resource: Option<ResourceId>) -> bool {
     let mut all = board.resources.iter();
     all.all(|(&id, known)| {
+        // `shown` is `None` for a resource without a guest, and `looked` is set by the guest's first probe.
         resource.is_some_and(|it| it != id) || known.guest.shown.as_ref().is_none_or(|it| it.looked)
     })
 }

@@ -105,7 +105,7 @@ impl Issuer {
     }
 
     /// Sends `twinblk.toml` to a node with a valid token, between two empty messages. The token stays valid for the
-    /// later certificate request.
+    /// later certificate request. The first empty message tells the file from a refusal, and the second ends it.
     fn send_configuration(
         &self,
         stream: &mut SecureStream,

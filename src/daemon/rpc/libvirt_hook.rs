@@ -4,6 +4,8 @@
 //! It keeps `virsh` from starting a guest in a way that endangers its replicated disks, such as on a host that is not
 //! Primary. It asks the daemon over the control socket. If the daemon does not answer in time, it decides from the
 //! configuration files alone. libvirt shows the refusal as the reason why its operation has failed.
+//!
+//! This file also prints the shell script that is installed as the hook.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -45,6 +47,7 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     let definition = io::read_to_string(io::stdin().take(INPUT_LEN_MAX)).unwrap_or_default();
     let domain = domain.to_string_lossy().into_owned();
     let (config_dir, run_dir) = (Path::new(config_dir), Path::new(run_dir));
+    // Before a start, first refuse a guest that would open a replica's backing disk directly, bypassing replication.
     let of_disks = (operation == LibvirtOperation::Prepare)
         .then(|| locked_replica::refusal(config_dir, &domain, &definition));
     let action = action_of(operation, domain, &definition);

@@ -1,7 +1,9 @@
 //! Has libvirt's hook refuse a guest that names the disk of an attached replica.
 //!
-//! QEMU's locks belong to the device node, and libvirt gives each QEMU a `/dev` of its own. So a guest that is defined
-//! with a replica's logical volume would not see them, and would write past twinblk. The hook runs in the host's `/dev`.
+//! The daemon holds QEMU-compatible file locks on the backing disks of each attached replica, to keep other writers
+//! out. But such locks belong to the device node, and libvirt gives each QEMU a `/dev` of its own. So a guest that is
+//! defined with a replica's logical volume would not see them, and its writes would bypass replication. The hook runs
+//! in the host's `/dev`, where it does see the locks.
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;

@@ -24,6 +24,7 @@ pub(super) fn route(
     request: Request,
     asker: Asker,
 ) -> Result<(Option<NodeId>, Request), ErrorReport> {
+    // A `move` of a resource that an operator has demoted becomes `primary` on the target, since no node serves it.
     let mut request = as_promotion(daemon, request, asker);
     let named = addressee(daemon, &request, asker)?;
     authorize(daemon, &request.verb, asker, named.unwrap_or(daemon.node()))?;
@@ -37,6 +38,7 @@ pub(super) fn route(
             .engine(&*find_resource(daemon, name)?, predicate);
         Ok::<_, ErrorReport>((is_there && asker.relayed_by.is_none()).then(|| daemon.peer()))
     };
+    // `has_left`: the voters have already dropped the volume, so the rest of its removal needs no Primary.
     let target = match &request.verb {
         Verb::VolumeDel { resource, volume }
             if has_left(daemon, &*find_resource(daemon, resource)?, *volume) =>
@@ -49,7 +51,7 @@ pub(super) fn route(
         | Verb::VolumeDel { resource, .. } => to_peer_if(resource, |engine| {
             engine.role != Role::Primary && engine.peer_role == Role::Primary
         })?,
-        // The target of a resync decides which one goes first.
+        // The target of the resyncs decides which one goes first, so the source forwards this request.
         Verb::ResyncFirst { resource } => to_peer_if(resource, is_source)?,
         Verb::InvalidateRemote {
             resource,
@@ -65,6 +67,7 @@ pub(super) fn route(
             passed_on,
             ..
         } => node_to_forward_move_to(daemon, resource, to, *passed_on)?,
+        // The effect of a node's death is judged by a host that would survive it.
         Verb::WhatIf { kill } => node_to_answer_what_if(daemon, find_node(daemon, kill)?),
         _ => None,
     };

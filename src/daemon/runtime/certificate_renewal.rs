@@ -17,6 +17,8 @@ pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(3600);
 pub(crate) fn read_again(process: &ProcessStatus, certificates: &Certificates) {
     match certificates.reload() {
         Ok(None) => tracing::info!("SIGHUP: new NBD clients get the new certificates"),
+        // The server's certificate is unchanged, but clients may refuse it (`doubt`). The files were loaded anyway, so
+        // that new revocations apply.
         Ok(Some(doubt)) => {
             tracing::error!(
                 "SIGHUP: {doubt}; the new files still decide which clients are accepted"

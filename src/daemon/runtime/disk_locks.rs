@@ -1,4 +1,5 @@
-//! Keeps QEMU's tools out of the replicas during `reexec`, which closes the disks and opens them again.
+//! Keeps the replicas' disks locked against QEMU and its tools during `reexec`, in which the daemon executes its
+//! program anew. That closes the disks, which drops their QEMU-compatible file locks until they are opened again.
 //!
 //! The old program opens each disk once more, only to lock it, and the new one inherits these descriptors. An older
 //! program closes them at its start, like everything else that is no listening socket.
@@ -47,6 +48,7 @@ pub(super) fn release_when_attached(mut locks: Vec<OwnedFd>) {
     }
     let release = move || {
         Wait::new(Timeout::Commit).fast().until(|| {
+            // The other writer is this daemon's data path, which has opened and locked the disk again.
             locks.retain(|lock| !qemu_lock::has_other_writer(lock));
             locks.is_empty()
         })

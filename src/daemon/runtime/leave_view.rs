@@ -20,8 +20,8 @@ use crate::state::shards::Shards;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout, sleep};
 
-/// How many beacon intervals to wait before checking again that a view leaves this node out. A view that counts on
-/// it again may have been under way when the session ended; leaving it out again needs this node's vote, too.
+/// How many beacon intervals to wait after disconnecting, before a view without this node is believed. A vote that adds
+/// this node again may have been under way at the disconnect, and undoing it needs this node's vote, too.
 const SETTLED_BEACONS: u32 = 2;
 
 /// Whether the Primary needs this node, by the newest view known here.
@@ -47,6 +47,7 @@ fn dependence(board: &BoardState, resource: ResourceId, node: NodeId) -> Primary
             .peer
             .is_some_and(|claim| claim.active || (named && !claim.handed_over))
     };
+    // `activated`: this node itself serves. A Primary that is not in sync has lost its disk, and uses this node's.
     match known.view.filter(|view| served(view) && !known.activated) {
         Some(view) if !view.in_sync.contains(node.peer()) => PrimaryDependence::None,
         Some(view) if view.in_sync.contains(node) => PrimaryDependence::Counted,
@@ -64,6 +65,7 @@ pub(crate) fn part_from_primaries(daemon: &Daemon, shards: &Shards, comes_back: 
         daemon.read(|board| dependence(board, resource.id(), daemon.node()))
     };
     let mut parting = running_resources(daemon);
+    // All three voters are present, so the other two are a majority without this node.
     let is_dispensable = |resource: &Arc<ResourceConfig>| {
         daemon.read(|board| votes_seen(board, resource)) > VoterSet::MAJORITY
     };
@@ -71,6 +73,7 @@ pub(crate) fn part_from_primaries(daemon: &Daemon, shards: &Shards, comes_back: 
         dependence_of(resource) != PrimaryDependence::None
             && !(comes_back && is_dispensable(resource))
     });
+    // A node that is left out may be just about to rejoin.
     let returns = parting
         .iter()
         .any(|resource| dependence_of(resource) == PrimaryDependence::LeftOut);

@@ -13,7 +13,8 @@ use twinblk_host::wait::{Timeout, Wait};
 use twinblk_os::listeners::is_reexecuted;
 use twinblk_quorum::controller::{Controller, restart};
 
-/// Tells a new controller about the restarts that it starts in: its own, and its peer's.
+/// Tells the controller of a new process about the planned restarts that are in progress: this node's own, if the
+/// process comes from `reexec`, and the peer's, if the previous process has recorded a promise to wait for it.
 pub(crate) fn recall(controller: &mut Controller, state_dir: &Path) {
     if is_reexecuted() {
         restart::resume(controller);

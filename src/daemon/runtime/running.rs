@@ -433,8 +433,9 @@ impl Running {
     /// `reexec`.
     fn stop(self, again: bool) -> bool {
         let node = &self.node;
-        // Pause the guests that would get I/O errors. `reexec` has done so already, but a guest may have been started
-        // or resumed since. Its short gap hurts only fragile guests.
+        // Pause the guests that would get I/O errors. The command `reexec` has done so already, but a guest may have
+        // been started or resumed since. Its short interruption hurts only *fragile* guests, whose disks fail at once
+        // when the connection ends.
         let scope = if again { Scope::Fragile } else { Scope::All };
         let daemon = &node.daemon;
         let what = "the daemon stops all the same";
@@ -497,8 +498,8 @@ impl Running {
             sd_notify::tell_manager("STOPPING=1").ok();
         }
         if !again || !ended {
-            // Hooks that gave an address to what is served here take it back. If the wait for a disk was in vain,
-            // the leases of guests have expired by now: then all hooks are called.
+            // Run the hooks that release what they set up for a Primary, such as an IP address. If the wait for a disk
+            // has timed out, the guests' leases have expired by now, so all hooks are called.
             self.hooks.stop(with_guests && ended);
         }
         node.shards.engines.save_client_errors(daemon.run_dir());

@@ -30,7 +30,7 @@ const STANDBY: &str = "standby";
 const MAINTENANCE: &str = "maintenance";
 const FROZEN: &str = "frozen";
 
-/// A host whose root disk has filled up is one that its operator wants to drain.
+/// The file can be written even on a full disk (`UseSpare`), since such a host is one that its operator wants to drain.
 const KIND: Kind<Automation> = Kind::new(
     Format::new(text, parse),
     OnDamage::SetAside,

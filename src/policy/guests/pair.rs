@@ -30,9 +30,13 @@ const STEPS: usize = 400;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mutant {
     None,
+    /// The new Primary starts the guest without waiting for the old one to end.
     NoFence,
+    /// Guardians never kill their guests.
     NoGuardian,
+    /// A planned move does not wait until the guest has stopped.
     NoStop,
+    /// A guest is resumed although it has no guardian.
     RunsUnguarded,
     /// The target of a migration takes its own promotion for the release.
     ReleasesItself,
@@ -104,8 +108,10 @@ struct Host {
     life: u64,
     activation: Option<(u64, PrimaryChange)>,
     activations: u64,
+    /// Number of the latest activation in which the Primary changed. A guest from before it has stale memory.
     taken: u64,
     lease: Option<Instant>,
+    /// The daemon has learned that the peer is Primary.
     knows_superseded: bool,
     stop: Stop,
     arrival: Arrival,
@@ -216,6 +222,7 @@ impl World {
         host.stop = Stop::No;
     }
 
+    /// Whether the node's daemon is alive and does not hang.
     fn runs(&self, node: usize) -> bool {
         self.hosts[node].guest.is_some() && !self.hosts[node].hangs
     }
@@ -268,6 +275,7 @@ impl World {
         }
     }
 
+    /// Applies one random event. Setting `guest` to `None` crashes the daemon, and `vm` to `None` the guest.
     fn step(&mut self, rng: &mut Rng) {
         let node = usize::try_from(rng.below(2)).unwrap();
         match rng.below(24) {
@@ -359,6 +367,7 @@ impl World {
         self.activate(node, change);
     }
 
+    /// Lets the last Primary resume serving after a restart of its daemon.
     fn recover(&mut self) {
         let owner = self.owner;
         if self.runs(owner) && self.hosts[owner].activation.is_none() {

@@ -38,7 +38,7 @@ pub struct Room {
 /// A guest, with the facts that determine its share.
 #[derive(Debug)]
 pub struct Tenant<'a> {
-    /// Its resource.
+    /// The resource that identifies the guest.
     pub resource: ResourceId,
     /// Lower values go first.
     pub priority: u32,
@@ -112,6 +112,7 @@ impl Room {
     /// Recomputes the shares from the states of all guests of the host. Then gives free memory to the guests that are
     /// blocked for lack of it or about to start for the first time, in order of priority, and then of `tenants`.
     pub fn distribute_memory(&mut self, tenants: &mut [Tenant<'_>]) {
+        // A provisional share is withdrawn until its guest is being created, so that it is assigned by priority again.
         let mut before = core::mem::take(&mut self.shares);
         for tenant in tenants.iter() {
             if self.provisional.remove(&tenant.resource) && !tenant.guest.is_being_created() {

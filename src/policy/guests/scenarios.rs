@@ -39,6 +39,7 @@ struct Host {
     domain: DomainState,
     /// What a check finds beyond `domain`.
     condition: Option<Condition>,
+    /// Number of guest processes created so far.
     made: u64,
     /// Whether a check finds its guardian; `None`: that is not checked.
     guardian: Option<bool>,
@@ -46,7 +47,7 @@ struct Host {
     astray: Option<Fault>,
     asked: Option<(OrderId, GuestAction)>,
     signals: Vec<GuestAction>,
-    /// How many checks nothing depended on.
+    /// Number of `GuestAction::Glance` orders: routine probes on which no decision depends.
     glances: u32,
 }
 
@@ -129,7 +130,7 @@ impl Host {
                 asked => {
                     assert_eq!(self.asked, None, "one at a time");
                     self.glances += u32::from(asked == GuestAction::Glance);
-                    // Apart from that, it is a check like any other.
+                    // A `Glance` is only counted, and otherwise treated like a `Look`.
                     let asked = match asked {
                         GuestAction::Glance => GuestAction::Look,
                         asked => asked,
@@ -241,7 +242,7 @@ fn after_a_takeover_the_guest_waits_for_the_fence() {
     let mut host = Host::primary(PrimaryChange::Unplanned);
     assert!(matches!(host.guest.state(), State::WaitingForFence { .. }));
     host.wait(SECOND);
-    // Not a moment too early: it only checks.
+    // Until the start delay has ended, the state machine only probes.
     host.answers(GuestAction::Look);
     assert_eq!(host.asked, None);
     host.wait(SECOND / 10);
@@ -364,7 +365,7 @@ fn a_guest_that_has_newer_data_elsewhere_is_started_by_people_alone() {
     host.answers(GuestAction::Guard(vm));
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
 
-    // It is never started by itself (`on-failover = "leave"`).
+    // A guest that is never started automatically (`on-failover = "leave"`).
     let mut host = Host::new(false);
     host.astray = Some(newer());
     host.answers(GuestAction::Look);

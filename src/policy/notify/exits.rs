@@ -5,6 +5,8 @@
 //! exits with one cause share a message. Each message doubles that wait for its guests, and their further exits are
 //! counted meanwhile. With the default, a guest that crashes every five minutes causes about a dozen messages on the
 //! first day, and four a day from then on.
+//!
+//! `delay` is the setting `[notify] delay`.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -92,7 +94,7 @@ impl ExitSchedule {
         self.0.values().filter_map(overdue).max()
     }
 
-    /// Takes all exits for a message, including those that are not due: they cost no further one.
+    /// Takes all exits for a message. Those that are not due yet are included, which saves a later message.
     pub(super) fn take(&mut self, unreported: &mut Unreported) -> Vec<ExitReport> {
         for series in self.0.values_mut() {
             let is_named = series.waits_since.take().is_some();

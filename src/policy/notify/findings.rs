@@ -158,9 +158,11 @@ fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&TaskKind>) -> Opt
         Code::Standby | Code::Maintenance | Code::AutomationFrozen | Code::EqualityAssumed => {
             return None;
         }
-        // A lost arbitrator has its own topic. The peer reports the causes of the others.
+        // A lost arbitrator is reported as `Topic::Node`. The other two codes repeat a fault of the peer, which reports
+        // that itself.
         Code::ArbitratorLost | Code::NoFailover | Code::PeerProblem => return None,
-        // Neither the setup of a receiver, node by node, nor its short outage is worth a message.
+        // These are reported only after the allowed downtime, so that a short outage of a mail server or webhook causes
+        // no message, nor does setting one up on one node after the other.
         Code::NotificationFailed | Code::OtherNodeCannotNotify => Urgency::Planned,
         // `next` lists the steps for an operator. Without any, the problem heals by itself.
         Code::Resyncing | Code::LocalDiskAway | Code::PeerDiskAway if problem.next.is_empty() => {

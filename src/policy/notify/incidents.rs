@@ -120,7 +120,7 @@ pub struct Ledger {
     exits: Unreported,
     #[serde(skip_serializing_if = "Unreported::is_empty")]
     disks: Unreported,
-    /// By [`NodeId`].
+    /// The last announced intent of each node, indexed by [`NodeId`].
     intents: [NodeIntent; 3],
     /// The peer has answered since its outage was reported, so another outage is a new one.
     has_peer_returned: bool,
@@ -188,13 +188,14 @@ impl Incidents {
         digest
     }
 
-    /// Records the intent that a node, possibly this one, has announced.
+    /// Records the intent that a node, possibly this one, has announced. A *cluster stop* is the orderly shutdown of
+    /// both hosts, so this host's own cluster stop applies to all nodes.
     pub fn note_intent(&mut self, host: NodeId, intent: NodeIntent) {
         let intents = &mut self.ledger.intents;
         if intent == NodeIntent::ClusterStop && host == self.node {
             intents.fill(intent);
         }
-        // One running host ends a cluster stop, even if the other stays off.
+        // On the arbitrator, one running host ends a cluster stop, even if the other stays off.
         if intent == NodeIntent::Run && !self.node.is_data() {
             for other in intents
                 .iter_mut()
@@ -219,6 +220,7 @@ impl Incidents {
         for exit in observation.exits.iter().cloned() {
             self.exit_schedule.add(now, &mut self.ledger.exits, exit);
         }
+        // A data node is one of the two hosts. The third node, the arbitrator, only votes.
         if self.node.is_data() {
             self.note_intent(self.node, observation.intent);
             if observation.intent != NodeIntent::Run {
@@ -446,6 +448,7 @@ impl Incidents {
                 now.since(self.joined_at) < REDISCOVERY
                     || resource.as_ref().is_some_and(is_masked_by_worse_problem)
             }
+            // An outage, and the problems that came with it, count as over only once the resyncs have ended.
             _ => is_resyncing,
         };
         let (mut batch, mut over_since) = (Batch::default(), BTreeMap::new());

@@ -25,7 +25,8 @@ pub struct Guest {
     pub defined: Footprint,
     /// The footprint of the running guest, if it runs on the host that is checked.
     pub live: Option<Footprint>,
-    /// Who has the data of its unreplicated stores, as the checked host knows it.
+    /// Which host or file server has the current data of each unreplicated store, by the store's *place*: its path, or
+    /// its name on a server.
     pub owners: Owners,
     /// The places of the stores that the administrator has declared shared or expendable.
     pub allowed: Vec<String>,
@@ -203,7 +204,8 @@ impl Guest {
         self.defined.needs.iter().chain(backings).cloned()
     }
 
-    /// Bytes that its start must take from the huge pages of this size on the NUMA nodes `pool`, or on all.
+    /// The bytes of huge pages of this `size` that the guest needs from the NUMA nodes `pool`, or from any node if that
+    /// is `None`. A guest that already runs here needs no more.
     fn huge_pages(&self, size: Option<u64>, pool: Option<&BTreeSet<u32>>) -> u64 {
         let amounts = self.defined.needs.iter().filter_map(|need| match need {
             Need::HugePages {
@@ -274,6 +276,7 @@ pub fn assess_clock(
 /// The finding for one store: a volume that is not in the persistent definition or belongs to another resource, or
 /// storage that is not replicated.
 fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<GuestFinding> {
+    // `target` is the device name in the guest, such as `vdb`, and `export` the name of a twinblk volume.
     let is_defined = (guest.defined.stores.iter()).any(|defined| {
         defined.target == store.target || defined.export.is_some() && defined.export == store.export
     });

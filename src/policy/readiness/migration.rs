@@ -27,7 +27,7 @@ const VIRTIOFS_SINCE: (u32, u32) = (10, 1);
 /// Why a guest cannot migrate live.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Blocker {
-    /// libvirt does not migrate this part of the guest.
+    /// The guest has a device or setting that ties it to its host, so that libvirt refuses to migrate it.
     Anchor(Anchor),
     /// libvirt has this many snapshots of the guest.
     Snapshots(usize),
@@ -117,14 +117,16 @@ impl<'a> Migration<'a> {
     pub fn further_needs(&self, defined: &Footprint) -> Guest {
         let must_be_probed = |need: &&Need| match need {
             Need::Machine(_) | Need::Memory { .. } | Need::HugePages { .. } => true,
-            // A running guest lists every feature that QEMU gave it, including some that libvirt cannot find on a host.
+            // The definition of a running guest lists every CPU feature that QEMU gave it, including some that libvirt
+            // cannot find on any host. So the model is probed only if the target really lacks a feature of the source.
             Need::CpuModel { .. } => !self.lost_features(&[]).is_empty(),
             Need::File { .. }
             | Need::PoolVolume { .. }
             | Need::Network(_)
             | Need::NetworkFilter(_)
             | Need::Usb { .. } => !self.route.replaces_definition,
-            // The definition of a running guest also names what libvirt has chosen on the source, and chooses anew.
+            // The other needs are not probed. The definition of a running guest also names things that libvirt has
+            // chosen on the source, and will choose anew on the target.
             _ => false,
         };
         let needs = self.footprint.needs.iter().filter(must_be_probed);

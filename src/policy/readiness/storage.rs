@@ -66,7 +66,8 @@ impl Residence {
     }
 }
 
-/// The one of `resources` of which the store is a volume.
+/// The resource (a set of replicated volumes) to which the store belongs, if it is among `resources`. A volume's export
+/// name begins with the name of its resource.
 pub(super) fn resource_of<'a>(store: &'a Store, resources: &[String]) -> Option<&'a str> {
     let name = store.export.as_ref()?.split('/').next()?;
     resources.iter().any(|known| known == name).then_some(name)
@@ -77,7 +78,7 @@ pub fn may_be_local(store: &Store, resources: &[String]) -> bool {
     !store.is_shared && resource_of(store, resources).is_none()
 }
 
-/// The owners after the hosts have exchanged a definition with the footprint `defined`.
+/// The owners after the hosts have exchanged a definition. `defined` lists the stores of that definition.
 pub fn owners_after_transfer(
     before: &Owners,
     defined: &Footprint,
@@ -121,7 +122,8 @@ pub fn local_stores(guest: &Guest, host: &Host) -> Vec<String> {
     )
 }
 
-/// The owners after the peer has named its [`local_stores`], if it could.
+/// The owners after the peer has reported the `places` that it keeps on its own disks ([`local_stores`]). `None` means
+/// that the peer could not tell, and changes nothing.
 pub fn with_peers_disks(mut owners: Owners, places: Option<&[String]>) -> Owners {
     for (place, owner) in &mut owners {
         *owner = match (*owner, places.map(|places| places.contains(place))) {

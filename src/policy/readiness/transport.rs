@@ -15,9 +15,9 @@ pub const QEMU_RECONNECTS_SINCE: (u32, u32) = (9, 1);
 /// The facts about the host that matter to a guest with vhost-user disks.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings {
-    /// A socket of the definition that no group may open.
+    /// The path of a vhost-user socket in the guest's definition that only its owner may open.
     pub private_socket: Option<String>,
-    /// The peer runs version 0.5.0.
+    /// The peer runs twinblk 0.5.0, which has no socket for write-through disks.
     pub has_older_peer: bool,
     /// A disk of this host's replica cannot have snapshots.
     pub lacks_snapshots: bool,
@@ -47,13 +47,15 @@ impl GuestQemu {
 /// One thing that cannot work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Conflict {
-    /// The guest's I/O would hang after a restart of the daemon.
+    /// A disk is not set to reconnect, so the guest's I/O would hang after a restart of the daemon.
     NoReconnect,
-    /// The daemon may refuse the guest's memory.
+    /// The guest's memory is not shared, or is backed by a file on a disk. The daemon has to map it for vhost-user, and
+    /// may refuse to.
     Memory,
-    /// Only a QEMU of its owner can open this socket.
+    /// Only a QEMU that runs as the owner of this socket can open it.
     PrivateSocket(String),
-    /// The peer has no socket for a write-through disk, so the guest could not fail over.
+    /// A vhost-user disk selects its cache mode by the socket that it connects to. The peer is too old to offer the
+    /// write-through socket, so the guest could not fail over.
     OlderPeer,
     /// Neither a snapshot nor QEMU can hold the disks still for a backup.
     NoLiveBackup,
@@ -61,7 +63,8 @@ pub enum Conflict {
     OldQemu((u32, u32)),
 }
 
-/// The conflicts of a guest at its next start, and as it runs on this host.
+/// The conflicts of a guest. `defined` describes the vhost-user disks of its persistent definition, and `live` those of
+/// its process, if it runs on this host.
 pub fn conflicts(
     defined: &VhostUse,
     live: Option<&VhostUse>,

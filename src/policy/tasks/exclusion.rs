@@ -47,10 +47,11 @@ fn access(kind: &TaskKind) -> Access {
 fn excludes(one: &TaskKind, other: &TaskKind) -> bool {
     use Access::{Files, Layout, None, Read, Role, Write};
     let pair = [one, other];
+    // A clone may be reading the snapshot that would be removed.
     if pair.contains(&&TaskKind::Clone) && pair.contains(&&TaskKind::SnapshotRemove) {
         return true;
     }
-    // Edits on both hosts at once would be a conflict.
+    // `set` and `node replace` edit the configuration files. Two at once could leave the hosts with conflicting edits.
     if pair == [&TaskKind::Set; 2] || pair == [&TaskKind::ReplaceNode; 2] {
         return true;
     }
@@ -80,6 +81,8 @@ pub(crate) fn conflicts(one: &TaskRecord, other: &TaskRecord) -> bool {
     let is_same_process = one.node == other.node && one.pid.is_some() && one.pid == other.pid;
     let is_of_guest =
         |operation: &TaskRecord| matches!(operation.kind, TaskKind::Protect | TaskKind::Release);
+    // `Protect` moves a guest's disk onto a volume, and `Release` moves it off. Their `subject` names that disk, so two
+    // of them on one disk conflict even if their resources differ.
     let is_same_guest = is_of_guest(one)
         && is_of_guest(other)
         && !one.subject.is_empty()

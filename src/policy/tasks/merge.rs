@@ -70,6 +70,7 @@ pub fn merge(
             Authority::Peer => [None, there],
         };
         let incomplete = volumes_of(counted.into_iter().flatten());
+        // `original` is the version of the node that ran the operation, and `copy` that of the other node.
         let (original, copy, owner_records) = match record.node == node {
             true => (here, there, own),
             false => (there, here, theirs),
@@ -77,10 +78,11 @@ pub fn merge(
         let mut merged = match original {
             Some(original) => original.clone(),
             None if is_lost_halfway(record, owner_records) => orphan(record),
-            // Its node has pruned it, or was replaced.
+            // The owner has pruned the record, or was replaced. It is kept only while it lists incomplete volumes.
             None if incomplete.is_empty() => return None,
             None => orphan(record),
         };
+        // The other node has closed an interrupted operation, for example by resuming it. Adopt that state.
         if let Some(copy) = copy.filter(|copy| merged.is_interrupted() && is_closed(copy)) {
             match &copy.state {
                 TaskState::Done if !merged.needs_recovery() => {
@@ -113,8 +115,9 @@ fn is_closed(record: &TaskRecord) -> bool {
     !record.is_running() && !record.is_interrupted()
 }
 
-/// Whether a record that its owner no longer has is half done, and must be kept. Only a full history is pruned, so an
-/// owner with a shorter one was replaced. `protect` and `release` are exempt: their guest has gone with its host.
+/// Whether a record that its owner no longer has describes half-done changes, and must be kept. A node prunes records
+/// only beyond [`HISTORY_MAX`], so an owner with fewer has lost its records by being replaced. `guest protect` and
+/// `guest release` are exempt: the guest that they were changing has gone with its host.
 fn is_lost_halfway(record: &TaskRecord, owner_records: &[TaskRecord]) -> bool {
     let history = owner_records
         .iter()

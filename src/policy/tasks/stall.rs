@@ -53,7 +53,7 @@ pub struct Signs {
     pub heartbeat: u64,
     /// The process waits on purpose, for as long as it takes.
     pub is_waiting: bool,
-    /// Of the main thread.
+    /// The scheduler state of the main thread.
     pub state: ThreadState,
     /// How often the main thread has slept, plus the clock ticks in which it has computed.
     pub activity: u64,

@@ -1,8 +1,11 @@
 //! Rules that find a node's housekeeping problems: a voter whose disk cannot record quorum votes, a copied arbitrator,
 //! an unfinished replacement of the cluster's keys, an expiring certificate, and configuration files that are not used.
 //!
-//! Each is a pure function of the node's status. Where the general next steps of the error catalogue lack no name,
-//! [`Problem::new`] takes those.
+//! Each rule is a pure function of the node's status. A problem keeps the general advice of its error id, unless the
+//! advice has to name a node. `advice!` then builds it from prose and `[node => "command"]`.
+//!
+//! The arbitrator is the third voter, which holds no data. A copy of it, such as a restored virtual machine, may have
+//! forgotten votes that it has cast, so the hosts ignore it until an operator readmits it.
 
 use crate::problem::advice::advice;
 use crate::{
@@ -11,8 +14,8 @@ use crate::{
 };
 use replicator::types::Ailment;
 
-/// How long before a certificate expires that becomes a problem: enough for an authority that works by hand. Programs
-/// that renew certificates do so four weeks before, or earlier.
+/// A certificate is reported this long before it expires. That leaves time for a manual renewal, while automatic
+/// renewals happen at least four weeks before the expiry and so cause no warning.
 const EXPIRES_SOON_SECONDS: u64 = 21 * 86_400;
 
 /// A short-lived certificate becomes a problem only in the last quarter of its lifetime, since the usual programs renew

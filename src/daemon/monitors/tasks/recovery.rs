@@ -34,7 +34,9 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) struct TaskRecovery {
     /// The count of changes to the records at the last pass.
     seen: Option<u64>,
+    /// A task is running or needs recovery.
     has_work: bool,
+    /// An interrupted task waits to be closed once its goal holds.
     has_goals: bool,
     /// The retry state of each remedy, by resource and the task's start time. The task's id would not do, since a
     /// worker that resumes a task has its own record with the same start time.
@@ -47,7 +49,8 @@ enum Remedy {
     Undo,
     /// A worker brings the guest back to a usable state.
     RecoverGuest,
-    /// A worker completes the volumes, if it can. In a new view it is tried again at once.
+    /// A worker completes the half-written volumes, if it can. The view, the voters' numbered record of the Primary and
+    /// the in-sync replicas, is part of the retry key, so that a new view causes an immediate attempt.
     RecoverVolumes(ViewNumber),
     /// A worker checks whether the goal holds. A new view, or a new process of the guest, begins the attempts anew.
     CheckGoal(Option<ViewNumber>, Option<i32>),
@@ -144,8 +147,10 @@ impl Monitor for TaskRecovery {
 
     fn run(&mut self, node: &Node) {
         if self.seen.is_none() {
+            // On the first pass, adopt the notes of frozen or paused guests that version 0.2.0 has left.
             undo::import_released(&node.daemon);
         }
+        // Mark the tasks whose process has died as interrupted.
         store::reap(&node.daemon);
         self.seen = Some(node.daemon.read(|board| board.operations.changes));
         let all = store::records(&node.daemon.board);
@@ -167,6 +172,7 @@ impl Monitor for TaskRecovery {
                 ..Attempts::default()
             });
             let attempts = self.attempts.entry(key).or_insert(attempts);
+            // A worker must wait for conflicting tasks, like any other task. Thawing or resuming a guest need not.
             let mut recovery = record.clone();
             recovery.is_recovery = true;
             let is_busy = record.is_running()

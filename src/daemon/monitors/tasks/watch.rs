@@ -15,7 +15,8 @@ use crate::tasks::cancel::{Cause, end_backups};
 use crate::tasks::stalls::StallWatch;
 use twinblk_policy::tasks::stall::SAMPLE_INTERVAL;
 
-/// During a cluster stop: a backup may have been about to begin.
+/// Interval between passes during a cluster stop, the orderly shutdown of both hosts. The cancellation is repeated,
+/// since a backup may have been just about to begin.
 const STOP_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct TaskMonitor {
@@ -46,6 +47,8 @@ impl Monitor for TaskMonitor {
         }
     }
 
+    /// Requests an early pass if the task records have changed while no task was being watched, or if a cluster stop
+    /// has just begun.
     fn has_news(&self, _: &Daemon, board: &BoardState) -> bool {
         !self.has_tasks && self.seen != Some(board.operations.news)
             || !self.is_stopping && board.power.stop.is_under_way()

@@ -41,17 +41,20 @@ use twinblk_net::security::Security;
 use twinblk_net::wire::Wire;
 use twinblk_policy::move_waves::WAVE_LEN_MAX;
 
-/// How many requests of clients are passed on at once. Scripts ask one question at a time, and this many remote watchers
-/// are plenty. A line of an answer is held in memory as a whole, so this bounds memory, too.
+/// Limit of the clients' requests that are forwarded at once. Scripts make one request at a time, so most slots are for
+/// *watchers*: clients such as `twinadm events2`, which keep their request open. Each line of an answer is buffered as
+/// a whole, so this limit bounds memory, too.
 pub(crate) const RELAYS_MAX: usize = 24;
 
-/// The same for users who may only read. Their watchers must leave room for a wave of moves and a `stop`.
+/// The lower limit for users who may only read. Their watchers must leave slots for one batch of concurrent moves
+/// (`WAVE_LEN_MAX`), and for a few commands such as `stop`.
 const READER_RELAYS_MAX: usize = RELAYS_MAX - WAVE_LEN_MAX - 4;
 
-/// The same, with the daemon's own requests. Watchers stay for days, and must not block the steps of a move.
+/// The higher limit for the daemon's own requests. Watchers stay for days, and must not block the steps of a move.
 const REQUESTS_MAX: usize = RELAYS_MAX + 8;
 
-/// How many are served at once for other nodes: the peer's, the streams of its migrations, and the third node's clients.
+/// Limit of the requests that this node serves at once for other nodes: those of the peer, the streams of its
+/// migrations, and those of the arbitrator's clients.
 pub(crate) const SERVED_MAX: usize = 2 * REQUESTS_MAX;
 
 /// Longest line that is handed on, in bytes: the status of well over a thousand resources. Each forwarded request
@@ -175,7 +178,8 @@ impl PeerClient {
         })
     }
 
-    /// Asks `other` a question that any user may ask, which needs no privileged port.
+    /// Sends `other` a read-only request. Unlike a modifying one, it need not prove its origin by a source port below
+    /// 1024.
     pub(crate) fn query<R>(&self, other: NodeId, request: Rpc<R>) -> Result<R, RpcError> {
         let asker = Asker {
             may_change: false,
@@ -228,7 +232,8 @@ impl PeerClient {
         request.read(reply)
     }
 
-    /// Sends the peer a request that holds, or carries a stream, until the returned connection is dropped.
+    /// Sends the peer a request that stays in effect, or carries a byte stream, until the returned connection is
+    /// dropped.
     pub(crate) fn open(&self, request: &Rpc<()>) -> Result<Wire, RpcError> {
         let mut wire = self.call(self.daemon.peer(), &request.call(None), Asker::DAEMON)?;
         let answer = wire
@@ -237,8 +242,8 @@ impl PeerClient {
         request.read(answer).map(|()| wire)
     }
 
-    /// Sends the peer a command that holds until `connection` is dropped, whatever the result. The peer must report
-    /// progress at least every [`Timeout::Peer`].
+    /// Sends the peer a command whose effect lasts until `connection` is dropped. The connection is stored there even
+    /// if the command fails. The peer must report progress at least every [`Timeout::Peer`].
     pub(crate) fn hold<R>(
         &self,
         request: &Rpc<R>,

@@ -1,4 +1,5 @@
-//! Takes the [steps of a start](super::start) beside the running daemon, and leaves nothing behind.
+//! Rehearses a start of the daemon: tries the [steps of a start](super::start), such as binding ports and opening
+//! directories, beside the running daemon, and leaves nothing behind.
 //!
 //! A key such as `nbd.socket-dir` takes effect at the next start, which may follow a power cut months later, on both
 //! hosts at once. A rehearsal finds out now.
@@ -28,16 +29,17 @@ use twinblk_net::binding::{self, How};
 /// Environment variable with the [`Predecessor`] as JSON, for a rehearsal by the program that `reexec` would start.
 pub(crate) const PREDECESSOR: &str = "TWINBLK_PREDECESSOR";
 
-/// Set instead by daemons up to version 0.3.0.
+/// The variable that daemons up to version 0.3.0 set instead of [`PREDECESSOR`]. Its presence marks such a daemon.
 const HELD_PORTS: &str = "TWINBLK_HELD_PORTS";
 
 /// What a rehearsal needs to know of the daemon that runs.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Predecessor {
-    /// The TCP addresses that it releases before the start, and below the UDP ones. `None` if they are unknown; any
-    /// address in use is then assumed to be its own.
+    /// The TCP addresses that the running daemon holds, and would release before the start. `None` if they are unknown;
+    /// any address in use is then assumed to be its own.
     tcp: Option<Vec<SocketAddr>>,
+    /// Like `tcp`, for UDP.
     udp: Option<Vec<SocketAddr>>,
     /// What the running daemon already lacks. Lacking it after a restart, too, is no setback.
     lacking: Vec<Need>,
@@ -60,7 +62,8 @@ impl Predecessor {
         let nbd = config.nbd.listen_of(node);
         let nbd = nbd.filter(|it| !lacking.contains(&Need::NbdAddress(*it)));
         let own = prepare::own_addresses(config, node);
-        // It does not know the addresses of the arbitrator's other clusters, which it may share.
+        // One arbitrator process may serve several clusters, which may share ports. An additional cluster does not know
+        // the addresses of the others.
         let knows_all = !daemon.is_additional_cluster();
         Self {
             tcp: knows_all.then(|| own.iter().copied().chain(metrics).chain(nbd).collect()),
@@ -146,6 +149,7 @@ pub(crate) fn rehearse(
         Ok(acquired) => acquired.optional,
         Err(cause) => return vec![Setback::NoStart(cause)],
     };
+    // Nobody has configured the default metrics listener, so losing it is no setback.
     for listener in listeners.into_iter().filter(|it| !it.is_default()) {
         shortfalls.extend_from_slice(listener.shortfalls());
     }

@@ -71,8 +71,8 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 /// How long `status` shows that datagrams of another node are refused.
 const MISMATCH_SHOWN: Duration = Duration::from_secs(5);
 
-/// An arbitrator gives a cluster up if its voter store has taken this long for a write. The slowest cards need some seconds for
-/// thousands of resources.
+/// An arbitrator stops serving a cluster if a write to its voter store has taken this long. The slowest SD cards need
+/// some seconds for thousands of resources.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What the controller acts on.
@@ -335,8 +335,9 @@ impl Beacon {
         poll_until(&mut fds, self.next_deadline());
     }
 
-    /// Whether the machine was suspended; then the process ends. The clock stood still meanwhile, so every lease and
-    /// grant is void. The next process starts with a boot wait like any other.
+    /// Whether the machine was suspended; then the process ends. The clock stood still meanwhile, so every lease that
+    /// this node holds or has granted is void. Like any new process, the next one first waits until the leases that its
+    /// predecessor may have granted have expired.
     fn was_suspended(&mut self) -> bool {
         let Some(slept) = self.suspend.look(clock::suspended()) else {
             return false;
@@ -479,7 +480,8 @@ impl Beacon {
         for input in arrived {
             self.step(input);
         }
-        // Afterwards: while keys are replaced, a datagram comes in two copies, and one of them may be understood.
+        // Diagnose the refused datagrams last. During a key rotation each datagram comes in two copies, and if one was
+        // accepted above, the refusal of the other is no mismatch.
         for (header, what) in refused_datagrams {
             self.note_mismatch(header, what);
         }
@@ -493,6 +495,7 @@ impl Beacon {
             return;
         }
         let shown = &mut self.mismatch[from.index()];
+        // Refused datagrams are not authenticated, so a recent diagnosis that is harder to forge is kept.
         let is_better_known = |(then, known): &(Instant, Mismatch)| {
             now.since(*then) < MISMATCH_SHOWN
                 && known.forgery_difficulty() > what.forgery_difficulty()
@@ -624,7 +627,8 @@ impl Beacon {
             Action::Engine { resource, command } => self.command(resource, command),
             Action::OrderDone { order, result } => self.handles.quorum.reply(order, result),
             Action::Event(ControllerEvent::PeerRestart { is_awaited }) => {
-                // Without an answer of that thread the controller confirms no restart.
+                // The peer has announced a planned restart, or that wait is over. The controller confirms an
+                // announcement only once the recording thread has made it durable, so a dropped message is safe.
                 if let Some(record) = &self.restart_record {
                     record.try_send(is_awaited).ok();
                 }
@@ -690,8 +694,8 @@ impl Beacon {
         });
     }
 
-    /// The shard looks at the lease each turn; it is woken only when the old one had run out, because then
-    /// guests may be waiting.
+    /// Stores the new end of a resource's lease for its shard. The shard reads it in each turn, so it is woken only if
+    /// the old lease had expired, because guests may then be waiting.
     fn set_lease(&mut self, resource: ResourceId, until: Instant) {
         let before = self.handles.daemon.resources().set_lease(resource, until);
         if let Some(before) = before {

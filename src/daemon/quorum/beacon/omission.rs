@@ -29,7 +29,7 @@ pub(super) fn omit(parts: &mut Vec<Part>, omitted: ResourceId) {
         | Part::Accept { resource, .. }
         | Part::Accepted { resource, .. }
         | Part::Learned { resource, .. } => *resource != omitted,
-        // No decision depends on it.
+        // A report of the node's disk health. No decision depends on it, so it stays.
         Part::Health(_) => true,
     });
 }

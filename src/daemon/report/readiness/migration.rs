@@ -1,4 +1,7 @@
-//! The sentences and the advice for the blockers of [`twinblk_policy::readiness::migration`].
+//! Turns the reasons why a guest cannot migrate live into problems for `status`, each with a step that fixes it.
+//!
+//! [`twinblk_policy::readiness::migration`] finds each [`Blocker`]. An [`Anchor`] is a device or setting that ties a
+//! guest to its host.
 
 use twinblk_api::text::quoted;
 use twinblk_api::{Code, Problem};
@@ -9,7 +12,8 @@ use twinblk_policy::guests::definition::needs::Need;
 use twinblk_policy::guests::definition::needs::migration::Anchor;
 use twinblk_policy::readiness::migration::Blocker;
 
-/// `target` is the host to which the guest cannot migrate.
+/// The problem for one blocker. `target` is the host to which the guest cannot migrate. `subject` names the guest
+/// (`domain`), and the host on which its definition is edited (`home`).
 pub(crate) fn problem(blocker: &Blocker, subject: &Subject<'_>, target: &str) -> Problem {
     let Subject { domain, home, .. } = subject;
     let word = quoted(domain);
@@ -124,7 +128,7 @@ pub(crate) fn problem(blocker: &Blocker, subject: &Subject<'_>, target: &str) ->
         .steps([step])
 }
 
-/// The step that ends the warning for a guest that is to stay as it is.
+/// The advice to turn live migration off, which ends the warning without changing the guest.
 pub(crate) fn step_to_turn_off(resource: &str, how: &MigrationConfig) -> String {
     let step =
         format!("or let every move restart it: twinadm set --unset {resource}.guest.migrate-to");

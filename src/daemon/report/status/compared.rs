@@ -32,8 +32,8 @@ pub(super) fn differences_on_volume(
     own_pieces.map(|(_, range)| range).collect()
 }
 
-/// The result of a verify for one of several volumes. The totals are shown with the first volume, each difference
-/// with its own.
+/// The result of a verify for one of several volumes. `all` is the result for the whole resource, and `nr` the position
+/// of the volume `own`. The totals are shown with the first volume, and each difference with the volume that has it.
 pub(super) fn last_verify_of_one(
     all: LastVerify,
     report: &VerifyReport,
@@ -148,7 +148,8 @@ pub(crate) fn last_verify(
     }
 }
 
-/// Why a resync was needed.
+/// Why a resync was needed, by the `rule` that the replicas' handshake applied when they connected. `None` for a rule
+/// that causes no resync.
 pub(crate) fn resync_reason_words(rule: Rule) -> Option<&'static str> {
     Some(match rule {
         Rule::BothInSyncMarked => {

@@ -8,7 +8,8 @@ use twinblk_api::{CompressionStatus, Status};
 
 use crate::state::board::BoardState;
 
-/// For the resources of `status`. One is left out if `configured` is off, and it has saved nothing.
+/// The compression status of each resource in `status`. A resource is left out if compression is `configured` off and
+/// has saved nothing.
 pub(crate) fn compression(
     board: &BoardState,
     configured: Compression,
@@ -17,6 +18,7 @@ pub(crate) fn compression(
     let of_resource = |name: &String| {
         let known = board.resources.get(&ResourceId::of_name(name))?;
         let tally = &known.tally;
+        // `path` is the network path that the replication link uses, if it is connected.
         let is_connected = known
             .shard
             .as_ref()

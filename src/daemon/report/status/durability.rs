@@ -10,7 +10,8 @@ use twinblk_api::{DurabilityStatus, Status};
 
 use crate::state::board::BoardState;
 
-/// For the resources of `status`. `is_enabled` is `[disk] fua`, which a shard looks up only when it has a durable
+/// One entry for each attached disk of the resources in `status`. `is_enabled` is the setting `[disk] fua`. It is
+/// applied here because the published reasons do not reflect it: the data path reads it only when it makes a durable
 /// write.
 pub(crate) fn durability(
     board: &BoardState,
@@ -28,6 +29,7 @@ pub(crate) fn durability(
                 true => found.as_ref().map(FlushReason::to_string),
                 false => Some(FlushReason::Disabled.to_string()),
             };
+            // `None` stands for the metadata disk.
             let volume = volume.map(|id| u32::from(id.0));
             all.push(DurabilityStatus::new(resource.name.clone(), volume, reason));
         }

@@ -198,8 +198,8 @@ fn rule_words(
     words
 }
 
-/// Whether this node takes back a guest that does not start on the other node. A drained node does so only while
-/// the drain still waits for its guests to run there.
+/// Whether this node takes back a guest that does not start on the other node. A drained node does so only while the
+/// drain still waits for its guests to run there. `None` until the guest was probed (`looked`).
 fn takes_back(guest: &GuestConfig, known: &GuestBoard, automation: Automation) -> Option<bool> {
     let shown = known.shown.as_ref().filter(|shown| shown.looked)?;
     // The record of earlier attempts: whether the guest ran here before it left, and whether its last start failed.

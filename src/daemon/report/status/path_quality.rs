@@ -36,6 +36,7 @@ fn paths<'a>(config: &'a Config, board: &'a BoardState) -> impl Iterator<Item = 
             name: config.node_name(*node),
             address: *address,
             quality: *quality,
+            // Grades are ordered from best to worst.
             has_better: all
                 .iter()
                 .any(|other| other.grade < quality.grade && !other.is_down && other.count.sent > 0),
@@ -94,7 +95,8 @@ impl Path<'_> {
                 round_trip.as_millis(),
                 usual.as_secs_f64() * 1e3
             ),
-            // A dead path to the peer is a problem of each resource.
+            // Only a dead path to the arbitrator is reported here, and only while another path works. A dead path to
+            // the peer is reported with each resource.
             None if quality.is_down && is_heard && !self.node.is_data() => {
                 "loses all packets".to_owned()
             }

@@ -1,4 +1,5 @@
-//! The workloads of both hosts, the cluster stop, and what the hosts have not agreed on, in `status`.
+//! The parts of `status` about starting and stopping: the state of each workload, a *cluster stop* (the orderly
+//! shutdown of both hosts), and the starts and stops that a host could not store or has not confirmed.
 //!
 //! A workload is a guest or a service. The hosts exchange reports with the states of their workloads, and with the
 //! *intents*: each operator's `start` or `stop`, which a failover has to respect. `board.power` has this host's side
@@ -19,6 +20,7 @@ use crate::state::guest_state::is_heard;
 use crate::state::power::PowerBoard;
 use twinblk_host::config::{ResourceConfig, Workloads};
 
+/// The state of each workload. For one on the peer it comes from the peer's last report, as long as the peer is heard.
 pub(crate) fn workloads(board: &BoardState, status: &Status) -> Vec<WorkloadStatus> {
     let power = &board.power;
     let of = |resource: &ResourceStatus| {
@@ -55,6 +57,7 @@ pub(crate) fn sort_in_start_order(workloads: &mut [WorkloadStatus], all: &[Arc<R
     });
 }
 
+/// The problem that shows a cluster stop, from its beginning until the cluster runs again.
 pub(super) fn cluster_stop(power: &PowerBoard) -> Option<Problem> {
     let problem = |what: &str| Problem::new(Code::ClusterStopped, format!("the cluster is {what}"));
     power.is_stopped().then(|| match power.stop.phase() {

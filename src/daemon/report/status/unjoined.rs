@@ -13,6 +13,7 @@ use twinblk_host::config::Tls;
 
 pub(super) fn problems(context: StatusContext<'_>, board: &BoardState) -> Vec<Problem> {
     let (config, here) = (context.config, context.config.node_name(context.node));
+    // Without TLS there are no keys, and so no join. The arbitrator leaves this report to the hosts.
     if config.net.tls == Tls::Off || !context.node.is_data() {
         return Vec::new();
     }
@@ -23,6 +24,8 @@ pub(super) fn problems(context: StatusContext<'_>, board: &BoardState) -> Vec<Pr
             .probed
             .get(&id)
             .is_some_and(|probed| probed.udp_blocked || probed.ignores_this_node);
+        // The node evidently runs if its heartbeats are accepted, or arrive and are ignored because it was restored
+        // from a copy, or if it answers by TCP.
         let runs = voter.seen || voter.from_copy || answers_probes;
         let mut views = board.resources.values().filter_map(|known| known.view());
         if runs

@@ -55,7 +55,8 @@ pub(crate) struct GuestBoard {
     pub(crate) is_libvirt_silent: bool,
     /// The failure in [`GuestShown::stop_failed`] is libvirt's: it did not pass the request on to the guest.
     pub(crate) has_libvirt_failed_stop: bool,
-    /// The volumes for which it needs no connection: it does not use them, or connects without an error.
+    /// The volumes whose missing connection is harmless: the guest does not use them, or connects to them without an
+    /// error.
     pub(crate) harmless_unconnected: Option<Unconnected>,
     /// Whether both hosts have its definition, UEFI variables and TPM state.
     pub(crate) state_copy: StateCopy,
@@ -70,7 +71,7 @@ pub(crate) struct GuestBoard {
 /// A live migration of a guest to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Incoming {
-    /// The number that the other node has given it.
+    /// The id that the source node has given this migration.
     pub(crate) ticket: u64,
     /// Number of this node's newest activation when it began.
     pub(crate) after: u64,
@@ -177,7 +178,7 @@ pub(crate) struct GuestShown {
     pub(crate) needed_limit_bytes: Option<u64>,
     /// Set if the guest's disk is not this resource's volume, or would not be if it were started.
     pub(crate) astray: Option<Fault>,
-    /// The guest was checked since the daemon started.
+    /// The hypervisor was asked about the guest at least once since the daemon started.
     pub(crate) looked: bool,
     /// Number of the activation that this state belongs to.
     pub(crate) activation: u64,

@@ -91,7 +91,8 @@ impl Board {
         self.change(change)
     }
 
-    /// Starts a new generation and wakes everybody, because something beside the board has changed.
+    /// Counts a change and wakes all waiters, although no field has changed. It is for state that is kept outside the
+    /// board.
     pub(crate) fn announce(&self) {
         self.change(|_| ());
     }
@@ -107,6 +108,7 @@ impl Board {
     /// Ends a change: counts it, unlocks the board, and wakes all waiters.
     fn commit(&self, mut state: MutexGuard<'_, BoardState>) {
         state.generation += 1;
+        // Threads in `wait_for_resource` have a condition variable for each resource, and must see the stop, too.
         if state.stopping {
             let awaited = state.resource_changed.values().filter_map(Weak::upgrade);
             awaited.for_each(|changed| changed.notify_all());
@@ -181,9 +183,11 @@ impl Board {
             .known()
     }
 
-    /// Has all waiting threads check their conditions again, for one that also waits for something beside the board.
+    /// Makes the waiting threads check their conditions again, without counting a change. It is for a waiter whose
+    /// condition also depends on state outside the board.
     pub(crate) fn wake_waiters(&self) {
-        // A waiter is then either asleep, or has not checked its condition yet.
+        // Taking the lock prevents a lost wake-up: each waiter is then either asleep, or has not checked its condition
+        // yet.
         self.lock().wakeups += 1;
         self.0.changed.notify_all();
     }

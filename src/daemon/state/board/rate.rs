@@ -24,8 +24,8 @@ pub(crate) struct RateMeter {
 }
 
 impl RateMeter {
-    /// Takes a sample: when the running resync began and how many blocks it did; `None` when no
-    /// resync runs.
+    /// Takes a sample at the time `at`. `progress` is the start time of the running resync and its number of finished
+    /// blocks, or `None` if no resync runs. A different start time means a new resync, and resets the meter.
     pub(crate) fn note(&mut self, at: Instant, progress: Option<(Instant, u64)>) {
         let Some((began, done)) = progress else {
             *self = Self::default();

@@ -11,7 +11,8 @@
 //! to have ended, and may also have to wait for a fence agent to power the other host off
 //! (docs/dev/design.md#fence-agents).
 //!
-//! The kill is postponed, up to a limit, while the guardian confirms that it has frozen the guest (G1, G4).
+//! The kill is postponed, up to a limit, while the guardian confirms that it has frozen the guest (G1 and G4 in
+//! docs/dev/rules.md). Such a guest is *spared*.
 //!
 //! Invariant: waiting for a fence agent ([`Fence::Owed`]) only keeps a guest from being created. It never shortens the
 //! start delay, and a guest that already exists here is managed as usual.
@@ -47,6 +48,8 @@ pub(super) struct Authority {
     is_freeze_confirmed: bool,
     /// The end of the lease with which the confirmed freeze began.
     frozen_since: Option<Instant>,
+    /// How the end of the peer's guest is established: by the start delay (`Bound`), by a confirmation (`Proved`), or
+    /// by a fence agent that has yet to succeed (`Owed`).
     fence: Fence,
     /// Earliest time at which the guest may run: the end of the start delay.
     start_delay_end: Instant,
@@ -86,6 +89,7 @@ impl Authority {
         if begins {
             self.newest_activation = activation.number;
             self.role_since = now;
+            // After a planned move the peer has already stopped its guest, so there is nothing to wait for.
             self.start_delay_end = match activation.change {
                 PrimaryChange::Planned => now,
                 PrimaryChange::None | PrimaryChange::Unplanned => now.plus(self.timing.start_after),
@@ -205,6 +209,7 @@ impl Authority {
     pub(super) fn kill_reason(&self, now: Instant, started_in: u64) -> Option<KillReason> {
         let superseded = match self.role {
             ResourceRole::Secondary { superseded } => superseded,
+            // `taken` is the number of the latest activation that followed a term of the peer, or a loss of writes.
             ResourceRole::Primary(activation) => started_in < activation.taken,
         };
         match superseded {

@@ -71,7 +71,7 @@ pub(super) enum Exit {
     Killed,
     /// Neither of the above.
     Unexpected {
-        /// It stays off for as long as automation is frozen.
+        /// The guest stays off for as long as automation is frozen.
         stays_off: bool,
         /// The hypervisor had last reported the guest as shutting down.
         was_shutting_down: bool,
@@ -85,9 +85,10 @@ pub(super) struct Downtime {
     shutdown_requested_at: Option<Instant>,
     /// When the process exited unexpectedly; cleared once the hypervisor has said why.
     unexplained_since: Option<Instant>,
-    /// Somebody switched it off.
+    /// Somebody has switched the guest off on purpose.
     switched_off: bool,
-    /// It ended by itself in this activation and was not created again since.
+    /// The guest has ended by itself in this activation, and was not created again since. This keeps it off while
+    /// automation is frozen.
     ended: bool,
     /// A stop request ended its last process.
     stopped_on_request: bool,
@@ -122,8 +123,8 @@ impl Downtime {
         }
     }
 
-    /// Notes that this node has become Primary. `has_stop` says that a stop request keeps the guest off, and
-    /// `was_given_up` that its start had been given up.
+    /// Notes that this node has become Primary; `change` is `None` if it was the previous Primary, too. `has_stop` says
+    /// that a stop request keeps the guest off, and `was_given_up` that its start had been given up.
     pub(super) fn begin_activation(
         &mut self,
         change: PrimaryChange,
@@ -134,10 +135,10 @@ impl Downtime {
         // Whether a command has stopped the guest, such as a failed move or `twinadm secondary`. A guest whose start
         // had been given up was not running, so the command did not stop it.
         let was_stopped = (has_stop || self.stopped_on_request) && !self.ended && !was_given_up;
+        // A change of the Primary makes the cause of an earlier exit irrelevant. Without such a change, the exit may
+        // still turn out to be a deliberate shutdown.
         if change != PrimaryChange::None {
             self.late = None;
-            // Only if the Primary has changed. Otherwise the recent exit may still turn out to be a deliberate
-            // shutdown.
             self.unexplained_since = None;
         }
         // If the Primary has not changed, no operator asked for this activation. With frozen automation, a guest that
@@ -177,7 +178,8 @@ impl Downtime {
     /// Notes that a new process was found.
     pub(super) fn note_process(&mut self, is_first_probe: bool) {
         *self = Self {
-            // The previous daemon process may have asked this very guest.
+            // A process that the first probe finds may predate this daemon, so the saved shutdown request applies to
+            // it.
             shutdown_requested_at: self.shutdown_requested_at.filter(|_| is_first_probe),
             used_since: self.used_since,
             ..Self::default()
@@ -245,6 +247,8 @@ impl Downtime {
     }
 
     /// Classifies an unexplained exit by the hypervisor's report. Returns whether the guest has crashed.
+    /// `Ended::ByHand` is a clean shutdown, and `is_meant` also covers a guest that somebody has destroyed, saved or
+    /// migrated.
     pub(super) fn explain(
         &mut self,
         now: Instant,
@@ -322,7 +326,8 @@ impl Downtime {
         self.under_repair
     }
 
-    /// Whether its start has to wait for now.
+    /// Whether the guest's start has to wait: for the cause of its exit, for another client of its volume, or for the
+    /// delay after a late shutdown.
     pub(super) fn delays_start(&self, now: Instant) -> bool {
         self.is_unexplained() || self.is_used() || self.late_restart_at().is_some_and(|at| now < at)
     }

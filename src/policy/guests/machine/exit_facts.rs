@@ -45,8 +45,8 @@ impl Guest {
         self.conditions.preserves_crash = preserves;
     }
 
-    /// Sets [`DomainStatus::was_reset`](crate::guests::condition::DomainStatus::was_reset), if a probe has found that
-    /// out. Takes effect with the next [`Guest::handle_done`].
+    /// Sets whether the hypervisor has reset the guest after a kernel panic; `None` keeps the previous answer. Takes
+    /// effect with the next [`Guest::handle_done`].
     pub fn set_was_reset(&mut self, was_reset: Option<bool>) {
         self.conditions.was_reset = was_reset.or(self.conditions.was_reset);
     }
@@ -71,7 +71,9 @@ impl Guest {
         self.exits.last()
     }
 
-    /// The unexpected exit after which the guest waits for an operator. A blocked guest has a report of its own.
+    /// The unexpected exit after which the guest waits for an operator, unless its start has been given up (`blocked`),
+    /// which is reported separately. An exit is *unacknowledged* until the guest runs again, an operator stops it, or
+    /// the peer serves its disks.
     pub fn stays_off(&self) -> Option<Exit> {
         // `Self::state` is of no use here: a backup changes the state for a while, which must not end the warning.
         let frozen = self.conditions.automation_frozen;
@@ -132,6 +134,8 @@ pub(super) fn kill_cause(guest: &Guest, process: &Process, why: KillReason) -> K
         (KillReason::Forced, Some(Condition::Crashed)) => Kill::Crashed,
         (KillReason::Forced, _) => {
             match (guest.stopping.stop(), guest.settings.on_demote.first()) {
+                // `Stop::Forced` is a request to kill at once, and `Stop::No` the absence of any stop request. A
+                // process that has never booted is killed without a shutdown.
                 (Stop::Forced, _) if guest.conditions.is_cluster_stop_overdue => Kill::ClusterStop,
                 (Stop::Forced, _) => Kill::Forced,
                 (Stop::No, _) if process.is_unbooted() => Kill::Forced,

@@ -14,7 +14,7 @@ use super::downtime::EXIT_REASON_TIMEOUT;
 use crate::guests::exit::{Exit, Kill};
 use crate::guests::facts::{DomainState, Ended, Fault, ProcessId};
 
-/// Most exits that wait to be taken. The daemon takes them after each input, which adds two at most.
+/// Limit of the queue of exits to report. The daemon empties it after each input, which adds two at most.
 const UNREPORTED_MAX: usize = 8;
 
 /// What the state machine knows about the process of a guest that belongs to this node.
@@ -27,7 +27,8 @@ pub(super) struct Alive {
     pub(super) has_panicked: bool,
     /// The hypervisor has reset it after a panic, and says so until the guest is next paused.
     pub(super) was_reset: Option<bool>,
-    /// How it has ended if it is gone in the next moment, unless the hypervisor knows better.
+    /// The cause to assume if the process ends now: a command's shutdown request (`Requested`), one whose command has
+    /// stopped waiting (`Late`), or a migration. `None` if no exit is expected.
     pub(super) expected: Option<Exit>,
 }
 
@@ -35,6 +36,7 @@ pub(super) struct Alive {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Watched {
     pid: i32,
+    /// The start time of the process, which tells it from a later one with the same pid.
     start: u64,
     was_started: bool,
     expected: Option<Exit>,
@@ -158,6 +160,8 @@ impl Exits {
         };
         let exit = match domain {
             Ok(DomainState::Off(how)) => match how {
+                // `ByHand` is a clean shutdown, `ByOthers` a destroy or save, and `Never` means that the hypervisor
+                // knows of no run. Destroying a tool's paused QEMU is no exit of the guest.
                 Ended::ByHand if watched.expected == Some(Exit::Late) => Some(Exit::Late),
                 Ended::ByHand => Some(Exit::Shutdown),
                 Ended::ByOthers => watched.was_started.then_some(Exit::Destroyed),
@@ -206,6 +210,7 @@ impl Exits {
         self.report(exit);
     }
 
+    /// Queues `exit` for the daemon, unless it is routine: a requested shutdown or a migration.
     fn report(&mut self, exit: Exit) {
         if !exit.is_routine() && self.unreported.len() < UNREPORTED_MAX {
             self.unreported.push(exit);

@@ -61,6 +61,8 @@ impl Guest {
             .condition(self.now)
             .map(|condition| treatment(condition, Action::Start))
         {
+            // A paused or suspended guest continues. One that has crashed or is exiting gets a new process, and one
+            // that runs needs nothing.
             Some(Treatment::Resume | Treatment::Wake) => self.demand(Demand::Resume),
             Some(Treatment::Kill | Treatment::AwaitOff) => self.demand(Demand::Replace),
             _ => {}
@@ -84,8 +86,8 @@ impl Guest {
         self.probe.schedule_at(self.now);
     }
 
-    /// Sets the condition that a probe found, which is more exact than its [`Seen`](crate::guests::Seen). Takes effect
-    /// with the next [`Guest::handle_done`].
+    /// Sets the condition that a probe found, such as paused, suspended or crashed. It is more exact than the domain
+    /// state in the probe's result. Takes effect with the next [`Guest::handle_done`].
     pub fn set_condition(&mut self, condition: Option<Condition>) {
         self.conditions.probed = condition;
     }
@@ -101,7 +103,8 @@ impl Guest {
     /// The guest's condition; `None` before the first probe, and while it is being started or paused by a migration.
     pub fn condition(&self) -> Option<Condition> {
         match &self.process {
-            // Once the command has given up, a guest that is still shutting down counts as ignoring the request.
+            // Once the command has given up (`Stop::No`), a guest that is still shutting down counts as ignoring the
+            // request (`Deaf`).
             Some(process) => process
                 .condition(self.now)
                 .map(|condition| match condition {

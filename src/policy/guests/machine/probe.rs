@@ -67,6 +67,7 @@ impl Probe {
         }
         self.disk_mismatch.clone_from(&seen.astray);
         self.unresponsive = matches!(&seen.domain, Err(fault) if *fault != Fault::NoDomain);
+        // "No such domain" is an answer, too; only the other faults make the hypervisor count as unresponsive.
         let is_first = !self.unresponsive && !self.answered;
         // If the guest has only just ended, the next answer says how, and counts as the first one.
         let is_ending = seen.domain == Ok(DomainState::ShuttingDown);

@@ -29,7 +29,7 @@ const IO_RECOVERY_TIME: Duration = Duration::from_secs(10);
 const IO_TRIES: u32 = 3;
 const IO_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// What live migration has to do with a process.
+/// The role of a process in a live migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// It was started on this host.
@@ -185,7 +185,8 @@ impl Process {
         self.domain_state == DomainState::Running && !self.has_departed()
     }
 
-    /// The guest's condition; `None` while a start or a migration keeps it paused.
+    /// The guest's condition; `None` while a start or a migration keeps it paused. A guest that still runs after the
+    /// deadline of a shutdown request is `Deaf`.
     pub(super) fn condition(&self, now: Instant) -> Option<Condition> {
         use PauseReason::{Migration, Starting};
         Some(match (self.probed, self.shutdown_request) {
@@ -221,7 +222,8 @@ impl Process {
         (self.probed, self.is_exiting) = (Condition::Exiting, true);
     }
 
-    /// Notes that it is asked to shut down, and has time `until` then.
+    /// Notes a shutdown request with the deadline `until`. A repetition with the same deadline keeps the time of the
+    /// first request.
     pub(super) fn note_asked(&mut self, now: Instant, until: Instant) {
         if self
             .shutdown_request
@@ -325,6 +327,7 @@ impl Process {
     pub(super) fn begin_resume(&mut self, now: Instant, starts: bool, departs: bool) -> bool {
         let is_demanded = self.demand == Some(Demand::Resume);
         match self.domain_state {
+            // A process that may be frozen has to be thawed first.
             _ if self.frozen != Some(false) => false,
             DomainState::Paused(PauseReason::Starting) => match self.origin {
                 Origin::Arrived => self.fresh || is_demanded,

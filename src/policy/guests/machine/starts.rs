@@ -119,6 +119,8 @@ impl Starts {
         let pause = RETRY_DELAY * 2_u32.saturating_pow(self.tries.saturating_sub(1));
         let pause = pause.min(RETRY_DELAY_MAX);
         self.retry = Some((now.plus(pause), fault.clone()));
+        // These faults block the guest at the first failure: the host lacks memory for it, or has not got the data of
+        // its unreplicated disks, or libvirt would restore saved memory that is older than its disks.
         let needs_operator = risks_stale_data(&fault)
             || matches!(
                 fault,

@@ -63,7 +63,7 @@ impl Guest {
             .min()
     }
 
-    /// The state to show.
+    /// The state that `status` shows for the guest.
     pub fn state(&self) -> State {
         if let Some(process) = &self.process {
             return self.state_alive(process);
@@ -74,6 +74,8 @@ impl Guest {
         if !self.authority.is_primary() || self.stopping.stop() != Stop::No {
             return State::Off;
         }
+        // A hold keeps the guest off on purpose: after a shutdown from within (`SwitchedOff`), after `twinadm stop`
+        // (`Stopped`), or for the duration of a restart or a cluster stop (`Temporary`).
         match self.conditions.hold {
             Hold::SwitchedOff if !self.is_being_created() => {
                 return self.state_without_newer_data(State::OffByHand);
@@ -93,6 +95,7 @@ impl Guest {
         }
         let until = self.authority.start_delay_end();
         match (self.starts.retry(), self.is_start_enabled()) {
+            // `on-failover = "leave"` has turned automatic starts off.
             (_, false) => self.state_without_newer_data(State::Left),
             // This takes precedence over a retry, which would hide that the start waits for fencing.
             _ if self.authority.awaits_fence_agent() => self.authority.fence_agent_state(),
@@ -117,7 +120,9 @@ impl Guest {
         }
     }
 
-    /// The state to report while the guest has a process.
+    /// The state to report while the guest has a process. `Stop` is the pending stop request: none (`No`), a live
+    /// migration (`Migrates`), or one of four strengths, from only keeping the guest off (`KeptOff`) to killing it
+    /// (`Forced`). A *departed* process is the exiting source of a migration, and an *incoming* one its target.
     fn state_alive(&self, process: &Process) -> State {
         let until = self.authority.start_delay_end();
         match (process.killed(), self.stopping.stop()) {
@@ -195,7 +200,7 @@ impl Guest {
         self.probe.disk_mismatch()
     }
 
-    /// Its process, if it is watched.
+    /// The guest's process on this host, if one is known.
     pub fn process(&self) -> Option<ProcessId> {
         self.process.as_ref().map(Process::id)
     }
@@ -211,7 +216,7 @@ impl Guest {
         self.authority.newest_activation()
     }
 
-    /// Whether it should run, and has not for minutes.
+    /// Whether the guest should run, and has not run for [`IDLE_MAX`].
     pub fn is_overdue(&self) -> bool {
         // A preserved crash has a warning of its own.
         let since = self.idle_since.filter(|_| !self.is_preserved_after_crash());
@@ -257,7 +262,8 @@ impl Guest {
         matches!(self.conditions.hold, Hold::Stopped)
     }
 
-    /// Whether somebody has switched the guest off here, and only a record of that would keep it off on the other host.
+    /// Whether somebody has switched the guest off on purpose, and that is not stored as a hold yet. Without such a
+    /// record, the other host would start the guest after a failover.
     pub fn is_switched_off(&self) -> bool {
         let is_meant = match self.exits.last() {
             Some(Exit::Migrated) => false,

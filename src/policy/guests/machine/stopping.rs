@@ -58,7 +58,10 @@ enum Request {
 /// How a guest has to be stopped, and the progress of `on-demote`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stopping {
+    /// The request in force. `No` is none, and `Migrates` lets the guest run while it is migrated away. `Asked` goes
+    /// through all steps, including those that use force, and `Forced` kills at once.
     stop: Stop,
+    /// Index of the current step of `on-demote`.
     step: usize,
     /// When the current step ends.
     step_deadline: Option<Instant>,
@@ -67,6 +70,7 @@ pub(super) struct Stopping {
     /// How many requests are sent even if little of the step is left: its first one, and two after a resume.
     guaranteed_requests: u8,
     request: Request,
+    /// The stop has been given up, and the guest keeps running.
     failed: bool,
     /// The guest has not been asked yet, because the hypervisor failed to check its storage or to deliver the request.
     is_hypervisor_at_fault: bool,
@@ -138,8 +142,8 @@ impl Stopping {
         self.stop != Stop::No && !self.has_probed()
     }
 
-    /// Whether a request waits for the guest's end. During a migration it may also be switched off, or crash: the
-    /// hypervisor says which.
+    /// Whether a stop request is waiting for the guest to end. A migration is no such request: the guest may also be
+    /// switched off or crash meanwhile, so the hypervisor has to say how it ended.
     pub(super) fn awaits_end(&self) -> bool {
         !matches!(self.stop, Stop::No | Stop::Migrates) && !self.failed
     }

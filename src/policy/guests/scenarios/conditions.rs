@@ -1,7 +1,9 @@
 //! Tests that the state machine of a guest follows the table of conditions when it is told to start or stop the guest.
 //! For example, a guest that is asleep is woken before its power button is pressed.
 //!
-//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor; see `scenarios.rs`.
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state.
 
 use super::*;
 use crate::guests::condition::DomainStatus;

@@ -8,8 +8,7 @@
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
 //! pending and completes it. `GuestAction::Look` is a probe of the guest's state.
 //!
-//! `Fence::Bound` is the usual case: the old guest has ended once the start delay is over. `Proved` needs no wait, and
-//! `Owed` waits for a fence agent.
+//! `Fence::Bound` is the default: the old guest has ended once the start delay is over.
 
 use super::*;
 
@@ -31,7 +30,7 @@ fn learns(host: &mut Host, fence: &Fence) {
 fn a_guest_that_is_known_to_have_ended_is_not_waited_for() {
     taken_over(&Fence::Proved).starts();
 
-    // The operator's word comes after the takeover.
+    // The operator confirms only after the takeover that the other host is off.
     let mut host = taken_over(&Fence::Bound);
     assert_eq!(host.asked, None);
     learns(&mut host, &Fence::Proved);

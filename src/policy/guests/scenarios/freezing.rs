@@ -1,4 +1,10 @@
-//! Tests a guest (a virtual machine) that outlives its lease, because its guardian process has frozen it (G1 to G4).
+//! Tests a guest (a virtual machine) that outlives its *lease*, the peer's promise not to take over. That is allowed up
+//! to a *freeze limit*, if its *guardian*, a separate process, confirms that it keeps the guest frozen (G1 to G4 in
+//! docs/dev/rules.md). An *activation* is one term of the node as Primary, which serves the guest's disks.
+//!
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `GuestAction::Look` is a probe of the guest's state.
 
 use super::*;
 use crate::guests::exit::{Exit, Kill};

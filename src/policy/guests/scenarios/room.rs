@@ -181,7 +181,7 @@ fn a_guest_that_last_ran_here_always_starts_and_goes_before_those_that_arrive() 
     }
 }
 
-/// The drivers of the guests claim their memory at the same time, in any order.
+/// The threads that start the guests claim their memory at the same time, in any order.
 #[test]
 fn of_guests_with_one_priority_the_first_gets_the_room_whoever_claims_it_first() {
     let mut hosts = [0; 2].map(|_: u8| Host::primary(PrimaryChange::Planned));

@@ -56,13 +56,13 @@ fn a_guest_that_does_not_start_is_told_of_and_tried_on() {
     fails(&mut host, &fault);
     assert!(host.guest.is_retried_while_blocked());
     assert!(tries(&mut host, 60, &fault) >= 1);
-    // All night long, but less and less often.
+    // The retries continue all night, at growing intervals.
     assert!((10..=14).contains(&tries(&mut host, 3600, &fault)));
     assert_eq!(host.guest.state(), blocked);
     awaits_try(&mut host);
     host.starts();
 
-    // Lasting faults are left to people, and so is everything while automation is frozen.
+    // A permanent fault is not retried, and no fault is while automation is frozen.
     let mut host = Host::primary(PrimaryChange::Planned);
     fails(&mut host, &Fault::NoDomain);
     assert_eq!(tries(&mut host, 3600, &Fault::NoDomain), 0);
@@ -221,7 +221,7 @@ fn a_guest_that_was_switched_off_by_hand_stays_off_when_the_daemon_starts_again(
     host.answers(GuestAction::Look);
     assert_eq!(host.asked, None);
 
-    // libvirt is asked about forty at once, and answers the second time.
+    // libvirt is asked about forty guests at once, and answers only the second probe.
     let mut host = Host::new(true);
     host.domain = DomainState::Off(Ended::ByHand);
     let (look, _) = host.asked.take().unwrap();

@@ -120,7 +120,7 @@ fn a_guest_that_shuts_down_too_late_for_an_order_starts_again() {
         host.ends(how);
         host.answers(GuestAction::Look);
         assert_eq!(host.guest.has_shut_down_late(), left_off.is_none());
-        // A move that had asked it has a moment to go on.
+        // The restart is delayed, so that the move that requested the shutdown can continue.
         assert_eq!(host.asked, None);
         host.wait(20 * SECOND);
         match left_off {
