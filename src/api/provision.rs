@@ -4,10 +4,13 @@
 //! `create` and `adopt` send a [`PartOrder`] to both nodes several times, each time with a later [`PartStep`], so that
 //! both have checked it before either changes anything. A *view* is the cluster's agreed record of a resource's Primary
 //! and in-sync replicas; nodes remember it by the resource's name.
+//!
+//! A [`DiskOrder`] adds or enlarges disks of an existing resource, and a [`RemoveStep`] is one stage of `remove`.
 
 use serde::{Deserialize, Serialize};
 
-/// An order for one node's part of a resource with one volume. Each node writes the same file from it.
+/// Asks a node to create its part of a new resource with one volume. Both nodes write the same configuration file from
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartOrder {
     /// How far to go.
@@ -39,13 +42,13 @@ pub struct PartOrder {
 /// An order to create or extend disks of a resource on one node. It never shortens or overwrites one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskOrder {
-    /// How far to go. [`PartStep::Claim`] only looks.
+    /// The stage to carry out. With [`PartStep::Claim`] the node only checks, as with [`PartStep::Look`].
     pub step: PartStep,
     /// Name of the resource.
     pub resource: String,
-    /// The disks of further volumes.
+    /// The disks to create for volumes that are being added.
     pub create: Vec<SizedDisk>,
-    /// How these get their space, if they are logical volumes.
+    /// How the disks in `create` get their space, if they are logical volumes.
     pub allocation: Allocation,
     /// Logical volumes that exist. If there are any, the node only checks that one of them has this allocation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -77,7 +80,7 @@ pub enum Allocation {
     LikeFirst,
 }
 
-/// The newest view that a node knows of a name.
+/// The newest view that a node has recorded under a resource name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RememberedView {
     /// Its number.
@@ -95,7 +98,7 @@ pub struct NodePath {
     pub path: String,
 }
 
-/// How far an order goes.
+/// The stages of an order, in the sequence in which `twinadm` sends them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PartStep {
@@ -115,20 +118,21 @@ pub enum PartStep {
 pub enum DiskOrigin {
     /// Create it. One that exists is refused, unless an order like this one has created it.
     New,
-    /// An operator named it: one that exists is used if it holds nothing.
+    /// An operator has named the disk. If it exists, it is used provided that it holds no data.
     Named,
-    /// It holds the data that will be served, and not a byte of it is changed.
+    /// The disk already holds the data that will be served (`adopt`), and not a byte of it is changed.
     Data,
 }
 
-/// A step by which a node's daemon removes its part of a resource that has ended. `remove` orders the first step on
-/// both nodes, then the second, since nodes on one machine may share their files.
+/// A step by which a daemon removes its part of a resource, after the voters have agreed that the resource has ended.
+/// `remove` orders `Erase` on both nodes before `Forget` on either, since nodes on one machine may share their
+/// configuration files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RemoveStep {
     /// Take the resource down, and erase its metadata.
     Erase,
-    /// Take the resource out of the files, and forget what was noted about it.
+    /// Remove the resource from the configuration files, and delete the daemon's records about it.
     Forget,
 }
 

@@ -14,42 +14,46 @@ use serde::{Deserialize, Serialize};
 use super::problem::Problem;
 use crate::timeout::Timeout::{Brief, Change, Peer, Query, Storage};
 
-/// A request about readiness.
+/// A request to one host's daemon. "This node" is the host that receives it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum ReadinessStep {
     /// Could this node run the guest or service of `resource` now? Answered by a [`ReadinessReport`].
     Assess { resource: String },
-    /// Could this node run `domain` as the node `home` defines it? Those of the report's `remedies` that are `agreed`
-    /// are carried out first. Answered by a [`ReadinessReport`].
+    /// Could this node run the libvirt domain `domain`, as the node `home` defines it? `agreed` lists the remedies of
+    /// an earlier report that the operator has accepted, and this node applies them first. Answered by a
+    /// [`ReadinessReport`].
     Prepare {
         domain: String,
         home: String,
         agreed: Vec<String>,
     },
-    /// Answered by the length and a checksum of each of these files.
+    /// Asks for the length and a checksum of each of these files, by which the hosts compare their copies.
     Fingerprints { paths: Vec<String> },
     /// Refuse if anybody but the domain `own` uses one of these files or devices, also as a backing file.
     CheckUnused {
         paths: Vec<String>,
         own: Option<String>,
     },
-    /// Answered by whether dm-crypt lies below this disk, which need not exist yet.
+    /// Asks whether the disk at `path`, which need not exist yet, is encrypted by dm-crypt.
     Encryption { path: String },
-    /// Answered by a [`GuestDescription`].
+    /// Asks the guest's host for its definition and the files that it needs, as a [`GuestDescription`].
     Describe { domain: String },
-    /// Send one of the description's `files`, which must still have `len` bytes. They follow one line of progress.
+    /// Asks the guest's host for one of the `files` of its [`GuestDescription`], which must still have `len` bytes. The
+    /// host sends one progress line, and then the raw bytes on the same connection.
     SendFile {
         domain: String,
         path: String,
         len: u64,
     },
-    /// Answered by a [`MigrationSource`] with those of `domains` that this node knows.
+    /// Asks the source of a possible live migration to describe itself and those of `domains` that it knows, as a
+    /// [`MigrationSource`].
     MigrationSource { domains: Vec<String> },
 }
 
 impl ReadinessStep {
-    /// How long the daemon may need, as a sum of named timeouts. The caller derives its own timeout from it.
+    /// How long the daemon may need, as a sum of timeout classes: `Peer` is a round trip to the other host, `Query` a
+    /// question to libvirt, and so on. The caller derives its own timeout from it.
     pub(crate) fn work_time(&self) -> Duration {
         match self {
             Self::Fingerprints { .. } => Brief.get(),
@@ -69,7 +73,7 @@ pub struct ReadinessReport {
     pub obstacles: Vec<Problem>,
     /// All other problems.
     pub warnings: Vec<Problem>,
-    /// What the host could do about them, as the steps of a plan.
+    /// The remedies that the host could apply itself, each worded as a step of a plan for the operator.
     pub remedies: Vec<String>,
     /// Whether an obstacle would remain after all `remedies`.
     pub needs_operator: bool,
@@ -81,7 +85,7 @@ pub struct ReadinessReport {
     pub migration_blockers: Option<Vec<Problem>>,
 }
 
-/// A host and its guests, for the host to which they may migrate.
+/// Describes a host and its guests to the target of a live migration, which checks whether it could receive them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MigrationSource {
@@ -97,7 +101,7 @@ pub struct MigrationSource {
 pub struct HostProfile {
     /// The UUID by which libvirt tells hosts apart.
     pub uuid: String,
-    /// The name under which its libvirt awaits a guest's memory by default.
+    /// The host name to which a source sends a guest's memory by default, when this host is the target.
     pub migration_host: String,
     /// The major and minor version of its libvirt.
     pub libvirt_version: Option<(u32, u32)>,
@@ -139,13 +143,13 @@ pub struct PresentGuest {
     pub qemu_blockers: Option<Vec<String>>,
 }
 
-/// A guest, for the other host.
+/// Describes a guest to the other host, which prepares to run it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GuestDescription {
     /// Its definition for the next start, without secrets.
     pub definition: String,
-    /// Each local file that it only reads, by path.
+    /// The local files that the guest only reads, and that can therefore be copied, by path.
     pub files: BTreeMap<String, GuestFile>,
     /// The directories on the way to those files, and to its logs and sockets.
     pub directories: BTreeMap<String, GuestFile>,
@@ -159,7 +163,7 @@ pub struct GuestFile {
     pub len: u64,
     /// Its permissions.
     pub mode: u32,
-    /// It admits users that `mode` does not show, as by an ACL.
+    /// Whether users that `mode` does not show have access, for example through an ACL.
     pub has_further_users: bool,
     /// Name of its owner.
     pub user: String,

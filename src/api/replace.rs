@@ -2,6 +2,9 @@
 //!
 //! Its steps check that the old node is gone, renew the cluster's TLS keys, and create empty replicas on the new host,
 //! which a resync then fills.
+//!
+//! `twinadm` runs on a surviving host, and sends each step to the daemon of the node that has to carry it out. The
+//! nodes identify each other by certificates of the cluster's own certificate authority (CA).
 
 use std::path::PathBuf;
 
@@ -11,16 +14,18 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum ReplaceStep {
-    /// Succeeds if this node has the CA key; E0443 otherwise.
+    /// Checks that the receiving node has the CA's private key, which is needed to certify the new machine. Error E0443
+    /// says that it does not.
     FindAuthority,
-    /// Succeeds unless this node hears the one that is replaced.
+    /// Checks that the receiving node gets no heartbeats from the node that is being replaced.
     CheckGone {
-        /// Its name.
+        /// The name of the node that is being replaced.
         lost: String,
     },
-    /// Get the successors of this node's keys from the asking host.
+    /// Has the receiving node fetch a new set of TLS keys from the host that sent the request. The new keys replace
+    /// those that the lost machine still has.
     RenewKeys {
-        /// A join token of that host.
+        /// A token of the sending host, as for `twinadm join`, which authorises the receiver to fetch the keys.
         token: String,
     },
     /// Succeeds if nothing exists at these paths; E0471 otherwise.
@@ -28,7 +33,8 @@ pub enum ReplaceStep {
         /// Candidates for new disks and metadata.
         paths: Vec<PathBuf>,
     },
-    /// Answered by [`Reply::Part`](super::Reply::Part).
+    /// Has the new host create an empty replica of one resource. It answers with [`Reply::Part`](super::Reply::Part),
+    /// which lists what was missing and has been created.
     Replica(ReplicaOrder),
 }
 
@@ -42,14 +48,14 @@ pub struct ReplicaOrder {
     pub sizes: Vec<(u16, u64)>,
     /// The thin pool for new logical volumes.
     pub thin_pool: Option<String>,
-    /// Without `thin_pool`: use that of the volume group, if it has exactly one.
+    /// If `thin_pool` is `None`, use the volume group's thin pool, provided that it has exactly one.
     pub prefers_thin: bool,
     /// Thin volumes and sparse files may be larger than the free space.
     pub overcommits: bool,
     /// Existing disks whose data may be overwritten.
     pub yes_overwrite: Vec<PathBuf>,
-    /// The typed command, for advice.
+    /// The command line that the operator has typed, so that a refusal can suggest how to repeat it.
     pub command: String,
-    /// Only check.
+    /// Check whether the replica could be created, and change nothing.
     pub dry_run: bool,
 }

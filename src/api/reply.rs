@@ -2,6 +2,10 @@
 //!
 //! A daemon answers each request ([`Verb`]) with lines of JSON, one [`Reply`] on each. `adjust` is the command that
 //! puts edited configuration files into force. A *view* is the cluster's agreed record of a resource.
+//!
+//! This file also has the payloads of some replies: the changes that `adjust` reports ([`ConfigChange`]), a node's
+//! answers about its disks before a resize, a first promotion or `volume del` ([`RoomReport`], [`VolumeUse`]), and the
+//! version of a daemon with digests of its configuration ([`VersionInfo`]).
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -22,14 +26,14 @@ use crate::{
 pub enum Reply {
     /// The request was carried out, or there was nothing to do.
     Done {
-        /// `false` if it was so already.
+        /// `false` if the requested state held already.
         changed: bool,
         /// For a person, without a full stop: "vm-web is up", "already up".
         message: String,
     },
     /// The request was refused or has failed.
     Error(ErrorReport),
-    /// What is being waited for.
+    /// An interim line that says what the daemon is waiting for.
     Progress {
         /// For a person, without a full stop.
         message: String,
@@ -60,7 +64,7 @@ pub enum Reply {
     GuestState(Box<GuestStateReport>),
     /// What a node knows about the snapshots of a resource.
     Snapshots(Box<SnapshotReport>),
-    /// The voters.
+    /// The state of the quorum's voters (both hosts and the arbitrator), for `quorum show`.
     Quorum(Box<QuorumReport>),
     /// The answer to [`Verb::Host`].
     Host(Box<HostReport>),
@@ -68,7 +72,7 @@ pub enum Reply {
     GuestCheck(Box<GuestCheckReport>),
     /// The answer to [`Verb::WhatIf`].
     WhatIf(Box<WhatIfReport>),
-    /// The decisions about a resource.
+    /// The recorded decisions about a resource, for `history`.
     History(HistoryReport),
     /// The measured performance of the connection to another node.
     Net(Box<NetReport>),
@@ -85,7 +89,7 @@ pub enum Reply {
     Operations(Box<TaskList>),
     /// What a command has printed that the daemon has run.
     CommandOutput(crate::CommandOutput),
-    /// What runs and what is stopped, for the other host.
+    /// Tells the other host which guests and services run here, and which of them an operator has stopped.
     Power(Box<PowerReport>),
     /// Whether a host could run a guest or service.
     Readiness(ReadinessReport),
@@ -96,7 +100,8 @@ pub enum Reply {
     },
     /// The answer to [`ReadinessStep::Fingerprints`].
     Fingerprints {
-        /// In the order of the question; `None` for a file that cannot be read.
+        /// The length and the checksum of each file, in the order of the request; `None` for a file that cannot be
+        /// read.
         files: Vec<Option<(u64, u32)>>,
     },
     /// The answer to [`Verb::NotifySync`].
@@ -130,7 +135,7 @@ pub enum Reply {
         /// Oldest first.
         states: Vec<KeptState>,
     },
-    /// A guest, for the other host.
+    /// A guest's definition and the files that it needs, for the host that prepares to run it.
     GuestDescription(GuestDescription),
     /// The answer to [`ReadinessStep::MigrationSource`].
     MigrationSource(Box<MigrationSource>),
@@ -172,10 +177,11 @@ pub enum ChangeEffect {
     /// It applies to metadata created from now on. Existing replicas cannot change: where each of their volumes
     /// starts is fixed.
     OnlyForNewMetadata,
-    /// A further volume of a resource: it is known from now on, and `volume add` makes it part of the resource.
+    /// The files name an additional volume of a resource. The daemon knows it from now on, but it *waits*: only `volume
+    /// add` makes it part of the resource.
     Waits,
-    /// A volume that waited, before `volume add` or after `volume del`, and is not in the files any more: its disk is
-    /// released.
+    /// The files no longer name a volume that was configured but not part of the resource, as before `volume add` or
+    /// after `volume del`. Its disk is released.
     WaitsNoMore,
 }
 
@@ -242,16 +248,17 @@ pub struct RoomReport {
     pub meta_bytes: u64,
     /// Length that the metadata area needs for the requested size, if one was given.
     pub meta_needed_bytes: Option<u64>,
-    /// A number that is equal on nodes whose configured volumes start at the same places.
+    /// A digest of where the configured volumes start within the resource. Nodes compare it to check that their
+    /// configurations agree on the layout.
     #[serde(default)]
     pub volumes: u32,
-    /// The disks of volumes that wait to join, if they are not empty.
+    /// The disks that are not empty, among those of volumes that wait for `volume add`.
     #[serde(default)]
     pub occupied: Vec<String>,
-    /// What is on the disks of a replica that has never held anything.
+    /// The existing content of each disk, if twinblk has never stored data in this replica.
     #[serde(default)]
     pub new_disks: Vec<NewDisk>,
-    /// What is on the disks is not known: one of them did not answer in time.
+    /// The content of the disks is unknown, because one of them did not answer in time.
     #[serde(default)]
     pub disks_silent: bool,
 }
@@ -273,7 +280,8 @@ pub struct VolumeUse {
     pub is_resizing: bool,
 }
 
-/// The disk of a replica that has never held anything.
+/// Describes the existing content of a disk on which twinblk has never stored data, since the first resync may
+/// overwrite it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDisk {
     /// Path of the disk.
@@ -282,9 +290,9 @@ pub struct NewDisk {
     pub content: Option<String>,
     /// Checksum of a few sampled blocks. Two disks with the same checksum probably hold the same data.
     pub likeness: Option<u32>,
-    /// Whether it still has only zeroes, if its metadata say that it had.
+    /// Whether the disk still holds only zeroes. `None` unless its metadata say that it held only zeroes.
     pub still_zeroes: Option<bool>,
-    /// Bytes of it that the volume has; 0: unknown.
+    /// How many bytes of the disk the volume occupies; 0 if that is unknown.
     #[serde(default)]
     pub volume_bytes: u64,
 }

@@ -1,5 +1,7 @@
 //! The report of a refused or failed command: what was not done, why, and what to do next. Its [`Code`], an entry of
 //! the error catalogue, supplies the exit code and the general next steps.
+//!
+//! The exit codes of all programs are defined here, too, in [`exit`].
 
 use serde::{Deserialize, Serialize};
 
@@ -104,7 +106,8 @@ impl ErrorReport {
         self
     }
 
-    /// Names `node` in the next steps that are commands for it: this report will be read on another node.
+    /// Prefixes the next steps that are commands with "on `node`", for a report that `node` has made and that is read
+    /// on another node. A command with `--node` already says where it acts.
     #[must_use]
     pub fn read_elsewhere(mut self, node: &str) -> Self {
         for step in &mut self.next {

@@ -20,7 +20,8 @@ pub struct Request {
     /// The node that the request is for; absent: the node that gets it. A daemon relays a request for another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// How long the client is willing to wait for what can still arrive; absent: the verb's default.
+    /// How long the daemon may wait for a condition that can still come true, such as a connection to the peer. If
+    /// absent, the verb's default applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
     /// How long all waits for this request may take together, counted from its arrival.
@@ -46,7 +47,7 @@ impl From<Verb> for Request {
     }
 }
 
-/// What a connection of a live migration carries.
+/// What a connection carries that the daemons tunnel through their own TLS for a live migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TunnelStream {
@@ -56,11 +57,12 @@ pub enum TunnelStream {
     Memory,
 }
 
-/// Time between the answer to a drill order and the drill: the answer must still get out.
+/// The delay between a node's answer to a drill request and the start of its isolation, so that the answer can still
+/// leave the node.
 pub const DRILL_DELAY: Duration = Duration::from_millis(300);
 
-/// Whether a node may be cut off for this long. In a shorter time possibly no beacon is missed, and nobody waits
-/// for longer.
+/// Whether a drill may cut a node off for `time`. A drill under 100 ms may fall between two beacons and test nothing,
+/// and an operator does not wait for more than a minute.
 pub fn drill_time_is_sane(time: Duration) -> bool {
     (Duration::from_millis(100)..=Duration::from_secs(60)).contains(&time)
 }
@@ -69,11 +71,11 @@ pub fn drill_time_is_sane(time: Duration) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MaxRate {
-    /// As fast as possible without guests feeling it.
+    /// As fast as possible without raising the latency of guests' I/O.
     Auto,
-    /// As fast as the disks and the link allow, whatever guests feel.
+    /// As fast as the disks and the link allow, even if guests become slow.
     Unlimited,
-    /// At most this many; not 0.
+    /// At most this many bytes a second. The value is never 0.
     BytesPerSecond(u64),
 }
 

@@ -4,6 +4,10 @@
 //! the same content. A *replacement* overwrites the resource's volumes, in a rollback or a restore. The process that
 //! does so first *reserves* the resource, which keeps everybody else out, and a durable [`Replacement`] record keeps
 //! half-written volumes from being used after a crash.
+//!
+//! `twinadm` sends a [`SnapshotStep`] to a daemon, and the Primary's daemon sends further ones to each host. A daemon
+//! does not run LVM for these snapshots itself, since that may hang. It starts a `twinadm` worker process instead, and
+//! gives it a [`StorageOrder`].
 
 use crate::Access;
 use crate::timeout::Timeout::{Change, Cluster, Guest, Peer, Storage};
@@ -38,9 +42,9 @@ pub fn snapshot_order(info: &SnapshotInfo) -> (u32, u64) {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SnapshotStep {
-    /// Answer with a [`SnapshotReport`].
+    /// Asks for a [`SnapshotReport`] with all snapshots on this node.
     List,
-    /// The same without the snapshots, so that LVM is not asked.
+    /// Asks for a [`SnapshotReport`] without the list of snapshots, so that LVM is not asked.
     Show,
     /// To the Primary: take a snapshot.
     Create(NewSnapshot),
@@ -51,32 +55,38 @@ pub enum SnapshotStep {
     Take(SnapshotInfo, Option<u64>),
     /// From the Primary: nothing was written meanwhile, so record it as ready.
     Commit(SnapshotInfo),
-    /// Remove this node's copy, unless it has another `id`.
+    /// Remove this node's copy of the snapshot. If `id` is given, a copy with another id is kept.
     Remove { name: String, id: Option<String> },
-    /// Answer with the guest's state in a snapshot.
+    /// Asks for the guest's definition, UEFI variables and TPM state that were stored with the snapshot.
     GuestState { name: String },
-    /// To the Primary: keep the guest off and all other processes out, until this connection is closed. One progress
-    /// line says that this holds.
+    /// To the Primary: reserve the resource for the sending process, which keeps the guest off and all other clients
+    /// out. The daemon sends one progress line once the reservation holds, and ends it when this connection is closed.
     Reserve,
-    /// From the process that has reserved it: a replacement begins. Unless it `resumes` one, the peer may refuse.
+    /// From the process that has reserved the resource: a replacement begins. `resumes` says that it continues an
+    /// interrupted one; otherwise the peer may refuse it.
     Begin {
         origin: ContentOrigin,
         resumes: bool,
         /// UEFI variables or TPM state will be restored.
         has_guest_files: bool,
     },
-    /// From the process that has reserved it: make all writes durable on every replica in sync.
+    /// From the process that has reserved the resource: make all writes durable on every replica in sync.
     Sync,
-    /// From that process: discard the guest's saved memory, and install the
-    /// [`GuestStateReport`](super::GuestStateReport) in this file. An answer without `changed` says what is left out.
+    /// From the process that has reserved the resource: discard the guest's saved memory, and install the guest state
+    /// in `file`, a [`GuestStateReport`](super::GuestStateReport). If the answer has `changed: false`, its message says
+    /// what was not restored.
     RestoreGuest { file: Option<String> },
-    /// From that process: the content is whole and durable, so forget the replacement.
+    /// From the process that has reserved the resource: the new content is complete and durable, so delete the
+    /// [`Replacement`] record.
     End,
-    /// From the Primary: it has forgotten the replacement, so check whether this node can, too.
+    /// From the Primary, after it has deleted its [`Replacement`] record: the Secondary checks whether it can delete
+    /// its own.
     Follow,
 }
 
 impl SnapshotStep {
+    /// Who may send the step. Root on either host may send those of class `Configure`, and only root on this node those
+    /// of class `Local`.
     pub(crate) fn access(&self) -> Access {
         match self {
             Self::Commit(_)
@@ -88,7 +98,8 @@ impl SnapshotStep {
             | Self::Remove { .. }
             | Self::Show
             | Self::Take(..) => Access::Configure,
-            // The peer may send this, too. It gets no reservation, only the answer where the command must run.
+            // The peer may relay this, too. It gets no reservation, only an error that says on which host the command
+            // must run.
             Self::Reserve => Access::Configure,
             Self::Begin { .. } | Self::End | Self::RestoreGuest { .. } | Self::Sync => {
                 Access::Local
@@ -129,11 +140,11 @@ pub struct NewSnapshot {
     pub name: String,
     /// Where to take it.
     pub hosts: SnapshotHosts,
-    /// Bytes for the changes of each thick logical volume; `None`: the default.
+    /// The copy-on-write space of each thick LVM snapshot, in bytes; `None` for the default.
     pub room: Option<u64>,
     /// Whether the guest's agent, if it has one, freezes its filesystems.
     pub freeze: bool,
-    /// The caller checks it against the resource's checksums afterwards.
+    /// Whether the caller will afterwards check the snapshot against the resource's block checksums.
     #[serde(default)]
     pub will_be_checked: bool,
 }
@@ -200,7 +211,7 @@ pub struct SnapshotVolume {
 pub enum ContentCheck {
     /// The check has not ended, or was interrupted.
     Pending,
-    /// It did, and its content had this digest.
+    /// The volume matched the checksums, and its content had this digest.
     Passed(String),
 }
 
@@ -311,7 +322,8 @@ pub struct SnapshotReport {
     pub sizes: Vec<(u16, u64)>,
 }
 
-/// What a daemon asks of its own `twinadm`, which answers with the snapshots in a [`SnapshotReport`].
+/// The storage work that a daemon hands to its `twinadm` worker process. The worker answers with the resulting
+/// snapshots in a [`SnapshotReport`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageOrder {
     /// What to do with each snapshot.
@@ -325,17 +337,18 @@ pub struct StorageOrder {
     pub lock: String,
 }
 
-/// A step of a [`StorageOrder`].
+/// What the worker does with each snapshot of a [`StorageOrder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StorageStep {
     /// Check that it can be taken, and fill in how and where each volume will be stored.
     Plan,
-    /// Do most of the work for its reflinks, while the guest still writes.
+    /// For volumes that are files: do most of the reflinking in advance, while the guest still writes, so that `Take`
+    /// is short.
     Stage,
     /// Take it.
     Take,
-    /// Fill in its state.
+    /// Find out whether the snapshot is still usable, and fill in its `state`.
     Inspect,
     /// Remove what exists of it.
     Remove,

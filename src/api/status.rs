@@ -7,6 +7,13 @@
 //! *voters*, both hosts and the arbitrator, agrees on it, and each records its votes in its *voter store*. A Primary is
 //! *activated* once it has committed such a view, and serves under a *lease* that its peer renews by answering
 //! *beacons*, the UDP heartbeats.
+//!
+//! A guest or service is a *workload*, and a long command with a record is an *operation*. A *drill* is a failover test
+//! that cuts a node off, and a *hook* is a program of the administrator that the daemon runs. `guest-memory` is the
+//! configured limit for the memory of all guests on one host.
+//!
+//! The doc comments of the types are also the descriptions in the JSON Schema. The methods at the end interpret fields
+//! for display, such as the words in [`ResyncStatus::held`].
 
 mod guest;
 mod mapping;
@@ -92,7 +99,8 @@ pub struct Status {
 }
 
 impl Status {
-    /// The names of all nodes, beginning with the one that answers. 0.5.0 has no `other_nodes`.
+    /// The names of all nodes, beginning with the one that made this status. A daemon of version 0.5.0 sends no
+    /// `other_nodes`, so the peers of the resources and the arbitrator are searched, too.
     pub fn nodes(&self) -> impl Iterator<Item = &str> {
         let configured = self.cluster.other_nodes.iter().map(|other| &other.node);
         let peers = self.resources.iter().flat_map(|resource| &resource.peers);
@@ -115,7 +123,8 @@ impl Status {
         hosts
     }
 
-    /// The status for people: each guest has its state from `workloads`, or `stopped`.
+    /// A copy for display, in which each guest has the state that `workloads` reports for it. A guest that an operator
+    /// has stopped shows `stopped` instead of `off` or `unknown`.
     pub fn for_display(&self) -> Self {
         let mut status = self.clone();
         for resource in &mut status.resources {
@@ -227,6 +236,7 @@ pub struct ClusterStatus {
     pub nbd_certificate: Option<CertificateStatus>,
 }
 
+/// The serde default of flags that are true if a daemon does not send them.
 fn yes() -> bool {
     true
 }
@@ -450,6 +460,8 @@ pub struct GuestStatus {
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub wanted_back: bool,
     /// An operator has moved it from this node to a guest that it is to be apart from.
+    // The rule `apart-from` keeps two guests on different hosts, and `after` orders their starts. An operator's move
+    // overrules `apart-from`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub moved_by_hand: bool,
     /// What `after` and `apart-from` mean for it now, in sentences.
@@ -515,6 +527,7 @@ pub struct VolumeStatistics {
     /// Failed reads, included in `io_errors`.
     #[serde(default)]
     pub read_errors: u64,
+    // Blocks that could not be read from this node's disk, and were written again with the peer's data.
     #[serde(default)]
     pub mended_blocks: u64,
     #[serde(default)]
@@ -810,8 +823,8 @@ impl ResyncStatus {
 }
 
 impl VolumeStatus {
-    /// State of the replica for people. One whose attach has failed and is retried has no disk meanwhile, and its
-    /// peer calls it Diskless, too.
+    /// The state of the replica for display. A replica whose attach has failed and is being retried shows as Diskless,
+    /// since it has no disk meanwhile, and its peer reports it so, too.
     pub fn shown_disk(&self) -> Option<DiskState> {
         match self.disk {
             Some(DiskState::Attaching) if self.disk_error.is_some() => Some(DiskState::Diskless),

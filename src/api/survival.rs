@@ -1,6 +1,10 @@
 //! The answer to "would this guest survive its host?", and the guests that twinblk does not protect at all.
 //!
 //! A guest or service *survives* if the other host would start it without a command after its own host has died.
+//!
+//! A *resource* is a set of replicated volumes, and its configuration names the guest or service that fails over with
+//! it. Standby, maintenance and frozen automation are modes in which an operator has switched automatic takeovers off
+//! on a host. The *hook* `pre-promote` is a program of the administrator that may veto a takeover.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -4,6 +4,9 @@
 //! It runs in a `twinadm` process, which reports its steps to the daemon. Both hosts keep its [`TaskRecord`], so that
 //! conflicting tasks wait for each other, and an interrupted one can be resumed or undone. Fields and variants of later
 //! versions are kept and passed on unchanged.
+//!
+//! A volume is *incomplete* while a restore or rollback has only partly overwritten it, and is locked against guests
+//! meanwhile. An [`Undo`] is a change to a guest, such as a freeze, that the daemon reverts if the task dies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,12 +19,12 @@ use crate::timeout::AT_ONCE;
 use crate::timeout::Timeout::{Cluster, Disk, Peer, Query, Storage};
 use crate::{Access, BackgroundRequest};
 
-/// The directory, in the run directory, of a daemon that records operations. An operation of `twinadm` runs while the
-/// file with its id there is locked, so it outlasts a restart of the daemon. The file's text is what the operation
-/// waits for, and its time is the last sign of life.
+/// The subdirectory of the daemon's run directory that has a lock file for each operation, named by its id. An
+/// operation counts as running while its `twinadm` process locks that file, so it outlasts a restart of the daemon. The
+/// file's text says what the operation waits for, and its modification time is the last sign of life.
 pub const OPERATION_LOCKS: &str = "operations";
 
-/// The scratch resource of `twinadm qualify`.
+/// The name of the temporary resource on which `twinadm qualify` tests the hosts.
 pub const QUALIFY_RESOURCE: &str = "twinblk-qualify";
 
 /// What an operation does.
@@ -187,14 +190,15 @@ pub enum UndoAction {
     Thaw,
     /// Let its paused QEMU continue.
     Resume,
-    /// Run [`Job::Recover`](super::Job::Recover).
+    /// Have a `twinadm` worker clean up what the operation has left behind ([`Job::Recover`](super::Job::Recover)).
     Recover,
     /// An action of a later version.
     #[serde(untagged)]
     Other(String),
 }
 
-/// A request about operations. [`TaskList`] answers each.
+/// A request about operations, from `twinadm` or the peer to a daemon. The answer is a [`TaskList`], unless a variant
+/// says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TaskRequest {
@@ -214,13 +218,16 @@ pub enum TaskRequest {
     },
     /// Give up an interrupted operation.
     Abandon { id: String, dry_run: bool },
-    /// Run a command for the client, or ask about one. Some of these have another answer.
+    /// Start a `twinadm` command in the background for the client, or ask about one. Requests for output are answered
+    /// by [`CommandOutput`](super::CommandOutput).
     Background(super::BackgroundRequest),
     /// Pass `payload` to this host's part of `twinadm qualify`. [`CommandOutput`](super::CommandOutput) answers it.
     Probe { payload: String },
 }
 
 impl TaskRequest {
+    /// Who may send the request: any user (`Read`), root on any node (`Operate`), root on either host (`Configure`,
+    /// `Discard`), or only root on this node (`Local`).
     pub(crate) fn access(&self) -> Access {
         match self {
             Self::List | Self::Refresh | Self::Background(BackgroundRequest::List { .. }) => {
@@ -282,14 +289,17 @@ pub enum TaskChange {
 pub struct TaskList {
     /// That node.
     pub node: String,
-    /// Identifies its process, and orders the lists of that process.
+    /// An id of the daemon process that made the list, and a counter that grows within that process. The peer ignores a
+    /// list that is older than one that it has merged.
     pub version: (u64, u64),
     /// The records of both data nodes.
     pub operations: Vec<TaskRecord>,
-    /// Applied files that a node still has to get. These follow from the versions of the files, and are never merged.
+    /// Stand-in records for configuration files that `twinadm apply` has yet to deliver to another node. They are
+    /// derived from the versions of the files, so the peer never merges them into its own records.
     #[serde(default)]
     pub deliveries: Vec<TaskRecord>,
-    /// Operations of that node that are about to be admitted, and its moves.
+    /// Operations of that node that are being checked for conflicts and have no record yet, and its running moves,
+    /// which never get a record.
     pub starting: Vec<TaskRecord>,
     /// The resources that it is giving up as Primary, for any reason. After [`TaskRequest::Refresh`], also those of
     /// its peer.
@@ -334,7 +344,7 @@ impl TaskKind {
         }
     }
 
-    /// Whether it is resumed on the present Primary, wherever it began.
+    /// Whether an interrupted operation of this kind is resumed on the present Primary, wherever it began.
     pub fn follows_primary(&self) -> bool {
         self.replaces_content() || *self == Self::VolumeAdd
     }

@@ -13,6 +13,19 @@
 //! The macro `verbs!` makes the enum [`Verb`] and one method for each column from the rows, so a new request cannot
 //! lack an access class or a time. A time is a sum of named timeout classes, such as `Peer` for a round trip and `Disk`
 //! for a few durable writes. A *view* is the cluster's agreed record of a resource's Primary and in-sync replicas.
+//!
+//! The access classes are:
+//!
+//! - `Read`: any user of any node.
+//! - `Operate`: root on any node, including the arbitrator, which is the third voter and holds no data.
+//! - `Configure` and `Discard`: root on either host. The first changes the configuration or reads data, and the second
+//!   may give up acknowledged writes.
+//! - `Local`: root on the receiving node.
+//! - `Daemon`: the daemon of the other host.
+//!
+//! Most requests come from `twinadm`, and the rest from another daemon or libvirt's hook. "This node" is the receiver,
+//! and "the files" are its configuration files. A *hook* is a program that the daemon or libvirt runs at certain
+//! events.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -92,16 +105,17 @@ fn name_in<'a>(field: impl Into<Option<&'a String>>) -> Option<&'a str> {
 }
 
 verbs! {
-    /// The snapshot of one resource or of all; answered by [`Reply::Status`].
+    /// The status of one resource or of all; answered by [`Reply::Status`].
     Status {
         resource: Option<String>,
-        /// Only the entry of `resource` is needed, which takes no look at the others. Daemons before 0.6.0 ignore it.
+        /// The client needs only the entry of `resource`, so the daemon need not examine the other resources. Daemons
+        /// before 0.6.0 ignore this.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         brief: bool,
     } => access Read, time AT_ONCE, about resource;
 
     // The time of `Up` covers waits for other commands, for the disk, and for the voters.
-    /// Attach, connect and export the resource. Also ends a hold by an operator.
+    /// Attach, connect and export the resource. After `secondary`, this also allows automatic promotion again.
     Up { resource: String } => access Operate, time Change + Change + Peer, about resource, history "up", dry_run true;
 
     /// Undo `up`; a Primary is demoted first. `force` disconnects NBD clients.
@@ -173,9 +187,9 @@ verbs! {
     /// with E0495 if that refuses.
     PrePromote { resource: String } => access Configure, time PRE_PROMOTE_HOOK, about resource;
 
-    /// Sent by the Primary before it migrates the guest: let the guest's QEMU in, and keep it paused. One
-    /// [`Reply::Progress`] says that this holds. When the connection ends, a guest that was not released is killed.
-    /// `ticket` tells this migration from others.
+    /// Sent by the Primary to the target before a live migration: admit the incoming QEMU to the volumes, and keep its
+    /// guest paused. One [`Reply::Progress`] says that the target is ready. When the connection ends, the guest is
+    /// killed unless [`Self::ReleaseGuest`] has arrived. `ticket` identifies this migration.
     AwaitGuest { resource: String, ticket: u64 } => access Daemon, time Thread, about resource;
 
     /// Sent by the old Primary once all of the guest was migrated, its own QEMU has ended, and `view` names the other
@@ -258,8 +272,8 @@ verbs! {
         size: Option<u64>,
     } => access Operate, time REQUEST_MAX, about resource, history "resize", dry_run true;
 
-    /// Let a volume join the resource that the files of both nodes name behind the others, together with all
-    /// waiting volumes before it. With `force` also if their disks are not empty. Answered by the Primary.
+    /// Add a volume that the files of both nodes name after the existing ones, together with any configured volumes
+    /// before it that have not been added yet. With `force` their disks need not be empty. Answered by the Primary.
     VolumeAdd {
         resource: String,
         volume: u16,
@@ -373,7 +387,7 @@ allows_overwrite: bool,
         keep: Option<String>,
     } => access if *repair { Discard } else { Operate }, time Change, about resource, history "verify", dry_run true;
 
-    /// Send the snapshot as events, then each change until the client closes; with `now` the snapshot alone.
+    /// Send the present state as events, then each change until the client closes; with `now` only the present state.
     /// Answered by [`Reply::Event`] lines.
     Events2 {
         resource: Option<String>,
@@ -437,7 +451,8 @@ allows_overwrite: bool,
     /// Which program answers; answered by [`Reply::Version`].
     Version => access Read, time AT_ONCE;
 
-    /// Records an event of the backups of a resource. The peer sends the stamp that orders it among the others.
+    /// Records an event of the backups of a resource. `stamp` is set when the peer passes an event on, and orders that
+    /// event among the others.
     BackupEvent {
         resource: String,
         event: BackupEvent,
@@ -483,7 +498,8 @@ allows_overwrite: bool,
     /// Measure a node's paths or its voter store.
     Measure(subject: Measurement) => access Operate, time Peer + Peer + Disk;
 
-    /// Between daemons: announces the intent of the asking host, and asks what this node reports.
+    /// Between daemons, to coordinate notifications: the sender says whether it keeps running or is being stopped, and
+    /// asks which problems this node reports.
     NotifySync { intent: NodeIntent } => access Operate, time AT_ONCE;
 
     /// Between daemons: try once to deliver `message`, the JSON of a notification that the asking host could not
@@ -532,7 +548,8 @@ allows_overwrite: bool,
     /// Like [`Verb::NodeDrain`], but refused unless every guest that runs on the node migrates live.
     DrainLive => access Operate, time Change, history "node drain --live-only", dry_run true;
 
-    /// Like [`Verb::DrillIsolate`] of the node that gets it, but cuts off only the scratch resource of `qualify`.
+    /// Like [`Verb::DrillIsolate`] for the receiving node, but cuts off only the temporary resource on which `twinadm
+    /// qualify` tests failover.
     DrillScratch { time_ms: u64 } => access Operate, time Peer + Peer + Disk;
 
     // The access class of `command` is checked once that is parsed.

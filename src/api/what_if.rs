@@ -36,7 +36,8 @@ pub struct FateReport {
     pub primary_now: Option<String>,
     /// The node that would serve it then.
     pub primary_then: Option<String>,
-    /// How long its guests would wait, approximately; `None` if for ever or not at all.
+    /// Approximately how long the guests' I/O would wait. `None` if it would not wait at all, or would wait
+    /// indefinitely; `fate` tells which.
     pub after_seconds: Option<f64>,
     /// Why no node would serve it, or why its guests would wait; empty if neither.
     pub why: Vec<String>,
@@ -50,13 +51,13 @@ pub struct FateReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FateKind {
-    /// Nothing happens to it.
+    /// The resource is served without interruption.
     Unaffected,
-    /// Its Primary goes on after a pause.
+    /// The Primary survives, and continues to serve after a short pause.
     GoesOn,
-    /// It moves to the surviving node.
+    /// The Primary dies, and the surviving node takes over.
     Moves,
-    /// Its guests would wait.
+    /// The Primary survives, but has to suspend its guests' I/O.
     Held,
     /// Nobody would serve it.
     NobodyServes,

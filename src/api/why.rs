@@ -6,6 +6,9 @@
 //! each resource's *view*: which node is Primary, and which replicas are in sync. A *ballot* numbers one attempt to
 //! change it, as in Paxos. A Primary serves under a *lease*, which its peer renews by answering *beacons*, the UDP
 //! heartbeats. The *grant* is that lease as the peer measures it: until it ends, the peer does not take over.
+//!
+//! An *order* is an operator's command, such as `primary`, and a *proposal* is a node's attempt to have the voters
+//! accept a new view. Each voter records its votes in its *voter store*.
 
 use serde::{Deserialize, Serialize};
 
@@ -78,7 +81,7 @@ pub struct WhyReport {
     pub force_loses: String,
     /// The known part of `force_loses` in bytes; more may be lost.
     pub force_loses_bytes: Option<u64>,
-    /// How the resource stands to its preferred node; `None` without one.
+    /// Whether the resource is on its preferred node, or why not; `None` without a preferred node.
     pub placement: Option<PlacementStatus>,
     /// The guest of the resource, if one is bound.
     pub guest: Option<GuestStatus>,
@@ -114,7 +117,7 @@ pub struct ViewReport {
     pub held: bool,
     /// Acknowledged writes may be missing.
     pub lossy: bool,
-    /// Why it was made: `Founded`, `TookOver`, ….
+    /// The kind of change that made this view, such as `Founded` for the first one, or `TookOver`.
     pub cause: String,
 }
 
@@ -155,7 +158,8 @@ pub struct GrantReport {
     pub remaining_seconds: Option<f64>,
     /// Whether the grant is only assumed, because the daemon has just started and may have given one before.
     pub boot_wait: bool,
-    /// Views up to this one are refused.
+    /// The highest view number that this node refuses for good. A node seals the old Primary's view before it takes
+    /// over, so that it never grants a lease for that view again.
     pub seal: u64,
 }
 
@@ -235,6 +239,6 @@ pub struct BallotReport {
     pub committed_view: Option<u64>,
     /// Names of the voters that this view counts.
     pub recorded: Vec<String>,
-    /// Views up to this one are refused here.
+    /// The highest view number for which this voter grants no lease any more, since it has begun a takeover.
     pub seal: u64,
 }

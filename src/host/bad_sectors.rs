@@ -1,8 +1,8 @@
 //! Reads files and devices on disks that may not return every sector.
 //!
-//! If power fails in the middle of a write, some disks answer that sector with an error until it is written again.
-//! Metadata and the voter store are made for a sector that is lost: such a page counts as damaged, and the others are
-//! used.
+//! If power fails in the middle of a write, some disks answer that sector with an error until it is written again. The
+//! formats of a replica's metadata and of the voter store (a node's file of quorum votes) tolerate a lost sector. So a
+//! page that cannot be read is replaced by a filler that their parsers reject as damaged, and the other pages are used.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -32,6 +32,7 @@ pub(crate) fn read_by(
         Err(error) if is_bad_sector(&error) => {}
         done => return done,
     }
+    // One bad sector fails the whole read, so read again page by page.
     for (part, at) in buffer
         .chunks_mut(PAGE_LEN)
         .zip((offset..).step_by(PAGE_LEN))

@@ -17,11 +17,13 @@ use super::scopes::bind_freely;
 /// How one address is bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
-    /// Normally: the machine has the address. If it does not, binding fails, and the user learns of the mistake.
+    /// A plain bind. It fails if the machine lacks the address, so that the user learns of a mistake in the
+    /// configuration.
     Here,
-    /// Without having it (`IP_FREEBIND`): the machine has another of this node's addresses.
+    /// A bind with `IP_FREEBIND`, for an address that the machine does not have yet. This is chosen only if the machine
+    /// has another of this node's addresses, which shows that it is the right machine.
     Later,
-    /// The wildcard of IPv6 for IPv6 alone, since that of IPv4 is bound, too.
+    /// A bind of the IPv6 wildcard with `IPV6_V6ONLY`, because the IPv4 wildcard is bound to the same port, too.
     BesideIpv4,
 }
 
@@ -49,13 +51,14 @@ pub fn is_elsewhere(address: SocketAddr) -> bool {
     probe(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-/// Binds any port of the address, with its scope.
+/// Tests whether the machine has the address, by binding a UDP socket to any free port of it.
 fn probe(mut address: SocketAddr) -> io::Result<UdpSocket> {
     address.set_port(0);
     UdpSocket::bind(address)
 }
 
-/// Whether only one socket of a protocol can have these addresses at a time.
+/// Whether binding both addresses would conflict: they have the same port, and their IP addresses are equal or one is a
+/// wildcard that covers the other.
 pub fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     let covers = |wide: SocketAddr, narrow: SocketAddr| {
         wide.ip().is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4())
@@ -75,7 +78,8 @@ pub fn listen_at(socket: &TcpListener, address: SocketAddr) -> io::Result<()> {
     if getsockopt(socket, sockopt::AcceptConn)? {
         return Ok(());
     }
-    // It stays bound if another socket began to listen between the two calls.
+    // An earlier attempt may have bound the socket and then failed in `listen`, because another socket began to listen
+    // between the two calls. The socket then has its port already.
     if socket.local_addr()?.port() == 0 {
         bind(socket.as_raw_fd(), &SockaddrStorage::from(address))?;
     }

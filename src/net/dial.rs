@@ -35,8 +35,8 @@ pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Range from which privileged ports are taken. Lower ones belong to services (bindresvport(3)).
 pub const PRIVILEGED_PORTS: Range<u16> = 600..PRIVILEGED_PORTS_END;
 
-/// Well-known services among them, which may be started at any time: ipp, ldaps, domain-s, rsync, ftps
-/// and telnets, imaps, pop3s.
+/// Ports in that range that are skipped, since their well-known services may be started at any time: ipp, ldaps,
+/// domain-s, rsync, ftps and telnets, imaps, pop3s.
 const SERVICE_PORTS: [u16; 9] = [631, 636, 853, 873, 989, 990, 992, 993, 995];
 
 /// An idle connection is probed after `PROBE_AFTER_SECS`, then every `PROBE_EVERY_SECS`. After `PROBES` probes
@@ -64,6 +64,7 @@ pub struct OutgoingCall<'a> {
     pub refusal: fn(PreambleStatus) -> &'static str,
     /// Keys for TLS; `None`: clear text.
     pub security: Option<&'a Security>,
+    /// The hash of the cluster's name, as preambles carry it.
     pub cluster: u64,
     /// This node, and the one that is called.
     pub nodes: [NodeId; 2],
@@ -83,7 +84,7 @@ pub(super) fn negotiate_call(
     call: &OutgoingCall<'_>,
     preamble: &[u8; PREAMBLE_LEN],
 ) -> io::Result<(Wire, u16)> {
-    // A certificate proves more than a port.
+    // With TLS the certificate identifies this node, so no privileged port is needed.
     let privileged = call.privileged && call.security.is_none();
     let stream = dial(call.from, call.to, privileged, call.deadline)?;
     tune(&stream)?;

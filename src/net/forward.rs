@@ -36,7 +36,8 @@ pub const FORMS: VersionRange = VersionRange {
     max: FORM_WITH_KIND,
 };
 
-/// The program behind a forwarded client, which only the Secondary can see.
+/// The kind of program behind a forwarded client: a guest's QEMU, or any other tool. Only the Secondary can inspect
+/// that process, so it tells the Primary, which admits guests and tools by different rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientKind {
     Unknown = 0,
@@ -45,7 +46,8 @@ pub enum ClientKind {
 }
 
 impl ClientKind {
-    /// Asks the Secondary that has sent `preamble`, unless it is too old to say. Waits up to [`CALL_TIMEOUT`].
+    /// Runs on the Primary. Accepts `preamble`, and reads the one byte in which the Secondary then names the kind.
+    /// Returns `Unknown` without any exchange if the Secondary is too old to send it. Waits up to [`CALL_TIMEOUT`].
     pub fn ask(wire: &mut Wire, preamble: &ForwardPreamble) -> io::Result<Self> {
         let Some(version @ FORM_WITH_KIND) = preamble.versions.newest_common(FORMS) else {
             return Ok(Self::Unknown);
@@ -101,6 +103,8 @@ impl Caller {
             nodes: [preamble.from, preamble.to],
         };
         let opened = negotiate_call(&call, &preamble.encode()).and_then(|(mut wire, form)| {
+            // The Primary has accepted the preamble only to ask for the kind. Its reply to that byte is the real
+            // answer.
             if form == FORM_WITH_KIND {
                 introduce(&mut wire, &[kind as u8], &call)?;
             }

@@ -22,7 +22,7 @@ use twinblk_api::Passage;
 use super::dial::{dial, words};
 use super::wire::Wire;
 
-/// A probe of a host is a preamble for this resource, which no node has, so that every version answers with a refusal.
+/// The resource that a probe of a host names. No node has it, so every version answers with a refusal.
 pub const PROBED_RESOURCE: ResourceId = ResourceId(0);
 
 /// Bytes of a large probe: its first segment is as large as the path's MTU allows, jumbo frames included.
@@ -31,7 +31,8 @@ pub const PROBE_LEN: usize = 10 << 10;
 /// Enough for three retransmissions. With `tcp_mtu_probing`, TCP hides a black hole after the fourth.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One success among this many tries opens a path, so that a lost packet or a busy daemon is no black hole.
+/// A path counts as open if one of this many tries succeeds, so that a lost packet or a busy daemon is not taken for a
+/// black hole.
 const TRIES: usize = 3;
 
 /// An answered probe.
@@ -95,7 +96,8 @@ fn send(bytes: &[u8], from: Option<SocketAddr>, to: SocketAddr) -> io::Result<An
     Ok(answered)
 }
 
-/// Alternates small and large probes, which `send` makes of the given length.
+/// Alternates small and large probes, and classifies the path. `send` makes one probe of the given length. `lost`
+/// counts the tries in which the small probe was answered and the large one was not.
 fn passage(mut send: impl FnMut(usize) -> io::Result<AnsweredProbe>) -> Passage {
     let (mut lost, mut mtu, mut why) = (0, None, String::new());
     for _ in 0..TRIES {

@@ -130,7 +130,8 @@ impl Prober {
             .then_some(probe)
     }
 
-    /// Counts an echo, or echoes a probe. Like a vote, an echo goes only to configured addresses.
+    /// Records a received echo, or answers a received probe with an echo. The echo goes only to the sender's configured
+    /// addresses, never to the datagram's source address.
     pub fn handle(
         &mut self,
         carrier: &mut Carrier,
@@ -153,7 +154,8 @@ impl Prober {
             }
             return;
         }
-        // The arbitrator sends no beacons, so only the hosts can tell it that its answers are lost.
+        // Only the arbitrator has no meter. It sends no beacons, so it learns that its answers are lost only from the
+        // flag `is_unanswered` in the hosts' probes.
         if meter.is_none() && spare.poll(now, probe.is_unanswered) {
             carrier.open_spares(other);
         }

@@ -59,6 +59,8 @@ pub(super) fn configured(address: SocketAddr) -> SocketAddr {
     translate(address, |known| (known.index, known.scope))
 }
 
+/// Replaces the scope of an IPv6 address. `pair` gives, for each known interface, the value to look for and its
+/// replacement.
 fn translate(mut address: SocketAddr, pair: fn(&Interface) -> (u32, u32)) -> SocketAddr {
     if let SocketAddr::V6(scoped) = &mut address
         && let Some((_, to)) = (INTERFACES.lock().iter())
@@ -74,7 +76,8 @@ fn translate(mut address: SocketAddr, pair: fn(&Interface) -> (u32, u32)) -> Soc
 pub(super) fn bind_freely(socket: &impl AsFd, address: SocketAddr) -> io::Result<()> {
     let fd = socket.as_fd().as_raw_fd();
     match current(address) {
-        // `bind` insists on an interface that exists, but the socket option does not.
+        // `bind` needs an interface that exists, but `SO_BINDTOIFINDEX` takes any index. So bind on loopback, and then
+        // attach the socket to the placeholder index, until `follow` finds the real interface.
         SocketAddr::V6(mut scoped) if scoped.scope_id() >= FIRST_MISSING => {
             let index = scoped.scope_id();
             scoped.set_scope_id(LOOPBACK);
@@ -127,7 +130,8 @@ pub(super) fn follow() {
     }
 }
 
-/// Each line has an address, the index of its interface in hexadecimal, three more numbers, and the name.
+/// Finds the index of the interface `name` in the text of `/proc/net/if_inet6`. Each line has an address, the index of
+/// its interface in hexadecimal, three more numbers, and the name.
 fn index_in(table: &str, name: &str) -> Option<u32> {
     table.lines().find_map(|line| {
         let words = Vec::from_iter(line.split_whitespace());

@@ -126,8 +126,8 @@ impl Security {
         Some(self.others.iter().copied().filter(lacks).collect())
     }
 
-    /// Whether a replacement of the keys has begun or ended in the files since they were read. Other changes wait for
-    /// SIGHUP.
+    /// Whether the key files show that a key rotation has begun or ended since they were read. Any other change of the
+    /// files takes effect only at SIGHUP.
     pub fn is_outdated(&self) -> bool {
         let known = self.in_force.lock().stamp;
         let now = KeysStamp::of(&self.state_dir);
@@ -226,12 +226,12 @@ fn refusal(cluster: &str, error: &KeysError) -> ErrorReport {
     }
 }
 
-/// Limits how often something is logged that any host can cause.
+/// Limits the rate of a log message that any host on the network can provoke.
 #[derive(Debug, Default)]
 pub struct LogRateLimiter(AtomicU64);
 
 impl LogRateLimiter {
-    /// A limit by which nothing was logged yet.
+    /// A limiter that allows the first message at once.
     pub const fn new() -> Self {
         Self(AtomicU64::new(0))
     }

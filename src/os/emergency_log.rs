@@ -1,7 +1,8 @@
 //! Last messages of a process that must end. They go straight to stderr, past everything that may be stuck.
 //!
-//! The log thread may be blocked on a pipe that nobody reads, and hold std's lock of stderr. A daemon whose event
-//! loop has died must not wait for that: its beacons would go on, and the peer would not take over.
+//! The log thread may be blocked on a pipe that nobody reads, and hold std's lock of stderr. A daemon whose event loop
+//! has died must not wait for that: its heartbeats would go on, and the peer would not take over. The panic hook that
+//! writes in this way is here, too.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io;

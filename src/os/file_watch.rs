@@ -18,7 +18,8 @@ use rustix::io::Errno;
 use super::polling::poll_until;
 use super::threads::{WAITER_STACK_LEN, spawn_named};
 
-/// It has no descriptor and no thread until it has a file to watch.
+/// Watches a set of files, and sets a flag when any of them may have changed. The inotify descriptor and the thread
+/// that reads it are created only when there is a first file to watch.
 #[derive(Default)]
 pub struct FileWatch {
     inotify: Option<Arc<OwnedFd>>,
@@ -36,8 +37,9 @@ impl FileWatch {
         self.has_changed.swap(false, Ordering::AcqRel)
     }
 
-    /// Watches these files and no others. Call it again after a change: a replaced file is another one. The `wake` of
-    /// the first call runs whenever [`Self::has_changed`] becomes true.
+    /// Watches these files and no others. Call it again after each change, since a file that was replaced has a new
+    /// inode, which needs a new watch. `wake` runs whenever [`Self::has_changed`] becomes true. Only the `wake` of the
+    /// first call that names a file is kept.
     pub fn watch(
         &mut self,
         files: &BTreeSet<PathBuf>,
@@ -52,7 +54,8 @@ impl FileWatch {
         for file in files {
             let written = WatchFlags::MODIFY | WatchFlags::DONT_FOLLOW;
             descriptors.extend(inotify::add_watch(inotify, file, written).ok());
-            // libvirt creates a TPM's directories at the guest's first start.
+            // The file's directory may not exist yet, since libvirt creates a TPM's directories at the guest's first
+            // start. So watch the nearest of three ancestors that exists.
             let named = WatchFlags::CREATE | WatchFlags::MOVED_TO;
             let mut directories = file.ancestors().skip(1).take(3);
             descriptors
@@ -67,11 +70,14 @@ impl FileWatch {
     }
 }
 
+/// Creates the inotify descriptor, and a thread that sets `has_changed` at any event. The thread ends at the first
+/// event after the [`FileWatch`] was dropped.
 fn start(
     has_changed: &Arc<AtomicBool>,
     wake: impl Fn() + Send + 'static,
 ) -> io::Result<Arc<OwnedFd>> {
-    // Duplicated by libc, since the sweep's simulated processes close only the descriptors that it has seen.
+    // rustix bypasses libc, so the descriptor is duplicated through libc. The tests in `tests/sweep/` simulate
+    // processes by intercepting libc, and close only the descriptors that they have seen there.
     let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?.try_clone()?;
     let inotify = Arc::new(inotify);
     let (events, has_changed) = (Arc::clone(&inotify), Arc::downgrade(has_changed));

@@ -15,7 +15,7 @@ use super::threads::spawn_named;
 
 const READER_STACK_LEN: usize = 64 * 1024;
 
-/// Why a helper is not ready. Each text follows the helper's name.
+/// Why a helper is not ready. Each message is worded to follow the helper's name in a sentence.
 #[derive(Debug, thiserror::Error)]
 pub enum NotReady {
     #[error("was not ready within {0:?}; the host may be overloaded")]
@@ -28,11 +28,12 @@ pub enum NotReady {
     NoThread(io::Error),
 }
 
-/// Waits for the first line that `child` prints: `ready`, or the reason why it is not.
+/// Waits for the first line that `child` prints. That is the text `ready` if the child is ready, and otherwise the
+/// reason why it is not.
 pub fn await_greeting(child: &mut Child, ready: &str, timeout: Duration) -> Result<(), NotReady> {
     let stdout = child.stdout.take().ok_or(NotReady::Ended)?;
     let (sender, line) = mpsc::channel();
-    // The thread ends with the child at the latest.
+    // A read from a pipe has no timeout, so a thread does it. The thread ends with the child at the latest.
     let read = move || {
         let mut text = String::new();
         BufReader::new(stdout).read_line(&mut text).ok();

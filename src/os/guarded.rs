@@ -2,7 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A value that stays consistent if a thread panics.
+/// A mutex that can still be locked after a thread has panicked while holding it. Use it only for values that such a
+/// panic cannot leave inconsistent.
 #[derive(Debug, Default)]
 pub struct Guarded<T>(Mutex<T>);
 

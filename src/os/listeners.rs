@@ -12,6 +12,9 @@
 //! [`InheritedSockets`] holds the sockets that this process has received, until the resources claim them.
 //! [`KeptListeners`] holds duplicates of those in use, for the next run. A socket is *own* if a twinblk daemon created
 //! it, and *given* if a socket unit did.
+//!
+//! [`reexec_with_sockets`] executes the next run with these descriptors. It can also pass on descriptors that keep
+//! disks locked meanwhile ([`DISK_LOCK`]).
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -172,6 +175,7 @@ impl InheritedSockets {
                 "a socket is not used, because its path does not lead to it"
             );
         } else if let Some(manager) = std::env::var_os(sd_notify::VARIABLE) {
+            // The socket is our own, and stale. Have the service manager drop it, or it would return at each start.
             sd_notify::forget(&manager, name).ok();
         }
     }
@@ -182,7 +186,7 @@ impl InheritedSockets {
     }
 
     /// Closes TCP sockets that listen at any address but `wanted`. Call it before anything is bound: a socket of
-    /// the previous run would block its own successor.
+    /// the previous run could occupy the port that the new address needs.
     pub fn close_tcp_sockets_except(&mut self, wanted: Option<SocketAddr>) {
         let manager = std::env::var_os(sd_notify::VARIABLE);
         self.sockets.retain(|address, socket| {

@@ -34,7 +34,7 @@ pub fn stable_path(resource: &str, volume: VolumeId) -> PathBuf {
     format!("/dev/twinblk/{resource}/{}", volume.0).into()
 }
 
-/// The devices of the daemon with this run directory. One that has failed is there until its last user closes it.
+/// The devices of the daemon with this run directory. A device that has failed is listed until its last user closes it.
 pub fn all(run_dir: &Path) -> Vec<Device> {
     let entries = fs::read_dir(SYS_BLOCK).into_iter().flatten().flatten();
     let devices = entries.filter_map(|entry| {
@@ -62,7 +62,7 @@ pub fn abort(run_dir: &Path, resource: &str, volume: VolumeId) -> io::Result<()>
     own.try_for_each(Device::abort)
 }
 
-/// Removes the stable path of a volume, if it leads to a device that no volume has.
+/// Removes the stable path of a volume, unless it leads to a device whose identifier names that volume.
 pub fn remove_dangling_link(resource: &str, volume: VolumeId) {
     let path = stable_path(resource, volume);
     let target = fs::read_link(&path).unwrap_or_default();

@@ -46,14 +46,16 @@ impl MainThread {
             || ProcessStat::of(self.pid).is_ok_and(|stat| stat.is_ending)
     }
 
-    /// How often it has slept, plus the clock ticks in which it has computed.
+    /// A counter that grows whenever the main thread does anything: its voluntary context switches plus its CPU time in
+    /// clock ticks. Only a change of the sum has a meaning.
     pub fn activity(&self) -> u64 {
         let stat = self.thread_file("stat");
         let ticks = ProcessStat::parse(&stat).map_or(0, |stat| stat.user_ticks + stat.system_ticks);
         number(&self.status, "voluntary_ctxt_switches") + ticks
     }
 
-    /// For each process that it has started: its clock ticks, plus the quarters of a MiB that it has read or written.
+    /// A progress counter for each child process, by process id: its CPU time in clock ticks, plus one for each 256 KiB
+    /// that it has read or written.
     pub fn work_of_children(&self) -> BTreeMap<i32, u64> {
         let work = |pid: i32| {
             let stat = ProcessStat::of(pid).ok()?;
@@ -91,7 +93,7 @@ pub fn lock_holders(path: &Path) -> Vec<i32> {
         open.target.file_name() == path.file_name()
             && field(&open.info(), "lock").is_some_and(is_exclusive)
     };
-    // A child of this process has all its descriptors until it executes its own program.
+    // Skip a child that this process has just forked: until its exec it has copies of all our descriptors.
     let program = |pid: &str| fs::read_link(format!("/proc/{pid}/exe")).ok();
     let own_program = program("self");
     let is_before_exec = |pid: i32| {

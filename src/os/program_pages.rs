@@ -20,9 +20,11 @@ pub fn load_in_background() {
     spawn_named("load", STACK_LEN, work).map_or_else(warn, drop);
 }
 
-/// Reads the program into the page cache: while [`load`] waits for a disk, no other thread can map memory.
+/// Reads the program's file into the page cache first. [`load`] holds the kernel's lock on the address space while it
+/// waits for a disk, so that no other thread could map memory meanwhile.
 fn cache() -> io::Result<()> {
-    // What is mapped comes first in the file. Information for debuggers follows, and is much longer.
+    // Read only as much as is mapped. That part comes first in the file, and the debug information behind it is much
+    // longer.
     let len = mapped()?.iter().map(|range| range.end - range.start).sum();
     io::copy(
         &mut File::open("/proc/self/exe")?.take(len),
@@ -31,7 +33,7 @@ fn cache() -> io::Result<()> {
     .map(drop)
 }
 
-/// Reads all that is mapped of files. Call it once memory is locked, so that these pages stay.
+/// Faults in every page of the program and its libraries. Call it after memory is locked, so that these pages stay.
 ///
 /// # Errors
 /// If `/proc` is missing, or a file cannot be read.

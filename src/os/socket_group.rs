@@ -1,17 +1,19 @@
 //! Chooses the groups that may open the daemon's sockets.
 //!
-//! NBD sockets are for QEMU, which libvirt runs as a user of its own. Anybody who may write to such a socket may
-//! write to a volume that no guest has. So its group is the one that an operator chose by the set-group-ID bit of the
-//! directory, or else that of QEMU's user and of nobody else. The control socket is for the users who may read the
-//! status.
+//! NBD sockets are for QEMU, which libvirt runs as a user of its own. Anybody who may write to such a socket may write
+//! to a volume that no guest is using. So the socket gets the group that contains only QEMU's user, unless an operator
+//! has chosen another by the set-group-ID bit of the socket's directory.
+//!
+//! Other sockets for QEMU, for vhost-user and live migration, follow the resource's NBD socket, their *model*. The
+//! control socket is for the users who may read the status.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::sync::OnceLock;
 
-/// Groups that libvirt creates for QEMU's user alone: on Debian and on others. On Debian QEMU is in `kvm`, too, but
-/// so are people.
+/// The group that libvirt creates for QEMU's user alone, as it is named on Debian and on other distributions. `kvm`
+/// would not do, since people are in that group, too.
 const OF_QEMU: [&str; 2] = ["libvirt-qemu", "qemu"];
 
 /// Group whose members may ask for the status, but give no orders. Our packages create it.
@@ -35,9 +37,11 @@ pub fn share_like(path: &Path, model: &Path) -> std::io::Result<()> {
 }
 
 /// Gives a socket to the group of the NBD socket `model`, but only if that group can reach and open the model.
+/// Otherwise only the owner may use it, so that it does not bypass an operator's restriction of the NBD socket.
 pub fn share_no_wider(path: &Path, model: &Path) -> std::io::Result<()> {
     let (own, model) = (path.canonicalize()?, model.canonicalize()?);
     let socket = fs::metadata(&model)?;
+    // Whether the socket's group may search the directory, by the execute bit of the group or of others.
     let admits = |directory: &Path| {
         fs::metadata(directory).is_ok_and(|found| match found.gid() == socket.gid() {
             true => found.mode() & 0o010 != 0,

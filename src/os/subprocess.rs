@@ -5,6 +5,9 @@
 //! anything. The daemon's OOM score would make the kernel spare the hook and kill guests instead, and with its nice
 //! value the hook would compete with guests' I/O. And as an I/O flusher, a guest's QEMU could not free memory by
 //! writing pages out.
+//!
+//! So this file has two sides. The `command` functions build a command line that runs the daemon's executable as this
+//! *launcher*. The `main` functions are the launcher: they do the resets, and then execute the program.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::fs;

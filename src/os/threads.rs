@@ -1,4 +1,5 @@
-//! Starts the daemon's threads.
+//! Starts the daemon's threads with names and small stacks, singly or as a group of parallel jobs, and waits for
+//! threads to end within a timeout.
 
 use std::io;
 use std::sync::mpsc::{Receiver, channel};
@@ -29,8 +30,9 @@ pub fn spawn_named<T: Send + 'static>(
         .spawn(run)
 }
 
-/// Runs the `jobs` in their order, at most `count` at a time. Nobody joins the threads, so a job may hang. The channel
-/// of a job closes without a result if no thread is left to run it.
+/// Runs the `jobs` in their order, at most `count` at a time, and returns a channel for the result of each. The threads
+/// are not joined, so a job that hangs does not block the caller. A channel closes without a result if no thread is
+/// left to run its job.
 pub fn in_pool<R: Send + 'static>(
     name: &str,
     count: usize,
@@ -55,7 +57,8 @@ pub fn in_pool<R: Send + 'static>(
     results
 }
 
-/// Runs `work` for all `items` at once, each on a thread of its own. An error is that of the thread.
+/// Runs `work` for all `items` at once, each on a thread of its own. An error means that the item's thread could not be
+/// started, or has panicked.
 pub fn in_parallel<T: Sync, R: Send>(
     name: &str,
     items: &[T],
@@ -73,7 +76,8 @@ pub fn in_parallel<T: Sync, R: Send>(
     })
 }
 
-/// Waits until all these threads are gone, also for the kernel. `false`: that took longer than `timeout`.
+/// Waits until all these threads have exited. Returns `false` if that takes longer than `timeout`. A join has no
+/// timeout, so a further thread does the joining.
 pub fn are_gone(threads: Vec<JoinHandle<()>>, timeout: Duration) -> bool {
     let (gone, all_gone) = channel();
     let join = move || {

@@ -5,6 +5,10 @@
 //!
 //! Readers such as `twinadm` run the rules again, to recover which parts of the advice are commands and where they run.
 //! The daemon may be of another version, so if the results differ, the problem that it has sent counts.
+//!
+//! A problem is a *note*, a warning or critical, and an *alarm* is any problem above a note. Problems with a common
+//! *cause*, such as one lost host, are merged for display. The methods here also count the alarms, and give the
+//! severity of the whole status.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -61,12 +65,12 @@ impl Status {
         all
     }
 
-    /// [`Self::problems`] as people get them: one for each cause.
+    /// [`Self::problems`] for display: the problems that have the same cause are merged into one.
     pub fn problems_by_cause(&self) -> Vec<Problem> {
         by_cause(self.problems(), &self.guest_names())
     }
 
-    /// The resources and their guests.
+    /// Maps the name of each resource to the libvirt domain of its guest, if it has one.
     pub fn guest_names(&self) -> GuestNames<'_> {
         let resources = self.resources.iter();
         resources
@@ -74,7 +78,8 @@ impl Status {
             .collect()
     }
 
-    /// `cluster.problems`, with those of one cause counted once. `causes` are [`Self::problems_by_cause`].
+    /// The number of alarms in `cluster.problems`, with alarms of the same cause counted once. `causes` is the result
+    /// of [`Self::problems_by_cause`].
     pub fn cause_count(&self, causes: &[Problem]) -> usize {
         let alarms = |all: &[Problem]| all.iter().filter(|problem| problem.is_alarm()).count();
         (self.cluster.problems as usize).saturating_sub(alarms(&self.problems()) - alarms(causes))
@@ -89,13 +94,16 @@ impl Status {
         }
         let serves = (self.resources.iter()).any(|resource| resource.role == Some(Role::Primary));
         for problem in &mut all {
-            // Clients by TCP can still reach their volumes on the other host.
+            // The expired certificate is that for NBD over TCP. On a node that is Primary of nothing it is only a
+            // warning, since clients can still reach their volumes on the other host.
             if problem.is(Code::CertificateExpired) && !serves {
                 problem.severity = Severity::Warning;
             }
         }
+        // Add the warnings about takeovers that may have lost acknowledged writes.
         all.extend(node::lossy::of(&self.resources));
         for resource in &self.resources {
+            // The gravest problem is in the resource's own status, so only its further problems are listed here.
             if let Some(shown) = resource.problem {
                 all.extend(
                     self.problems_of(resource)
@@ -104,6 +112,8 @@ impl Status {
             }
             all.extend(node::guest_state::of(&self.node, resource));
         }
+        // The rules of this version cannot derive a problem whose id only a later daemon knows, so take it as it was
+        // sent. The rules have already copied those of `self_check`.
         for sent in &self.cluster.node_problems {
             if matches!(sent.id, Code::Unknown(_)) && !self.cluster.self_check.contains(sent) {
                 all.push(
@@ -115,6 +125,8 @@ impl Status {
         all
     }
 
+    /// The problems that the rules find for `resource`, the gravest first. Remarks, which have no error id, are left
+    /// out.
     fn problems_of(&self, resource: &ResourceStatus) -> impl Iterator<Item = Problem> {
         let found = rules::of_resource(self, resource);
         found.into_iter().filter_map(|found| {
@@ -131,8 +143,8 @@ impl Status {
             .fold(Severity::Note, Ord::max)
     }
 
-    /// Whether `cluster stop` is in effect. Its note is then the only problem, since hosts and links are expected to
-    /// go.
+    /// Whether `twinadm cluster stop` is in effect. The note about it is then the only problem, since hosts and links
+    /// are expected to go down.
     pub fn is_cluster_stopped(&self) -> bool {
         self.cluster.reports(Code::ClusterStopped)
     }
@@ -141,6 +153,8 @@ impl Status {
 /// The gravest problem of `resource`, as its daemon has reported it.
 fn sent_problem(resource: &ResourceStatus) -> Option<Problem> {
     let id = resource.problem?;
+    // The status does not carry the severity. Suspended I/O is always critical, and any other problem of a resource is
+    // at least a warning.
     let severity = match resource.suspended {
         Some(_) => Severity::Critical,
         None => Severity::of(id).max(Severity::Warning),

@@ -68,7 +68,8 @@ const OF_RESOURCE: &[ResourceRule] = &[
     (Outage,   Some(Code::Unserved),        unserved::unserved_for_long),
 ];
 
-/// These problems are independent, so all are reported.
+/// The rules for the node and its cluster, which get the node's name. Their problems are independent, so all are
+/// reported.
 const OF_NODE: &[fn(&str, &ClusterStatus) -> Vec<Problem>] = &[
     host::voter_store,
     host::missing_files,
@@ -104,6 +105,7 @@ enum Subject {
 /// A rule that applies.
 pub(super) struct Match {
     subject: Subject,
+    /// The error id from the table; `None` for a remark.
     pub(super) cause: Option<Code>,
     pub(super) text: Text,
 }
@@ -116,16 +118,20 @@ impl Match {
         })
     }
 
-    /// Whether the `later` match is only an effect of this one, and no graver, so that it need not be reported.
+    /// Whether the `later` match is only an effect of this one, and no graver, so that it need not be reported. Apart
+    /// from the pairs that are listed, a match explains later ones with the same subject or the same error id.
     fn explains(&self, later: &Self) -> bool {
         let is_effect = match (self.cause, later.subject) {
+            // A long outage is an effect of any earlier match. Held or unserved I/O accounts for trouble with the guest
+            // and the paths, a lost link for silent paths, and a split brain for the state of the replicas.
             (_, Outage)
             | (Some(Code::Held | Code::Unserved), Guest | Paths)
             | (Some(Code::PeerAway | Code::LinkStalled), Paths)
             | (Some(Code::Diverged), Replicas)
             // A resync may be about to repair the differences.
             | (Some(Code::Resyncing | Code::StandsStill | Code::SyncPaused), Content) => true,
-            // Only two working replicas can be compared.
+            // The warning that the replicas were never compared is useless while they cannot be compared. So any
+            // earlier match hides it, except one about the guest.
             _ if later.cause == Some(Code::EqualityAssumed) => self.subject != Guest,
             _ => self.subject == later.subject || self.cause == later.cause,
         };

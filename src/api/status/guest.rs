@@ -5,17 +5,18 @@ use super::GuestStatus;
 use replicator::types::GuestPhase;
 
 impl GuestStatus {
-    /// What messages call it.
+    /// The noun by which messages refer to this guest or service.
     pub fn noun(&self) -> &'static str {
         if self.service { "service" } else { "guest" }
     }
 
-    /// Its [`state`](Self::state).
+    /// The field [`state`](Self::state), parsed into a phase.
     pub fn phase(&self) -> GuestPhase {
         GuestPhase::of_word(&self.state)
     }
 
-    /// Whether the node says that it does not know the phase. A word of a later version is not that.
+    /// Whether the reporting node itself does not know the phase. This is `false` for a word of a later version,
+    /// although [`Self::phase`] cannot interpret that word either.
     pub fn is_unknown(&self) -> bool {
         self.state == GuestPhase::Unknown.word()
     }

@@ -3,6 +3,10 @@
 //! A *voter* is a node with a vote in the quorum: either host, or the arbitrator. *Beacons* are the UDP heartbeats
 //! between nodes. While both replicas are in sync, a Primary may serve only with a *lease*, which its peer renews by
 //! answering a beacon.
+//!
+//! The *state directory* holds a node's record of its votes. A node that was restored from a backup or a VM snapshot
+//! has an older copy of it, and may have forgotten promises, so the others ignore that node. The doc comments of the
+//! types are also the descriptions in the JSON Schema.
 
 use core::ops::Range;
 use schemars::JsonSchema;
@@ -48,6 +52,8 @@ pub struct NodeStatus {
     /// Its own problems that would keep it from taking over what this node serves.
     pub takeover_blockers: Vec<Problem>,
     /// Those resources of `without_file` that it serves.
+    // `without_file` is a field of the cluster's status: the resources that were up on this node, and that no
+    // configuration file here defines any more.
     pub serves: Vec<String>,
 }
 
@@ -84,6 +90,7 @@ pub struct LeasesStatus {
     /// that.
     pub gap_p9999_seconds: Option<f64>,
     /// How often the peer answered only after more than two thirds of the time after which it is left behind.
+    // The Primary continues without a peer that stays silent for too long. This counts the near misses.
     pub narrow: u64,
     /// The fastest timing profile that tolerates answers twice as late as those measured. `None` while that is
     /// not known.

@@ -1,4 +1,7 @@
-//! The reasons in a status that have remedies of their own. The sentences beside them are only for people.
+//! Machine-readable reasons in a status for why a disk is unusable, or a guest does not run.
+//!
+//! A status also describes each fault in a sentence, but that is only for people. The code that chooses advice matches
+//! on these values, so a reason is listed only if it has a remedy of its own.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -25,10 +28,14 @@ pub enum DiskFault {
 #[serde(rename_all = "kebab-case")]
 pub enum GuestObstacle {
     /// Its newest data are only on the other host.
+    // After an external libvirt snapshot, a guest writes to an overlay file on its host, which is not replicated. The
+    // other host records that, and does not start the guest from the stale volume.
     NewerDataElsewhere,
     /// They may be, and the record of that is lost.
+    // The file with those records is unreadable, so any guest may have such an overlay on the other host.
     NewerDataPlaceLost,
     /// The hook `fence` has not succeeded.
+    // `fence` is the administrator's program that powers the other host off before its guests are started here.
     NotFenced,
     /// One of its disks is full.
     NoSpace,

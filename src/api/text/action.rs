@@ -19,8 +19,9 @@ pub(super) fn action_lines(advice: &Advice, full_stop: &str) -> Vec<String> {
     lines
 }
 
-/// Splits `advice` into words of prose, and commands with the rest of their clauses, such as "on both nodes". It gets
-/// the `full_stop`, unless that could be taken for a part of a command.
+/// Splits `advice` into the units between which a line may break. A unit is a word of prose, or a whole command with
+/// the rest of its clause, such as "on both nodes". `full_stop` is appended to the last unit, unless that contains a
+/// command, of which the stop could seem to be a part.
 fn units(advice: &Advice, full_stop: &str) -> Vec<String> {
     let (mut units, mut unit, mut has_command) = (Vec::new(), String::new(), false);
     for (offset, char) in advice.char_indices() {

@@ -1,4 +1,5 @@
-//! Keeps output short when many resources have the same to say.
+//! Helpers that keep output short when many resources have the same message: they abbreviate a list of names, group
+//! similar items, and merge two sentences that differ only in names.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -16,8 +17,9 @@ pub fn brief_list(names: &[impl Borrow<str>]) -> String {
     }
 }
 
-/// Puts each item into the first class that it `joins`, or into a new one. No class is empty. An item is compared only
-/// with the classes that have its `key`, and with none if that is `None`.
+/// Groups `items` into classes, none of which is empty. Each item goes into the first class for which `joins` holds, or
+/// else into a new one. To save comparisons, an item is offered only to the classes with the same `key`. An item whose
+/// key is `None` gets a class of its own.
 pub fn classes<T, K: Ord>(
     items: impl IntoIterator<Item = T>,
     key: impl Fn(&T) -> Option<K>,
@@ -43,8 +45,11 @@ pub fn classes<T, K: Ord>(
     classes
 }
 
-/// The wording that fits both `texts`, if they differ only in `names`: pairs of a name in the first text and one in the
-/// second, each with its placeholder. A word that both have stays, even if it is also one of the names.
+/// Merges two texts that differ only in names, or returns `None` if they differ in anything else. For example, "web is
+/// down" and "db is down" become "RES is down".
+///
+/// Each entry of `names` has a name in the first text, its counterpart in the second, and the placeholder for both. A
+/// word that is equal in both texts stays, even if it is also one of the names.
 pub fn shared_wording(texts: [&str; 2], names: &[([&str; 2], &str)]) -> Option<String> {
     let ([mut left, mut right], mut shared) = (texts, String::new());
     while let Some(next) = left.chars().next() {

@@ -1,4 +1,8 @@
 //! Formats `status` for people: DRBD's indent and `key:value` words, problems in plain sentences.
+//!
+//! The output has a header for the cluster, a block for each resource, and then the remaining problems. A problem is a
+//! `status:` line that says what is wrong, and `action:` lines with advice. Problems of several resources that have a
+//! common *cause* are printed once. A *drill* is a failover test that cuts a node off from the others.
 
 use crate::{
     Advice, ClusterStatus, GuestStatus, MappedDevice, MappingState, PeerStatus, PeerVolumeStatus,
@@ -84,7 +88,7 @@ fn push_problem(problem: &Problem, lines: &mut Vec<String>) {
 /// A resource on one line, without numbers that change all the time: there is one line for each real change.
 pub fn resource_line(resource: &ResourceStatus) -> String {
     let mut words = vec![local_state_words(resource, Detail::default())];
-    // One that is down knows nothing of its peers.
+    // A resource that is down knows nothing of its peers.
     for peer in resource.peers.iter().filter(|_| resource.up) {
         words.push(format!("| {}", peer_words(peer, /* with_counters */ false)));
     }
@@ -139,11 +143,13 @@ fn flags_set<const N: usize>(flags: [(&'static str, bool); N]) -> impl Iterator<
     set.map(|(word, _)| word.to_owned())
 }
 
+/// Whether the status has all configured resources, and not only those that the user has named.
 fn has_all_resources(status: &Status) -> bool {
     (status.cluster.resources).is_none_or(|all| status.resources.len() >= all as usize)
 }
 
-/// The number of problems that are described below, and of those that are not because only some resources are shown.
+/// The header's `problems:` word. If only some resources are shown, the problems of the others are counted separately,
+/// as in `problems:1(2-elsewhere)`.
 fn problems_word(status: &Status, causes: &[Problem]) -> String {
     let shown = causes.iter().filter(|problem| problem.is_alarm()).count();
     let all = status.cause_count(causes);
@@ -193,7 +199,8 @@ fn push_own_problem(
         .extract_if(.., |problem| problem.what == what)
         .count()
         > 0;
-    // A remark has no id, and is no problem.
+    // A sentence without an error id is only a remark, such as "demoted by hand". It is not in `problems`, so it is
+    // always printed here.
     if is_unshared || resource.problem.is_none() {
         lines.extend(wrapped("status:", &format!("{what}.")));
         let action = resource.action.as_deref().unwrap_or(NO_ACTION);
@@ -288,7 +295,7 @@ fn guest_word(guest: &GuestStatus) -> String {
         .map_or(String::new(), |node| format!("@{node}"));
     let state = match guest.phase() {
         GuestPhase::Running => String::new(),
-        // Only the other node knows.
+        // This node cannot see the state of a guest on the other node.
         _ if guest.is_unknown() => "(?)".to_owned(),
         _ => format!("({})", guest.state),
     };

@@ -1,4 +1,8 @@
 //! Formats what would become of guests if their host died, for `status` and `guest list`.
+//!
+//! A guest or service *survives* if the other host would start it without a command. Its line also has the ages of the
+//! last backup and the last verify. An *unprotected* guest is a libvirt domain that no resource names, so it never
+//! fails over.
 
 use super::{duration, quoted, wrapped};
 use crate::{ResourceStatus, Status, Survival, UnprotectedGuest, unix_seconds};
@@ -11,7 +15,8 @@ impl Status {
         workload.survival.as_ref()
     }
 
-    /// The ages of the last backup and of the last verify of `resource`, each in a word.
+    /// The ages of the last backup and of the last verify of `resource`, each as one word such as `3h07m`. The status
+    /// has the time 0 for `never`.
     pub fn backup_and_verify_age(&self, resource: &ResourceStatus) -> [String; 2] {
         let times = [resource.last_backup_unix_seconds, resource.last_verify()];
         times.map(|time| match (time, unix_seconds(&self.generated)) {
@@ -30,7 +35,8 @@ impl ResourceStatus {
     }
 }
 
-/// The verdict on the guest or service of `resource`, and its reason. Empty without one.
+/// The `survives:` line for the guest or service of `resource`, followed by the reason if there is one. Empty if the
+/// status has no verdict for the resource.
 pub(super) fn survival_lines(status: &Status, resource: &ResourceStatus) -> Vec<String> {
     let Some(survival) = status.survival(&resource.name) else {
         return Vec::new();

@@ -1,4 +1,7 @@
 //! The timeout classes, and the factor that adapts them to a slow host, such as an emulated one.
+//!
+//! Code does not state a timeout in seconds. It names the class of what it waits for, as a [`Timeout`], and adds
+//! classes for a wait that has several parts. Timeouts that must not be scaled are in [`fixed`].
 
 use std::ops::Add;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -27,9 +30,9 @@ pub enum Timeout {
     Disk,
     /// libvirt, QEMU or another program answers a question.
     Query,
-    /// Controller or engine carry out a command: a vote, and a few durable writes.
+    /// The quorum logic or the replication engine carries out a command, which takes a vote and a few durable writes.
     Commit,
-    /// The nodes reach a state, such as a connection, a role or a new view.
+    /// The nodes reach a state, such as a connection, a role, or a new agreement on who is Primary.
     Cluster,
     /// libvirt, QEMU or systemd changes something.
     Change,

@@ -1,7 +1,8 @@
 //! Addresses of nodes: how they are written, and what they are on one host.
 //!
-//! A link-local IPv6 address needs an interface. The files name that of the node that has the address, since they are
-//! the same on all nodes. Another node reaches it through its own interface on that link.
+//! A link-local IPv6 address needs an interface. The configuration files are the same on all nodes, so they name the
+//! interface of the node that owns the address. Any other node must use its own interface on that link instead, which
+//! [`Config::resolve_interfaces`] works out.
 
 use std::fmt;
 use std::net::SocketAddr;

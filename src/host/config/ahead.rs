@@ -22,7 +22,9 @@ const AGE_MIN: Duration = Duration::from_millis(100);
 /// The values, and where they are written, for warnings that depend on the protocol.
 pub(super) struct DraftAhead {
     pub(super) terms: AheadTerms,
+    /// The position of `flush-sync` in the file, if it is set to `false`.
     flush_sync: Option<Span>,
+    /// The position of the `congestion` table in the file, if there is one.
     congestion: Option<Span>,
 }
 

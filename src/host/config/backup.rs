@@ -36,8 +36,8 @@ pub(super) fn parse_limit(text: &str) -> Result<Rate, String> {
 }
 
 impl Config {
-    /// The backup keys of a resource, with those that it inherits. A zero switches off what the cluster's table has
-    /// switched on.
+    /// The backup keys of a resource, with those that it inherits from the cluster's table. A resource switches an
+    /// inherited setting off by writing a zero for it.
     pub fn backup_of(&self, resource: &str) -> BackupConfig {
         let own = self
             .resource(resource)
@@ -112,6 +112,7 @@ impl BackupConfig {
 
     /// Reports a schedule without a directory or the reverse, and a directory outside its mount point.
     fn check(&self, span: Span, found: &mut Findings) {
+        // `schedule` is `None` if the key is absent, and `Some(None)` for `schedule = ""`, which means never.
         match (&self.directory, &self.mount_point, self.schedule) {
             (None, _, Some(Some(_))) => {
                 let message = "backups are scheduled, but have no `directory`";
@@ -145,7 +146,8 @@ impl BackupConfig {
         self.required_mount().filter(|_| to.starts_with(directory))
     }
 
-    /// What must be mounted for this table's directory.
+    /// The path at which a filesystem must be mounted for backups into this table's directory: `mount-point`, or else
+    /// the directory itself.
     fn required_mount(&self) -> Option<PathBuf> {
         self.mount_point.clone().or_else(|| self.directory.clone())
     }

@@ -21,7 +21,7 @@ use super::nbd::tls_dir_default;
 use super::shape::REPLICA_WIDE_KEYS;
 use super::types::{ReplicaPaths, VolumeConfig};
 
-/// A table that has no meaning without keys, so it is left out then.
+/// The name of the only table within a resource that has no meaning without keys, and is left out then.
 const CONGESTION: &str = "congestion";
 
 /// A value in its written form.
@@ -221,7 +221,8 @@ fn toml_of(tables: Vec<Table>, show_defaults: bool) -> String {
 }
 
 impl Table {
-    /// Whether the table has a meaning even without keys.
+    /// Whether the table is printed even without keys. That holds for the tables of nodes and resources, and for those
+    /// within a resource except `congestion`, since their mere presence has a meaning.
     pub fn is_named(&self) -> bool {
         self.path.len() > 1 && self.path.last().is_none_or(|name| name != CONGESTION)
     }

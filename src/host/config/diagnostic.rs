@@ -1,4 +1,5 @@
-//! Mistakes and warnings, as values and as text with a caret.
+//! The errors and warnings about configuration files ([`Diagnostic`]), and their rendering in the style of a compiler,
+//! with a caret under the offending text.
 //!
 //! The parser of the configuration makes two passes, first over the shape of each file and then over the rules between
 //! the parts. Both add to [`Findings`], which limits their number, withholds errors that only follow from others, and

@@ -3,6 +3,9 @@
 //! A key is *live* if it may change without a restart. The `with_*_of` methods return the running configuration with
 //! only one permitted kind of change taken from the new one. The *row* is the single address space that holds all
 //! volumes of a resource, in *segments*. The *view*, the voters' committed state of the resource, records its size.
+//!
+//! *Internal* metadata lie on the disk of volume 0, right behind its `size`, so that size cannot change. Two further
+//! checks for `adjust` are at the end: whether a guest stays the same, and whether a device would be used twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -157,8 +160,8 @@ impl ResourceConfig {
         (mixed != *new).then_some(mixed)
     }
 
-    /// This configuration with the paths that `new` has for the disks of `node`. Those of the peer are only names on
-    /// this node, so they may change at any time.
+    /// This configuration with the paths that `new` has for the disks of `node`. This node never opens the peer's
+    /// disks, so their paths may change at any time.
     pub fn with_paths_of(&self, new: &Self, node: NodeId) -> Self {
         let mut mixed = self.clone();
         for (volume, known) in mixed.volumes.iter_mut().zip(&new.volumes) {
@@ -266,7 +269,8 @@ impl ResourceConfig {
     }
 }
 
-/// Whether `other` is about the same process, whatever it says about starting, stopping and migrating it.
+/// Whether both configurations describe the same guest or service, even if they differ in how it is started, stopped or
+/// migrated.
 pub fn is_same_guest(guest: &GuestConfig, other: &GuestConfig) -> bool {
     guest.domain == other.domain && guest.qemu == other.qemu && guest.service == other.service
 }

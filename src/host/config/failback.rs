@@ -1,4 +1,5 @@
-//! Reads and writes `failback`: a word, or a time of the week.
+//! Parses and prints the key `failback`, which says when a resource returns to its preferred node after a failover:
+//! `never`, `when-synced`, or within a weekly time window.
 //!
 //! A time is written like a simple calendar event of systemd: days, if any, and an hour. The end follows if the
 //! window does not last one hour: `Sat 02:00`, `Mon..Fri 22:00-04:00`, `03:30 Europe/Berlin`.
@@ -56,6 +57,8 @@ pub fn parse_failback(text: &str) -> Result<Failback, String> {
         .ok_or_else(|| "write when the window begins and ends: \"Sat 02:00-04:00\"".to_owned())
 }
 
+/// Parses a list such as `Sat,Sun` or `Mon..Fri` into a bit mask, in which bit 0 is Monday. A range may wrap around the
+/// end of the week.
 pub(super) fn parse_days(text: &str) -> Result<u8, String> {
     let mut days = 0;
     for item in text.split(',') {
@@ -87,7 +90,7 @@ fn parse_day(text: &str) -> Result<u8, String> {
     })
 }
 
-/// Minutes after midnight.
+/// Parses `HH:MM` into minutes after midnight. `24:00` is allowed, for the end of a window.
 pub(super) fn parse_clock(text: &str) -> Result<u16, String> {
     let hint = || format!("write hours and minutes such as \"02:00\", not \"{text}\"");
     let (hours, minutes) = text.trim().split_once(':').ok_or_else(hint)?;

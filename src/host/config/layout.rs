@@ -1,12 +1,17 @@
-//! `layout`: the table of a resource's segments, once an inner volume has grown or a volume was removed.
+//! Parses, prints and checks the key `layout`, which lists where a resource's volumes lie. `twinadm` writes it once a
+//! volume other than the last has grown, or a volume was removed.
 //!
-//! `0@0B 1@40GiB 0@50GiB -1@60GiB` says that volume 0 goes on behind volume 1, which is then removed. Volumes that the
-//! table does not name follow it, in the order of their numbers.
+//! For example, `0@0B 1@40GiB 0@50GiB -1@60GiB` says that volume 0 starts at 0 and volume 1 at 40 GiB, that volume 0
+//! continues at 50 GiB, and that volume 1 was then removed. Volumes that the key does not name follow, in the order of
+//! their numbers.
 //!
 //! All volumes of a resource share one address space, the *row*. A *segment* is a range of it that belongs to one
 //! volume, and a *tombstone* a segment without data that is appended to mark its volume as removed. Volumes never move,
 //! so one that grows while another follows it gets a new segment at the end. The *view*, the voters' committed state of
 //! the resource, records the size of the row.
+//!
+//! A volume's `place` is its position among the row's volumes. The *growing* volume owns the last segment, and is the
+//! only one whose size the layout does not fix.
 
 use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, Segment, VolumeId, VolumeRow};
 use twinblk_api::Code;
@@ -138,9 +143,10 @@ pub(super) fn check(
     found.at(Code::BadValue, layout.span, message, hint);
 }
 
-/// This configuration with the live values, the layout and the volumes of `new`. `None` unless one of the two has a
-/// layout, their rows differ, and the volumes that both have differ in nothing but their sizes. Whether the new row
-/// fits depends on the view.
+/// For `twinadm adjust`: the running configuration `current` with the layout and the volumes of `new`, and with those
+/// other values of `new` that may change while the resource is up. `None` unless one of the two has a layout, their
+/// rows differ, and the volumes that both have differ in nothing but their sizes. The caller has to check the new row
+/// against the size in the view.
 pub fn with_layout_of(current: &ResourceConfig, new: &ResourceConfig) -> Option<ResourceConfig> {
     let is_same = |old: &VolumeConfig| {
         let known = new.volumes.iter().find(|volume| volume.id == old.id);

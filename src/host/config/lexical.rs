@@ -1,11 +1,12 @@
-//! What has to be known about a file's text before the TOML parser gets it.
+//! Token-level checks of a configuration file: whether it is too complex to parse, whether bytes that are not UTF-8 lie
+//! outside of comments, and whether a syntax error comes from a look-alike character.
 //!
-//! The parser takes about a hundred bytes for each token and a kilobyte for each table, so a few megabytes of
-//! punctuation would cost it a gigabyte.
+//! Complexity is checked before parsing. The TOML parser takes about a hundred bytes for each token and a kilobyte for
+//! each table, so a few megabytes of punctuation would cost it a gigabyte.
 
 use std::ops::Range;
 
-/// Most tokens of a file: about a hundred for each of the 4,096 resources that a voter can know.
+/// Most tokens of a file: about a hundred for each of the 4,096 resources that a cluster can have.
 const TOKENS_MAX: usize = 445_000;
 
 /// Most of `.`, `[` and `{` in a file, each of which may begin a table.

@@ -3,6 +3,9 @@
 //! [`load`] is strict, and fails for a mistake in any file. [`load_usable`] leaves out the resource files that are
 //! wrong, so that one mistake does not stop the other resources. No other module of the configuration touches these
 //! files.
+//!
+//! The arbitrator, the third voter, reads only `twinblk.toml`. It may serve several clusters, and [`FurtherCluster`]
+//! finds the directories of all but its first.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -40,8 +43,8 @@ pub struct FurtherCluster {
 impl FurtherCluster {
     const CONFIG_DIR: &str = "clusters.d";
 
-    /// Those that have a configuration below `directory`, by name. What cannot be a name is left out, such as a hidden
-    /// directory.
+    /// Lists the clusters in `clusters.d` below `directory`, sorted by name. Entries that are not valid cluster names
+    /// are left out, such as hidden directories.
     ///
     /// # Errors
     /// If they cannot be listed.
@@ -83,7 +86,8 @@ pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> 
     let ignored = Vec::from_iter(listing.ignored.iter().map(|path| ignored_warning(path)));
     let is_unknown = |found: &Diagnostic| found.id == Code::UnknownGuest;
     match load_files(&directory.join("twinblk.toml"), &listing.files) {
-        // Only if all files were read can no other one define the guest.
+        // A reference to an unknown guest, as in `after`, is only a warning to the parser, since a file that was left
+        // out may define that guest. Here all files were read, so it becomes an error.
         Ok(Checked { mut warnings, .. })
             if scope == Scope::All && warnings.iter().any(is_unknown) =>
         {
@@ -209,7 +213,8 @@ fn read_all(cluster: &Path, resources: &[PathBuf]) -> Result<Vec<SourceFile>, Ve
 #[derive(Default)]
 struct Listing {
     files: Vec<PathBuf>,
-    /// Entries that somebody may have meant to be read.
+    /// Entries that are not read because of their names, and get a warning. Editors' temporary files are not among
+    /// them.
     ignored: Vec<String>,
 }
 

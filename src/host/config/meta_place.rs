@@ -70,7 +70,8 @@ impl ResourceConfig {
             Some(path) => MetaPlace::external(path),
             None => MetaPlace {
                 path: paths.disk.clone(),
-                // The checks demand a size. Without one the area is empty, and never the volume's data.
+                // The parser requires a `size` with internal metadata. Should it be missing all the same, an origin
+                // beyond the end of any disk makes the area empty, so that it cannot overlap the volume's data.
                 origin: ByteOffset(
                     first
                         .size

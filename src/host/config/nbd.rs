@@ -1,4 +1,8 @@
-//! Rules of `[nbd]`: where it listens by TCP, and whether that may be in clear text.
+//! Checks the `[nbd]` table: the TCP address on which each data node serves NBD clients, whether that may be in clear
+//! text, and the directory of the Unix sockets.
+//!
+//! A `Located` value carries its position in the file, and `Findings` collects the errors. This file also names the
+//! marker file beside an NBD socket that makes a copy sparse ([`sparse_marker`]).
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -18,7 +22,8 @@ use super::types::{NODE_IN_PATH, NbdConfig, NodeConfig, are_on_one_machine};
 /// Default directory of the certificates, unless only loopback addresses are used.
 pub(super) const TLS_DIR_DEFAULT: &str = "/etc/twinblk/nbd-tls";
 
-/// The hint for a link-local address where only `[node.NAME] address` can have one with an interface name.
+/// The hint for a link-local address in a `listen` key. Such an address needs an interface name, which only
+/// `[node.NAME] address` accepts.
 pub(super) const NEEDS_NO_SCOPE: &str =
     "write an address that is not link-local, or [::]:PORT for all interfaces";
 

@@ -143,8 +143,8 @@ impl<'a> Section<'a> {
         section.unwrap_or_else(|| Self::root(self.file, &EMPTY))
     }
 
-    /// The sub-tables of a table whose keys are names, `[node.NAME]`: name and table. `inner`: keys of
-    /// those tables that are not part of a name with dots.
+    /// Returns the name and the table of each entry in a table whose keys are names, such as `[node.NAME]`. `inner`
+    /// lists the keys that such an entry may have. They show where a name ends if it has dots and lacks its quotes.
     pub(super) fn named_sections(
         &mut self,
         key: &'static str,

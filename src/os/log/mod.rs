@@ -40,7 +40,7 @@ const STACK_LEN: usize = 128 * 1024;
 /// Replaces the filter of the running log.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
-/// The writing thread; dropping it writes what is waiting and ends it.
+/// The handle of the writing thread. Dropping it writes the waiting lines, and ends the thread.
 #[derive(Debug)]
 pub struct Log {
     queue: LogQueue,

@@ -3,6 +3,9 @@
 //! Each rule gets the [`Facts`] of one resource as this node sees them, and returns the problem's sentence and advice
 //! if it applies. The table in `rules.rs` gives each rule its error id and its precedence. The *view* is the cluster's
 //! agreed record of which node is Primary; it is `held` after an operator has demoted the resource.
+//!
+//! In `advice!`, a string in brackets is a command, and `[node => …]` names the node on which to run it.
+//! `facts.transient` describes a state that ends by itself, and so needs no advice.
 
 use std::path::Path;
 
@@ -20,7 +23,7 @@ pub(crate) fn detached(facts: Facts<'_>) -> Option<Text> {
     let ((name, node, _), volumes) = (facts.names(), &facts.resource.volumes);
     let is_away =
         |volume: &&VolumeStatus| matches!(volume.shown_disk(), None | Some(Diskless | Detaching));
-    // A disk that failed takes the others of its replica with it.
+    // When one disk fails, all volumes of the replica are detached. Report the disk that has failed, if there is one.
     let failed = volumes.iter().find(|volume| volume.disk == Some(Failed));
     let volume = failed.or_else(|| volumes.iter().find(is_away))?;
     let path = (volume.disk_path.as_ref()).filter(|_| volumes.len() > 1 && failed.is_some());
@@ -52,7 +55,8 @@ pub(crate) fn detached(facts: Facts<'_>) -> Option<Text> {
     Some(Text::new(what, advice))
 }
 
-/// The directory, volume group or thin pool of this node's disk. `None` for another device, or if the group is gone.
+/// The directory, volume group or thin pool that holds this node's disk of `volume`, as `--pool` names it. `None` for a
+/// device that is not a logical volume, or if its volume group is gone.
 fn pool_of<'a>(facts: Facts<'a>, volume: &'a VolumeStatus) -> Option<&'a str> {
     let directory = Path::new(volume.disk_path.as_deref()?).parent()?;
     let Ok(group) = directory.strip_prefix("/dev") else {
@@ -141,7 +145,8 @@ pub(crate) fn peer_disk_not_current(facts: Facts<'_>) -> Option<Text> {
         None => format!("the replica on {peer} is {state}"),
     };
     Some(match state {
-        // A new disk may take days. If the resource was demoted, also say that it can be promoted here meanwhile.
+        // Getting a new disk may take days. If an operator has demoted the resource, also say that it can be promoted
+        // here meanwhile.
         Diskless | Failed if facts.resource.may_promote => {
             presence::mention_demotion(facts, Text::new(what, repair_on_peer(facts)))
         }

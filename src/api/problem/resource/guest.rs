@@ -4,6 +4,13 @@
 //! if it applies. A *service* is a program on the host that fails over with its resource, and is reported in the same
 //! [`GuestStatus`]. A guest with a `program` is a plain QEMU process (docs/dev/design.md#guests), which `virsh` does
 //! not know.
+//!
+//! In `advice!`, a string in brackets is a command, and `[node => …]` names the node on which to run it. `word` is the
+//! domain's name, quoted for a shell. A resource `is_wanted` if some node should serve it: it has had a Primary, and no
+//! operator has demoted it.
+//!
+//! A guest is `Blocked` if it is not started until an operator acts, and `Unguarded` if nothing would stop it should
+//! the daemon hang. To *fence* the peer is to make sure that it is powered off.
 
 use super::{Advice, Facts, Text, advice, resync};
 use crate::status::GuestStatus;
@@ -39,7 +46,8 @@ pub(crate) fn fails(facts: Facts<'_>) -> Option<Text> {
         GuestPhase::PausedIo if guest.obstacle == Some(GuestObstacle::NoSpace) => {
             advice!("free space for that disk; the guest then continues automatically")
         }
-        // Without a reason the pause is short: the guest waits for its disk.
+        // QEMU has paused the guest for an I/O error. If `why` is not set, the guest only waits briefly for its disk,
+        // which is no problem.
         GuestPhase::PausedIo if guest.why.is_some() => {
             let repair = resync::advice_for_read_error(facts);
             let setting = match &guest.program {
@@ -118,6 +126,8 @@ fn is_failover_target(facts: Facts<'_>) -> bool {
 pub(crate) fn would_not_start(facts: Facts<'_>) -> Option<Text> {
     let guest = guest(facts).filter(|_| is_failover_target(facts))?;
     let (node, domain) = (facts.node, &guest.domain);
+    // `can_start` is the result of the readiness check, and `failed` is the error of the last real start here. If the
+    // check has passed, `why` may still name something that the guest needs and this host lacks.
     match (guest.can_start, &guest.failed, &guest.why) {
         (Some(false), ..) => Some(cannot_start(facts, guest)),
         (_, Some(why), _) => Some(Text::new(
@@ -163,6 +173,7 @@ fn cannot_start(facts: Facts<'_>, guest: &GuestStatus) -> Text {
     Text::new(what, special.unwrap_or(usual))
 }
 
+/// Like [`would_not_start`], for a service.
 pub(crate) fn service_would_not_start(facts: Facts<'_>) -> Option<Text> {
     let (name, node, _) = facts.names();
     let service = service(facts).filter(|_| is_failover_target(facts))?;
@@ -181,6 +192,8 @@ fn advice_to_start(facts: Facts<'_>) -> Advice {
     advice!("fix that on {node}, then: " [node => "twinadm start {name}"])
 }
 
+/// Advice for a guest or service whose last start on this node has failed. The failure stays on record until `up`
+/// clears it, or a later start here succeeds.
 fn advice_to_clear_failure(facts: Facts<'_>) -> Advice {
     let (name, node, _) = facts.names();
     advice!("fix that on {node}, then run there: " [node => "twinadm up {name}"] "; or try again now: "
@@ -228,7 +241,8 @@ fn advice_to_free_memory(guest: &GuestStatus, node: &str) -> Option<Advice> {
 }
 
 impl Advice {
-    /// The alternative to freeing memory on `node`. `limit_bytes` is what all guests need; 0.5.0 does not say.
+    /// Advice to raise the `guest-memory` limit of `node` instead of freeing memory there. `limit_bytes` is the limit
+    /// under which all guests fit. A daemon of version 0.5.0 does not report it, so the command then has a placeholder.
     pub fn raising_memory_limit(node: &str, limit_bytes: Option<u64>) -> Self {
         let limit = limit_bytes.map_or("SIZE".to_owned(), |bytes| {
             format!("{}MiB", bytes.div_ceil(1 << 20))

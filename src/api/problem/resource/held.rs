@@ -3,6 +3,10 @@
 //! The status gives the reason as a word, such as `quorum` or `no-data`. These rules turn it and the other [`Facts`] of
 //! the resource into a sentence and advice. The *view* is the majority-agreed record of which replicas are in sync: a
 //! Primary can stop waiting for a lost peer or a failed disk only after a new view leaves it out.
+//!
+//! The *voters* on a view are both hosts and the arbitrator. While its peer is in sync, a Primary serves only under a
+//! *lease* that the peer renews. In `advice!`, a string in brackets is a command, and `[node => …]` names the node on
+//! which to run it. `facts.transient` describes a state that ends by itself.
 
 use super::{Facts, Text, advice, votes};
 use replicator::types::DiskState::{Diskless, Failed, Inconsistent};
@@ -22,7 +26,8 @@ pub(crate) fn held_by_fault(facts: Facts<'_>) -> Option<Text> {
     let node = facts.node;
     Some(match facts.resource.suspended.as_deref()? {
         "user" => return None,
-        // Each change of roles causes this for a moment, and a lost peer is left out of the view as quickly.
+        // The Primary waits for its peer for a moment at each change of roles, and while a new view leaves a lost peer
+        // out. Neither is a problem.
         "peer" if facts.reconnects() => return None,
         "quorum" => no_quorum(facts, "holds all reads and writes"),
         "io-error" => no_quorum(
@@ -51,7 +56,7 @@ fn no_quorum(facts: Facts<'_>, effect: &str) -> Text {
         Some(guest) if guest.phase() == replicator::types::GuestPhase::Frozen && !guest.service => {
             "the frozen guest then continues"
         }
-        // It was killed when its lease expired.
+        // A service, or a guest that could not be frozen, was killed when the lease expired.
         Some(_) => "the guest then boots again",
         None => "I/O then resumes",
     };
@@ -91,14 +96,16 @@ fn no_copy(facts: Facts<'_>) -> Text {
     )
 }
 
-/// Requests wait for the peer because the disk here cannot serve them.
+/// Explains why requests wait for the peer if the local disk cannot serve them. `None` if the local disk is not the
+/// cause.
 fn no_disk(facts: Facts<'_>) -> Option<Text> {
     let (name, node, peer) = facts.names();
     let here = |state| (facts.resource.volumes.iter()).any(|volume| volume.disk == Some(state));
     let there = |state| {
         facts.is_connected() && facts.peer.volumes.iter().any(|volume| volume.disk == state)
     };
-    // The Primary also waits for a peer that was about to rejoin `in_sync`. But the view's only copy has failed.
+    // The reason `peer` also appears while the Primary waits for a peer that was about to count as in sync again. If
+    // the only copy in the view has failed meanwhile, that is the real problem.
     if facts.has_only_copy(node) && here(Failed) {
         return Some(no_copy(facts));
     }
@@ -118,7 +125,8 @@ fn no_disk(facts: Facts<'_>) -> Option<Text> {
                 ", which first says what may be lost"),
         ));
     }
-    // The peer may fall silent before a view leaves the failed disk out.
+    // The local disk has failed, and the peer fell silent before a new view could leave that disk out. The peer then
+    // has the only good copy, although the view names both.
     let is_leaving = here(Failed) && !facts.is_connected() && facts.is_in_sync(peer);
     if !facts.has_only_copy(peer) && !is_leaving {
         return None;
@@ -137,6 +145,8 @@ fn no_disk(facts: Facts<'_>) -> Option<Text> {
 fn peer_silent(facts: Facts<'_>) -> Text {
     let (name, _, peer) = facts.names();
     let what = format!("reads and writes are held until {peer} answers or is marked outdated");
+    // `without_vote` lists the voters that have lost their record of votes. They answer, but cannot help to agree on a
+    // view.
     let repair = match (facts.cluster.quorum, facts.resource.without_vote.first()) {
         (true, None) => return facts.transient(what),
         (true, Some(voter)) => format!(

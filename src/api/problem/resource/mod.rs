@@ -6,6 +6,8 @@
 //! The *view* is the cluster's majority-agreed record of which node is Primary and which replicas are in sync. A
 //! resource is *held* after an operator has demoted it. *Beacons* are the UDP heartbeats between nodes, which can
 //! arrive while the *session*, the resource's TCP connection, is down.
+//!
+//! In `advice!`, a string in brackets is a command, and `[node => …]` names the node on which to run it.
 
 pub(super) mod disks;
 pub(super) mod guest;
@@ -38,10 +40,10 @@ const HEARD_SECONDS: f64 = 2.0;
 /// After this time without any change, a transient state counts as stalled.
 const STALL_SECONDS: f64 = 30.0;
 
-/// The words of a rule that applies.
+/// The result of a rule that applies: a sentence that says what is wrong, and advice.
 pub(crate) struct Text {
     pub(super) what: String,
-    /// `None`: it ends automatically.
+    /// What the operator should do. `None` if the state ends by itself.
     pub(super) advice: Option<Advice>,
 }
 
@@ -51,7 +53,7 @@ impl Text {
         Self { what, advice }
     }
 
-    /// Adds a circumstance, whose advice is to be followed first.
+    /// Appends the sentence of `other` to this one, and puts its advice before this one's.
     pub(super) fn include(&mut self, other: Self) {
         self.what = format!("{}; {}", self.what, other.what);
         self.advice = match (other.advice, self.advice.take()) {
@@ -130,8 +132,8 @@ impl<'a> Facts<'a> {
         self.peer.connection == ConnectionState::Connecting
     }
 
-    /// Whether the peer's daemon runs although the connection is lost. If it died, its last beacon may be recent, too,
-    /// but came before the loss of the connection.
+    /// Whether the peer's daemon runs although the session is lost. Only a beacon from after the loss shows that, since
+    /// the last beacon of a daemon that has just died is recent, too.
     fn hears_peer(self) -> bool {
         let since = self.peer.disconnected_seconds.unwrap_or(f64::INFINITY);
         is_below(self.peer.last_seen_seconds, HEARD_SECONDS.min(since))
@@ -161,7 +163,8 @@ impl<'a> Facts<'a> {
             && !states.any(|state| matches!(state, Ahead | Behind | PausedSyncS | PausedSyncT))
     }
 
-    /// Describes `what` as the effect of a blocked link, if there is one.
+    /// Describes `what` as the effect of a blocked link to the peer, such as a firewall that passes only one of TCP and
+    /// UDP. `None` if no link is known to be blocked.
     fn explain_by_blocked_link(self, what: &str) -> Option<Text> {
         let other = self.cluster.other_node(&self.peer.node)?;
         // Only one of the nodes dials, so data may flow although TCP is blocked in the other direction.

@@ -4,6 +4,9 @@
 //! Each rule gets the [`Facts`] of one resource as this node sees them, and returns the problem's sentence and advice
 //! if it applies. To *hear* the peer means that its UDP heartbeats arrive, which shows that it runs even if the
 //! resource's TCP connection is down.
+//!
+//! In `advice!`, a string in brackets is a command. `[node => …]` names the node on which to run it, and
+//! `Place::Chosen` leaves that choice to the operator.
 
 use super::{Facts, HEARD_SECONDS, Text, advice, presence};
 use crate::{Advice, Place};
@@ -21,10 +24,12 @@ pub(crate) fn disconnected(facts: Facts<'_>) -> Option<Text> {
         Some(why) => Text::new(
             format!("{peer} is refused: {why}"),
             match &facts.peer.refused_until {
+                // `refused_until` is the daemon's own advice on this refusal, as plain text.
                 Some(text) => Advice::parse(text, &[facts.node, peer]),
                 None => advice!([Place::Chosen => "twinadm status {name}"] " on both nodes"),
             },
         ),
+        // No refusal is on record. The node either keeps trying to connect, or is StandAlone, as DRBD calls it.
         None if facts.is_connecting() => unreachable(facts),
         None => {
             let how = match facts.resource.protocol {
@@ -87,7 +92,8 @@ pub(crate) fn diverged(facts: Facts<'_>) -> Option<Text> {
     })
 }
 
-/// The resource is served by force, and it is not known yet what the other node holds.
+/// This node was promoted with `primary --force`, and has not connected to the peer since. So it is unknown whether the
+/// peer has writes that this copy lacks.
 pub(crate) fn unseen_since_force(facts: Facts<'_>) -> Option<Text> {
     let (name, _, peer) = facts.names();
     if !facts.resource.forced || !facts.is_primary() || facts.peer.diverged || facts.is_connected()
@@ -156,7 +162,7 @@ pub(crate) fn path_silent(facts: Facts<'_>) -> Option<Text> {
     ))
 }
 
-/// The peer is heard over a path that carries no data.
+/// The peer's heartbeats arrive over a path, but replication has had to move to a less preferred one.
 pub(crate) fn path_faulty(facts: Facts<'_>) -> Option<Text> {
     let (peer, paths) = (facts.peer.node.as_str(), &facts.peer.paths);
     let (away, fault) = (paths.iter()).find_map(|path| Some((&path.address, path.fault?)))?;

@@ -3,6 +3,9 @@
 //! Each rule gets the [`Facts`] of one resource as this node sees them, and returns the problem's sentence and advice
 //! if it applies. The *view* is the cluster's agreed record of which node is Primary. `held` means that an operator has
 //! demoted the resource, so that no node promotes itself.
+//!
+//! In `advice!`, a string in brackets is a command. `[node => …]` names the node on which to run it, and
+//! `Place::Chosen` leaves that choice to the operator.
 
 use super::{Facts, Text, advice};
 use crate::Place;
@@ -17,10 +20,11 @@ pub(crate) fn down_here(facts: Facts<'_>) -> Option<Text> {
     })
 }
 
-/// It is down here, and the node that served it last has fallen silent.
+/// The resource is down here, and the peer, which the view names as Primary, has fallen silent.
 pub(crate) fn down_without_primary(facts: Facts<'_>) -> Option<Text> {
     let ((name, node, peer), resource) = (facts.names(), facts.resource);
     let primary = facts.cluster.other_node(resource.view_primary.as_ref()?)?;
+    // A peer with `udp_blocked` sends no heartbeats that arrive, but answers by TCP, so it is alive.
     let is_silent = !primary.heard && !primary.udp_blocked && facts.peer.serves != Some(true);
     (is_silent && !resource.held && !resource.removed).then(|| {
         Text::new(
@@ -30,16 +34,19 @@ pub(crate) fn down_without_primary(facts: Facts<'_>) -> Option<Text> {
     })
 }
 
-/// The resource was removed while this node was away, and its name may belong to another one by now. The suggested
-/// commands may only affect what is left here, whenever they are typed.
+/// The resource was removed from the cluster while this node was away, so this node still has its replica. A new
+/// resource may have the same name by now. So the suggested commands must affect only the leftover here, however late
+/// the operator runs them.
 pub(crate) fn removed(facts: Facts<'_>) -> Option<Text> {
     let (name, node, peer) = facts.names();
     if !(facts.resource.up && facts.resource.removed) {
         return None;
     }
     let advice = match facts.resource.view {
+        // Without a view, no new resource of this name is known.
         None => advice!(["twinadm remove {name} --left-over"]),
-        // The other node has refused this replica, and does not connect again by itself.
+        // A new resource has this name. Its other node has refused the leftover replica, and does not connect again by
+        // itself.
         Some(_) => advice!("to have a copy of the present {name} on {node}, run there: "
             [node => "twinadm down {name} && twinadm wipe-md {name} --yes && twinadm create-md {name} && \
                       twinadm up {name}"]
@@ -51,7 +58,8 @@ pub(crate) fn removed(facts: Facts<'_>) -> Option<Text> {
     Some(Text::new(what, advice))
 }
 
-/// The resource counts as up, but does not run yet. It has no disk and no connection, although neither is broken.
+/// The resource is recorded as up, but has neither disk nor connection, although neither is broken. Either it is being
+/// attached or detached (`changing`), or the daemon found no valid configuration file for it at its start.
 pub(crate) fn not_running(facts: Facts<'_>) -> Option<Text> {
     let ((name, node, _), resource) = (facts.names(), facts.resource);
     let has_error = (resource.volumes.iter()).any(|volume| volume.disk_error.is_some());
@@ -66,6 +74,7 @@ pub(crate) fn not_running(facts: Facts<'_>) -> Option<Text> {
     })
 }
 
+/// The resource is new, and waits for an operator to choose its first Primary.
 pub(crate) fn never_promoted(facts: Facts<'_>) -> Option<Text> {
     let name = &facts.resource.name;
     facts.is_new().then(|| {

@@ -3,6 +3,10 @@
 //! Each rule gets the [`Facts`] of one resource as this node sees them, and returns the problem's sentence and advice
 //! if it applies. A resync usually goes from the Primary to the Secondary. But a Primary whose disk was replaced serves
 //! its guests from the peer's disk, and is itself the target.
+//!
+//! The *view* is the cluster's agreed record of the Primary and the in-sync replicas; `has_only_copy(node)` means that
+//! it names only `node` as in sync. In `advice!`, a string in brackets is a command, and `[node => …]` names the node
+//! on which to run it.
 
 use super::{Advice, Facts, Text, advice};
 use crate::status::{PeerVolumeStatus, ResyncStatus};
@@ -18,14 +22,15 @@ fn serves_from_peer(facts: Facts<'_>) -> bool {
     facts.is_primary() && facts.has_only_copy(&facts.peer.node)
 }
 
-/// Whether the Primary copies from the disk here to its own. Only the Primary shows that resync.
+/// Whether the peer is Primary, and resyncs its own disk from this node's. That resync appears only in the Primary's
+/// status, so it is inferred from the disk states here.
 fn is_copied_to_primary(facts: Facts<'_>) -> bool {
     facts.has_only_copy(facts.node)
         && facts.peer.role == Role::Primary
         && (facts.peer.volumes.iter()).any(|volume| volume.disk == DiskState::Inconsistent)
 }
 
-/// An operator holds the resync. It has to be resumed on each node that holds it.
+/// An operator has paused the resync with `pause-sync`. It has to be resumed on each node on which it was paused.
 pub(crate) fn paused(facts: Facts<'_>) -> Option<Text> {
     let (name, _, peer) = facts.names();
     let (here, there) = (facts.resource.sync_paused, facts.peer.sync_paused);
@@ -56,6 +61,7 @@ fn exposure(facts: Facts<'_>) -> Option<String> {
     })
 }
 
+/// A resync is running, so only one copy is up to date until it ends.
 pub(crate) fn running(facts: Facts<'_>) -> Option<Text> {
     Some(facts.transient(exposure(facts)?))
 }
@@ -134,7 +140,8 @@ fn promote_target(facts: Facts<'_>, options: &str) -> Advice {
         ", and replace the disk of {source} if a resync to it fails")
 }
 
-/// The copies differ, and nobody knows which one is good: the view counts on both. A repair keeps the Primary's.
+/// A verify has found differences. Both replicas count as in sync, so twinblk cannot tell which one is good. A repair
+/// always keeps the Primary's copy, so keeping the other one takes a move first.
 pub(crate) fn verify_found(facts: Facts<'_>) -> Option<Text> {
     let (name, (primary, other)) = (&facts.resource.name, facts.names_by_role());
     let mut results = (facts.peer.volumes.iter()).filter_map(|volume| volume.last_verify.as_ref());
@@ -173,6 +180,8 @@ pub(crate) fn equality_assumed(facts: Facts<'_>) -> Option<Text> {
     }
     let is_compared =
         any(|volume| volume.verify.is_some() || volume.replication == ReplicationState::VerifyT);
+    // The daemon starts the first verify by itself. If a verify has ended without confirming the equality, the operator
+    // has to start another.
     let advice = match (is_compared, any(|volume| volume.last_verify.is_some())) {
         (true, _) => advice!("none; they are being compared"),
         (false, true) => advice!("compare them: "["twinadm verify {name}"]),

@@ -7,6 +7,9 @@
 //!
 //! A silent peer is not necessarily down: once a view has left this node's replica out, the Primary needs neither a
 //! lease nor the arbitrator. So the rules say "no node serves it" only if this node can know that.
+//!
+//! In `advice!`, a string in brackets is a command. `[node => …]` names the node on which to run it, and
+//! `Place::Chosen` leaves that choice to the operator.
 
 use super::{Advice, Facts, Text, advice, disks, is_below, votes};
 use crate::{DiskFault, Place};
@@ -88,7 +91,8 @@ pub(crate) fn failover_is_manual(facts: Facts<'_>) -> Option<Text> {
     ))
 }
 
-/// Both nodes are connected and neither serves: the Primary of the view may have lost what the other one kept.
+/// Both nodes are connected, neither serves, and automatic failover is off. The Primary of the view may have lost
+/// writes that its peer has kept, so an operator has to choose the next Primary.
 pub(crate) fn both_await_operator(facts: Facts<'_>) -> Option<Text> {
     let (name, resource) = (&facts.resource.name, facts.resource);
     let is_manual = resource.failover == Failover::Manual || automation_off(facts).is_some();
@@ -100,7 +104,7 @@ pub(crate) fn both_await_operator(facts: Facts<'_>) -> Option<Text> {
     ))
 }
 
-/// The mode in which this node takes nothing over, and the command that ends it.
+/// The mode that keeps this node from taking over automatically, if any, and the command that ends that mode.
 fn automation_off(facts: Facts<'_>) -> Option<(&'static str, Advice)> {
     let Facts { node, cluster, .. } = facts;
     if cluster.standby {
@@ -118,7 +122,8 @@ fn is_primary_silent(facts: Facts<'_>) -> bool {
     is_primary_away(facts) && !facts.hears_peer() && !facts.is_primary()
 }
 
-/// The Primary runs, and must have gone on, since it left this replica out.
+/// Whether the Primary continues without this node: the view has left this replica out, and the arbitrator still hears
+/// the Primary.
 fn continued_alone(facts: Facts<'_>) -> bool {
     !facts.is_in_sync(facts.node) && facts.arbitrator_hears_peer() == Some(true)
 }
@@ -129,7 +134,8 @@ pub(crate) fn no_takeover(facts: Facts<'_>) -> Option<Text> {
     if !is_primary_silent(facts) || continued_alone(facts) {
         return None;
     }
-    // A usable snapshot from before an interrupted resync lets this node return to a consistent, older state.
+    // A usable snapshot from before an interrupted resync lets this node return to a consistent, older state. `taken`
+    // is the snapshot's time, and `why` is set if it is unusable.
     let snapshot = facts.resource.resync_snapshot.as_ref();
     let last_resort = match snapshot
         .and_then(|kept| kept.taken.as_ref().filter(|_| kept.why.is_none()))
@@ -184,7 +190,8 @@ pub(crate) fn primary_unreachable(facts: Facts<'_>) -> Option<Text> {
 /// hosts, while the others are not back yet.
 pub(crate) fn cannot_serve_again(facts: Facts<'_>) -> Option<Text> {
     let (name, node, peer) = facts.names();
-    // An operator has taken it down, so more voters would not help.
+    // `StillLeaving` means that an operator has taken the resource down, and its disk has yet to finish its I/O. More
+    // voters would not help then.
     let mut volumes = facts.resource.volumes.iter();
     let is_leaving = volumes.any(|volume| volume.disk_fault == Some(DiskFault::StillLeaving));
     if !facts.is_view_primary(node) || facts.is_primary() || facts.resource.held || is_leaving {
@@ -222,6 +229,7 @@ pub(crate) fn only_copy_fails(facts: Facts<'_>) -> Option<Text> {
 pub(crate) fn unserved_for_long(facts: Facts<'_>) -> Option<Text> {
     let (name, resource) = (&facts.resource.name, facts.resource);
     let lasts = resource.unserved_seconds? >= TAKEOVER_SECONDS;
+    // If it is unknown whether the peer serves, assume that it does, unless the arbitrator does not hear it either.
     let may_serve = peer_serves(facts).unwrap_or(facts.arbitrator_hears_peer() != Some(false));
     (lasts && resource.view.is_some() && !resource.held && !may_serve).then(|| {
         let advice = advice!("to see what prevents it: "["twinadm why {name}"]);

@@ -6,13 +6,17 @@
 //!
 //! Each rule gets the [`Facts`] of one resource, and returns the problem's sentence and advice if it applies. `held`
 //! means that an operator has demoted the resource.
+//!
+//! In `advice!`, a string in brackets is a command. `[node => …]` names the node on which to run it, and
+//! `Place::Chosen` leaves that choice to the operator.
 
 use super::{Advice, Facts, Text, advice};
 use crate::Place;
 use crate::status::{PeerStatus, ResourceStatus};
 use replicator::types::{ConnectionState, ReplicationProtocol, Role, VoterSet};
 
-/// How many voters with a vote about the resource are seen, in words; `None` if they are enough to change a view.
+/// Describes how many voters that can vote on the resource this node sees, as in "1 of 3 voters". `None` if they are
+/// enough to change the view.
 pub(super) fn too_few(facts: Facts<'_>) -> Option<String> {
     let (without_vote, voters) = (&facts.resource.without_vote, facts.cluster.voters);
     let votes = usize::from(facts.cluster.voters_seen).saturating_sub(without_vote.len());
@@ -41,6 +45,7 @@ fn restore_vote(facts: Facts<'_>, voter: &str) -> Advice {
     let (name, resource) = (&facts.resource.name, facts.resource);
     let restore = advice!(["twinadm voter readmit {voter}"] "; for a new machine instead: " ["twinadm node replace {voter}"]);
     let mut hosts = (resource.view_primary.iter().chain(&resource.in_sync)).map(String::as_str);
+    // Suggest a host that is in sync and still has its vote, preferably the Primary of record.
     let host = hosts.find(|host| *host != voter && facts.is_in_sync(host));
     match host
         .or(resource.view_primary.as_deref())
@@ -104,7 +109,8 @@ fn promote_without_loss(resource: &ResourceStatus) -> Option<Advice> {
     (!may_lack_writes).then(|| advice!("this gives up no data: " promote))
 }
 
-/// If neither node serves: the Primary of record, and the other node if it has no vote, but a copy that counts.
+/// Detects the deadlock: neither node serves, and the peer of the Primary of record is in sync but has no vote. Returns
+/// the names of the Primary of record and of that peer, the *survivor*.
 fn deadlocked(resource: &ResourceStatus) -> Option<(&str, &str)> {
     let primary = resource.view_primary.as_deref()?;
     let survivor = resource.in_sync.iter().find(|node| *node != primary)?;

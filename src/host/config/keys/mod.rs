@@ -14,6 +14,18 @@
 //! key needs nothing but its row. A key without a field is read by hand, since its value depends on others.
 //!
 //! Invariant: the order of rows and tables stays. It is that of the canonical form, whose digest nodes compare.
+//!
+//! `twinadm set` changes one key in the files, and `twinadm adjust` applies edited files to the running daemon. The
+//! *canonical form* is the normalised output of `twinadm dump`. A *kind*, such as `Flag` or `Words`, says how a value
+//! is parsed and printed. The attributes of a row are:
+//!
+//! - `default`: the value of a key that is not written. With `implied` the schema does not state that default, and with
+//!   `printed_default` the canonical form does not omit it.
+//! - `required`: the key must be written. The argument is the example that the error suggests.
+//! - `live`: a change takes effect without a restart.
+//!
+//! Among the settings of a table, `is_live` makes all its keys live, `is_repeated` makes it an array of tables,
+//! `is_inherited` lets each resource override it, and `omits_defaults` keeps defaults out of the canonical form.
 
 mod key;
 mod kinds;
