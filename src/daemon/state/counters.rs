@@ -17,9 +17,11 @@ use twinblk_quorum::controller::Evidence;
 /// Counters of one resource since this process started.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
-    /// How often the connection was made again although the view's Primary and hold had not changed.
+    /// How often the replication connection was made again, not counting reconnects that follow a change of the view's
+    /// Primary or of its `held` flag.
     pub(crate) reconnects: u64,
-    /// Primary and hold of the view when the connection was last made.
+    /// The view's Primary and `held` flag when the connection was last made. The outer `None` means that there was no
+    /// connection yet, and the inner one that there was no view then.
     connected_for: Option<Option<(NodeId, bool)>>,
     /// How often the disk stopped answering.
     pub(crate) disk_hangs: u64,
@@ -29,7 +31,7 @@ pub(crate) struct Tally {
     pub(crate) compression: CompressionState,
     /// The last I/O error that a client has got.
     pub(crate) client_error: Option<(Instant, GuestError)>,
-    /// When a client last got one from an earlier process of this boot.
+    /// When a client last got an I/O error from an earlier daemon process of this boot.
     pub(crate) earlier_client_error: Option<Instant>,
     /// The bytes that compression has saved on its replication links.
     pub(crate) saved: Savings,
@@ -37,12 +39,14 @@ pub(crate) struct Tally {
     pub(crate) flush_reasons: FlushReasons,
     /// The handles by which the health of those disks is probed.
     pub(crate) disk_probes: DiskProbes,
-    /// Reason of the takeover under way, and since when no node serves, as far as this one knows.
+    /// The reason of the takeover under way, and the time since which no node has served, as far as this node knows.
     begun: Option<(&'static str, Instant)>,
 }
 
 impl Tally {
-    /// Records that a takeover began, `silent` after the last message of the other node.
+    /// Records that a takeover has begun. `evidence` is why the peer counts as gone, and `silent` is how long ago it
+    /// was last heard. The outage is counted from that last message, except after a handover, when the peer served
+    /// until now.
     pub(crate) fn begin_takeover(
         &mut self,
         evidence: Evidence,
@@ -59,7 +63,7 @@ impl Tally {
         self.begun = Some((reason, Instant(now.0.saturating_sub(silent))));
     }
 
-    /// Records that this node became Primary in `view`.
+    /// Records that this node has become Primary in `view`. Only a takeover or a forced promotion counts as a failover.
     pub(crate) fn note_activated(&mut self, view: &View, now: Instant) {
         let begun = self.begun.take();
         let reason = match view.cause {

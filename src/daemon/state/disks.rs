@@ -16,12 +16,13 @@ pub(crate) struct DiskReport {
     pub(crate) problems: Vec<Problem>,
     /// The attached replicas that have a dead disk.
     pub(crate) dead: BTreeMap<ResourceId, Ailment>,
-    /// A disk whose probe has had no answer for a whole window.
+    /// The path of a disk that has not answered its test read for a whole measuring window of 5 s, if there is one.
     pub(crate) silent: Option<PathBuf>,
 }
 
 impl DiskReport {
-    /// The speeds of the system disk, and of one resource or of all.
+    /// The speeds of the disks of `resource`, or of all resources for `None`. The system disk belongs to no resource,
+    /// and is always included.
     pub(crate) fn speeds_of(&self, resource: Option<&str>) -> Vec<DiskSpeed> {
         let applies = |speed: &&DiskSpeed| {
             resource

@@ -4,6 +4,9 @@
 //! Their reports go to the *board*, the in-memory state that the daemon's threads share. A [`ShardSnapshot`] is a copy
 //! of one resource's state; the snapshot of a replica that an engine asks for is an LVM snapshot. A resource's *tally*
 //! holds its counters, which last as long as this process.
+//!
+//! A [`Publisher`] is the exclusive right to write some fields of the board. Its `publish` runs a closure as one
+//! *step*: with the board locked, and waking the threads that wait for a change.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -43,7 +46,8 @@ impl EngineStatus {
         });
     }
 
-    /// Drops the snapshot of an engine that is gone.
+    /// Drops the snapshot of an engine that is gone. This joins the caller's `step`, so that readers see both changes
+    /// at once.
     pub(super) fn forget<S>(&self, step: &mut Step<'_, S>, id: ResourceId) {
         step.join(&self.0).note_shard(id, None);
     }
@@ -59,7 +63,7 @@ impl EngineStatus {
             .publish(|step| *step.snapshot_wanted(id) = Some(question));
     }
 
-    /// Takes one of the open requests for a snapshot.
+    /// Takes one pending request of an engine for an LVM snapshot, if there is any. Does not wait.
     pub(crate) fn take_snapshot_question(&self) -> Option<(ResourceId, Question)> {
         self.0.wait_and_take(Duration::ZERO, |step| {
             let mut all = step.resources.iter();
@@ -87,7 +91,7 @@ impl EngineStatus {
         self.0.publish(|step| change(step.tally(id)));
     }
 
-    /// Reads what [`Self::save_client_errors`] has left.
+    /// Loads the times of I/O errors that the previous daemon process has stored with [`Self::save_client_errors`].
     pub(crate) fn recall_client_errors(&self, run_dir: &Path) {
         let saved = client_errors_file(run_dir).load(BTreeMap::new);
         self.0.publish(|step| {

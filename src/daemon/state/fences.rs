@@ -6,6 +6,8 @@
 //!
 //! The state is on the board, which the daemon's threads share. A [`Step`] is one critical section of the board, and an
 //! *activation* is one period in which this node is Primary.
+//!
+//! Methods that take a `step` join their caller's critical section, so that readers see both changes at once.
 
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
@@ -16,7 +18,8 @@ use twinblk_policy::fencing::{Method, PeerProcess, Witness};
 use twinblk_policy::guests::Fence;
 use twinblk_policy::succession::Predecessor;
 
-/// The only writer of that state. It is called by the heartbeat thread, the hook thread and `confirm-fenced`.
+/// The only writer of the fencing state on the board. It is called by the heartbeat thread, the hook thread and
+/// `confirm-fenced`.
 pub(crate) struct Fences(Publisher<subject::Fences>);
 
 impl Fences {
@@ -24,7 +27,7 @@ impl Fences {
         Self(publisher)
     }
 
-    /// Without a hook `fence`, no guest waits for one.
+    /// Records which hooks are installed. If `fence` is not among them, no guest waits for a fence any more.
     pub(crate) fn note_installed(&self, installed: Installed) {
         self.0.publish(|step| {
             *step.installed() = installed;
@@ -32,7 +35,8 @@ impl Fences {
         });
     }
 
-    /// Decides what the guest waits for, in the step that records its activation.
+    /// Decides whether the guest owes a fence, in the step that records its activation. `predecessor` says how the
+    /// previous Primary has ended.
     pub(crate) fn note_predecessor<S>(
         &self,
         step: &mut Step<'_, S>,
@@ -43,7 +47,8 @@ impl Fences {
             .note_predecessor(id, predecessor, clock::now());
     }
 
-    /// Notes that the peer was heard, in the step that shows so. Returns who had wrongly reported its death.
+    /// Records that the peer's daemon `process` was heard. Returns the witness that had wrongly reported its death, if
+    /// any.
     pub(crate) fn note_heard<S>(
         &self,
         step: &mut Step<'_, S>,
@@ -60,6 +65,7 @@ impl Fences {
         }
     }
 
+    /// Records the start of an attempt to make sure of the peer, by running the hook or by asking the peer itself.
     pub(crate) fn begin_attempt(&self, method: Method) {
         self.0.publish(|step| step.fencing().begin(method));
     }
@@ -69,7 +75,9 @@ impl Fences {
             .publish(|step| step.fencing().end(method, has_failed, clock::now()));
     }
 
-    /// Withdraws what was said of the arbitrator, since the hook runs now. The failure of an earlier call stays.
+    /// Called when the hook starts. The waiting guests may still show that fencing was put off because the arbitrator
+    /// heard the peer, so this clears their reason. If an earlier call of the hook has failed, they keep showing that
+    /// failure.
     pub(crate) fn begin_hook(&self, waiting: &[Waiting]) {
         self.0.publish(|step| {
             if !step.hooks.fencing.has_hook_failed() {
@@ -80,7 +88,8 @@ impl Fences {
         });
     }
 
-    /// Takes the hook's word that the peer is dead, if `was_silent` holds in the same step.
+    /// Accepts the hook's report that the peer is dead, but only if `was_silent` confirms under the board's lock that
+    /// the peer has not been heard meanwhile.
     pub(crate) fn confirm_by_hook(&self, was_silent: impl FnOnce(&BoardState) -> bool) {
         self.0.publish(|step| {
             if was_silent(step) {
@@ -89,13 +98,14 @@ impl Fences {
         });
     }
 
-    /// Takes an operator's word that the peer is dead. Returns how many guests have waited for that.
+    /// Accepts an operator's confirmation that the peer is dead. Returns how many guests were waiting for that.
     pub(crate) fn confirm_by_operator(&self, now: Instant) -> usize {
         self.0
             .publish(|step| step.note_dead(Witness::Operator, now))
     }
 
-    /// Sets what a guest waits for, if it still owes the fence of that activation. Returns whether that is news.
+    /// Sets the fencing state of a guest, if it still owes a fence for the activation in `guest`. Returns whether that
+    /// has changed anything.
     pub(crate) fn settle(&self, guest: Waiting, fence: Fence) -> bool {
         self.0.publish(|step| step.settle(guest, fence))
     }

@@ -1,5 +1,5 @@
-//! Records, for each other node, which versions of the configuration files this node has had since the two last agreed,
-//! and which applied ones that node still has to get.
+//! Records the history of this node's configuration files, separately for each other node: the versions that each file
+//! has had since the two nodes last agreed on it, and whether that node has yet to receive an applied version.
 //!
 //! Invariant: a version is replaced only by one that descends from it, or by `--force`.
 //!
@@ -58,6 +58,8 @@ pub(crate) enum Direction {
 /// If both or neither do, they conflict.
 pub(crate) fn decide(ours: (&str, &[String]), theirs: (&str, &[String])) -> Direction {
     let descends = |(_, bases): (&str, &[String]), (other, its_bases): (&str, &[String])| {
+        // Any version descends from a file that never existed. A file that was deleted has bases, and is compared like
+        // any other.
         let never_had_it = other == ABSENT && its_bases.is_empty();
         never_had_it || bases.iter().any(|base| base == other)
     };
@@ -95,7 +97,7 @@ pub(crate) fn note_agreed(file: &mut FileState, text: Option<&str>) {
     }
 }
 
-/// The record. Its [`FileState::text`]s are `None`: those are in the files.
+/// The durable history of all files. It holds only digests: each [`FileState::text`] in it is `None`.
 pub(crate) struct FileLedger {
     state_dir: PathBuf,
     /// By the [`NodeId`] of the other node.
@@ -107,7 +109,8 @@ pub(crate) struct FileLedger {
 }
 
 impl FileLedger {
-    /// Reads the record. Without one, files that differ are in conflict.
+    /// Reads the record. If it is missing or damaged, no version has a known ancestor, so files that differ are in
+    /// conflict.
     pub(crate) fn open(state_dir: &Path) -> Self {
         Self {
             state_dir: state_dir.to_owned(),

@@ -6,7 +6,8 @@ use twinblk_api::UnusedFile;
 
 use super::board::{Publisher, subject};
 
-/// Publishes what the start, `adjust` and `apply` have found out about the files.
+/// Publishes what was found out about the files by the daemon's start, by `adjust`, which reloads them, and by `apply`,
+/// which copies them between the nodes.
 pub(crate) struct FileStatus(Publisher<subject::Files>);
 
 impl FileStatus {
@@ -24,12 +25,13 @@ impl FileStatus {
         self.0.publish(|step| *step.without_file() = resources);
     }
 
+    /// Removes a resource from the list that [`Self::note_missing`] has published.
     pub(crate) fn stop_missing(&self, id: ResourceId) {
         self.0
             .publish(|step| step.without_file().retain(|(other, _)| *other != id));
     }
 
-    /// The files that were edited on both data nodes.
+    /// Publishes the files that `apply` cannot copy, because they were edited on both data nodes.
     pub(crate) fn note_conflicts(&self, names: Vec<String>) {
         self.0.set(|step| step.file_conflicts(), names);
     }

@@ -55,9 +55,9 @@ impl GrantedTiming {
             .map_or(self.configured, |stored| stored.max(self.configured))
     }
 
-    /// Records the timing in use: a longer one at once, a shorter one only when nobody can rely on an earlier
-    /// answer any more. `mixed`: the peer has another timing, so `Relaxed` counts. `age`: time since this process
-    /// started.
+    /// Records the timing in use. A longer one is written at once. A shorter one is written only when this process is
+    /// so old (`age`) that the peer can no longer rely on any answer from before its start. If the peer has another
+    /// timing (`mixed`), the longest profile, `Relaxed`, is recorded.
     pub(crate) fn update(&mut self, mixed: bool, age: Duration) {
         let now = match mixed {
             true => TimingProfile::Relaxed,

@@ -39,7 +39,8 @@ pub(crate) struct FreezeTerms {
 }
 
 impl FreezeTerms {
-    /// A flag, and the limit in milliseconds. Older guardians ignore this, since it is shorter than a lease.
+    /// Encodes `may_run` as one byte, followed by the limit in milliseconds, with `u32::MAX` for `None`. Older
+    /// guardians ignore this datagram, since it is shorter than the eight bytes of a deadline.
     pub(crate) fn encode(self) -> [u8; 5] {
         let millis = |limit: Duration| u32::try_from(limit.as_millis()).unwrap_or(u32::MAX - 1);
         let mut bytes = [self.may_run.into(); 5];
@@ -66,7 +67,7 @@ pub(crate) struct GuardLinks {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Until when guests may run; `None`: this node is not active.
+    /// Until when guests may run; `None` while this node is not Primary.
     until: Option<Instant>,
     /// The last value that this daemon process has sent.
     last_sent: Option<Instant>,
@@ -88,7 +89,7 @@ struct Link {
     socket: UnixDatagram,
     /// The last value was refused, because the guardian does not run and its queue is full.
     missed: bool,
-    /// The terms that it has got since the last lease.
+    /// The terms that this guardian has been sent since the last lease; `None` if they have yet to be sent.
     terms: Option<FreezeTerms>,
 }
 
@@ -115,14 +116,17 @@ impl Link {
 }
 
 impl GuardLinks {
-    /// Until when guests may run; `None` while this node is not active.
+    /// Until when guests may run; `None` while this node is not Primary.
     pub(crate) fn until(&self) -> Option<Instant> {
         self.state.lock().until
     }
 
-    /// Sets until when guests may run, and tells the guardians if that has changed; returns whether they were told. A
-    /// node that is no longer active tells them nothing: the last value counts. Never blocks: a guardian that does not
-    /// run hears of it when it continues, and until then the daemon alone answers for the guest.
+    /// Sets until when guests may run, and tells the guardians if that has changed. Returns whether they were told.
+    /// `None` means that this node is no longer Primary; the guardians are then told nothing, and enforce the last
+    /// deadline.
+    ///
+    /// Never blocks. A guardian that is not being scheduled gets the deadline when it continues, and until then only
+    /// the daemon enforces the lease.
     pub(crate) fn set_until(&self, until: Option<Instant>) -> bool {
         let mut state = self.state.lock();
         if state.until == until {
@@ -160,8 +164,8 @@ impl GuardLinks {
         is_current
     }
 
-    /// Ends the guardians of `guest` other than the one at `path`. They are of an older version or timing, and would
-    /// kill the guest that it has frozen.
+    /// Ends the guardians of `guest` other than the one at `path`. They were started by an older version or under
+    /// another timing, and would kill the guest while the new guardian keeps it frozen.
     pub(crate) fn retire_others(&self, guest: ProcessId, path: &Path) {
         self.state.lock().links.retain_mut(|link| {
             let stays = link.path == path || link.guest() != Some(guest);

@@ -1,11 +1,13 @@
 //! Whether a guest has a connection to each volume that it needs one for, and gets answers on it.
 //!
-//! After a restart of the daemon, an idle guest has none, and a command that uses its disks would fail. A volume
-//! without a connection counts as disconnected until `ReconnectMonitor` has found that to be harmless, so no command is
-//! too early.
+//! QEMU reconnects only when it has a request. So after a restart of the daemon an idle guest has no connections, and a
+//! command that uses its disks, such as a migration, could fail. A volume without a connection counts as disconnected
+//! until `ReconnectMonitor`, a background job, has found that to be harmless. So no command starts too early.
 //!
 //! All answers are derived from the board, the daemon's shared state, in which the data path lists each resource's
 //! clients and the workload supervisor names the guest's process.
+//!
+//! This file also tells whether twinblk itself keeps a guest from running ([`Halt`]), or is about to resume it.
 
 use replicator::types::{DiskIndex, GuestPhase, Instant, ResourceId, Role};
 
@@ -24,7 +26,8 @@ pub(crate) struct Unconnected {
 }
 
 impl Unconnected {
-    /// `None` if the guest has all connections, has no use for any, or is not on the Primary.
+    /// The missing connections of the resource's guest. `None` if it has all of them, has no live process, or is not on
+    /// the Primary.
     pub(crate) fn of(board: &BoardState, resource: ResourceId) -> Option<Self> {
         let guest = &board.known(resource).guest;
         let has_ended = matches!(guest.condition, Some(Condition::Exiting | Condition::Off));
@@ -54,7 +57,8 @@ impl Unconnected {
     }
 }
 
-/// Adds to the `condition` of the guest's `process` what the hypervisor does not know.
+/// Returns the `condition` that the hypervisor reports for the guest's `process`, but `Disconnected` for a running
+/// guest that lacks a connection, which the hypervisor cannot know.
 pub(crate) fn with_connections(
     board: &BoardState,
     resource: ResourceId,
@@ -78,7 +82,9 @@ pub(crate) fn is_disconnected(board: &BoardState, resource: ResourceId) -> bool 
 /// Why twinblk keeps a guest's process from running. Neither the guest nor its QEMU answers meanwhile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Halt {
+    /// Its threads are halted because this host has no lease, so that the peer may take over.
     Frozen,
+    /// It is paused because the volume's I/O is suspended.
     IoHeld,
 }
 
@@ -98,6 +104,7 @@ pub(crate) fn waiting_since(board: &BoardState, pid: i32) -> Option<Instant> {
 
 /// Whether a guest was paused for a restart of the daemon, and its resume is not overdue.
 pub(crate) fn is_resuming(board: &BoardState, resource: ResourceId) -> bool {
+    // Each such guest is listed as a note, which becomes an alarm when its resume is overdue.
     let paused = board
         .problems_of(Source::PausedGuests)
         .iter()

@@ -16,8 +16,8 @@ use crate::state::guest_rules::departure_file;
 use twinblk_host::config::ResourceConfig;
 use twinblk_policy::guests::Trial;
 
-/// Called by commands that move a resource, by the placement monitor, and whenever this node becomes Primary (an
-/// *activation*).
+/// The only writer of these records on the board. It is called by commands that move a resource, by the placement
+/// monitor, and whenever this node becomes Primary (an *activation*).
 pub(crate) struct GuestMoves {
     publisher: Publisher<subject::Moves>,
     placement_file: Arc<PlacementFile>,
@@ -47,12 +47,13 @@ impl GuestMoves {
         self.show_trial(resource.id(), trial);
     }
 
-    /// Shows what the placement file remembers of attempts to run the guest.
+    /// Publishes on the board the guest's [`Trial`], as the placement file has it.
     pub(crate) fn show_trial(&self, id: ResourceId, trial: Trial) {
         self.publisher.set(|step| step.trial(id), Some(trial));
     }
 
-    /// Notes that the other node may have run the guest, in the step that records the activation.
+    /// Forgets that the guest has run here, since the other node may have run it meanwhile. `step` is the critical
+    /// section of the board in which the caller records the activation.
     pub(crate) fn note_taken_over<S>(&self, step: &mut Step<'_, S>, id: ResourceId) {
         step.join(&self.publisher).forget_run(id);
     }
@@ -70,7 +71,7 @@ impl GuestMoves {
         self.publisher.publish(|step| *step.awaited(id) -= 1);
     }
 
-    /// Shows the departures that earlier processes have recorded. A damaged or unknown one counts as
+    /// Publishes the departures that earlier daemon processes have recorded. A damaged or unknown record counts as
     /// [`Departure::ByHand`], which causes no automatic move.
     pub(crate) fn recall_departures(&self, daemon: &Daemon) {
         for resource in daemon.resources().all() {
@@ -82,7 +83,8 @@ impl GuestMoves {
         }
     }
 
-    /// Durable if possible: a full disk must not keep a guest from leaving.
+    /// Records why the guest has left, or clears that for `None`. A failed write is only logged, since a full disk must
+    /// not keep a guest from leaving.
     pub(crate) fn set_departure(
         &self,
         daemon: &Daemon,

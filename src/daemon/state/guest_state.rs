@@ -3,6 +3,9 @@
 //! These files are not on the replicated volume, so the Primary transfers them separately. The result goes to the
 //! board, the daemon's shared state, for `status`. The two queries at the end read from the board which node has the
 //! newest state, and whether a node's heartbeats arrive.
+//!
+//! A [`Publisher`] is the exclusive right to write some fields of the board. Its `publish` runs a closure as one
+//! *step*: with the board locked, and waking the threads that wait for a change.
 
 use std::path::PathBuf;
 
@@ -14,14 +17,16 @@ use super::board::{BoardState, Publisher, subject};
 /// The result of the last transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StateCopy {
+    /// Both hosts have the same state.
     pub(crate) is_current: bool,
     /// Why it failed.
     pub(crate) error: Option<String>,
     /// Transfers have failed for a while, although the peer is heard.
     pub(crate) is_overdue: bool,
-    /// Directory with a definition that was changed here, and replaced by the Primary's.
+    /// The directory with the backup of a definition that somebody had edited on this host, and that the Primary's has
+    /// since overwritten.
     pub(crate) replaced: Option<PathBuf>,
-    /// What is lost on this host, or does not fit.
+    /// The problem to show if a state file is lost on this host, or does not fit the guest.
     pub(crate) problem: Option<Problem>,
 }
 
@@ -33,7 +38,7 @@ impl StateCopies {
         Self(publisher)
     }
 
-    /// A transfer has saved a definition that was changed here in the directory `backup`.
+    /// Records that a transfer has overwritten a locally edited definition, after saving it in the directory `backup`.
     pub(crate) fn note_replaced(&self, id: ResourceId, backup: Option<PathBuf>) {
         self.0.publish(|step| step.state_copy(id).replaced = backup);
     }
@@ -42,8 +47,8 @@ impl StateCopies {
         self.0.publish(|step| step.state_copy(id).problem = problem);
     }
 
-    /// Shows the result of a check. The saved definition stays as it is, since a transfer may just have set it, unless
-    /// it is the one that was `removed`.
+    /// Publishes `copy`, the result of a periodic check, but keeps the known `problem` and `replaced`, which a transfer
+    /// may just have set. `replaced` is cleared only if it equals `removed`, a backup directory that no longer exists.
     pub(crate) fn note_checked(&self, id: ResourceId, copy: StateCopy, removed: Option<&PathBuf>) {
         self.0.publish(|step| {
             let known = step.state_copy(id);
@@ -60,7 +65,8 @@ impl StateCopies {
     }
 }
 
-/// Number and Primary of the newest view. After `secondary` it still names the node whose state is the newest.
+/// The number and the Primary of the newest view, which is the voters' agreed record of the resource. Even after
+/// `secondary` has demoted that node, it has the newest guest state.
 pub(crate) fn primary_of(board: &BoardState, resource: ResourceId) -> Option<(ViewNumber, NodeId)> {
     let view = board.view(resource)?;
     Some((view.number, view.primary))

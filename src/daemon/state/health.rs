@@ -12,13 +12,15 @@ use crate::state::board::BoardState;
 use twinblk_datapath::snapshot::ShardSnapshot;
 use twinblk_quorum::controller::Health;
 
-/// A voter store hangs if a write has taken this long: as long as a grant of the slowest timing.
+/// A voter store counts as hung once a write has taken this long. That is the time for which a node waits before a
+/// takeover under the slowest timing profile.
 const STORE_HANGS_AFTER: Duration = Duration::from_secs(10);
 
 /// The state of this node's disks.
 pub(crate) fn of(board: &BoardState, now: Instant) -> Health {
     let replicas = board.resources.iter().filter_map(|(id, known)| {
         let shard = known.shard.as_ref()?;
+        // Errors of real I/O come first. The result of the periodic test reads counts only on a Secondary.
         let probed = board
             .disks
             .as_ref()
@@ -40,6 +42,8 @@ pub(crate) fn store_hangs(board: &BoardState, now: Instant) -> bool {
     since.is_some_and(|since| now.since(since) >= STORE_HANGS_AFTER)
 }
 
+/// What the data path's own I/O shows of a replica's disk: requests that wait for it, or the error with which it has
+/// failed.
 fn of_replica(shard: &ShardSnapshot) -> Option<Ailment> {
     if shard.engine.held == Some(HeldReason::Disk) {
         return Some(Ailment::Hangs);

@@ -2,6 +2,8 @@
 //! state directory, so that a restart does not forget them. A separate thread writes them.
 //!
 //! Nothing waits for the disk: what it does not take in time is kept in memory only.
+//!
+//! A *decision* is one dated [`HistoryEntry`], such as a change of the Primary or the kill of a guest.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -35,7 +37,8 @@ enum Request {
 /// The decisions of all resources.
 pub(crate) struct History {
     rings: Guarded<BTreeMap<ResourceId, VecDeque<HistoryEntry>>>,
-    /// Names of resources that an earlier process wrote about: the voter store has only their ids.
+    /// The names of the resources in the history files. A resource may no longer be configured, and the daemon's quorum
+    /// records have only its id.
     names: BTreeMap<ResourceId, String>,
     disk: Option<SyncSender<Request>>,
 }
@@ -102,7 +105,8 @@ impl History {
         ring.push_back(entry);
     }
 
-    /// The newest `count`, oldest first, and whether there were more.
+    /// The newest `count` decisions, oldest first, and whether older ones may exist. A full ring has probably dropped
+    /// some.
     pub(crate) fn newest(&self, resource: ResourceId, count: usize) -> (Vec<HistoryEntry>, bool) {
         let rings = self.rings.lock();
         let Some(ring) = rings.get(&resource) else {

@@ -1,11 +1,12 @@
-//! Decisions on disk: lines of text with a checksum, in two files of bounded length.
+//! The files behind `twinadm history`, which lists the daemon's *decisions* about each resource, such as a change of
+//! the Primary. Each decision is a line of text with a checksum, in one of two files of bounded length.
 //!
 //! ```text
 //! 5f3a90c1 {"resource":"vm-web","unix_millis":1795291451402,"kind":"view",…}
 //! ```
 //!
-//! The checksum is the crc32c of what follows it and one space. It is a record for people, on which
-//! nothing rests: a line that is damaged, cut off or of another version is left out when it is read.
+//! The checksum is the crc32c of the JSON text after the space. The history is only for people, and no decision depends
+//! on it. So a line that is damaged, cut off or of another version is skipped when it is read.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};

@@ -36,8 +36,8 @@ const PROFILES: [TimingProfile; 3] = [
 /// Statistics that are updated whenever the peer's answer extends a lease.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaseMargin {
-    /// Times between two consecutive beacons that were answered. `None` on an arbitrator, which may have hundreds of
-    /// these.
+    /// A histogram of the gaps. It is allocated only at the first gap, since an arbitrator has this struct for each of
+    /// hundreds of clusters, and holds no leases.
     gaps: Option<Box<LatencyCounts>>,
     /// End of the newest lease. One answer extends the leases of all resources, but its gap counts once.
     newest: Instant,
@@ -129,8 +129,10 @@ impl LeaseMargin {
     }
 }
 
-/// The fastest profile that tolerates `timeout`, twice the delay of the slowest 1 in 10,000 answers, and the longest
-/// delay of the last day. Delays were measured under the timing `current`.
+/// The fastest profile whose suspicion timeout, after which a silent peer is dropped, is at least `timeout`, and
+/// tolerates both twice the delay in `gap` and the delay in `longest`. `gap` bounds all but 1 in 10,000 gaps, and
+/// `longest` is the longest of the last day. The *delay* of a gap is its excess over the beacon interval of `current`,
+/// the timing under which it was measured.
 fn suggested(
     gap: Duration,
     longest: Duration,

@@ -1,6 +1,7 @@
 //! The last known memory use of each guest, as measured here or reported by the peer.
 //!
-//! It is needed when the peer is dead, perhaps after a power cut of both hosts, so it is kept in a file.
+//! A failover uses these figures to decide which guests fit into this host's memory. The peer cannot be asked then, and
+//! both hosts may have lost power, so they are kept in a file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,6 +24,7 @@ pub(crate) struct MemoryUses {
     file: StateFile<Uses>,
     /// Never locked during I/O: the thread that kills guests reads it.
     current: Guarded<Uses>,
+    /// What the file holds. Its lock also serialises the writes.
     stored: Guarded<Uses>,
 }
 
@@ -41,12 +43,13 @@ impl MemoryUses {
         self.current.lock().get(resource).copied()
     }
 
-    /// Returns whether that is a change.
+    /// Updates the record in memory, and returns whether it has changed. [`Self::save`] writes it.
     pub(crate) fn set(&self, resource: &str, record: MemoryUse) -> bool {
         self.current.lock().insert(resource.to_owned(), record) != Some(record)
     }
 
-    /// Writes the records of the resources that `exist`, if they have changed. After a failure, the next call does.
+    /// Drops the records of resources for which `exists` is false, and writes the file if the rest has changed. After a
+    /// failure, the next call tries again.
     pub(crate) fn save(&self, exists: impl Fn(&str) -> bool) {
         let mut stored = self.stored.lock();
         let uses = {

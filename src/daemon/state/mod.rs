@@ -1,4 +1,8 @@
-//! What the threads of a node share: settings, the newest snapshots, the history, and small persistent records.
+//! The state that the daemon's threads share: the configuration in force, the history, small persistent records, and
+//! the *board*, which holds the newest in-memory state of every part of the daemon.
+//!
+//! Most modules here are either the only writer of some fields of the board, or the owner of one state file. The two
+//! functions below help to read such files.
 
 pub(crate) mod attachments;
 pub(crate) mod automation;

@@ -13,6 +13,9 @@
 //!
 //! Invariant: a note ends only when the guest runs, on the other host from the volume, or here because an operator
 //! started it. Any other news may be wrong: while a host shuts down, a guest that is off there may seem to be in order.
+//!
+//! A *note* is one line of that file. Its *place* is the text after the resource's name, which tells people where the
+//! newest data are.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +31,7 @@ pub(crate) const NAME: &str = "newer-there";
 /// First line of the file.
 const HEAD: &str = "twinblk-newer-there 1";
 
-/// Stands in for each place of an unreadable file.
+/// The place that every guest gets if the file is unreadable. Such a guest is not started here automatically.
 pub(crate) const UNKNOWN_PLACE: &str =
     "the other host if it has an external snapshot there; the record of that is lost";
 
@@ -104,8 +107,8 @@ impl NewerThere {
         self.places.save()
     }
 
-    /// Notes that the resource's guest runs here. If its newest data are on the other host, twinblk has not started it:
-    /// people have, and gave that data up.
+    /// Ends the note because the resource's guest runs here. twinblk starts no guest that has a note, so an operator
+    /// has started it, and has given up the data on the other host.
     pub(crate) fn note_started(&self, resource: &str) {
         let place = self.place(resource);
         self.note(resource, None);

@@ -9,7 +9,8 @@
 pub(crate) struct Resumer {
     /// The user's description, for messages.
     pub(crate) user: String,
-    /// Parent process and session of the client, if its command has succeeded.
+    /// The parent process and session of the client, if its command has succeeded. They identify the calling shell or
+    /// script, which may repeat `resume-io` without an error.
     pub(crate) caller: Option<(u64, u64)>,
 }
 
@@ -29,8 +30,8 @@ pub(crate) enum Way {
 }
 
 impl Passage {
-    /// Begins an order, unless one of the other kind is under way. Returns whether it may go on; if so,
-    /// [`Self::end`] must follow.
+    /// Begins an order, unless one of the other kind is under way and `force` is not set. Returns whether it may go on;
+    /// if so, [`Self::end`] must follow.
     pub(crate) fn begin(&mut self, way: Way, force: bool) -> bool {
         let (own, other) = self.sides(way);
         let free = force || *other == 0;
@@ -51,14 +52,16 @@ impl Passage {
         *self.sides(way).0 -= 1;
     }
 
-    /// Makes an order that suspends writes one that ends a suspension. Returns whether writes may go on: no other order
-    /// waits until they are suspended.
+    /// For a `suspend-io` that has timed out and withdraws: moves it from [`Way::Suspending`] to [`Way::Leaving`],
+    /// which it must then end. Returns whether it may resume writes, which it may unless another order still waits for
+    /// the suspension.
     pub(crate) fn give_up(&mut self) -> bool {
         self.end(Way::Suspending);
         self.leaving += 1;
         self.suspending == 0
     }
 
+    /// The counter of `way`, and that of the opposite way.
     fn sides(&mut self, way: Way) -> (&mut u32, &mut u32) {
         match way {
             Way::Suspending => (&mut self.suspending, &mut self.leaving),

@@ -7,6 +7,12 @@
 //!
 //! The state is on the board, which the daemon's threads share. Whenever `news` grows there, a monitor exchanges a
 //! [`PowerReport`] with the peer.
+//!
+//! A [`Publisher`] is the exclusive right to write some fields of the board. Its `publish` runs a closure as one
+//! *step*: with the board locked, and waking the threads that wait for a change.
+//!
+//! This file also tracks whether this host is shutting down, and moving its guests to the peer for that (`node
+//! evacuate`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -45,7 +51,8 @@ pub(crate) struct PowerBoard {
     /// Resources whose running command a `stop --force` has overruled, with the number of further commands that must
     /// end before the entry in `commands` is removed.
     pub(crate) overruled: BTreeMap<ResourceId, usize>,
-    /// Resources whose shown state is older than the last request to start.
+    /// Resources with a request to start that the workload supervisor has not acknowledged yet, so that their state on
+    /// the board may be stale.
     pub(crate) starts: BTreeSet<ResourceId>,
     pub(crate) stop: ClusterStop,
     /// Failover is off for a cluster stop. That outlasts the stop until the Primaries serve again.
@@ -81,7 +88,9 @@ impl PowerBoard {
         has_report && (self.intents).is_unconfirmed(resource, &self.offered, &self.peer)
     }
 
-    /// What keeps the workload from being started automatically, if anything does.
+    /// What keeps the workload from being started automatically, if anything does. A guest that was *switched off*,
+    /// from within or through the hypervisor, has a stop intent, too, but ranks below an operator's `stop` and a
+    /// temporary hold.
     pub(crate) fn hold(&self, id: ResourceId, resource: &str) -> Hold {
         let is_switched_off = self.intents.is_switched_off(resource);
         if self.stays_off(resource) && !is_switched_off {
@@ -125,7 +134,7 @@ impl PowerState {
         self.publisher.publish(|step| *step.news() += 1);
     }
 
-    /// Notes, in the step of another owner, that the peer has something to learn.
+    /// Like [`Self::announce`], within a `step` that the caller has begun for other fields of the board.
     pub(crate) fn add_news<S>(&self, step: &mut Step<'_, S>) {
         *step.join(&self.publisher).news() += 1;
     }
@@ -178,7 +187,8 @@ impl PowerState {
         }
     }
 
-    /// Runs the moves that precede the shutdown of this host. Only these have a deadline that kills.
+    /// Runs `moves`, which evacuate this host before its shutdown. Only during these moves may a guest that does not
+    /// shut down in time be killed by the step `kill-at-host-shutdown`.
     pub(crate) fn during_evacuation<T>(&self, moves: impl FnOnce() -> T) -> T {
         *self.evacuations.lock() += 1;
         self.announce();
@@ -246,7 +256,7 @@ fn change_stop(step: &mut Step<'_, subject::Power>, change: impl FnOnce(&mut Clu
     *step.news() += u64::from(step.power.stop != before);
 }
 
-/// Reads the file. To be called before any workload can start.
+/// Loads the stored intents. To be called before any workload can start.
 ///
 /// An unreadable file may have had a stop for any workload. So none starts until the peer or an operator has settled
 /// that.

@@ -12,22 +12,25 @@ use twinblk_api::Problem;
 
 use super::board::{Publisher, subject};
 
-/// Something that a daemon can start without.
+/// Something that the daemon needs for one of its features, but can start without.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Need {
+    /// The address of the metrics page.
     MetricsAddress(SocketAddr),
+    /// The address for NBD over TCP.
     NbdAddress(SocketAddr),
-    /// With their directory.
+    /// The certificates for NBD over TCP, in this directory.
     NbdCertificates(PathBuf),
-    /// With the path of one socket, or the directory of all.
+    /// A Unix socket for NBD. The path is that of the socket, or of the directory of all sockets.
     NbdSocket(PathBuf),
-    /// One that the configuration requires.
+    /// A watchdog device, if the configuration has `watchdog = "required"`.
     Watchdog,
+    /// A working libvirt.
     Libvirt,
 }
 
 impl Need {
-    /// What a node does without it, as it follows the word "does" or "would".
+    /// The consequence of lacking it, worded to follow "does" or "would" in a sentence about the node.
     pub(crate) fn consequence(&self) -> &'static str {
         match self {
             Self::MetricsAddress(_) => "not serve metrics",
@@ -42,11 +45,11 @@ impl Need {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lack {
     pub(crate) need: Need,
-    /// `None` if the resources or guests that it concerns report it.
+    /// The problem that `status` shows for it. `None` if the affected resources or guests report it themselves.
     pub(crate) problem: Option<Problem>,
 }
 
-/// Publishes what this process has got from its host.
+/// The only writer of these fields of the board, the daemon's shared state from which `status` is made.
 pub(crate) struct ProcessStatus(Publisher<subject::Process>);
 
 impl ProcessStatus {
@@ -54,7 +57,7 @@ impl ProcessStatus {
         Self(publisher)
     }
 
-    /// The kernel has refused `priority` or `memory`.
+    /// Records that the kernel has denied this process real-time scheduling (`priority`) or locked memory (`memory`).
     pub(crate) fn note_refused(&self, refused: &[&'static str]) {
         self.0.publish(|step| step.refused().extend(refused));
     }
@@ -63,7 +66,7 @@ impl ProcessStatus {
         self.0.set(|step| step.lacking(), lacking);
     }
 
-    /// `valid` is in seconds since 1970-01-01 UTC.
+    /// Records when the certificate for NBD over TCP is valid, in seconds since 1970-01-01 UTC.
     pub(crate) fn note_certificate(&self, valid: Option<Range<u64>>) {
         self.0.publish(|step| *step.certificate_valid() = valid);
     }

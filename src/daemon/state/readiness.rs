@@ -11,7 +11,7 @@ use super::daemon::Daemon;
 use super::guest_state::is_heard;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
-/// The problems of all resources that are up here, and those of which only the peer knows.
+/// The readiness problems of all resources that are up here, followed by those that only the peer has found.
 pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {
     let up = board
         .resources
@@ -70,6 +70,7 @@ impl FailedMigration {
         }
     }
 
+    /// The recorded reason; `None` if no migration has failed. An unreadable record still counts as a failure.
     pub(crate) fn why(&self) -> Option<String> {
         let unknown = |error| format!("the record of the reason cannot be read: {error}");
         self.0
@@ -77,7 +78,7 @@ impl FailedMigration {
             .unwrap_or_else(|error| self.0.path().exists().then(|| unknown(error)))
     }
 
-    /// Returns whether there was a record.
+    /// Deletes the record. Returns whether there was one, and it is gone now.
     pub(crate) fn forget(&self) -> bool {
         self.0.path().exists() && self.0.remove().is_ok()
     }

@@ -5,6 +5,8 @@
 //! resyncs since it was started. So its result is combined with three fields of the daemon's shared state
 //! ([`ResourceBoard`]): `found`, the stored result of an earlier verify; `peer_found_at`, when the peer last reported
 //! differences; and `settled`, when the peer last reported that the copies are equal. The newest knowledge wins.
+//!
+//! The functions at the end tell whether a resync is running, and whether this node serves the resource.
 
 use replicator::engine::{Snapshot, VerifyEnd};
 use replicator::types::{Instant, ReplicationState, ResourceId, Role};
@@ -21,8 +23,8 @@ pub(crate) enum Copies {
     Differ,
 }
 
-/// What the present engine knows about both copies. The other node knows more than a verify that ended before
-/// `settled`.
+/// Whether the copies are equal by the engine's last verify or full resync, whichever is newer. `settled` is when the
+/// peer last reported equal copies, which overrules differences that a verify here had found before.
 pub(crate) fn copies(engine: &Snapshot, settled: Option<Instant>) -> Copies {
     if engine
         .verify
@@ -66,7 +68,7 @@ pub(crate) fn learnt_at(engine: &Snapshot) -> Option<Instant> {
     compared.map(|(at, _)| at).max(copied)
 }
 
-/// In place of `VERIFY_DONE`: the record of earlier verifies was unreadable, so the copies may differ.
+/// The `why` of a stand-in verify result, used when the stored result was unreadable. The copies may then differ.
 pub(crate) const VERIFY_LOST: &str = "result lost";
 
 /// Whether `verify` only stands in for an unknown result.
@@ -91,7 +93,8 @@ pub(crate) fn differs(known: &ResourceBoard) -> bool {
     }
 }
 
-/// Whether a verify has found or mended differences, and a restart would not know that yet.
+/// Whether the stored result `found` is out of date, because a verify has since found or repaired differences. A
+/// restart would lose that knowledge.
 pub(crate) fn is_finding_unrecorded(known: &ResourceBoard) -> bool {
     differs(known) != known.found.is_some()
 }

@@ -3,6 +3,9 @@
 //!
 //! This keeps two snapshots of one resource from being taken at once, and wakes the background monitors when the stored
 //! records change. It also records which process has *reserved* the resource for its own use, as a restore does.
+//!
+//! A [`Publisher`] is the exclusive right to write some fields of the board. Its `publish` runs a closure as one
+//! *step*: with the board locked, and waking the threads that wait for a change.
 
 use std::time::Duration;
 
@@ -11,13 +14,16 @@ use twinblk_api::GuestStateReport;
 
 use super::board::{Publisher, Step, subject};
 
+/// The snapshot work on one resource.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotBoard {
-    /// `snapshot_changes` of the board when the records of this resource last changed.
+    /// The value that the node-wide counter `snapshot_changes` had at the last change of this resource's records. A
+    /// monitor compares it to find the resources that have changed.
     pub(crate) changed: u64,
     /// This node is taking a snapshot, as the Primary.
     pub(crate) is_taking: bool,
-    /// The name of that snapshot and the guest's state, until the hosts have stored it.
+    /// The name of that snapshot, with the guest's definition, UEFI variables and TPM state, kept here until both hosts
+    /// have stored them.
     pub(crate) guest_state: Option<(String, Box<GuestStateReport>)>,
     /// The process that has reserved the resource.
     pub(crate) writer: Option<i32>,
@@ -70,6 +76,7 @@ impl SnapshotWork {
         self.change(id, |step| *step.writer(id) = None);
     }
 
+    /// Applies `change`, and advances the counters by which the monitors notice it.
     fn change<T>(
         &self,
         id: ResourceId,

@@ -7,8 +7,13 @@
 //! vm-db 9 - the volume group has no room
 //! ```
 //!
-//! A line has the resource, the view in which the resync's source served, the time of the snapshot, and why it is
-//! of no use. It has a time only if the replica was consistent then.
+//! A resync leaves its target inconsistent until it ends, so an LVM snapshot from before it is the *way back* if the
+//! source is lost meanwhile. A *view* is the voters' numbered record of the Primary and the in-sync replicas.
+//!
+//! A line has the resource, the number of the view in which the resync's source was Primary, the time of the snapshot,
+//! and, if the snapshot is unusable, the reason. The time is `-` unless the replica was consistent then.
+//!
+//! The request with which the data path asks for such a snapshot, [`Question`], is defined here, too.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,7 +32,8 @@ const HEAD: &str = "twinblk-resync-snapshots 1";
 /// The snapshot of a replica before a resync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Kept {
-    /// The view in which the source served. A later view that counts on the replica ends the need for the snapshot.
+    /// The number of the view in which the source was Primary. The snapshot is no longer needed once a later view names
+    /// this replica as in sync.
     pub(crate) view: u64,
     /// When it was taken, in seconds since 1970-01-01 UTC; `None`: there is nothing to go back to.
     pub(crate) taken: Option<u64>,
@@ -45,7 +51,8 @@ impl Kept {
 /// The file and its records, by resource.
 pub(crate) type KeptFile = Stored<BTreeMap<String, Kept>>;
 
-/// A snapshot whose record is unknown is neither offered as a way back nor removed.
+/// Opens the file. If it is unreadable, it counts as empty, so the snapshots that it listed are neither offered as a
+/// way back nor removed.
 pub(crate) fn open_kept(dir: &Path) -> KeptFile {
     let kind = Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Fail);
     Stored::open(kind.at(dir, NAME), BTreeMap::new)
@@ -90,7 +97,7 @@ fn parse(text: &str) -> Option<BTreeMap<String, Kept>> {
     lines.map(line).collect()
 }
 
-/// An engine's request for a snapshot.
+/// The request of a resource's replication engine for a snapshot, for which it waits before the resync begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Question {
     /// Id of this request; `SnapshotDone` repeats it.

@@ -2,6 +2,9 @@
 //!
 //! The voter store is the file in which this node durably records its votes and the agreed state of each resource. A
 //! node whose store fails, hangs or is full cannot vote, so `status` and the other nodes are told of that.
+//!
+//! A [`Publisher`] is the exclusive right to write some fields of the board. Its `publish` runs a closure as one
+//! *step*: with the board locked, and waking the threads that wait for a change.
 
 use std::time::Duration;
 
@@ -19,7 +22,7 @@ impl StoreStatus {
         Self(publisher)
     }
 
-    /// The records with which the process of `node` starts.
+    /// Publishes the records that this node, `node`, has read at its start, and which resources were up before.
     pub(crate) fn note_loaded<'a>(
         &self,
         node: NodeId,
@@ -33,7 +36,7 @@ impl StoreStatus {
         });
     }
 
-    /// Records of `node` that have become durable.
+    /// Publishes records of this node, `node`, that have become durable.
     pub(crate) fn note_persisted<'a>(
         &self,
         node: NodeId,
@@ -46,12 +49,12 @@ impl StoreStatus {
         });
     }
 
-    /// `None`: the store can be written again.
+    /// Publishes why the store cannot be written, or with `None` that it can again.
     pub(crate) fn note_error(&self, error: Option<String>) {
         self.0.publish(|step| *step.store_error() = error);
     }
 
-    /// `None`: the store has room again.
+    /// Publishes why the store has no room for another resource, or with `None` that it has room again.
     pub(crate) fn note_full(&self, why: Option<String>) {
         self.0.publish(|step| *step.store_full() = why);
     }
@@ -62,15 +65,16 @@ impl StoreStatus {
             .publish(|step| *step.store_write_duration() = Some(took));
     }
 
-    /// A write begins or has ended.
+    /// Records that a write begins, or has ended. A write that began long ago shows that the store's disk hangs.
     pub(crate) fn note_writing(&self, begins: bool) {
         let since = begins.then(clock::now);
         self.0
             .publish(|step| *step.store_write_started_at() = since);
     }
 
-    /// Counts records that wait for a thread as being written. `are_queued` is asked while the board is locked, so a
-    /// thread takes these records afterwards, and then clears the time.
+    /// Counts records that still wait for a writer thread as a write in progress. An arbitrator's clusters share those
+    /// threads, and a hang of all of them would otherwise go unnoticed. `are_queued` is called while the board is
+    /// locked, so the thread that takes these records clears the time only after it was set here.
     pub(crate) fn note_queued(&self, are_queued: impl FnOnce() -> bool) {
         self.0.publish(|step| {
             if are_queued() {

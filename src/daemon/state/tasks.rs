@@ -13,13 +13,14 @@ use super::board::{Publisher, subject};
 use twinblk_os::guarded::Guarded;
 use twinblk_quorum::controller::EngineReport;
 
-/// What other threads may read without waiting for a disk.
+/// The in-memory copy of the task records, which threads can read without waiting for a disk.
 #[derive(Debug, Default)]
 pub(crate) struct TaskBoard {
     pub(crate) records: Arc<Vec<TaskRecord>>,
     /// Grows with each change of `records`.
     pub(crate) changes: u64,
-    /// Grows whenever the peer has something to learn.
+    /// Grows whenever the records have changed in a way that the peer has to learn. That wakes the monitor that
+    /// exchanges them.
     pub(crate) news: u64,
     /// The host shuts down, so it schedules no backup before this time.
     pub(crate) backups_held_until: Option<Instant>,
@@ -30,7 +31,8 @@ pub(crate) struct TaskBoard {
 /// Locks and claims, and the owner of the [`TaskBoard`].
 pub(crate) struct TaskClaims {
     publisher: Publisher<subject::Operations>,
-    /// Held while the records are changed. It has the version of the peer's list that was merged last.
+    /// Held while the records are changed. Its value is the version of the peer's list that was merged last: an id of
+    /// the peer's process, and a serial number.
     pub(crate) writer: Guarded<(u64, u64)>,
     /// Ids of the records that a thread of this process works on.
     pub(crate) held: Guarded<BTreeSet<String>>,
@@ -38,8 +40,8 @@ pub(crate) struct TaskClaims {
     pub(crate) starting: Guarded<Vec<TaskRecord>>,
     /// The resources that are closed to clients, because a restore or rollback has left their volumes half written.
     pub(crate) locked: Guarded<BTreeSet<String>>,
-    /// The resources that the data path has locked by itself, because it found the marker of a half-written volume in
-    /// the given volume. They stay here until they have a record.
+    /// The resources that the data path has locked by itself, each with the volume in whose first block it has found
+    /// the marker that a restore leaves until it is complete. They stay here until they have a task record.
     pub(crate) half_written: Guarded<BTreeMap<ResourceId, VolumeId>>,
     /// The data path's reports that the peer has caught up. They are held back until the peer knows of half-written
     /// volumes and started guests, since it may take over once it counts as in sync.
@@ -83,7 +85,7 @@ impl TaskClaims {
             .publish(|step| step.operations().store_error = error);
     }
 
-    /// The peer has something to learn.
+    /// Has the records exchanged with the peer soon.
     pub(crate) fn add_news(&self) {
         self.publisher.publish(|step| step.operations().news += 1);
     }

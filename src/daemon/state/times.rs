@@ -19,7 +19,8 @@ pub(crate) struct StateTimes {
     state: Option<(State, Instant)>,
 }
 
-/// What changes while a degraded resource recovers.
+/// The parts of the engine's state that change while a degraded resource recovers. Each pair is this node's value and
+/// the peer's, and `held` is why I/O is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct State {
     roles: [Role; 2],
@@ -52,6 +53,7 @@ impl StateTimes {
         };
         let state = State::of(engine);
         let since = |began: Option<Instant>, lasts: bool| lasts.then(|| began.unwrap_or(*at));
+        // No node is expected to serve a resource that an operator has demoted, or a new (`blank`) one.
         let is_wanted = !is_held && !engine.blank;
         let is_served = state.roles.contains(&Role::Primary);
         self.unserved = since(self.unserved, is_wanted && !is_served);
@@ -61,7 +63,8 @@ impl StateTimes {
         }
     }
 
-    /// Since when nothing has changed; `None` if nothing has to.
+    /// Since when the state has not changed. `None` if no change is expected, because the resource is neither degraded
+    /// nor has its I/O suspended.
     pub(crate) fn unchanged(&self) -> Option<Instant> {
         let (state, since) = self.state?;
         let is_waiting = self.degraded.is_some() || state.held.is_some();

@@ -9,6 +9,9 @@
 //! on which commands wait for the outcome. A *turn* is the exclusive right of one `start`, `stop` or `restart` command
 //! to a workload. A `ticket` is the number of one live migration, and an *activation* is one numbered period in which
 //! this node is Primary.
+//!
+//! A *step* is one critical section of the board. The methods at the end tell the supervisor about a guest that arrives
+//! by live migration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +26,7 @@ use twinblk_policy::guests::{Arrival, Hold, Stop};
 /// What a command can ask of the supervisor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WorkloadRequest {
-    /// Start it, however it has ended or failed before. Only during a turn; ends [`Self::HoldOff`].
+    /// Start the workload, however it has ended or failed before. Allowed only during a turn; ends [`Self::HoldOff`].
     Start,
     /// Probe it at once. Acknowledged like [`Self::Start`], when the board has the result. Only during a turn.
     Probe,
@@ -34,11 +37,12 @@ pub(crate) enum WorkloadRequest {
     EndStop,
     /// Resume it if it is paused, or wake it if it is suspended. Has no effect while a stop is in force.
     Resume,
-    /// Its migration is confirmed, and its process here is exiting. Only while [`Stop::Migrates`] is in force.
+    /// The target has confirmed the guest's migration, and its process here is exiting. Allowed only while
+    /// [`Stop::Migrates`] is in force.
     Departed,
-    /// Repeat at once a check that it could not start here.
+    /// If the last check has found that the workload could not start here, repeat that check at once.
     Recheck,
-    /// libvirt's hook has reported a start.
+    /// twinblk's hook script in libvirt has reported that the guest was started.
     Started,
 }
 
@@ -61,7 +65,7 @@ pub(crate) struct Stops {
     pub(crate) stop: Stop,
     /// The number of those commands.
     holders: usize,
-    /// Grows whenever a first one begins.
+    /// Numbers the stops. It grows when a command requests a stop while no other one does.
     pub(crate) serial: u64,
 }
 
@@ -107,7 +111,8 @@ impl WorkloadHandle {
         }
     }
 
-    /// Returns the serial of the newest stop, by which the supervisor reports its outcome.
+    /// Records `request` for the supervisor, and wakes it. Returns the serial number of the newest stop, by which the
+    /// supervisor reports the outcome of that stop.
     pub(crate) fn send(&self, id: ResourceId, request: WorkloadRequest) -> u64 {
         let mut all = self.pending.lock();
         let pending = all.entry(id).or_default();
@@ -157,7 +162,8 @@ impl WorkloadHandle {
         )
     }
 
-    /// Notes that the state which the supervisor shows in this step follows the last [`WorkloadRequest::Start`].
+    /// Called by the supervisor in the `step` in which it publishes a state that reflects the last
+    /// [`WorkloadRequest::Start`]. The waiting command can then trust that state.
     pub(crate) fn acknowledge_start<S>(&self, step: &mut Step<'_, S>, id: ResourceId) {
         step.join(&self.publisher).starts().remove(&id);
     }

@@ -29,7 +29,8 @@ use twinblk_net::request::{Answers, Asker};
 
 const DIRECTORY: &str = "tasks";
 
-/// The subject of a task that the arbitrator has started. It may read and cancel no others.
+/// The `subject` of a task that was requested from the arbitrator, the cluster's third voter. That machine is less
+/// trusted, and may read and cancel only such tasks.
 const OF_ARBITRATOR: &str = "arbitrator";
 
 const KILLED: &str = "it was cancelled or killed";
@@ -40,7 +41,7 @@ const FINISHED_MAX: usize = 50;
 /// How much of the end of a log is sent.
 const LOG_LEN_MAX: u64 = 64 << 10;
 
-/// The answer must fit a relayed line, with its escapes.
+/// The most output of a query, in bytes. With its JSON escapes, it must fit into one line of a reply between nodes.
 const QUERY_LEN_MAX: usize = 2 << 20;
 
 /// Lists, starts or cancels background tasks, returns the log of one, or runs a query.
@@ -193,7 +194,8 @@ impl Tasks {
 
     /// Fills in the state of `task` from its result file and the lock on its log. With neither, it was killed.
     fn with_state(&self, mut task: TaskRecord) -> TaskRecord {
-        // The lock first: a command writes its result before it exits.
+        // Test the lock before reading the result. A command writes its result before it exits, so in the other order
+        // one that ends in between would seem to have been killed.
         let is_alive = File::open(self.path(&task.id, "log"))
             .is_ok_and(|log| flock(log, FlockOperation::NonBlockingLockShared).is_err());
         let result: Option<TaskResult> = read(&self.path(&task.id, "result"));

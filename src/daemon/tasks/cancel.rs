@@ -39,7 +39,7 @@ pub(crate) enum Cause {
     Operator,
     /// A backup keeps a workload off that an operator wants to start.
     Start,
-    /// The stop has this much time left.
+    /// The whole cluster is being stopped, and has this much time left for that.
     ClusterStop(Duration),
     HostShutdown,
     DaemonExit,
@@ -70,7 +70,8 @@ pub(crate) fn end_backups(daemon: &Daemon, cause: Cause, progress: &mut Progress
         let until = clock::now().plus(SHUTDOWN_TIME_MAX);
         daemon.operations().hold_backups(Some(until));
     }
-    // Without need, the daemon's exit does not wait for its state directory.
+    // Listing the running tasks reads the state directory, which may hang. So an exiting daemon first checks in memory
+    // whether any backup runs.
     let is_own_backup = |record: &TaskRecord| {
         record.kind == TaskKind::Backup && record.is_running() && record.node == daemon.name()
     };
@@ -174,6 +175,7 @@ fn interrupt(tasks: &[RunningTask]) -> bool {
             _ => single.extend(pids),
         }
     }
+    // A background task is signalled as a process group. Do not signal its members a second time.
     single.retain(|pid| !getpgid(Some(*pid)).is_ok_and(|group| groups.contains(&group)));
     // SIGCONT wakes a process that was suspended by Ctrl-Z. Errors are ignored, since any process may have ended
     // meanwhile.
@@ -215,7 +217,7 @@ fn is_dead(pid: i32) -> bool {
     MainThread::of(pid).is_none_or(|it| it.is_dying())
 }
 
-/// Ends a task whose dead process keeps its lock.
+/// Makes a task count as ended although its killed process, stuck in the kernel, still holds the lock.
 fn release(daemon: &Daemon, running: &RunningTask) {
     let released = match &running.runner {
         Runner::Daemon => Ok(()),

@@ -59,7 +59,8 @@ impl Claims {
         self.released.notify_all();
     }
 
-    /// `edit` may use the board. No other command begins or ends a passage meanwhile.
+    /// Runs `edit` on the resource's [`Passage`], and publishes the result. No other command can change the passage
+    /// meanwhile. The board is not locked during `edit`, which may therefore read it.
     pub(crate) fn passage<T>(&self, id: ResourceId, edit: impl FnOnce(&mut Passage) -> T) -> T {
         self.change(self.lock(), id, |held| edit(&mut held.passage))
     }
@@ -69,6 +70,7 @@ impl Claims {
         self.publisher.publish(|step| *step.resumed_by(id) = by);
     }
 
+    /// Applies `edit` to the resource's entry in the locked table, and copies the result to the board.
     fn change<T>(
         &self,
         mut all: Table<'_>,

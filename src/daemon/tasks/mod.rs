@@ -75,7 +75,9 @@ type Answer = fn(
     &mut dyn Answers,
 ) -> Result<Reply, ErrorReport>;
 
-/// What the dispatcher of a data node calls. As pointers, they keep this code out of the arbitrator's program.
+/// The two functions through which the request dispatcher reaches this module: `guard` wraps every request, and
+/// `answer` serves those about tasks. They are passed as pointers, so that the arbitrator's program, which has no
+/// tasks, does not link this code.
 #[derive(Clone, Copy)]
 pub(crate) struct EntryPoints {
     pub(crate) guard: Guard,

@@ -108,7 +108,7 @@ fn ask(context: TaskContext<'_>, request: TaskRequest) -> Result<TaskList, PeerE
     Ok(theirs)
 }
 
-/// The peer's operations count as interrupted until it says otherwise.
+/// Marks the running tasks of a silent peer as interrupted. Its next answer corrects that if they still run.
 fn note_peer_away(daemon: &Daemon) {
     store::note(daemon, |all| {
         lifecycle::interrupt(all, |task| task.node != daemon.name())
@@ -151,7 +151,8 @@ pub(crate) fn may_peer_take_over(daemon: &Daemon, board: &BoardState, id: Resour
     is_deciding || is_peer_in_sync(daemon, board, id)
 }
 
-/// Has the peer store the incomplete volumes of a resource.
+/// Has the peer fetch this node's records, and checks in its answer that it now lists every incomplete volume of the
+/// resource `name`.
 pub(crate) fn send_incomplete_volumes(
     context: TaskContext<'_>,
     name: &str,
@@ -194,9 +195,10 @@ pub(super) fn await_peer_knows_incomplete(
     Ok(())
 }
 
-/// Holds back the report on which the controller adds the peer to `in_sync`, if volumes are incomplete or the peer
-/// may have missed the start of their workload. A monitor delivers it after telling the peer; the controller ignores it
-/// if that attempt is over by then.
+/// Holds back the data path's report that the peer has caught up (`AddPrepared`), on which the consensus controller
+/// would add the peer to `in_sync`. That is done if volumes are incomplete, or if the peer may have missed a `start` of
+/// their workload. Returns `None` then, and any other report unchanged. A monitor delivers the held report after
+/// telling the peer; the controller ignores it if that attempt to rejoin is over by then.
 pub(crate) fn defer_peer_rejoin(
     daemon: &Daemon,
     id: ResourceId,

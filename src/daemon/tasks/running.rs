@@ -14,7 +14,8 @@ use super::background::Tasks;
 use super::store;
 use crate::state::daemon::Daemon;
 
-/// The subject of an operation that stands for a single request.
+/// The `subject` of an operation that the daemon has recorded for a single request, such as `resize`, and carries out
+/// itself.
 pub(super) const REQUEST: &str = "request";
 
 /// What runs a task.
@@ -34,26 +35,28 @@ pub(super) struct RunningTask {
 }
 
 impl RunningTask {
-    /// The process of its `twinadm`. One of another PID namespace has the id 0.
+    /// The process of its `twinadm`. `None` if the daemon runs the task, or if the process is in another PID namespace,
+    /// for which the kernel reports the id 0.
     pub(super) fn pid(&self) -> Option<i32> {
         let is_process = self.runner != Runner::Daemon;
         self.task.pid.filter(|pid| is_process && *pid > 1)
     }
 }
 
-/// Whether it is `backup`, or a verb below that.
+/// Whether the task is `backup` or one of its subcommands, whose kinds begin with `backup-`.
 pub(super) fn is_backup(operation: &TaskRecord) -> bool {
     operation.kind.word().split('-').next() == Some(TaskKind::Backup.word())
 }
 
 /// Whether a thread of its node's daemon carries the operation out. Its `pid` is then only that of the client.
 pub(super) fn is_run_by_daemon(operation: &TaskRecord) -> bool {
-    // A snapshot or a guest may have that name, too. But only `twinadm` has a working directory.
+    // The subject of a `twinadm` task may be the name of a snapshot or a guest, which could be "request", too. But only
+    // such a task records a working directory.
     let is_request = operation.subject == REQUEST && operation.directory.is_none();
     is_request || operation.kind == TaskKind::Cleanup
 }
 
-/// Operations first, then background tasks.
+/// Lists the tasks that run on this host: operations first, then background tasks.
 pub(super) fn running_tasks(daemon: &Daemon) -> Vec<RunningTask> {
     store::reap(daemon);
     let records = store::records(&daemon.board);

@@ -6,6 +6,9 @@
 //!
 //! A `twinadm` reports through its lock file what the kernel cannot show: the file's text says what it waits for on
 //! purpose, and the file's modification time is a heartbeat.
+//!
+//! A task has a record as an *operation*, which both hosts know, or as a *background task*, which the daemon has
+//! started for a client. One process may have both.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +26,8 @@ use crate::state::daemon::Daemon;
 use twinblk_os::process_activity::MainThread;
 use twinblk_policy::tasks::stall::{Signs, StallTimer, ThreadState};
 
-/// The background tasks that only wait for a command of the daemon. That has its own timeouts, and its own problems.
+/// The kinds of background tasks that only wait for the daemon to carry out a command. They are not watched, since that
+/// command has its own timeouts, and reports its own problems.
 const WAITING_KINDS: [&str; 6] = [
     "start",
     "stop",
@@ -65,7 +69,7 @@ impl StallWatch {
             if let Runner::Background(_) = running.runner {
                 problems.extend(text::stalled(&marked));
                 if marked != *task {
-                    // Only `tasks` needs this.
+                    // Only the listing of `twinadm tasks` reads this mark, so a failed write is ignored.
                     Tasks::of(daemon).save(&marked).ok();
                 }
             } else if marked != *task {
@@ -83,7 +87,8 @@ impl StallWatch {
     }
 }
 
-/// A background task is watched through its operation, while it has one.
+/// Whether to watch this task. A background task is skipped if it is one of [`WAITING_KINDS`], or while its process
+/// also has an operation, through which it is watched.
 fn is_watched(running: &RunningTask, all: &[RunningTask]) -> bool {
     let is_its_operation =
         |it: &RunningTask| matches!(it.runner, Runner::Operation(_)) && it.pid() == running.pid();
@@ -91,7 +96,7 @@ fn is_watched(running: &RunningTask, all: &[RunningTask]) -> bool {
         || !WAITING_KINDS.contains(&running.task.kind.word()) && !all.iter().any(is_its_operation)
 }
 
-/// Also returns what the task waits for.
+/// Samples the task's signs of life. Also returns what it waits for on purpose, if anything.
 fn sample(running: &RunningTask) -> (Signs, Option<String>) {
     let task = &running.task;
     let mut signs = Signs {
@@ -117,6 +122,8 @@ fn sample(running: &RunningTask) -> (Signs, Option<String>) {
     (signs, waiting_for)
 }
 
+/// Copies the timer's verdict into the record. The time at which a stall began is set once, so that the record does not
+/// change at every check.
 fn mark(task: &mut TaskRecord, timer: &StallTimer, waiting_for: Option<&str>) {
     let known = task.stalled_since_unix_millis;
     task.stalled_since_unix_millis = timer.stalled_for().map(|time| {

@@ -48,7 +48,7 @@ pub(crate) fn load(daemon: &Daemon) -> io::Result<()> {
     Ok(())
 }
 
-/// Locks every volume. Recovery unlocks those that have no marker.
+/// Stand-in records for an unreadable file, which lock every volume. Recovery unlocks the volumes that have no marker.
 fn suspect_all(daemon: &Daemon) -> Vec<TaskRecord> {
     let all = daemon.resources().all().into_iter().map(|resource| {
         let mut record = interrupted_restore(daemon, &resource);
@@ -215,7 +215,7 @@ fn is_dead(daemon: &Daemon, record: &TaskRecord) -> bool {
     })
 }
 
-/// `None` if `id` is malformed.
+/// The path of the task's lock file. `None` if `id`, which may come from a client, is not a short hexadecimal number.
 pub(super) fn lock_path(daemon: &Daemon, id: &str) -> Option<PathBuf> {
     let is_id = (1..=32).contains(&id.len()) && id.bytes().all(|it| it.is_ascii_hexdigit());
     is_id.then(|| daemon.run_dir().join(OPERATION_LOCKS).join(id))

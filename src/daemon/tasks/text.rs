@@ -178,7 +178,8 @@ pub(super) fn problems(node: &str, records: &[TaskRecord]) -> Vec<Problem> {
         .collect()
 }
 
-/// `None` unless the task is stalled. The text does not change with the time.
+/// The warning about a stalled task; `None` if it is not stalled. The text names the start of the stall and not its
+/// length, so that it stays the same while the stall lasts.
 pub(super) fn stalled(task: &TaskRecord) -> Option<Problem> {
     let since = task
         .stalled_since_unix_millis
@@ -209,7 +210,7 @@ pub(super) fn stalled(task: &TaskRecord) -> Option<Problem> {
 }
 
 fn half_done(record: &TaskRecord) -> Problem {
-    // The interruption may have been a failover.
+    // The interruption may have been a failover, and some kinds of tasks are resumed on the new Primary.
     let host = match record.kind.follows_primary() {
         true => format!("the Primary ({}, if there is none)", record.node),
         false => record.node.clone(),
@@ -249,8 +250,8 @@ fn locked(lock: &TaskRecord) -> Problem {
     }
 }
 
-/// The warning that an ended task has left something behind: a frozen or paused guest, or the scratch resource of
-/// `twinadm qualify`.
+/// The warning that an ended task has left something behind: a frozen or paused guest, or the temporary (*scratch*)
+/// resource on which `twinadm qualify` tests the hosts.
 fn not_undone(record: &TaskRecord) -> Option<Problem> {
     let (undo, resource) = (record.undo.first()?, &record.resource);
     let cause = record
@@ -258,7 +259,7 @@ fn not_undone(record: &TaskRecord) -> Option<Problem> {
         .as_deref()
         .unwrap_or("a command was interrupted");
     if record.kind == TaskKind::Qualify {
-        // It is about no resource, since nothing about the scratch resource is reported.
+        // The problem names no resource, since problems about the scratch resource are hidden from reports.
         let what = format!("the scratch resource {resource} is not removed yet");
         let problem = Problem::new(Code::ScratchLeft, what).why(cause).steps([
             "bring both hosts back; the daemon keeps trying".to_owned(),

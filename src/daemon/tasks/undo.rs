@@ -129,6 +129,7 @@ fn try_undo(daemon: &Daemon, resource: &str, undo: &Undo) -> Result<bool, Fault>
             }
         }
         UndoAction::Resume => try_resume(daemon, id, &undo.target),
+        // Other actions are not carried out here, and stay on the record.
         _ => Ok(false),
     }
 }
@@ -165,7 +166,7 @@ fn try_resume(daemon: &Daemon, id: ResourceId, target: &str) -> Result<bool, Fau
     }
 }
 
-/// Takes over the files in which version 0.2.0 noted a frozen or paused guest.
+/// Converts the files in which version 0.2.0 noted a frozen or paused guest into task records, and deletes them.
 pub(crate) fn import_released(daemon: &Daemon) {
     for resource in daemon.resources().all() {
         let name = &resource.name;

@@ -35,7 +35,8 @@ pub(super) fn program(daemon: &Daemon, job: &Job) -> io::Result<Program> {
     command.arg("--config").arg(daemon.config_dir());
     command.arg("--run-dir").arg(daemon.run_dir());
     command.args(["--node", daemon.name(), "worker"]);
-    // A signal that ends the daemon must not end it in the middle of a step.
+    // The worker gets its own process group, so that a signal to the daemon's group does not end it in the middle of a
+    // step.
     Ok(Program::from(command).input(job).process_group())
 }
 
@@ -51,7 +52,8 @@ pub(crate) fn run(daemon: &Daemon, job: &Job, answers: &mut dyn Answers) -> io::
     response.map_or(Ok(()), |response| answers.send(&response))
 }
 
-/// Passes the answers of `child` on until it ends. If none of them was final, returns the one that is missing.
+/// Passes the answers of `child` on to the client until the child ends. If none of them was a final reply, returns an
+/// error reply for the caller to send.
 fn forward_answers(mut child: Running, answers: &mut dyn Answers) -> io::Result<Option<Reply>> {
     let mut delivered = Ok(());
     let mut is_answered = false;
@@ -83,7 +85,8 @@ pub(crate) fn answer_of(worker: Running) -> io::Result<Reply> {
         .map_err(|_| io::Error::other(format!("it ended with {}", output.status)))
 }
 
-/// Whether a worker confirms that the goal of an interrupted operation holds.
+/// Has a worker check whether an interrupted long command has reached its goal after all, so that its `record` can be
+/// closed. Any failure counts as no.
 pub(crate) fn has_reached_goal(daemon: &Daemon, record: TaskRecord) -> bool {
     let worker = program(daemon, &Job::CheckGoal(Box::new(record))).ok();
     let output = worker.and_then(|worker| worker.run(Timeout::Storage.get()).ok());

@@ -12,7 +12,8 @@ use twinblk_host::libvirt::Xml;
 use twinblk_policy::guests::condition::DomainStatus;
 use twinblk_policy::guests::{DomainState, Ended, Fault};
 
-/// What a driver needs from whatever runs its workload. Each call may take long, and finally ends with a [`Fault`].
+/// The operations that a driver needs on its workload. Each call may block for long, but ends with a [`Fault`] at its
+/// timeout. "Guest" below also stands for a service.
 pub(super) trait Backend: Send {
     fn status(&self) -> Result<DomainStatus, Fault>;
     /// The coarse part of [`Self::status`].
@@ -35,7 +36,7 @@ pub(super) trait Backend: Send {
     fn obstacle(&self) -> Option<Fault> {
         None
     }
-    /// Why its last process has given up, if that has said why.
+    /// Why a service's last process has failed, if it has recorded a reason. Always `None` for a guest.
     fn failure(&self) -> Option<Failure> {
         None
     }

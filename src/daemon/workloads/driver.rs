@@ -75,7 +75,7 @@ pub(super) struct Driver {
     /// The supervisor's mailbox, which gets the result of each job.
     pub(super) reports: Arc<Mailbox<SupervisorMessage>>,
     pub(super) inspection: Option<Inspection>,
-    /// What the guest is made of, by the definition that was read last.
+    /// The guest's virtual hardware, such as its memory size, by the definition that was read last.
     pub(super) build: Build,
     /// By that definition, its memory is in reserved huge pages.
     pub(super) has_huge_pages: bool,
@@ -87,7 +87,7 @@ pub(super) struct Driver {
     pub(super) was_reset: Option<bool>,
     /// The hypervisor's last answer; `None` before the first probe.
     pub(super) status: Option<Result<DomainStatus, Fault>>,
-    /// The guest has had a process, and the hypervisor has not said yet how that ended.
+    /// The guest has had a process, and the hypervisor has not yet reported that it has ended.
     pub(super) awaits_end: bool,
     /// Remembers across a restart of the daemon that twinblk has stopped the guest, and not a user.
     pub(super) stopped: StopMarker,
@@ -301,7 +301,7 @@ impl Driver {
         let was_fine = known.is_some_and(|last| last.astray.is_none());
         let is_recent = known.is_some_and(|last| clock::now().since(last.at) < INSPECT_INTERVAL);
         let is_due = !(was_fine && is_recent);
-        // After a fault the guest is asked about alone, so that a repair is noticed soon.
+        // After a fault, do not use the cached answer about all guests. Asking libvirt anew notices a repair sooner.
         let answer =
             answer.filter(|cached| was_fine && known.is_some_and(|known| known.at < cached.at));
         if is_due && let Some(answer) = answer {
@@ -313,8 +313,8 @@ impl Driver {
         self.inspection.as_ref()?.astray.clone()
     }
 
-    /// A running process that was this resource's guest under the previous daemon. `domain` may have been changed in
-    /// the configuration since, and libvirt lets two domains have the same disk.
+    /// A running process that was this resource's guest under the previous daemon, and that must not get a second guest
+    /// beside it. The configuration may name another `domain` by now, and libvirt lets two domains have the same disk.
     fn other_guest(&self) -> Option<ProcessId> {
         let known = guests_in(&self.guardians, &self.resource);
         known.into_iter().find(|guest| hold(*guest).is_some())
@@ -362,7 +362,8 @@ impl Driver {
             }
         };
         self.status = Some(status.clone());
-        // The hypervisor may hang until the process has gone, or report the guest as off before.
+        // The kernel knows best whether the process is exiting: the hypervisor may hang until it has gone, or report
+        // the guest as off too early.
         self.condition = match &process {
             Some((id, _)) if ProcessStat::of(id.pid).is_ok_and(|stat| stat.is_ending) => {
                 Some(Condition::Exiting)
@@ -394,7 +395,7 @@ impl Driver {
             }
         };
         // If the guest runs here on the Primary although its newest data were on the peer, an operator has given those
-        // up.
+        // up. `until` is set only while this node is Primary.
         if id.is_some() && self.links.until().is_some() {
             self.newer_data.note_started(&self.resource);
         }
@@ -415,7 +416,8 @@ impl Driver {
         (process, seen)
     }
 
-    /// Completes the first report of a guest's end, if the hypervisor has forgotten the reason already.
+    /// Completes the first report of a guest's end. If the hypervisor no longer knows the reason, and says
+    /// `Ended::Never` or that there is no such domain, the reason is taken from libvirt's log.
     fn with_forgotten_end(
         &mut self,
         state: Result<DomainState, Fault>,
@@ -458,7 +460,8 @@ impl Driver {
         if !tracer::is_frozen(process.pid) {
             self.links.retire_others(process, &self.socket_of(process));
         }
-        // This node is no longer active, and the guardian knows until when the guest may run.
+        // Without a lease this node is no longer Primary, and registers nothing with the warden. The guardian still
+        // enforces the last deadline.
         let Some(until) = self.links.until() else {
             return Ok(());
         };
@@ -490,7 +493,7 @@ impl Driver {
             name: self.resource.clone(),
         };
         guardian::start(&spec).map_err(|error| Fault::NoGuardian(error.to_string()))?;
-        // This also tells it what may have changed since it was started.
+        // Connecting also sends the guardian the newest deadline, which may have changed since it was started.
         match self.links.add(&spec.socket) {
             true => Ok(()),
             false => Err(Fault::NoGuardian("it does not answer".to_owned())),

@@ -1,14 +1,18 @@
-//! Finds what keeps the process of a guest from staying frozen while the other host may run the guest.
+//! Finds out why a guest could not safely stay frozen, so that it has to be killed instead.
 //!
-//! For example, a passed-through network card goes on sending. The open files of the process show that also for a guest
-//! without libvirt, and for a device that was plugged in a moment ago. No file is touched, since its server may be away.
+//! A guest is frozen with ptrace when its host loses contact with the cluster, since the other host may then start the
+//! same guest. That is safe only if the frozen process has no effect on the outside.
+//!
+//! For example, a passed-through network card goes on sending. The obstacles are found among the open files of the
+//! process, which works for a guest without libvirt, too, and for a device that was plugged in a moment ago. The files
+//! themselves are not touched, since their server may hang.
 
 use std::{fs, io};
 
 use twinblk_host::mounts::{self, MountEntry};
 use twinblk_policy::guests::freeze::FreezeObstacle;
 
-/// How the files begin through which a device or the kernel works for a guest, without a thread of QEMU.
+/// Path prefixes of the devices through which hardware or the kernel works for a guest without a thread of QEMU.
 const DEVICES: [&str; 7] = [
     "/dev/vfio/",
     "/dev/vhost-vdpa",
@@ -19,7 +23,8 @@ const DEVICES: [&str; 7] = [
     "/dev/infiniband/",
 ];
 
-/// How the types of the filesystems begin on which QEMU's lock of an image keeps the other host from opening it.
+/// Prefixes of the types of shared filesystems. On these, the frozen QEMU's lock on an image would keep the other host
+/// from opening it.
 const SHARED_FILESYSTEMS: [&str; 8] = [
     "nfs",
     "cifs",
@@ -58,7 +63,7 @@ fn in_open_files(pid: i32) -> io::Result<Option<FreezeObstacle>> {
     }))
 }
 
-/// `info` is the file's text in `/proc/PID/fdinfo`.
+/// The obstacle that one open file is, if any. `info` is the file's text in `/proc/PID/fdinfo`.
 fn in_file(path: &str, info: &str, mounts: &[MountEntry]) -> Option<FreezeObstacle> {
     if DEVICES.iter().any(|device| path.starts_with(device)) {
         return Some(FreezeObstacle::Device(path.to_owned()));

@@ -39,7 +39,8 @@ struct Shared {
 }
 
 impl Freezer {
-    /// Begins to look for the cgroup of `process`, which is the guest of `resource`. It is left as it is found.
+    /// Starts the thread, which looks for the cgroup of `process`, the guest of `resource`. The cgroup is neither
+    /// frozen nor thawed until a signal is noted.
     pub(super) fn start(resource: &str, process: ProcessId) -> Self {
         let shared = Arc::new(Shared::default());
         let (wake, woken) = sync_channel(1);
@@ -57,14 +58,15 @@ impl Freezer {
         }
     }
 
-    /// Makes `freezer` that of `process`, or none without one.
+    /// Replaces `freezer` if the guest's process has changed, and drops it if there is no process.
     pub(super) fn follow(freezer: &mut Option<Self>, resource: &str, process: Option<ProcessId>) {
         if freezer.as_ref().map(|freezer| freezer.process) != process {
             *freezer = process.map(|process| Self::start(resource, process));
         }
     }
 
-    /// Does to the cgroup what belongs to a signal that the guest has just got. Never blocks.
+    /// Has the cgroup follow a signal that the guest has just got: SIGSTOP freezes it, and any other signal thaws it.
+    /// Never blocks.
     ///
     /// After SIGKILL it is thawed: cgroup v1 lets no frozen process die, and helpers have to notice their guest's end.
     /// The guest executes no more instructions then.
@@ -96,7 +98,8 @@ impl Shared {
             tracing::info!(resource, "only SIGSTOP can freeze its guest: {why}");
         };
         let cgroup = match Cgroup::of(process.pid) {
-            // Otherwise its id may have been that of another process.
+            // Check that the process still lives. Otherwise its id may have been reused, and this may be another
+            // process's cgroup.
             Ok(cgroup) if hold(process).is_some() => cgroup,
             Ok(_) => return,
             Err(why) => return by_signal(why),

@@ -289,9 +289,10 @@ struct Guardian {
     killed: bool,
     /// The last datagram was [`RELEASE`].
     released: bool,
-    /// Whether its guest has got SIGSTOP; `None`: a guardian that was killed may have frozen it.
+    /// Whether this guardian has stopped the guest with SIGSTOP. `None` if the guest's state is unknown, as at the
+    /// start, since an earlier guardian may have left it stopped.
     frozen: Option<bool>,
-    /// Its guest is not killed earlier than this, unless the daemon says something.
+    /// The guest is spared until this time. A new deadline from the daemon ends that.
     spared_until: Option<Instant>,
 }
 
@@ -359,7 +360,8 @@ impl Guardian {
         } else if now < self.lease.until() {
             (false, Signal::SIGCONT)
         } else {
-            // The daemon, too, may have frozen a guest whose lease is over.
+            // The lease is over, but the kill is not due yet. Send no SIGCONT, since the daemon may have stopped the
+            // guest.
             return None;
         };
         (self.frozen.replace(freezes) != Some(freezes)).then_some(signal)

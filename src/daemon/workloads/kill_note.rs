@@ -10,7 +10,8 @@ use std::{fs, io};
 use twinblk_policy::guests::ProcessId;
 use twinblk_policy::guests::exit::Kill;
 
-/// The reasons that a guardian has, by their words in the file.
+/// The reasons for which a guardian kills, with their words in the file: the guest was frozen for longer than
+/// `freeze-limit`, this node has not served its disks throughout, the lease has expired, or the host was suspended.
 const REASONS: [(&str, Kill); 4] = [
     ("limit", Kill::FreezeLimit),
     ("superseded", Kill::Superseded),

@@ -22,7 +22,8 @@ use twinblk_os::process_stat::ProcessStat;
 use twinblk_os::state_file::{Format, Kind, StateFile};
 use twinblk_policy::guests::Fault;
 
-/// A guest whose disks have to be connected before it runs again. The next version reads this.
+/// The record of one paused guest, whose disks have to be connected before it runs again. After an upgrade the next
+/// version of the daemon reads it, so its format must stay compatible.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Pause {
     pub(crate) pid: i32,
@@ -31,7 +32,7 @@ pub(crate) struct Pause {
     pub(crate) name: String,
     pub(crate) control: Control,
     pub(crate) resources: Vec<String>,
-    /// If not, it was paused or asleep already, and stays so.
+    /// Whether twinblk has paused it. Otherwise it was paused or asleep already, and is not resumed.
     pub(crate) was_running: bool,
 }
 
@@ -63,7 +64,7 @@ impl Pauses {
         Self(run_dir.join("paused"))
     }
 
-    /// Those whose guests still exist. Removes the others.
+    /// The pauses whose guests still exist. The files of the others are removed.
     pub(crate) fn all(&self) -> Vec<Pause> {
         let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
         files
@@ -85,7 +86,8 @@ impl Pauses {
         Ok((!has_ended).then_some(pause))
     }
 
-    /// A guest that is still paused from an earlier restart keeps its claim to be resumed.
+    /// Records a pause. A guest that is still paused from an earlier restart keeps its earlier record, which says that
+    /// it was running and has to be resumed.
     pub(crate) fn add(&self, pause: &Pause) -> io::Result<()> {
         if !pause.was_running && self.get(pause.pid)?.is_some() {
             return Ok(());
@@ -119,7 +121,8 @@ impl Pauses {
         Ok(self.file(pid).remove().is_ok())
     }
 
-    /// Announces an interruption of the forwarded guests of `resource`, until the file is closed.
+    /// Keeps the guests of `resource` paused until the returned file is closed. A Secondary uses this for guests whose
+    /// I/O it forwards to the Primary, while that Primary restarts or moves.
     pub(crate) fn hold(&self, resource: &str) -> io::Result<File> {
         self.create()?;
         let hold = File::create(self.hold_file(resource))?;
@@ -136,7 +139,7 @@ impl Pauses {
     }
 
     fn create(&self) -> io::Result<()> {
-        // Other users could hold the locks.
+        // Only the owner may open the directory, or other users could take the locks and block pauses and resumes.
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)

@@ -79,7 +79,7 @@ impl ProcessMatcher {
         }
     }
 
-    /// Looks for the keeper of this service, if it is one, and for no QEMU.
+    /// With the record file of a service, makes the matcher look for that service's keeper instead of a QEMU.
     pub(super) fn of_service(mut self, service: Option<RecordFile>) -> Self {
         self.service = service;
         self
@@ -212,8 +212,8 @@ pub(super) fn hold(id: ProcessId) -> Option<PidFd> {
 /// Whether the process may open the disk at all. Anybody can start a process with a guest's command line, which would
 /// then keep the guest from being started.
 fn may_use(pid: i32, socket: &Path) -> bool {
-    // While the resource is down there is no socket whose owner could be compared. With an access control list
-    // (setfacl), too little is known to leave a guest unguarded.
+    // Accept the process if its rights cannot be judged: while the resource is down there is no socket, and an access
+    // control list (setfacl) may admit anybody. A wrong refusal would leave a real guest unguarded.
     let has_list = rustix::fs::getxattr(socket, ACCESS_LIST, &mut [0_u8; 0]).is_ok();
     let Some(socket) = fs::metadata(socket).ok().filter(|_| !has_list) else {
         return true;

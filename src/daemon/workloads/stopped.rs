@@ -41,14 +41,16 @@ impl StopMarker {
         fs::remove_file(&self.file).ok();
     }
 
-    /// Returns the state that the hypervisor reported. In its first answer, a guest that twinblk had stopped does not
-    /// count as switched off on purpose.
+    /// Returns the state that the hypervisor has reported, with one correction. If its first answer says that a guest
+    /// was switched off on purpose, but the marker shows that twinblk did that, the result is `Ended::Never`, as for a
+    /// guest that has not run yet. Such a guest is started again.
     pub(super) fn explain(
         &mut self,
         reported: Result<DomainState, Fault>,
         has_process: bool,
     ) -> Result<DomainState, Fault> {
-        // Of a guest that has only just ended, the next answer says how, and counts as the first one.
+        // If the process has just gone, the hypervisor does not say yet how it ended. So keep the marker's information
+        // for the next answer.
         let is_ending = !has_process && reported == Ok(DomainState::ShuttingDown);
         let by_twinblk = reported.is_ok() && !is_ending && core::mem::take(&mut self.by_twinblk);
         match reported {

@@ -9,6 +9,10 @@
 //! | activation | one period in which this node is Primary |
 //! | shard, engine | an event loop of the data path; the replication state machine of one resource in it |
 //! | snapshot | a copy of the state of the controller, a shard or an engine, unless it is a named or an LVM snapshot |
+//!
+//! Further terms: a *guest* here is also a service, a *task* or *operation* is a long command with a durable record,
+//! and a *drill* is a failover test. An *evacuation* moves all guests to the peer before this host shuts down. The
+//! methods at the end look up a resource, and derive fields from new snapshots and records.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -78,10 +82,10 @@ impl BoardState {
 pub(crate) struct BoardState {
     /// Grows with each change.
     pub(crate) generation: u64,
-    /// Grows whenever the waiters are woken without a change.
+    /// Grows whenever the waiting threads are woken although nothing has changed.
     pub(crate) wakeups: u64,
-    /// Wakes the threads that wait for one resource. They own it, since a notification is a system call even if nobody
-    /// waits.
+    /// A condition variable for each resource that threads wait for. The waiters own it, so that it is gone when nobody
+    /// waits, and a change then saves the system call of a notification.
     pub(crate) resource_changed: BTreeMap<ResourceId, Weak<Condvar>>,
     /// The node and its voters; `None` before the controller's first turn.
     pub(crate) node: Option<NodeSnapshot>,
@@ -107,7 +111,7 @@ pub(crate) struct BoardState {
     pub(crate) tls_mismatch: Option<String>,
     /// Which nodes send datagrams that are refused because their version differs, in words.
     pub(crate) version_mismatch: Option<String>,
-    /// The nodes of either mismatch.
+    /// The nodes that `tls_mismatch` or `version_mismatch` describes.
     pub(crate) mismatched: Vec<NodeId>,
     /// While the keys are replaced: the nodes that have not used the new ones lately.
     pub(crate) without_next_keys: Vec<NodeId>,
@@ -119,7 +123,8 @@ pub(crate) struct BoardState {
     pub(crate) certificate_valid: Option<Range<u64>>,
     /// A drill cuts this node off from the others.
     pub(crate) cut_off: bool,
-    /// What the kernel refused although the daemon needs it to be on time on a busy machine: `priority`, `memory`.
+    /// What the kernel has denied this process, although the daemon needs it to be on time on a busy machine: real-time
+    /// `priority`, or locked `memory`.
     pub(crate) refused: Vec<&'static str>,
     /// The optional features, such as listeners, that this process could not set up.
     pub(crate) lacking: Vec<Lack>,
@@ -145,9 +150,9 @@ pub(crate) struct BoardState {
     pub(crate) peer_pools: Vec<twinblk_api::PoolStatus>,
     /// This host's libvirt guests that no resource names; `None` if they are not known.
     pub(crate) unprotected: Option<Vec<twinblk_api::UnprotectedGuest>>,
-    /// Those that the peer has last reported, also to an earlier process.
+    /// The peer's unprotected guests, by its last report, which an earlier daemon process may have received.
     pub(crate) unprotected_of_peer: Option<Vec<twinblk_api::UnprotectedGuest>>,
-    /// Since when a local process has been waiting for a reply from a resource, if that is a second or more.
+    /// By process id and resource: since when a local client has been waiting for a reply, if that is a second or more.
     pub(crate) long_waits: BTreeMap<(i32, ResourceId), Instant>,
     /// Grows whenever the records of named snapshots may have changed.
     pub(crate) snapshot_changes: u64,
@@ -167,7 +172,7 @@ pub(crate) struct BoardState {
     pub(crate) fatal: Option<String>,
 }
 
-/// Whether the shard has a resource.
+/// Whether a resource has been added to its shard, which runs its engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Presence {
     /// The shard does not have it.
@@ -185,8 +190,8 @@ pub(crate) enum Presence {
 pub(crate) struct ResourceBoard {
     /// Whether the shard has it.
     pub(crate) presence: Presence,
-    /// Its disk has failed, or it could not be attached or added after a restart. The daemon tries again and again,
-    /// until it is attached, or a command detaches it or takes it down.
+    /// The daemon keeps retrying the attach, because the disk has failed, or the resource could not be attached or
+    /// added after a restart. That ends when it is attached, or a command detaches it or takes it down.
     pub(crate) retried: bool,
     /// The last failure of its disk is expected to have cost no acknowledged write.
     pub(crate) is_failed_disk_intact: bool,
@@ -215,7 +220,8 @@ pub(crate) struct ResourceBoard {
     /// The view that removed the resource names the replica that was last attached here. So that replica is a leftover,
     /// and not one of a new resource with the same name.
     pub(crate) has_replica_of_removed_resource: bool,
-    /// By order, its resync into this node comes before those of other resources, until it ends.
+    /// An operator has ordered that the resync into this node runs before those of other resources. That holds until
+    /// the resync ends.
     pub(crate) sync_first: bool,
     /// The engine answered the last `Quiesce` of this process: everything acknowledged is durable.
     pub(crate) quiesced: bool,
@@ -250,11 +256,12 @@ pub(crate) struct ResourceBoard {
     pub(crate) pre_promote_output: String,
     /// Counters that last as long as this process.
     pub(crate) tally: Tally,
-    /// Whether its preferred node serves it, and if not, why; `None` before the first look.
+    /// Whether its preferred node serves it, and if not, why; `None` until the placement monitor has first checked
+    /// that.
     pub(crate) placement: Option<PlacementShown>,
 }
 
-/// Whether a resource's preferred node served it at some time.
+/// The placement monitor's last finding on whether a resource is on its preferred node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PlacementShown {
     /// The result.
@@ -322,6 +329,7 @@ impl ResourceBoard {
     pub(crate) fn note_record(&mut self, node: NodeId, record: &controller::VoterRecord) {
         self.marks = StoredMarks::of(node, record);
         let end = record.newest().filter(|view| view.is_end());
+        // The view that removes a resource, its `end`, lists the id of each node's replica.
         let named = end.and_then(|end| *end.replicas.get(node.index())?);
         self.has_ended = end.is_some();
         self.has_replica_of_removed_resource = named.is_some() && named == record.replica;
@@ -335,7 +343,8 @@ impl ResourceBoard {
             || self.has_replica_of_removed_resource && has_failed
     }
 
-    /// The newest view, if it is lossy, and no operator has accepted that in it or earlier in the present activation.
+    /// The newest view, if it is lossy and the loss still needs an operator's `accept-loss`. An acceptance counts if it
+    /// was given in this view or, while this node is Primary, in any view of the present activation.
     pub(crate) fn unaccepted_loss(&self) -> Option<View> {
         let controller = self.controller.as_ref()?;
         let view = controller.view.filter(|view| view.lossy)?;
@@ -358,7 +367,7 @@ impl ResourceBoard {
         }
         let is_held = self.view().is_some_and(|view| view.held);
         self.times.note(snapshot.as_ref(), is_held);
-        // A disk that hangs and is given up then has hung once, not twice.
+        // A disk that hangs and is then failed for its timeout counts as one hang, not two.
         let hangs = |shard: &ShardSnapshot| {
             shard.engine.held == Some(HeldReason::Disk)
                 || shard.disk_failure == Some(DiskError::Timeout)
@@ -369,13 +378,18 @@ impl ResourceBoard {
     }
 }
 
-/// What probes have shown about another node. The fields are those of [`twinblk_api::NodeStatus`].
+/// What the periodic TCP calls to another node have shown about it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Probed {
+    /// It answers by TCP, but not by UDP.
     pub(crate) udp_blocked: bool,
+    /// It ignores this node, which seems to run from an older copy of its state directory.
     pub(crate) ignores_this_node: bool,
+    /// Why this node cannot connect to it by TCP.
     pub(crate) tcp_error: Option<String>,
+    /// Why it cannot connect to this node by TCP, as it reports.
     pub(crate) tcp_error_there: Option<String>,
+    /// Its problems that would keep it from taking over from this node.
     pub(crate) takeover_blockers: Vec<Problem>,
     /// Its other alarms, of which this node would not know.
     pub(crate) alarms: Vec<Problem>,
@@ -383,5 +397,6 @@ pub(crate) struct Probed {
     pub(crate) readiness: Vec<Problem>,
     /// One for each receiver that it cannot notify.
     pub(crate) notify_failures: Vec<Problem>,
+    /// The resources of [`BoardState::without_file`] that it serves.
     pub(crate) serves: Vec<String>,
 }

@@ -3,6 +3,14 @@
 //! The board is the in-memory state that the daemon's threads share. A *subject* is a marker type for a group of its
 //! fields. Whoever owns the subject's only [`Publisher`] can lock the board, and gets a [`Step`] that can read every
 //! field but write only those listed here. The fields are documented in `BoardState` and `ResourceBoard`.
+//!
+//! The first table has the subjects of commands and of the permanent threads. The second has those of *monitors*, the
+//! daemon's periodic background jobs. The `impl` blocks at the end give some subjects methods that change several
+//! fields together.
+//!
+//! The *controller* is the consensus logic that decides who is Primary, and an *activation* is one period in which this
+//! node is. A *shard* is an event loop of the data path, which runs an *engine* for each resource. A *lossy view* is a
+//! decision of the voters before which acknowledged writes may have been lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -225,7 +233,7 @@ subjects! {
     notifications: Notifications {
         problems notify_failures = Notifications;
     }
-    /// What this process has got from its host.
+    /// What this process has failed to get from its host, and the validity of its NBD certificate.
     process: Process {
         node refused: Vec<&'static str> = refused;
         node lacking: Vec<Lack> = lacking;
@@ -349,7 +357,8 @@ impl Step<'_, SnapshotHealth> {
     }
 }
 
-// The fields below change only by rules of the state itself.
+// The fields below have no plain accessor, since they must change together with others. Their subjects get only these
+// methods.
 
 impl Step<'_, Controller> {
     /// Sets `guest.activation`. Returns whether the other node may have run the guest since the last one.
@@ -429,7 +438,8 @@ impl Step<'_, Fences> {
 }
 
 impl Step<'_, PrePromote> {
-    /// Sets `hooks.asked` and `hooks.begun`.
+    /// Records that the hook `pre-promote` is started for this question of the controller. Sets `hooks.asked` and
+    /// `hooks.begun`.
     pub(crate) fn begin_question(
         &mut self,
         resource: ResourceId,

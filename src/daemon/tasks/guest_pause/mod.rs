@@ -1,10 +1,14 @@
-//! Pauses the guests that would get I/O errors from the end of this daemon process, such as one that was protected
-//! while it ran. `ResumeMonitor` resumes them: in the next process, or in this one if it stays.
+//! Pauses the guests that would get I/O errors when this daemon process ends and their disks lose their connections. An
+//! example is a guest that was moved onto a replicated volume while it ran. `ResumeMonitor`, a background job, resumes
+//! them: in the next process, or in this one if it does not end after all.
 //!
 //! Invariant: from before such a pause until after the resume, a [`Pause`] names the guest.
 //!
 //! Whether a guest needs the pause depends on QEMU's reconnect delay and error policy for each of its disks. A
 //! [`Pause`] is a file in the run directory, so it survives the restart.
+//!
+//! A guest is *fragile* if even the shortest interruption may give it an error, and *managed* if the resource's
+//! configuration names it.
 
 pub(crate) mod forwarded;
 
@@ -41,7 +45,8 @@ pub(crate) struct VolumeUse {
 }
 
 impl VolumeUse {
-    /// Those of this host, by NBD or vhost-user, connected or not.
+    /// All uses of volumes by guests of this host, by NBD or vhost-user, even if the guest is disconnected at the
+    /// moment.
     pub(crate) fn all(daemon: &Daemon) -> Vec<Self> {
         let of_resource = |resource: Arc<ResourceConfig>| {
             let connected = daemon
@@ -85,11 +90,12 @@ impl VolumeUse {
 /// Which guests are paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// All that a long interruption would hurt.
+    /// All guests that a long interruption would hurt.
     All,
-    /// The same on a Secondary, where not even a managed guest is resumed after an I/O error.
+    /// Like `All`, for guests on a Secondary whose I/O is forwarded to the Primary. There not even a managed guest is
+    /// resumed after an I/O error.
     Forwarded,
-    /// Only those that even a short one would hurt.
+    /// Only the fragile guests, for the short gap of a `reexec`.
     Fragile,
 }
 
@@ -225,6 +231,7 @@ fn pause(
             let resources = uses.iter().map(|used| used.resource.name.clone()).collect();
             let pause =
                 Pause::new(pid, name, control, resources, is_running).map_err(Cause::System)?;
+            // Record the pause before making it, so that the guest is resumed even if this process dies now.
             pauses.add(&pause).map_err(Cause::System)?;
             if is_running {
                 tracing::info!(

@@ -1,7 +1,8 @@
 //! Makes a running QEMU show the new size of an NBD disk to its guest.
 //!
-//! NBD cannot announce a size. QEMU learns it when it connects again, which it does only for a request; and only then
-//! does `block_resize` pass it on. [`twinblk_host::qemu_disks`] makes that request.
+//! NBD cannot announce a new size on an open connection. So the daemon closes the connection, and QEMU learns the size
+//! when it connects again. QEMU does that only when it has a request, so this module makes it read from the disk
+//! through its monitor. Only then does the command `block_resize` pass the size on to the guest.
 
 use serde_json::json;
 
@@ -22,7 +23,8 @@ pub(crate) fn resize_node(
         read_node(monitor, node)?;
         monitor.execute("block_resize", &arguments).map(drop)
     };
-    // The old connection may still serve the first read, and a last one takes the new connection up.
+    // Make one attempt more than it takes to start a reconnect. The old connection may still serve the first read, and
+    // QEMU takes up the new connection only with a further one.
     let wait = Wait::new(Timeout::Query).repeating(READS_TO_CONNECT + 1);
     wait.retry(|fault| *fault != Fault::TimedOut && !has_ended(), attempt)
 }

@@ -3,6 +3,9 @@
 //! libvirt cannot be asked: while a QEMU opens a disk, libvirt waits for that QEMU and answers no question about its
 //! domain. It writes the pid file and the status file before it executes QEMU, into a directory that only root can
 //! change.
+//!
+//! The daemon uses this to decide whether a connecting QEMU may open a volume. A disk that is being attached is in none
+//! of libvirt's files yet, so twinblk's commands announce it by an [`Invitation`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,7 +21,7 @@ use twinblk_host::qemu_disks::{Export, Invitation};
 use twinblk_os::process_stat::process_began;
 use twinblk_policy::guests::definition::{connections, uuid_of};
 
-/// A QEMU inherits its pid file, and can fill it.
+/// The most bytes that are read of a pid file. QEMU inherits that file, and could make it arbitrarily long.
 const PID_FILE_LEN_MAX: u64 = 16;
 
 /// Allowed error when a file's time is compared with the start of a process.
@@ -110,7 +113,8 @@ fn process_of(pid_file: &Path) -> Option<i32> {
     if fcntl(&file, FcntlArg::F_GETLK(&mut lock)).is_ok() && lock.l_pid > 0 {
         return Some(lock.l_pid);
     }
-    // A security module may close the inherited file. A process that is younger than the file only has the same id.
+    // Without a lock, as when a security module has closed the inherited file, use the id in the file. A process that
+    // is younger than the file is not that QEMU, and has only been given the same id.
     let file_age = file.metadata().ok()?.modified().ok()?.elapsed();
     let mut text = String::new();
     file.take(PID_FILE_LEN_MAX).read_to_string(&mut text).ok()?;

@@ -20,8 +20,8 @@ use twinblk_policy::guests::Fault;
 
 const AGENT_PORT: &str = "org.qemu.guest_agent.0";
 
-/// Returns how many seconds the clock was behind; `None` if it was not, or if the guest has no agent or a date of its
-/// own.
+/// Sets the clock of the guest with the QEMU process `pid` forward, if it lags. Returns by how many seconds it was
+/// behind. `None` if it was not, if the guest has no agent, or if it was started with a deliberately different date.
 pub(crate) fn advance_clock(control: &Control, pid: i32) -> Result<Option<u64>, Fault> {
     let failed = |error: io::Error| Fault::Said(format!("its agent: {error}"));
     let line = command_line::read(pid).map_err(failed)?;
@@ -34,7 +34,7 @@ pub(crate) fn advance_clock(control: &Control, pid: i32) -> Result<Option<u64>, 
             return Ok(None);
         }
         let set = || {
-            // `virsh` drops the fraction of the second.
+            // `virsh` drops the fraction of the second, so call it just after a new second has begun.
             sleep(Duration::from_millis(1010 - clock::unix_millis() % 1000));
             Ok(domain.set_time()?)
         };
@@ -47,7 +47,8 @@ pub(crate) fn advance_clock(control: &Control, pid: i32) -> Result<Option<u64>, 
     let Some(socket) = open_socket(&devices, &label) else {
         return Ok(None);
     };
-    // A paused guest would get the commands later, with a time that is stale by then.
+    // Each command opens the agent anew, which fails unless the agent answers now. A paused guest would otherwise get
+    // the command later, with a time that is stale by then.
     let open = || Monitor::open_agent(socket, Timeout::Thread.get()).map_err(failed);
     let read = || {
         let nanos = open()?.ask("guest-get-time", &json!({})).map_err(failed)?;
@@ -63,7 +64,8 @@ pub(crate) fn advance_clock(control: &Control, pid: i32) -> Result<Option<u64>, 
     })
 }
 
-/// `read` returns whole seconds since 1970.
+/// Calls `set` if the guest's clock is more than a second behind, and returns the lag that it has removed. `read`
+/// returns the guest's time in whole seconds since 1970.
 fn advance(
     read: impl Fn() -> Result<u64, Fault>,
     set: impl FnOnce() -> Result<(), Fault>,
@@ -76,7 +78,8 @@ fn advance(
     let Some(seconds) = lag()? else {
         return Ok(None);
     };
-    // The agent also reports an error if it has set the clock, but lacks `hwclock`. A slow libvirt sets a stale time.
+    // Judge by reading the clock again, and not by the result. The agent reports an error if it has set the clock but
+    // lacks `hwclock`, and a slow libvirt reports success after setting a stale time.
     let result = set();
     match lag()? {
         None => Ok(Some(seconds)),

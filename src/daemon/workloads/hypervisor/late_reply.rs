@@ -42,7 +42,8 @@ pub(crate) fn intercept(control: &Control, pid: i32) {
 }
 
 fn watch(domain: &Domain, name: &str, monitor: &Path) {
-    // The first event confirms nothing: with SATA disks, QEMU announces the pause before it waits for them.
+    // Keep watching until the guest runs again or has ended. The event for the pause does not show that QEMU has
+    // replied: with SATA disks, QEMU announces the pause before it waits for them. The loop ends only if libvirt does.
     while has_next_event(domain) {
         if !monitor.exists() || matches!(domain.condition(), Ok(Condition::Running)) {
             return;
@@ -62,7 +63,8 @@ fn has_next_event(domain: &Domain) -> bool {
     end.is_ok_and(|end| end.success())
 }
 
-/// libvirt keeps the socket in the guest's own directory, which is the `HOME` of its QEMU.
+/// The path of the monitor socket of a QEMU that libvirt runs. libvirt keeps it in the guest's own directory, which is
+/// the `HOME` of that QEMU.
 fn monitor_of(pid: i32) -> Option<PathBuf> {
     let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
     let environment = String::from_utf8_lossy(&environment);

@@ -65,9 +65,9 @@ pub(crate) struct LiveMigration {
 
 /// A migration whose target has all of the guest. libvirt is ending the guest's process here, or has done so.
 pub(crate) struct Confirmed {
-    /// Somebody had paused the guest.
+    /// Somebody had paused the guest on purpose, so it is to stay paused on the target.
     pub(crate) is_paused: bool,
-    /// virsh, unless it has ended.
+    /// The running `virsh migrate`; `None` if it has ended.
     call: Option<Pending>,
 }
 
@@ -134,7 +134,7 @@ impl LiveMigration {
         Some(resync_line(&status))
     }
 
-    /// How it has ended.
+    /// The result of the migration. Call it once [`Self::ends_within`] has returned `true`.
     pub(crate) fn end(self) -> Result<Confirmed, Failure> {
         let domain = self.domain.clone();
         // Without any progress, QEMU may still describe an earlier migration.
@@ -221,7 +221,8 @@ fn start_polling(domain: Domain) -> Result<(Sender<()>, Receiver<Report>), Fault
     Ok((polling, reports))
 }
 
-/// Two calls, since libvirt knows the state even while QEMU does not answer.
+/// Asks libvirt for the domain's state and for the job's progress. These are two calls, since libvirt knows the state
+/// even while QEMU does not answer.
 fn report_on(domain: &Domain) -> Report {
     let state = domain.recorded_status().ok().map(|status| status.state);
     let job = match domain.migration_progress() {

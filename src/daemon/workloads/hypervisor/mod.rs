@@ -1,8 +1,13 @@
 //! Talks to libvirt and QEMU.
 //!
-//! Libvirt is asked about all guests at once while nothing changes (`overview.rs`). A guest without libvirt is driven
-//! through QEMU's monitor (`qemu.rs`, `qmp.rs`). A live migration may take an hour, so the command that moves the
-//! resource waits for it, and not the guest's driver (`migration.rs`).
+//! Each guest has a *driver*, a thread that starts, probes and stops it through `virsh.rs`, or through QEMU's monitor
+//! if it runs without libvirt (`qemu.rs`, `qmp.rs`). While nothing changes, libvirt is asked about all guests at once
+//! (`overview.rs`). A live migration may take an hour, so the command that moves the resource waits for it, and not the
+//! driver (`migration.rs`).
+//!
+//! The other modules replicate a guest's definition, UEFI variables and TPM state (`guest_state/`), check whether this
+//! host could start a guest (`host_check/`), keep a guest from resuming from stale saved memory, and inspect or adjust
+//! a running QEMU.
 
 pub(crate) mod block_resize;
 pub(crate) mod command_line;

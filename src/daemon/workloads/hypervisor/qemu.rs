@@ -62,7 +62,8 @@ pub(crate) struct Qemu {
     matcher: ProcessMatcher,
     /// The file that gets what the program and QEMU print.
     log: PathBuf,
-    /// How the guest ended, or what it means if its process is gone now.
+    /// How the guest has ended. While it runs, this is `Crashed`, which is the right answer if its process disappears
+    /// unnoticed.
     ended: Cell<Ended>,
     /// When it was last asked to shut down.
     shutdown_asked_at: Cell<Option<Instant>>,

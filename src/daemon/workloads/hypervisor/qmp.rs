@@ -26,7 +26,7 @@ pub(crate) fn listener_of(path: &Path) -> Option<i32> {
     Some(credentials.ok()?.pid())
 }
 
-/// A connection to one QEMU. Others have to wait until it is closed, so it is never kept.
+/// A connection to one QEMU. A monitor socket serves one client at a time, so a connection is closed right after use.
 pub(super) struct Monitor {
     stream: BufReader<UnixStream>,
     /// By then everything must have been answered.
@@ -42,7 +42,8 @@ impl Monitor {
     /// Connects to the guest agent behind `path`, whose commands and answers have the same form.
     pub(super) fn open_agent(path: &Path, timeout: Duration) -> io::Result<Self> {
         let mut agent = Self::new(Self::connect(path)?, timeout);
-        // The agent knows nothing of connections, so answers to earlier clients may come first.
+        // The agent knows nothing of connections, so answers to earlier clients may come first. `guest-sync` echoes a
+        // fresh id, which marks where ours begin.
         let id = clock::now().0 >> 12;
         let mut answer = agent.ask("guest-sync", &json!({ "id": id }))?;
         while answer != id {
@@ -56,7 +57,8 @@ impl Monitor {
     pub(super) fn discard_late_replies(path: &Path) -> io::Result<usize> {
         const ID: &str = "twinblk";
         let mut monitor = Self::new(Self::connect(path)?, Duration::from_secs(u32::MAX.into()));
-        // QEMU answers in order.
+        // QEMU answers in order, so every reply before the one with our id was meant for an earlier client. Events have
+        // no id.
         let line = json!({ "execute": "qmp_capabilities", "id": ID }).to_string() + "\n";
         monitor.stream.get_mut().write_all(line.as_bytes())?;
         let mut count = 0;

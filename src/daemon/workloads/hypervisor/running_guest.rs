@@ -65,7 +65,8 @@ impl RunningGuest {
         // libvirt names QEMU's monitor device `charmonitor`.
         let is_of_libvirt = line.contains("charmonitor");
         let (management, qemu) = match &resource.guest {
-            // The units of a service may start QEMU, but libvirt's guests are not theirs.
+            // The resource belongs to a service, a set of systemd units. A QEMU that they start is managed with them,
+            // but a guest of libvirt is not theirs.
             Some(table) if table.service.is_some() && is_of_libvirt => {
                 (Management::OtherGuest, None)
             }
@@ -104,7 +105,8 @@ impl RunningGuest {
         })
     }
 
-    /// Whether libvirt will give its disks on `resource` the error policy `stop` at its next start.
+    /// Whether none of its disks on `resource` would return I/O errors after the guest's next start, by libvirt's
+    /// definition. [`OnDisconnect`] is ordered from worst to best, and from `Pauses` on the guest sees no error.
     pub(crate) fn is_safe_after_restart(&self, resource: &str) -> bool {
         let disks = self.defined_disks(Xml::Next, resource);
         disks.is_some_and(|disks| disks.iter().all(|disk| *disk >= OnDisconnect::Pauses))
@@ -172,7 +174,7 @@ impl Control {
         }
     }
 
-    /// Returns once the guest has no request in flight.
+    /// Pauses the guest, and returns once it has no request in flight.
     pub(crate) fn pause(&self) -> Result<(), Fault> {
         match self {
             // Pause through libvirt, not QMP, so that libvirt records the reason.
@@ -192,7 +194,7 @@ impl Control {
         self.command("query-status")
     }
 
-    /// Does nothing unless the guest is paused.
+    /// Resumes the guest if it is paused, by a command or for an I/O error.
     pub(crate) fn resume(&self) -> Result<(), Fault> {
         let state = self.await_pause()?;
         match self {

@@ -143,6 +143,7 @@ impl SavedMemory {
             return None;
         };
         let generation = generation(&self.board, self.resource)?;
+        // A save without a run id cannot be checked, and counts as stale.
         let state = run_id
             .as_ref()
             .map(|id| self.watch.state_of(id, generation));

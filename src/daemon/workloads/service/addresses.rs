@@ -19,9 +19,11 @@ use twinblk_policy::readiness::service::{Facts, ServiceFinding};
 
 /// The IPv4 sysctls of a macvlan device, whatever the host's defaults are.
 const MACVLAN_SYSCTLS: [(&str, i32); 5] = [
+    // Answer ARP only for this device's own address, and use only that address in its requests.
     ("arp_ignore", 1),
     ("arp_announce", 2),
-    // The route back to a client leads through the parent.
+    // The route back to a client leads through the parent interface, so neither ARP nor the reverse-path filter may
+    // insist on this device.
     ("arp_filter", 0),
     ("rp_filter", 2),
     // For the same reason, `proxy_arp` would make it answer for every neighbour.
@@ -40,7 +42,8 @@ fn index_of(interface: &str) -> Result<u32, ServiceError> {
     if_nametoindex(interface).map_err(ServiceError::io(interface))
 }
 
-/// The addresses, and this host's network.
+/// Collects the facts by which the policy plans these addresses: the addresses themselves, and this host's interfaces
+/// with their sysctls.
 pub(super) fn facts(addresses: &[Address]) -> Result<Facts, ServiceError> {
     if addresses.is_empty() {
         return Ok(Facts::default());
@@ -167,14 +170,15 @@ fn add_macvlan(name: &str, address: &Address, mac: Mac) -> Result<(), ServiceErr
     netlink::set_up(index_of(name)?).map_err(failed())
 }
 
-/// By default each interface answers ARP for all addresses of the host, and asks with any of them. Clients would learn
-/// the host's MAC address for the service.
+/// Restricts ARP on `device` to its own addresses. By default each interface answers for all addresses of the host, and
+/// asks with any of them, so clients would learn the host's MAC address for the service.
 fn restrict_arp(device: &str) -> Result<(), ServiceError> {
     Sysctl::ipv4(device, "arp_ignore").raise(1)?;
     Sysctl::ipv4(device, "arp_announce").raise(2)
 }
 
-/// By default, removing the first address of a subnet removes the others, too.
+/// Keeps the other addresses of a subnet on `device` when its first one is removed. By default the kernel removes them,
+/// too.
 fn keep_secondaries(device: &str) -> Result<(), ServiceError> {
     Sysctl::ipv4(device, "promote_secondaries").raise(1)
 }

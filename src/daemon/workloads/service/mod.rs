@@ -141,7 +141,7 @@ impl Backend for Service {
             let resource = self.resource.clone();
             return Err(ServiceError::MappedByHand { resource, volume }.into());
         }
-        // If this fails halfway, the check that follows each order removes what is there.
+        // If this fails halfway, the driver's next call of `status`, which follows each job, removes what was set up.
         let mut record = Record::new(&self.resource, &self.config);
         self.file.write(&record)?;
         for mount in &self.config.mounts {
@@ -209,7 +209,7 @@ impl Service {
 
     /// Starts the keeper, which waits for [`keeper::START`].
     fn start_keeper(&self, mut record: Record) -> Result<(), ServiceError> {
-        // Not `/proc/self`, which would be systemd-run.
+        // Name this process by its id, since in the child `/proc/self/exe` would be systemd-run.
         let program = format!("/proc/{}/exe", std::process::id());
         let mut command = units::in_scope(&self.resource, &program).unwrap_or_else(|| {
             let mut command = Command::new(&program);
@@ -268,7 +268,8 @@ fn clear(file: &RecordFile, record: &Record, mapper: &Mapper) -> Result<(), Serv
     file.remove()
 }
 
-/// Whether the service of `resource` has `volume`, if only for a start that will fail.
+/// Whether the service of `resource` has `volume` in its record, and so may be using it, even if its start has not
+/// succeeded.
 pub(crate) fn has_volume(run_dir: &Path, resource: &str, volume: VolumeId) -> bool {
     let record = RecordFile::new(&run_dir.join(super::GUARDIANS), resource).read();
     let mut mounts = record

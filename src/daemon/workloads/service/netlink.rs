@@ -28,10 +28,11 @@ use nix::sys::socket::{self, MsgFlags, SockFlag, SockProtocol, SockType};
 
 use twinblk_host::config::{Address, Mac};
 
-/// The metric of each floating address. The host's own routes come first, and the value tells the two kinds apart.
+/// The metric of each floating address, that is, one that moves between the hosts with its service. It lets the host's
+/// own routes come first, and also marks the address as twinblk's.
 const METRIC: u32 = 4096;
 
-/// Shortly before the rule of the main table.
+/// The priority of the source rules: shortly before the rule of the main table, which has 32766.
 const RULE_PRIORITY: u32 = 32_700;
 
 /// Room for an acknowledgement, which repeats the request if that has failed.
@@ -197,7 +198,7 @@ fn link_message(index: u32, flags: LinkFlags) -> LinkMessage {
     message
 }
 
-/// Each request has a socket of its own, so it needs no sequence number.
+/// Serialises a request. Each request has a socket of its own, so it needs no sequence number.
 fn encode(message: RouteNetlinkMessage, flags: u16) -> Vec<u8> {
     let mut message = NetlinkMessage::from(message);
     message.header.flags = NLM_F_REQUEST | flags;

@@ -32,7 +32,7 @@ pub(crate) fn report(
                     Effect::NoStartAfterBoot | Effect::Impaired => &mut report.warnings,
                 };
                 let problem = text::problem(&finding, node, resource, facts.is_here);
-                // Several addresses may share an interface.
+                // Several addresses may share an interface, and then give the same problem.
                 if !list.contains(&problem) {
                     list.push(problem);
                 }
@@ -67,7 +67,8 @@ pub(super) fn facts(file: &RecordFile, config: &ServiceDefinition) -> Result<Fac
         true => facts.units = units::facts(&config.units)?,
         false => facts.lacks.push(Lack::Systemd),
     }
-    // It may have started or stopped meanwhile.
+    // The service's record file exists while the service is on this host, whose mounts and addresses are then its own
+    // and no conflict. Check again, since it may have started while the facts were collected.
     facts.is_here = was_here || file.exists();
     Ok(facts)
 }

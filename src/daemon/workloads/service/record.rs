@@ -25,7 +25,7 @@ use twinblk_policy::guests::ProcessId;
 /// How far the start has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Phase {
-    /// The keeper waits for its guardian.
+    /// The keeper has set up nothing, and waits for the signal to start, which comes once it has a guardian.
     Waiting,
     Starting,
     Running,
@@ -37,7 +37,7 @@ pub(crate) struct Failure {
     pub(crate) why: String,
     /// The service had not run yet.
     pub(crate) at_start: bool,
-    /// When it happened, by the clock of leases.
+    /// When it happened, in nanoseconds of the monotonic clock.
     at_nanos: u64,
 }
 
@@ -69,7 +69,8 @@ pub(super) struct Record {
     pub(super) phase: Phase,
     /// The block device of each mount.
     pub(super) devices: Vec<PathBuf>,
-    /// The addresses were found to be free, so they are this service's wherever they are on this host.
+    /// The IP addresses were probed and found unused, so the keeper may have added them. From then on, any of them that
+    /// is on this host belongs to this service, and may be removed.
     pub(super) has_addresses: bool,
     pub(super) units: Vec<StartedUnit>,
     /// The keeper has stopped and unmounted everything in order.

@@ -5,6 +5,9 @@
 //!
 //! A guest's state is its libvirt definition, UEFI variables and TPM state. Losing the TPM state can make an encrypted
 //! disk unreadable, so a copy is kept before state is overwritten by anything that may not be a later version of it.
+//!
+//! There are three kinds of copies: the last state before a break such as a TPM reset (`Generation`), a state with
+//! changes that only this host had (`Own`), and a precaution for a change that could not be classified (`Unverified`).
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,7 +32,7 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// Oldest first.
+    /// The names of the complete copies, oldest first.
     pub(crate) fn names(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let whole = entries.filter(|entry| entry.path().join(DEFINITION).exists());
@@ -39,14 +42,14 @@ impl Copies {
         names
     }
 
-    /// 0 for a copy of a version before 0.6.0.
+    /// The serial number of a copy; 0 for one that a version before 0.6.0 has made.
     fn number(&self, name: &str) -> u64 {
         let text = fs::read_to_string(self.dir.join(name).join(NUMBER));
         text.ok().and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
     pub(crate) fn read(&self, name: &str) -> Result<Option<Parts>, StateError> {
-        // The name may come from a command line.
+        // The name may come from a command line, so accept only that of an existing copy, and no other path.
         if self.names().iter().all(|known| known != name) {
             return Ok(None);
         }
@@ -58,7 +61,8 @@ impl Copies {
         }))
     }
 
-    /// Keeps a copy of `state`, and returns its directory. An installation that fails again and again adds no more.
+    /// Keeps a copy of `state`, and returns its directory. An equal recent copy is reused, so that an installation that
+    /// fails again and again does not push out the older copies.
     pub(super) fn keep(&self, state: &Parts, kind: CopyKind) -> Result<PathBuf, StateError> {
         self.keep_at(clock::unix_millis(), state, kind)
     }
@@ -76,7 +80,8 @@ impl Copies {
             self.read(name)
                 .is_ok_and(|copy| copy.as_ref() == Some(state))
         };
-        // An installation may keep both the record and the files.
+        // Compare with the last two copies, since one installation may back up both twinblk's record of the state and
+        // libvirt's files.
         if let Some(name) = names.iter().rev().take(2).find(is_equal) {
             return Ok(self.dir.join(name));
         }

@@ -2,6 +2,9 @@
 //!
 //! These files contain secrets, and lie in directories that QEMU or swtpm may write to. So they are created with mode
 //! 0600, symlinks are never followed, and every replacement is atomic and durable.
+//!
+//! This file also has the lock that keeps swtpm away during a replacement, and [`Stamp`], which detects a change of a
+//! file without reading it.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

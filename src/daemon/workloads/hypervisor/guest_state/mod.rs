@@ -68,7 +68,8 @@ const SNAPSHOTS: &str = "/var/lib/libvirt/qemu/snapshot";
 /// Environment variable by which a test names the root of a libvirt's mount namespace, without the node's index.
 const ROOT_OF_TEST: &str = "TWINBLK_TEST_LIBVIRT_ROOT";
 
-/// Completes the state of a resource's guest for a start with this definition. Without one, it restores the definition.
+/// Called before a guest is started, to restore lost parts of its state, or to refuse the start. The second argument is
+/// the definition with which the guest will start. `None` means that libvirt has none, and asks to restore it.
 pub(crate) type StartGuard =
     Arc<dyn Fn(ResourceId, Option<&str>) -> Result<(), Fault> + Send + Sync>;
 
@@ -155,10 +156,12 @@ impl GuestState {
         }
     }
 
+    /// The helper that reads and updates this guest's record.
     pub(crate) fn recorder(&self) -> Recorder<'_> {
         Recorder(self)
     }
 
+    /// The helper that detects and follows a rename of this guest in libvirt.
     pub(crate) fn naming(&self) -> Naming<'_> {
         Naming(self)
     }
@@ -178,6 +181,7 @@ impl GuestState {
     /// The definition for the next start, with its secrets; `None` if the domain is not defined.
     pub(crate) fn definition(&self) -> Result<Option<String>, StateError> {
         let libvirt = self.domain.libvirt();
+        // The state files are read directly, so only the local system instance of libvirt is supported.
         let (transport, place) = libvirt.uri().split_once("://").unwrap_or_default();
         if !["qemu", "qemu+unix"].contains(&transport) || !place.starts_with("/system") {
             return Err(StateError::OtherLibvirt);
@@ -248,7 +252,8 @@ impl GuestState {
         })
     }
 
-    /// swtpm renames its file into place, but QEMU writes in place: a read counts if the next one gives the same.
+    /// Reads the UEFI variables and the TPM state. swtpm renames its file into place, but QEMU writes in place, so a
+    /// read may be torn. It counts only if the next one gives the same content.
     fn read_files(
         &self,
         [nvram, tpm]: [&Option<String>; 2],
@@ -268,6 +273,7 @@ impl GuestState {
         Err(StateError::Unstable)
     }
 
+    /// Whether an installation has begun and not ended. An unreadable journal counts as one.
     pub(crate) fn is_half_installed(&self) -> bool {
         !matches!(self.store.pending(), Ok(None))
     }
@@ -354,7 +360,8 @@ impl GuestState {
             ..local.clone()
         };
         let recorder = self.recorder();
-        // A damaged or foreign file is not newer than the sender's.
+        // Pass `is_unused` on only if the local files are sound. A damaged or foreign file is not newer than the
+        // sender's.
         let is_unused = sender.is_unused
             && recorder
                 .completed(old.clone())
@@ -430,8 +437,9 @@ impl GuestState {
         Ok(Installed { plan, backup })
     }
 
-    /// If libvirt has refused the definition of `refused`, installs its files for the `own` one. A failover would start
-    /// that, and must find the TPM and the variables that match the disk.
+    /// Called after libvirt has refused the definition in `refused`. Installs its UEFI variables and TPM state all the
+    /// same, if they fit `own`, this host's present definition. A failover would start the guest with `own`, and must
+    /// find the TPM and the variables that match the disk.
     fn install_files_alone(
         &self,
         own: Option<String>,

@@ -66,7 +66,7 @@ pub(crate) fn unit_of(state: &Parts) -> Result<Unit, StateError> {
 }
 
 impl Recorder<'_> {
-    /// Empty if there is none for this domain, or if it cannot be read.
+    /// Reads the record. The result is empty if there is none for this domain, or if it cannot be read.
     pub(crate) fn read(&self) -> Record {
         let is_own = |record: &Record| self.0.files_of(&record.state).is_ok();
         self.0.store.record().filter(is_own).unwrap_or_default()
@@ -114,7 +114,8 @@ impl Recorder<'_> {
         Ok(Record { state, lost, reset })
     }
 
-    /// `recorded`, with the files that have survived if they are later versions of its own.
+    /// Returns `recorded` with libvirt's present files in place of the recorded ones, where they exist. `None` unless
+    /// the result is of the same generation.
     pub(crate) fn with_later_files(&self, recorded: &Parts) -> Option<Parts> {
         let mut later = self.0.capture_with(recorded.definition.clone()?).ok()?;
         later.nvram = later.nvram.or(recorded.nvram.clone());
@@ -133,7 +134,7 @@ impl Recorder<'_> {
         Ok(new)
     }
 
-    /// Replaces the record, after keeping a generation that ends.
+    /// Replaces the record. If the old record's generation ends with that, it is backed up first.
     pub(super) fn write(&self, new: &Record) -> Result<(), StateError> {
         let old = self.0.store.record_to_replace()?;
         if old == *new {

@@ -76,8 +76,9 @@ impl fmt::Display for LeftOut {
 }
 
 impl GuestState {
-    /// Discards the guest's saved memory, and installs `saved`, which may be empty. `is_replicated`: the other host
-    /// follows a change of the definition.
+    /// Discards the guest's saved memory (libvirt's managed save), and installs `saved`, which may be empty. Returns
+    /// what was left out, if anything. `is_replicated` says that the guest's state is copied to the other host. Without
+    /// that the definition is not changed, since the hosts would then differ.
     pub(crate) fn restore(
         &self,
         daemon: &Daemon,
@@ -179,6 +180,7 @@ fn unmet_need(
     guest.defined.needs.retain(|need| !needs.contains(need));
     let host = HostCheck::patient(daemon).survey(daemon, from_ref(&guest));
     let findings = assess(&guest, &[], &host.map_err(StateError::Libvirt)?);
+    // The names that the wording of a finding needs.
     let subject = Subject {
         domain,
         node: daemon.name(),
@@ -223,7 +225,9 @@ fn obstacle(
     }
 }
 
-/// Whether a saved file of `len` bytes works with the present definition, whose blank variables have `template_len`.
+/// Whether a saved file of `len` bytes works with the present definition. `then` and `now` describe the state files of
+/// the saved and the present definition. UEFI variables fit if the firmware is the same, or if they are as long as its
+/// blank template, `template_len`.
 fn fits(
     part: StatePart,
     len: u64,

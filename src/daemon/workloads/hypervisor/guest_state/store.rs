@@ -30,9 +30,12 @@ use twinblk_policy::guest_state::Parts;
 /// Digests of the last state that was installed here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Receipt {
+    /// The digests of the parts as the Primary has sent them.
     pub(super) received: Parts,
+    /// The digests of the parts as this host had them afterwards. libvirt may reformat a definition.
     pub(super) installed: Parts,
-    /// Of libvirt's file with the definition. An upgrade of libvirt changes how that is printed, but not the file.
+    /// The digest of libvirt's own file with the definition. An upgrade of libvirt may change how it prints the
+    /// definition, but leaves that file alone, so this tells an upgrade from an edit.
     pub(super) stored_definition: Option<String>,
     /// When the Primary's state was last known to be this one.
     pub(super) unix_millis: u64,
@@ -54,7 +57,7 @@ impl Store {
         }
     }
 
-    /// Whether state was ever received or recorded.
+    /// Whether state was ever received or recorded. Both take the lock `install`, whose file then stays.
     pub(super) fn exists(&self) -> bool {
         self.dir.join("install.lock").exists()
     }
@@ -66,7 +69,7 @@ impl Store {
         }
     }
 
-    /// Waits for the lock `name`. All who hold one wait only with timeouts.
+    /// Takes the lock `name`. This needs no timeout, since every holder of the lock waits only with timeouts.
     pub(super) fn lock(&self, name: &str) -> Result<Flock<File>, StateError> {
         files::create_dir(&self.dir, 0o700, 0o700)?;
         let path = self.dir.join(format!("{name}.lock"));
@@ -74,7 +77,8 @@ impl Store {
         Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| at(&path)(errno.into()))
     }
 
-    /// Without a readable receipt, all state here counts as this host's own.
+    /// The receipt; `None` if it is missing or unreadable. All state here then counts as changed locally, and is backed
+    /// up before it is overwritten.
     pub(super) fn receipt(&self) -> Option<Receipt> {
         self.file("received").read().ok()?
     }
@@ -113,7 +117,8 @@ impl Store {
         self.file("current").read().ok()?
     }
 
-    /// The record that is about to be replaced. A damaged one is set aside then.
+    /// Reads the record in order to replace it. A damaged one reads as empty, and the next write preserves it under
+    /// another name. Any other error is returned.
     pub(super) fn record_to_replace(&self) -> Result<Record, StateError> {
         let file = self.file("current");
         let record = file.read_or(Record::default).map_err(at(&file.path()))?;

@@ -3,6 +3,8 @@
 //! Each [`Need`] of a guest's definition gets a [`Supply`] as its answer, from which `status` warns before a failover
 //! fails. A dead file server blocks every thread that asks for its files. So each path is examined on a separate thread
 //! with a timeout, and is not examined again while that thread hangs.
+//!
+//! This file also computes the [`fingerprint`] by which the two hosts compare their copies of a file.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -74,7 +76,7 @@ pub(super) fn changed_at(path: &str) -> Option<i64> {
     Some(fs::metadata(path).ok()?.mtime())
 }
 
-/// The paths whose threads have missed their time, and still wait.
+/// The paths whose examining threads have exceeded their timeout, and still hang.
 fn hung() -> MutexGuard<'static, BTreeSet<String>> {
     static HUNG: Guarded<BTreeSet<String>> = Guarded::new(BTreeSet::new());
     HUNG.lock()
@@ -115,7 +117,8 @@ fn examine_path(need: &Need, path: &Path, qemu_uid: u32) -> (Supply, Option<Need
         Err(error) if error.kind() == ErrorKind::NotFound => {
             return (Supply::Lacking(Lack::Missing), None);
         }
-        // A file server may deny root what it allows QEMU's user.
+        // Root is denied only by a file server, as with NFS's `root_squash`, which may still admit QEMU's user. So the
+        // path counts as present on a server.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return (Supply::Remote, None),
         Err(error) => return (Supply::Lacking(Lack::Rejected(error.to_string())), None),
     };

@@ -178,6 +178,7 @@ fn has_link_in(
         // A virtual interface needs no carrier: a tap has none without its guest, and the port of an Open vSwitch may
         // be down.
         let read = |file| fs::read_to_string(dir.join(file)).ok();
+        // So only a device with a parent, such as a VLAN, a physical device or a bond counts as having lost its link.
         let has_parent = read("iflink")? != read("ifindex")?;
         return Some(
             !(has_parent || dir.join("device").is_symlink() || dir.join("bonding").exists()),
@@ -201,7 +202,8 @@ fn has_link_in(
     }
 }
 
-/// Reads the kernel's table, since a test by `bind` could take the port from a guest that starts.
+/// Whether any socket listens on this TCP port. Reads the kernel's table, since a test by `bind` could take the port
+/// from a guest that is starting.
 fn is_listening(port: u16) -> bool {
     const LISTEN: &str = "0A";
     let suffix = format!(":{port:04X}");

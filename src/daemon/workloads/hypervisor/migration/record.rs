@@ -30,6 +30,8 @@ impl JobRecord {
     }
 }
 
+/// Whether the text of a status file is about the paused QEMU `pid`, and has its outgoing migration in `confirm3`, the
+/// last phase of libvirt's migration protocol.
 fn confirms(status: &str, pid: i32) -> bool {
     // The definition comes last, and its metadata may contain anything.
     let lines = status.lines().map(str::trim_start);

@@ -65,11 +65,12 @@ pub(crate) fn libvirt_uri(socket: &Path) -> String {
 /// The socket for the memory of one migration. libvirt uses one path on both hosts: the target's QEMU listens there,
 /// and so does the source's daemon.
 pub(crate) struct MemorySocket {
-    /// As libvirt sees it.
+    /// The socket's path as libvirt sees it.
     path: PathBuf,
     dir: PathBuf,
     name: String,
-    /// An NBD socket, whose group is QEMU's.
+    /// The path of an NBD socket, which need not exist. This socket gets the group that such a socket would get, which
+    /// is the one that QEMU may use.
     model: PathBuf,
 }
 
@@ -104,7 +105,8 @@ impl MemorySocket {
         format!("unix://{}", percent_encoded(&self.path))
     }
 
-    /// On the source. QEMU may connect, as it does with `--parallel`.
+    /// On the source: creates the socket and listens. QEMU's group gets access, since with `--parallel` QEMU itself
+    /// connects.
     pub(crate) fn listen(&self) -> io::Result<(UnixListener, SocketDir)> {
         let made = self.make_dir(0o750)?;
         let dir = File::open(&self.dir)?;
@@ -113,12 +115,12 @@ impl MemorySocket {
         Ok((listener, made))
     }
 
-    /// On the target: lets QEMU create it.
+    /// On the target: creates the directory, in which QEMU may then create the socket.
     pub(crate) fn prepare(&self) -> io::Result<SocketDir> {
         self.make_dir(0o770)
     }
 
-    /// On the target. QEMU writes to the directory, so a symbolic link is not followed.
+    /// On the target: connects to QEMU's socket. QEMU can write to the directory, so a symbolic link is not followed.
     pub(crate) fn connect(&self) -> io::Result<UnixStream> {
         let socket = File::options()
             .read(true)
@@ -136,6 +138,7 @@ impl MemorySocket {
     }
 }
 
+/// A path that leads to exactly this open file, and is short enough for a socket address.
 fn path_of(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }

@@ -13,7 +13,8 @@ use crate::workloads::hypervisor::command_line;
 use replicator::io::pidfd::PidFd;
 use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
 
-/// libvirt hands over only consoles whose URI says SPICE. Nothing connects to this one.
+/// The arguments that switch the handover of consoles off. libvirt hands a console over only if this URI is one for
+/// SPICE, and nothing ever connects to it.
 const NO_HANDOVER: [&str; 2] = ["--graphicsuri", "vnc://localhost"];
 
 /// Disconnects the consoles of the QEMU `pid`, and returns `arguments` for a `virsh migrate` that waits for none.
@@ -37,7 +38,8 @@ pub(super) fn without_consoles(pid: i32, arguments: &[String]) -> Vec<String> {
     arguments
 }
 
-/// Ends the connections of the SPICE server with these options. QEMU's monitor can do that only if it has a password.
+/// Ends the connections of the SPICE server whose `-spice` options are `server`. QEMU's monitor can do that only if the
+/// server has a password. So this duplicates each socket of the process, and shuts down those of the server.
 fn disconnect(pid: i32, server: &str) -> std::io::Result<()> {
     let process = PidFd::open(pid)?;
     for entry in fs::read_dir(format!("/proc/{pid}/fd"))?.flatten() {
@@ -54,7 +56,8 @@ fn disconnect(pid: i32, server: &str) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Leaves a socket alone that listens, or is not of this server.
+/// Shuts `socket` down if it is a connection to this SPICE server, by TCP or by a Unix socket. A listening socket has
+/// no peer address, and is left alone.
 fn disconnect_client(socket: OwnedFd, server: &str) {
     let has = |option: String| server.split(',').any(|own| own == option);
     let tcp = TcpStream::from(socket);

@@ -77,7 +77,7 @@ pub(super) struct Watch {
     /// See [`memory_timeout`].
     memory_timeout: Duration,
     last: Option<Progress>,
-    /// When more was last found to have been sent. Like the next two, this begins with the migration.
+    /// When the count of sent bytes last grew. This and the next two times start at the beginning of the migration.
     progressed_at: Instant,
     /// When libvirt last reported the progress.
     answered_at: Instant,
@@ -150,8 +150,9 @@ impl Watch {
 }
 
 impl Pause {
-    /// QEMU sends the last pages in one step, during which it answers nothing. So if a paused guest is found with two
-    /// different amounts of memory remaining, QEMU has not paused it.
+    /// The state after `report`. QEMU pauses the guest itself for the last pages, but sends those in one step, during
+    /// which it answers nothing. So if a paused guest is seen with two different amounts of memory remaining, somebody
+    /// else has paused it.
     fn after(self, report: Report) -> Self {
         let remaining = match report.job {
             Job::Sending(progress) => progress.remaining,
