@@ -7,6 +7,8 @@
 //! out, and which the shard drops as soon as anybody else may have written. The kernel holds the device's requests
 //! while it has no connection. [`Mapper::reconcile`] gives it a new one if it still has its claim, and otherwise makes
 //! it fail for good, since the page cache above it may be stale. A device is *live* until then.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 mod connection;
 pub(crate) mod probe;

@@ -88,7 +88,8 @@ impl Monitor for AppliedFilesMonitor {
         }
         drop(sending_lock);
         match self.heard[daemon.peer().index()] {
-            // `send` returns whether results of backups are still undelivered.
+            // `send` returns whether the peer could not be reached, so that the results of backups have to be sent
+            // again.
             true => self.is_pending |= self.backups.send(daemon, &node.peers),
             // The peer may return with an empty state directory, so forget which results it has been sent.
             false => self.backups = BackupSender::default(),

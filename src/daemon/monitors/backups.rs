@@ -8,6 +8,9 @@
 //!
 //! A worker that is stalled (makes no progress) is set aside, so that one hung file server delays no backup of another
 //! resource.
+//!
+//! A *task record* describes one long-running command on either host. The *view* is the voters' numbered record of the
+//! Primary and the in-sync replicas, and the *engine* is a resource's replication state machine.
 
 mod offsite;
 mod targets;
@@ -48,7 +51,7 @@ const PAUSE_AFTER_CANCEL: Duration = Duration::from_secs(3600);
 /// How long a Primary leaves a backup to a Secondary that reports no failure; at most two intervals of the schedule.
 const FALLBACK_AFTER: Duration = Duration::from_secs(4 * 3600);
 
-/// How long a new Primary waits for clients to reconnect.
+/// How long a new Primary waits for clients to reconnect before it begins a backup.
 const SETTLE_TIME: Duration = Duration::from_secs(120);
 
 /// The conditions under which a backup was tried. If any of them changes, the backup is tried again at once.
@@ -76,10 +79,11 @@ struct Attempt {
     pause: Duration,
 }
 
+/// Starts the workers for pending backups, and remembers their attempts.
 pub(crate) struct BackupMonitor {
     /// The configuration at the last pass. Each `adjust` replaces the `Arc`, which shows the change.
     live: Arc<Config>,
-    /// The whole configuration at that time.
+    /// The whole configuration in force at that time, including all resources.
     config: Config,
     /// The attempts so far, by the name of the resource whose backup is pending.
     attempts: BTreeMap<String, Attempt>,
@@ -103,10 +107,12 @@ impl BackupMonitor {
     /// `None` unless a backup is pending, and this host has the data for it.
     fn situation(&self, node: &Node, resource: &ResourceConfig) -> Option<Situation> {
         let (name, id) = (&resource.name, resource.id());
+        // The scratch resource of `twinadm qualify` is never backed up.
         if is_scratch(&node.daemon.board, name) {
             return None;
         }
         let (schedule, plan) = node.daemon.backup_of(name).plan(name)?;
+        // A resource without a view has never been served, and one with a final view has been removed.
         let view = node
             .daemon
             .read(|board| board.view(id).filter(|view| !view.is_end()))?;
@@ -235,7 +241,7 @@ impl BackupMonitor {
     }
 
     /// Whether this host has become Primary, and the resource's users may not have opened it yet. On disks without
-    /// snapshots, a backup that began now would keep them out until its end. A cluster stop counts, too.
+    /// snapshots, a backup that began now would keep them out until its end. Also true during a cluster stop.
     fn must_wait_for_clients(
         &mut self,
         node: &Node,
@@ -248,6 +254,7 @@ impl BackupMonitor {
         }
         if !node.daemon.read(|board| serves(board, resource)) {
             self.settled_at.remove(&resource.name);
+            // A Secondary has no clients to wait for. A Primary that does not serve yet is about to get some.
             return Local::new(&node.daemon, resource)
                 .engine(|engine| engine.role == Role::Primary);
         }
@@ -266,8 +273,8 @@ impl BackupMonitor {
     }
 }
 
-/// Whether `node` has to delay the backup of `resource` that was `due` at this time, in seconds since 1970. A backup
-/// that runs there may also be an operator's, or one from before a restart of the daemon.
+/// Whether a task in `records` keeps `node` from beginning the backup of `resource` that was `due` at this time, in
+/// seconds since 1970. Backups by an operator, and those from before a restart of the daemon, count too.
 fn must_wait(
     records: &[TaskRecord],
     node: &str,
@@ -278,8 +285,11 @@ fn must_wait(
     records.iter().any(|task| {
         let (is_here, is_same) = (task.node == node, task.resource == resource);
         match task.kind {
+            // A stalled backup blocks only another one of the same resource on the same host.
             TaskKind::Backup if task.is_stalled() => is_here && is_same,
+            // A host runs one backup at a time, and a resource is backed up by one host at a time.
             TaskKind::Backup if task.is_running() => is_here || is_same,
+            // An operator has cancelled this very backup a short while ago.
             TaskKind::Backup if task.is_cancelled => {
                 let age = task
                     .ended_unix_millis
@@ -288,6 +298,7 @@ fn must_wait(
                     && task.started_unix_millis / 1000 >= due
                     && Duration::from_millis(age) < PAUSE_AFTER_CANCEL
             }
+            // Any other running task on the resource, such as a restore, goes first.
             _ => task.is_running() && is_same,
         }
     })
@@ -299,8 +310,8 @@ fn pause_after(pause: Duration, took: Duration) -> Duration {
     pause.max(3 * took)
 }
 
-/// Whether the guest may be about to start on this host: it has not been probed yet, is restarted after a late shutdown
-/// (`has_shut_down_late`), or is on its way up.
+/// Whether the guest may be about to start on this host, by its last published status (`shown`): it has not been probed
+/// yet (`looked`), is to be restarted after a shutdown that came too late for its command, or is on its way up.
 fn may_start(guest: &GuestBoard) -> bool {
     use GuestPhase::{Starting, WaitingForDisk, WaitingForFence, WaitingToRetry};
     guest.shown.as_ref().is_none_or(|shown| {

@@ -31,7 +31,8 @@ const FAILURES_MAX: u32 = 25;
 /// An agent that does not answer occupies one of libvirt's workers.
 const PARALLEL_MAX: usize = 4;
 
-/// The guests whose clocks have to be checked, by process. Only monitors add to it, so the scheduler notices that.
+/// The guests whose clocks have to be checked, by the id of their QEMU process. Only monitors add to it. The scheduler
+/// looks for news after each monitor's pass, so it needs no other wake-up.
 #[derive(Clone, Default)]
 pub(crate) struct ClockChecks(Arc<Guarded<BTreeMap<i32, Check>>>);
 
@@ -77,16 +78,19 @@ impl ClockMonitor {
     }
 }
 
-/// Returns whether the check is over.
+/// Tries once to set the guest's clock. Returns whether the check is over, and `false` if it has to be repeated.
 fn attempt(node: &Node, pid: i32, check: &Check) -> bool {
+    // The guest has ended.
     if !is_guest(pid) {
         return true;
     }
     let (daemon, id) = (&node.daemon, check.resource);
+    // twinblk has paused or frozen the guest again, so its agent cannot answer.
     if daemon.read(|board| halt_of(board, id)).is_some() {
         return false;
     }
     let text = match advance_clock(&check.control, pid) {
+        // The clock is not behind, or the guest has no agent, or runs with another date on purpose.
         Ok(None) => return true,
         Ok(Some(seconds)) => {
             format!("the guest's clock was {seconds} s behind, and its agent has set it")

@@ -55,7 +55,8 @@ pub(crate) struct GuestStateMonitor {
 struct Stamps {
     definition: Option<Stamp>,
     files: [Option<Stamp>; 2],
-    /// Counts [`POLL_INTERVAL`]s while the definition has no stamp.
+    /// Counts [`POLL_INTERVAL`]s while the definition's file cannot be found, so that the stamps change at that
+    /// interval. Otherwise 0.
     round: u64,
 }
 
@@ -63,14 +64,14 @@ struct Stamps {
 #[derive(Default)]
 struct Watch {
     schedule: Schedule<Stamps>,
-    /// The Primary records changes even while it cannot send them.
+    /// On the Primary: when to record the state locally, which it does even while it cannot send it to the peer.
     recording: Schedule<Stamps>,
     /// The files that the definition named before the last transfer.
     files: Option<StateFiles>,
     failing_since: Option<Instant>,
     /// Number of the newest activation that was seen.
     activation: u64,
-    /// On the Primary: the files of the state.
+    /// On the Primary: the files of the state, which the kernel watches for changes.
     paths: Vec<PathBuf>,
     /// Whether the definition was read in this pass. Its files may then have changed, so the kernel's watches are
     /// renewed.
@@ -128,6 +129,7 @@ impl Monitor for GuestStateMonitor {
                 tracing::debug!(%error, "changes of guests' states are found only by polling");
             }
         }
+        // The guests that are left in `known` are no longer replicated, so their problems end.
         for (id, _) in known.into_keys() {
             if node.daemon.read(|board| board.resources.contains_key(&id)) {
                 self.copies.note_problem(id, None);
@@ -155,6 +157,7 @@ impl Watch {
         let Some((view, primary)) = view.filter(|_| !is_migrating) else {
             return;
         };
+        // `copy` is the guest's replication status for `twinadm status`, and `shown` its value before this pass.
         let (local, shown) = (transfer.local(), copy.clone());
         let problem = match primary == daemon.node() {
             true => self.record(transfer, view, shown.problem.as_ref()),
@@ -164,7 +167,7 @@ impl Watch {
             copies.note_problem(id, problem);
         }
         if !is_heard {
-            // The peer's absence is a problem of its own.
+            // The peer's absence is reported as a problem of its own, so do not count it as a failed transfer.
             (self.schedule, self.failing_since) = (Schedule::default(), None);
             copy.is_current = false;
             copy.error = Some(format!("{} is not heard", daemon.peer_name()));
@@ -176,6 +179,7 @@ impl Watch {
             let is_installed = |state| local.matches_last_install(&state);
             let result = match primary == daemon.node() {
                 true => transfer.send().map(drop),
+                // The Secondary fetches nothing while its state is still the one that it has last installed.
                 false if local.capture().is_ok_and(is_installed) => Ok(()),
                 false => transfer.pull(history, copies).map(drop),
             };
@@ -222,7 +226,8 @@ impl Watch {
         let found = record_state(transfer);
         match found {
             Ok(None) => self.recording.succeeded(view, before),
-            // The transfer reports an error, and a problem can end without a change of the files.
+            // Try again later. An error is reported by the transfer, and a problem can end without a change of the
+            // files.
             _ => self.recording.failed(clock::now(), view),
         }
         found.ok().flatten()
@@ -250,7 +255,7 @@ impl Watch {
             .then_some(stamps)
     }
 
-    /// Says how old the state is with which the guest starts after a failover.
+    /// After a failover to this host, writes to the history how old the state is with which the guest starts.
     fn report_failover(&mut self, transfer: &Transfer<'_>, history: &History) {
         let (daemon, resource) = (transfer.daemon, transfer.resource);
         let activation = daemon.read(|board| board.known(resource.id()).guest.activation);

@@ -82,6 +82,7 @@ impl Watchdog {
         if is_lapsing || is_frozen {
             self.steady_since = now;
         }
+        // A frozen QEMU answers no command, so the watchdog can be disarmed only before the freeze.
         let wanted = match now.since(self.steady_since) >= STEADY_AFTER {
             true => Some(true),
             false => (is_lapsing && !is_frozen).then_some(false),

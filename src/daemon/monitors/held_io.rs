@@ -6,7 +6,13 @@
 //! meanwhile. That cannot be told from a libvirt that hangs, so the process also gets SIGSTOP. It gets SIGCONT when the
 //! requests are answered. QEMU then delivers the answers, and `ResumeMonitor` ends the pause.
 //!
+//! Requests are *held* while the replication engine does not answer them, for example because a disk hangs. A *lease*
+//! is the peer's promise not to take over, without which the guest must not run. A [`Step`] is the next action for one
+//! guest: `Pause` asks the hypervisor, `Stop` sends SIGSTOP, `Resume` sends SIGCONT, and `Leave` does nothing.
+//!
 //! Neither step depends on this daemon process: the pause is recorded, and each new daemon sends its guests SIGCONT.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::sync_channel;
@@ -64,6 +70,7 @@ struct Tracked {
 struct Observation {
     pid: i32,
     phase: GuestPhase,
+    /// Since when a request of the guest has been waiting for its answer.
     waiting_since: Option<Instant>,
     /// I/O is held while the guest lacks a connection, so its requests wait in QEMU, where nobody sees them.
     is_locked_out: bool,
@@ -85,6 +92,7 @@ impl Observation {
             pid,
             phase,
             waiting_since: waiting_since(board, pid),
+            // `User` is an operator's `suspend-io`, which holds only writes, and lets the guest connect.
             is_locked_out: held.is_some_and(|reason| reason != HeldReason::User)
                 && Unconnected::of(board, id).is_some(),
             is_interrupted: is_paused_by_task
@@ -221,7 +229,8 @@ impl HeldIoMonitor {
 /// Asks the hypervisors to pause the guests. A guest whose QMP monitor is busy is skipped, since the administrator may
 /// be pausing it already. Failures are ignored: SIGSTOP follows anyway.
 fn request_pauses(pauses: &Pauses, due: &[Pause]) {
-    // The administrator or an earlier daemon may have asked already.
+    // If libvirt restarts before QEMU confirms a pause, that late reply must be discarded. Arrange this for every
+    // guest, since the administrator or an earlier daemon may have asked for a pause already.
     for pause in due {
         late_reply::intercept(&pause.control, pause.pid);
     }
@@ -264,7 +273,8 @@ impl Monitor for HeldIoMonitor {
             self.follow(node, id, guest.filter(|guest| guest.service.is_none())?)
         }));
         if !due.is_empty() {
-            // The disk that hangs may also have `virsh` on it, and no timeout ends the start of a program.
+            // Ask from another thread. The disk that hangs may also hold `virsh`, and no timeout covers the start of a
+            // program.
             let (pauses, (done, ended)) = (Pauses::of(node.daemon.run_dir()), sync_channel(1));
             let request = move || {
                 request_pauses(&pauses, &due);

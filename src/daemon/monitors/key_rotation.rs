@@ -3,6 +3,9 @@
 //!
 //! During a rotation, a node has an old and a new set of keys, and accepts both. Once every other node has used the new
 //! set, this monitor deletes the old one. While the key files are on a disk that hangs, both sets stay valid.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,10 +55,11 @@ impl KeyMonitor {
         if self.security.is_outdated() {
             self.reload(daemon)?;
         }
+        // The nodes that have not used the new keys yet; `None` if no rotation is in progress.
         let missing = self.security.without_next_keys();
         if missing.as_ref().is_some_and(Vec::is_empty) {
             match files::replace(daemon.state_dir()) {
-                // An operator was faster.
+                // `Missing`: an operator has completed the rotation in the meantime.
                 Ok(()) | Err(KeysError::Missing(_)) => {}
                 Err(error) => {
                     let what = "the old keys cannot be deleted, so they are still accepted";

@@ -33,7 +33,7 @@ pub(crate) struct ListenerMonitor {
 }
 
 impl ListenerMonitor {
-    /// Publishes what the start has lacked. Call it before the first `status` can be asked.
+    /// Logs and publishes the shortfalls of the start. Call it before the first `status` can be asked.
     pub(crate) fn new(node: &Node, process: &Arc<ProcessStatus>, optional: Optional) -> Self {
         let (listeners, shortfalls) = (optional.listeners, optional.shortfalls);
         let of_listeners = listeners.iter().flat_map(OptionalListener::shortfalls);
@@ -78,6 +78,7 @@ impl ListenerMonitor {
         self.process.note_lacking(lacking);
     }
 
+    /// Starts the metrics server on a listener that has opened, or logs that NBD is served on it.
     fn put_to_use(&mut self, node: &Node, listener: OptionalListener) {
         let address = listener.address();
         if matches!(listener.purpose(), Purpose::Metrics { .. }) {
@@ -90,7 +91,7 @@ impl ListenerMonitor {
             }
             return;
         }
-        // The shard accepts on its own handle of the socket.
+        // An NBD listener needs no start: the event loop that serves NBD accepts on its own handle of the socket.
         let Some(certificates) = listener.certificates() else {
             return tracing::info!("NBD is served on nbd://{address} (clear text)");
         };
@@ -117,7 +118,7 @@ impl ListenerMonitor {
         };
         let severity = match listener.purpose() {
             Purpose::Metrics { is_default: true } => Severity::Note,
-            // Clients by TCP find their volumes on neither host.
+            // This node is Primary, so NBD clients that use TCP find their volumes on neither host.
             Purpose::Nbd { .. } if serves() => Severity::Critical,
             Purpose::Metrics { .. } | Purpose::Nbd { .. } => Severity::Warning,
         };

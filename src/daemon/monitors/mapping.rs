@@ -13,12 +13,13 @@ use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use twinblk_policy::mapping::Volume;
 
-/// For what the board does not show: a step that failed, or a device that was closed or disconnected by others.
+/// The interval while there are devices. It covers what the board does not show: a step that has failed, or a device
+/// that another program has closed or disconnected.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct MappingMonitor {
     mapper: Arc<Mapper>,
-    /// As they were before the last pass.
+    /// The claims as they were before the last pass.
     claims: Vec<(ResourceId, VolumeId, Volume)>,
     interval: Duration,
 }

@@ -1,7 +1,8 @@
-//! What acts without a command: periodic checks, schedules, failback and hooks.
+//! The *monitors*: background activities that need no command, such as periodic checks, schedules, failback and hooks.
 //!
-//! A periodic check implements [`scheduler::Monitor`], and is listed where `runtime` starts the scheduler. `hooks` is
-//! apart: it starts before this node can be activated, and goes on during an orderly stop.
+//! A periodic check implements [`scheduler::Monitor`], and is listed where `runtime` starts the scheduler. `hooks` has
+//! its own threads instead, since it must start before this node can become Primary, and continues during an orderly
+//! stop.
 
 pub(crate) mod applied_files;
 pub(crate) mod backups;

@@ -22,9 +22,10 @@ use twinblk_quorum::controller::Input;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Each kind has a monitor of its own, so that a cluster stop never waits for the records of operations.
+/// The kind of records. Each kind has a monitor of its own, so that a cluster stop never waits for task records.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Records {
+    /// The records of tasks.
     Operations,
     /// The states of workloads, their stops, and the cluster stop.
     Power,
@@ -44,7 +45,8 @@ struct Trigger {
     /// Counts the changes of the records.
     news: u64,
     is_peer_seen: bool,
-    /// The records are unsaved, or have a lock. That may end with a resync, which changes no record.
+    /// The records could not be stored, or one of them locks a half-written resource. That lock may end with a resync,
+    /// which changes no record, so the monitor polls.
     needs_polling: bool,
 }
 
@@ -82,6 +84,8 @@ impl PeerSync {
         match self.records {
             Records::Power => {
                 let mut is_settled = true;
+                // Follow what was done outside twinblk: a guest that was started by hand no longer has to stay off, and
+                // one that was switched off does.
                 for resource in daemon.resources().all() {
                     end_stop_if_running(daemon, &resource);
                     is_settled &= record_switch_off(daemon, &resource);
@@ -136,6 +140,7 @@ impl Monitor for PeerSync {
         let is_settled = self.settle(node);
         let exchanged = self.exchange(node, trigger.is_peer_seen);
         let is_unheard = matches!(exchanged, Err(PeerError::NoAnswer(_)));
+        // The guests' measured memory use travels with the power records, and is stored here.
         if self.records == Records::Power {
             let exists = |name: &str| node.daemon.resources().named(name).is_some();
             node.daemon.memory_uses().save(exists);
@@ -152,12 +157,15 @@ fn deliver_adds(node: &Node) -> bool {
     let adds = std::mem::take(&mut *deferred.lock());
     let mut names = adds.keys().map(|id| daemon.resource_name(*id));
     if names.any(|name| daemon.read(|board| board.power.has_start_unknown_to_peer(&name))) {
-        // A second copy matters more than the start of a guest, so a failure is only a problem in `status`.
+        // Restoring redundancy matters more than a guest's start, so a failure does not defer the Add. It only shows as
+        // a problem in `status`.
         exchange(power(node)).ok();
     }
     let mut are_delivered = true;
     for (resource, report) in adds {
         let name = daemon.resource_name(resource);
+        // A half-written resource is added only once the peer has its lock, or the peer could serve it after a
+        // takeover.
         if incomplete(&daemon.board, &name).is_none()
             || reconcile::send_incomplete_volumes(operations(node), &name).is_ok()
         {

@@ -2,6 +2,9 @@
 //!
 //! A filesystem or LVM may hang. So the disks of each directory, such as `/srv/images` or `/dev/vg0`, are a *source*
 //! that a thread of its own reads. The pools of a source that does not answer are unknown, and the others stay fresh.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -110,13 +113,15 @@ fn attached(board: &BoardState) -> usize {
     resources.filter(|known| known.is_attached()).count()
 }
 
-/// Whether a disk has failed. That is a problem of its own, and explains a pool that cannot be read.
+/// Whether a disk has failed, by its probes or because its attach is being retried. That is reported as a problem of
+/// its own, and explains a pool that cannot be read.
 fn has_failed_disk(board: &BoardState) -> bool {
     board.disks.iter().any(|disks| !disks.dead.is_empty())
         || board.resources.values().any(|known| known.retried)
 }
 
-/// Each pool once, with the time of its reading. The promises of a filesystem add up over its directories.
+/// Each pool once, with the time of its reading. Several directories may be on one filesystem. Their *promised* bytes,
+/// the space that their images may still allocate, are then added up. A pool that one source cannot read is unknown.
 fn merged<'a>(
     sources: impl Iterator<Item = &'a Source>,
 ) -> BTreeMap<String, (PoolStatus, Instant)> {
@@ -200,6 +205,7 @@ impl Monitor for PoolMonitor {
         let assessed = merged.into_iter().map(|(name, (mut pool, read_at))| {
             daemon.name().clone_into(&mut pool.node);
             let watch = self.watches.entry(name).or_default();
+            // Sets the pool's `problem`, if it has one.
             watch.assess(&mut pool, read_at, clock::now());
             pool.problem
                 .take_if(|id| is_explained && *id == Code::PoolUnknown);

@@ -3,6 +3,9 @@
 //!
 //! `assess_all` does the checks. This file schedules them, adds the warning about a failed live migration, and
 //! publishes a report for each resource, which `status` and the checks before a move read.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +46,7 @@ pub(crate) struct ReadinessMonitor {
     followed: Option<u64>,
     /// The resources that this host served at the last pass.
     served: Vec<ResourceId>,
-    /// Resources whose migration has failed, and for which the peer's libvirt was out of reach since.
+    /// Resources whose last live migration has failed, and for which the peer's libvirt has since been unreachable.
     unreached: BTreeSet<ResourceId>,
 }
 
@@ -60,7 +63,8 @@ impl ReadinessMonitor {
         }
     }
 
-    /// The last live migration, if it has failed for a reason that is not known to be gone.
+    /// The warning about the resource's last live migration, if that has failed for a reason that is not known to be
+    /// gone.
     fn failed_migration(&mut self, node: &Node, resource: &ResourceConfig) -> Option<Problem> {
         let (daemon, id, name) = (&*node.daemon, resource.id(), &resource.name);
         let record = FailedMigration::of(daemon, name);
@@ -73,6 +77,8 @@ impl ReadinessMonitor {
             .as_ref()
             .filter(|_| !has_left)
             .map(|migration| reaches_peer(daemon, &node.peers, name, migration));
+        // The warning ends if the resource has moved after all, or no longer migrates live (`None`). It also ends if
+        // the peer's libvirt was unreachable and is back, since that was probably the cause.
         if reaches.is_none_or(|reaches| reaches && was_unreached) {
             record.forget();
             return None;
@@ -106,7 +112,7 @@ impl Monitor for ReadinessMonitor {
     }
 
     fn has_news(&self, daemon: &Daemon, board: &BoardState) -> bool {
-        // A problem names a host and its role, so a move outdates it.
+        // A readiness problem names a host and its role, so a move makes it stale.
         self.followed != Some(daemon.resources().version())
             || (self.served != served_here(daemon, board) && !readiness::problems(board).is_empty())
     }
@@ -132,6 +138,7 @@ impl Monitor for ReadinessMonitor {
                     .read(|board| board.known(id).guest.readiness.clone());
                 report.migration_blockers = known.migration_blockers;
             }
+            // The problems of a guest whose disks use vhost-user.
             let conflicts = self
                 .transport
                 .problems(&node.daemon, &node.peers, resource, &guest);

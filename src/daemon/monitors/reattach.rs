@@ -7,6 +7,8 @@
 //! still counts on it, or its Primary is stranded on it.
 //!
 //! Each step runs on a thread of its own, at most one for each resource, so a disk that hangs delays no other.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -54,7 +56,7 @@ pub(crate) struct ReattachMonitor {
     is_idle: bool,
 }
 
-/// One resource's replica: its policy, the cause of its failure, the running step, and what `status` shows.
+/// One resource's replica: its policy, the cause of its failure, the running step, and what `status` shows (`shown`).
 #[derive(Default)]
 struct Watched {
     policy: Reattach,
@@ -93,12 +95,14 @@ impl ReattachMonitor {
     fn advance(&self, resource: &Arc<ResourceConfig>, watched: &mut Watched) {
         let (node, now) = (&*self.node, clock::now());
         let ended = watched.job.take_if(|(_, job)| job.is_finished());
+        // A probe that outlasts a whole pass counts as hung.
         watched.shown.probe_hangs = matches!(watched.job, Some((Step::Probe, _)));
         let mut state = state_of(node, resource);
         watched.state = Some(state);
         match ended.and_then(|(_, job)| job.join().ok()) {
             // Show the policy the successful attach even if the disk has failed again since, so that it counts the next
             // failure as a relapse.
+            // `Behind`: attached, but not in sync yet.
             Some(StepResult::Attached) if state != Replica::UpToDate => state = Replica::Behind,
             Some(StepResult::With(outcome)) => {
                 // A write to an unplugged device fails with "no space", so the probe's result corrects the cause.
@@ -178,6 +182,7 @@ impl Monitor for ReattachMonitor {
             self.publisher
                 .publish(|step| *step.returns(id) = Returns::default());
         }
+        // `save` repeats a failed write of the record of detached disks, and returns whether that record is stored.
         self.is_idle = node.shards.attachments.save()
             && self.replicas.values().all(|watched| {
                 watched.job.is_none()
@@ -211,6 +216,7 @@ fn state_of(node: &Node, resource: &ResourceConfig) -> Replica {
 /// `Unwanted` that nothing is to be done, and `Unsettled` that it must be left alone for now.
 fn classify_replica(board: &BoardState, here: NodeId, id: ResourceId) -> Replica {
     let known = board.known(id);
+    // `retried`: the disk has failed or could not be attached, and no command has detached it since.
     let closed = match known.retried {
         true => Replica::Closed,
         false => Replica::Unwanted,
@@ -231,6 +237,7 @@ fn classify_replica(board: &BoardState, here: NodeId, id: ResourceId) -> Replica
     match engine.disk {
         DiskState::Diskless => closed,
         DiskState::Attaching | DiskState::Detaching => Replica::Unsettled,
+        // `unfinished`: operations on the failed disk are still in flight.
         DiskState::Failed if shard.unfinished || awaits_vote => Replica::Unsettled,
         // The Primary's disk has failed, and the view does not record that yet. `is_failed_disk_intact`: the failure
         // has lost no writes.
@@ -242,6 +249,7 @@ fn classify_replica(board: &BoardState, here: NodeId, id: ResourceId) -> Replica
         }
         DiskState::Failed if is_in_sync => Replica::Failed(Stake::Needed),
         DiskState::Failed => Replica::Failed(Stake::Spare),
+        // A Secondary whose disk hangs, and which the Primary has removed from the view.
         _ if engine.held == Some(HeldReason::Disk) && !serves && !is_in_sync => Replica::Hanging,
         DiskState::UpToDate => Replica::UpToDate,
         _ => Replica::Behind,
@@ -258,7 +266,8 @@ fn needs_peer(state: Replica, cause: Option<DiskError>) -> bool {
         )
 }
 
-/// Probes by path, since a disk that has returned may be another device than the one that is still open.
+/// Probes all disks of the replica, given the `cause` of its failure. They are opened by path, since a disk that has
+/// returned may be another device than the one that is still open.
 fn probe_all(resource: &ResourceConfig, here: NodeId, cause: Option<DiskError>) -> Outcome {
     let meta = resource.meta(here).path;
     let disks = resource
@@ -328,6 +337,7 @@ fn apply_step(
     }
 }
 
+/// Records in the history, and for notifications, that the disk is in use again.
 fn announce(node: &Node, resource: &ResourceConfig, watched: &mut Watched) {
     let (cause, why) = match watched.cause.take() {
         Some(DiskError::Timeout) => ("hung", "it had stopped answering"),

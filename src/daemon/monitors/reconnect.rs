@@ -5,6 +5,8 @@
 //! not, and the errors would hit its next migration, backup or shutdown. So this monitor makes QEMU read from each such
 //! block node, through QEMU's own monitor (`Control`), which triggers the reconnect. Disks that need no help, such as
 //! those with a reconnect delay, are noted as harmless on the board, the daemon's shared state.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,7 +53,8 @@ struct Tracked {
     delay: Duration,
 }
 
-/// Whether a guest may have its connections, and a read would be answered at once.
+/// Whether a guest may have its connections, and a read would be answered at once: this node serves with a valid lease,
+/// no I/O is held, and twinblk is neither starting, killing nor halting the guest.
 pub(super) fn may_reconnect(board: &BoardState, resource: ResourceId) -> bool {
     use GuestPhase::{Incoming, Killing, Starting, Unknown, WaitingForFence};
     let Some((controller, engine)) = board.controller_state(resource).zip(board.engine(resource))
@@ -81,6 +84,7 @@ fn nodes_to_reconnect(
     resource: &ResourceConfig,
     lacking: &Unconnected,
 ) -> Result<Vec<(DiskIndex, String)>, Fault> {
+    // The row maps a volume's number to its position among the resource's disks.
     let row = resource.row();
     let disk_of =
         |export: &Export| row.index_of(VolumeId(export.volume_in(&resource.name, row.first().0)?));
@@ -91,6 +95,7 @@ fn nodes_to_reconnect(
         let exports = exports_without_delay(&Libvirt::new(uri).domain(uuid).xml(Xml::Live)?);
         disks.retain(|disk| exports.iter().any(|export| disk_of(export) == Some(*disk)));
     } else {
+        // A QEMU without libvirt has its disks' options on its command line.
         let line =
             command_line::read(lacking.pid).map_err(|error| Fault::Said(error.to_string()))?;
         if !names_without_delay(&line, &format!("/{}.sock", resource.name)) {
@@ -188,6 +193,7 @@ impl ReconnectMonitor {
             unconnected(board, id)
                 .is_some_and(|now| now.pid == lacking.pid && now.disks.contains(disk))
         };
+        // Without a reconnect delay, QEMU fails the first requests after an interruption, so one read is not enough.
         for _ in 0..READS_TO_CONNECT {
             for (disk, name) in &nodes {
                 if node.daemon.read(|board| is_lacking(board, disk)) {

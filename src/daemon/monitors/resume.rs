@@ -8,6 +8,8 @@
 //! interruption. So the monitor first has QEMU read from each disk, and checks on the board (the daemon's shared state)
 //! that the connections exist. With `forward`, a guest on the Secondary has its connections passed on to the Primary,
 //! which is asked, too.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -95,7 +97,7 @@ fn forwarded_count(board: &BoardState) -> usize {
         .sum()
 }
 
-/// Why a guest stays paused.
+/// Why a guest stays paused. [`ResumeBlocker::problem`] words each case.
 enum ResumeBlocker {
     Unchecked,
     NotServed,
@@ -130,7 +132,8 @@ impl ResumeMonitor {
         monitor
     }
 
-    /// Whether this node forwards clients to a Primary that is not about to interrupt them.
+    /// Whether this node forwards the resource's clients to a Primary that is not about to interrupt them, as it does
+    /// before its own restart.
     fn is_forwarded(&self, node: &Node, resource: &ResourceConfig) -> bool {
         resource.forward
             && !self.pauses.is_held(&resource.name)
@@ -161,6 +164,7 @@ impl ResumeMonitor {
         forwarded.retain(|resource| self.is_forwarded(node, resource));
         let is_forwarded = |id| forwarded.iter().any(|resource| resource.id() == id);
         let is_served = |board: &BoardState| {
+            // `again`: the daemon is about to restart. `waiting_since`: a request of the guest is still unanswered.
             let is_ending = board.again || board.stopping;
             !is_ending
                 && waiting_since(board, pause.pid).is_none()
@@ -173,6 +177,7 @@ impl ResumeMonitor {
             return Err(ResumeBlocker::NotServed);
         }
         let nodes = nbd_nodes(&pause.control).map_err(ResumeBlocker::Hypervisor)?;
+        // Each NBD node of the guest that is a volume of these resources, with its resource and its disk index.
         let disks = Vec::from_iter(nodes.iter().filter_map(|disk| {
             resources.iter().find_map(|resource| {
                 let row = resource.row();
@@ -224,6 +229,7 @@ impl ResumeMonitor {
         if !has_ended.map_err(ResumeBlocker::Hypervisor)? {
             return Err(ResumeBlocker::NotServed);
         }
+        // A guest that an administrator had paused before stays paused.
         if pause.was_running {
             if let Some(resource) = resources.first() {
                 self.clocks
@@ -310,6 +316,7 @@ impl Monitor for ResumeMonitor {
         self.forwarded_count = node.daemon.read(forwarded_count);
         self.frozen_count = node.daemon.read(frozen_count);
         let (mut all, mut left) = (self.pauses.all(), Vec::new());
+        // `HeldIoMonitor` keeps these guests paused, so they are not resumed yet.
         let held = node.daemon.read(paused_for_io);
         let is_held = |name: &String| held.contains(&ResourceId::of_name(name));
         all.retain(|pause| !pause.resources.iter().any(is_held));

@@ -1,9 +1,9 @@
 //! The loop that runs the monitors: the daemon's background checks. A monitor runs one pass when its interval is over,
 //! or when it sees news on the board, the state that all threads of the daemon share.
 //!
-//! A pass may hang on a disk or on another node, so each monitor has a worker, and the loop itself only waits. A
+//! A pass may hang on a disk or on another node, so each monitor has a worker thread, and the loop itself only waits. A
 //! monitor whose pass hangs is not run again until that has ended; no other one is delayed by it. The workers start
-//! with the loop, so monitors go on when the host can start no more threads.
+//! with the loop, so monitors keep running when the host can start no more threads.
 
 use std::io;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(crate) trait Monitor: Send + 'static {
     /// Time until the next pass. Asked at the start and after each pass.
     fn interval(&self) -> Duration;
 
-    /// Whether a pass is due before that. Asked after changes of the board, which is locked meanwhile.
+    /// Whether a pass is due before the interval is over. Asked after changes of the board, which is locked meanwhile.
     fn has_news(&self, _daemon: &Daemon, _board: &BoardState) -> bool {
         false
     }
@@ -76,7 +76,8 @@ impl Monitors {
     }
 }
 
-/// A worker runs one pass of the monitor that it is sent, and sends it back. It ends with the monitor.
+/// A worker's loop: runs one pass of the monitor that it is sent, and sends it back. The monitor owns the sender of
+/// `passes`, so the worker ends when the monitor is dropped.
 fn work(node: &Node, passes: Receiver<Scheduled>, done: &Sender<Scheduled>) {
     for mut one in passes {
         one.monitor.run(node);
@@ -106,6 +107,7 @@ impl Scheduled {
 /// Sends each of the `idle` monitors to its worker when it is due, until the node stops. A monitor comes back through
 /// `finished` after its pass.
 fn schedule(daemon: &Daemon, mut idle: Vec<Scheduled>, finished: &Receiver<Scheduled>) {
+    // `generation` counts the board's changes, and `wakeups` the requests to look again without a change.
     let version = |board: &BoardState| Some((board.generation, board.wakeups));
     // The board's version when the monitors were last asked for news.
     let mut seen = None;

@@ -5,6 +5,11 @@
 //! predecessor's progress on the board (the daemon's shared state) or in the peer's status, and the pure `waits`
 //! decides whether to wait on. When no predecessor is left, it publishes the activation's number as released, and the
 //! guest's supervisor starts it.
+//!
+//! A guest's `shown` is its last published status. The *view* is the voters' record of the Primary; it is *held* while
+//! an operator has stopped the resource.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -53,7 +58,7 @@ impl Monitor for StartOrderMonitor {
     }
 
     fn run(&mut self, node: &Node) {
-        // Before the resources, so that a change in between is followed next time.
+        // Read the version before the resources, so that a change in between causes another pass.
         self.followed = Some(node.daemon.resources().version());
         let all = node.daemon.resources().all();
         let mut guests = all.iter().filter_map(|resource| resource.guest.as_ref());
@@ -72,6 +77,8 @@ impl Monitor for StartOrderMonitor {
                 let waits_for = guest.rules.waits_for.clone();
                 Some((guest.activation?.number, is_here, waits_for))
             });
+            // `is_here`: the guest already has a process on this host, and so waits for nobody. `shown`: the
+            // predecessors that `status` names now.
             let Some(((activation, is_here, shown), guest)) = held.zip(resource.guest.as_ref())
             else {
                 continue;
@@ -105,7 +112,8 @@ impl Monitor for StartOrderMonitor {
     }
 }
 
-/// `None` if the peer serves the resource.
+/// How far the guest of `resource` is, according to this host. `None` if the peer serves the resource, and has to be
+/// asked.
 fn progress_here(board: &BoardState, resource: &ResourceConfig) -> Option<Progress> {
     if serves(board, resource) {
         let activation = board

@@ -1,8 +1,12 @@
 //! A background monitor that keeps both hosts informed of what the death of one would cost.
 //!
-//! It has the peer fetch this host's `PowerReport` whenever two parts of that change: whether this host would start the
-//! peer's guests, and its own *unprotected* guests, which no resource names. It stores the peer's list of those, since
-//! that matters most while the peer is dead, perhaps after a power cut of both hosts.
+//! Each host offers the other a `PowerReport`. This monitor has the peer fetch it again whenever one of two parts
+//! changes: whether this host would start the peer's guests after a failover, and the list of this host's *unprotected*
+//! guests, which no resource names. It also stores the peer's list of those, since that matters most while the peer is
+//! dead, perhaps after a power cut of both hosts.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// `None` if the guests are not known.
 type Guests = Option<Vec<UnprotectedGuest>>;
 
-/// In the state directory. Older versions ignore it.
+/// The file in the state directory with the peer's unprotected guests. Older versions ignore it.
 const FILE: &str = "unprotected-guests-of-peer.json";
 
 const KIND: Kind<Guests> = Kind::new(Format::JSON, OnDamage::Replace, OnFull::Fail);
@@ -33,7 +37,7 @@ const KIND: Kind<Guests> = Kind::new(Format::JSON, OnDamage::Replace, OnFull::Fa
 pub(crate) struct SurvivalMonitor {
     publisher: Publisher<subject::Survival>,
     of_peer: Stored<Guests>,
-    /// What the peer was last told of.
+    /// The two parts as of the last announcement to the peer.
     announced: (Vec<Option<Survival>>, Guests),
     /// The [`trigger`] at the last pass.
     followed: Option<(u64, usize)>,
@@ -52,8 +56,8 @@ impl SurvivalMonitor {
     }
 }
 
-/// Changes with the settings, and with the number of resources that this host would take over. An operator looks at
-/// the status right after such a change.
+/// A value that changes with the configuration, and with the number of resources that this host would take over. It
+/// triggers a pass at once, since an operator looks at the status right after such a change.
 fn trigger(daemon: &Daemon, board: &BoardState) -> (u64, usize) {
     let all = board.resources.values().flat_map(|known| &known.controller);
     let covered = all.filter(|known| !known.activated && known.takeover_blocker.is_none());
@@ -86,6 +90,7 @@ impl Monitor for SurvivalMonitor {
         });
         self.publisher
             .set(|step| step.unprotected(), unprotected.clone());
+        // For each resource: what this host would do about its guest if the peer died.
         let verdicts = resources.iter().map(|resource| {
             daemon.read(|board| Candidate::of(daemon, board, resource)?.for_primary())
         });
@@ -111,7 +116,7 @@ impl Monitor for SurvivalMonitor {
 fn libvirt_root(daemon: &Daemon) -> Option<PathBuf> {
     let libvirt = daemon.libvirt();
     let (_, query) = libvirt.uri().split_once(":///system")?;
-    // An instance with a socket of its own may have its directories beside that.
+    // A libvirt with a socket of its own, as in a test, may have its directories beside that socket.
     let beside = query
         .strip_prefix("?socket=")
         .and_then(|socket| Path::new(socket).parent());

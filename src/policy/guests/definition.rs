@@ -389,7 +389,7 @@ pub fn preserves_crash(domain: &str) -> bool {
 /// [`Fault::BypassesReplication`] with the overlay file, [`Fault::OtherDisk`] if no disk uses the socket at all,
 /// [`Fault::Said`] if the definition cannot be parsed.
 pub fn check_disk(domain: &str, socket: &str) -> Result<(), Fault> {
-    // A plain QEMU guest has no XML. Its driver gives the path of its socket in place of a definition.
+    // A guest without libvirt has no XML. The path of its socket stands in for its definition.
     if domain == socket {
         return Ok(());
     }

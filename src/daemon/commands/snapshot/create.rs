@@ -10,7 +10,6 @@
 //! stores an incomplete record on each host, and commit marks it ready once the engine's status proves that no write
 //! happened in between. The Rust type `Snapshot` is a copy of that status; the storage snapshot is `SnapshotInfo`.
 //!
-//!
 //! `Subject` is the resource with the daemon's handles. The *view* is the voters' numbered record of the Primary and
 //! the in-sync replicas. The *guest's state* is its libvirt definition, UEFI variables and TPM state.
 

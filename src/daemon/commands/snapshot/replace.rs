@@ -4,7 +4,6 @@
 //! against other clients meanwhile. The process calls `begin`, writes, calls `sync` to make the data durable on both
 //! replicas and `restore_guest` for the guest's UEFI variables and TPM state, and unlocks with `end`.
 //!
-//!
 //! `Subject` is the resource with the daemon's handles. A *transfer* copies those files of the guest to the peer.
 
 use std::path::Path;

@@ -8,7 +8,6 @@
 //! extends the view over the volume, as it does for a resize. The engine keeps the replicas consistent; this file
 //! checks that the configurations agree, and that no foreign data is zeroed.
 //!
-//!
 //! "The files" are a node's configuration files, which take effect only through `adjust`. A *segment* is a contiguous
 //! part of the row that belongs to one volume, and a *place* is a volume's position in the row. `layout` is the key
 //! that lists the segments if the volumes are not simply consecutive. The helpers with which `adjust` opens, compares

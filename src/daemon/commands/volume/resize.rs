@@ -6,7 +6,6 @@
 //! space, and the voters then commit the new size; they alone keep the replicas consistent. `Snapshot` is a copy of the
 //! engine's status.
 //!
-//!
 //! A *segment* is a contiguous part of the row that belongs to one volume. It is *waiting* while it is configured, but
 //! lies beyond the committed size. "The files" are a node's configuration files.
 

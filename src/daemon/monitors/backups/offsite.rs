@@ -23,7 +23,7 @@ use crate::state::board::BoardState;
 use crate::state::daemon::Daemon;
 use crate::tasks::worker;
 
-/// The pause after a run that has copied nothing. It doubles.
+/// The first pause before the same copy is tried again. It doubles with each try.
 const RETRY_MIN: Duration = Duration::from_secs(3);
 
 /// The last try of a copy. If anything about the copy changes, it is tried again at once.
@@ -50,6 +50,7 @@ fn run_worker(
     copy: &OffsiteCopy,
 ) -> io::Result<Option<String>> {
     let now = clock::unix_millis() / 1000;
+    // A copy may take until the next backup is due, and at least the fixed timeout.
     let until_backup = next_due(schedule, now).map_or(0, |due| due.saturating_sub(now));
     let job = Job::OffsiteCopy {
         copy: Box::new(copy.clone()),
@@ -64,8 +65,8 @@ fn run_worker(
         }
     }
     let group = Pid::from_raw(process.id().cast_signed());
-    // If the worker was killed, kill its command, too. That would keep the backup directory's lock without any timeout,
-    // and run beside the next copy.
+    // If the worker was killed, kill its process group, too. Its command would otherwise keep the backup directory's
+    // lock without any timeout, and run beside the next copy.
     let answer = worker::answer_of(process).inspect_err(|_| _ = killpg(group, Signal::SIGKILL));
     Ok(match answer? {
         Reply::Error(report) => Some(format!("{}: {}", report.what, report.why)),
@@ -127,6 +128,7 @@ impl Monitor for OffsiteMonitor {
         self.has_commands = tables.any(|table| table.offsite_command.is_some());
         let mut earlier = std::mem::take(&mut self.attempts);
         for resource in &resources {
+            // The worker needs this to decide whose turn it is.
             let is_peer_away = !daemon
                 .board
                 .engine(resource, |engine| engine.peer_disk == DiskState::UpToDate);

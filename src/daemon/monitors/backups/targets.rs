@@ -5,6 +5,9 @@
 //!
 //! A worker, a `twinadm` process, opens it, since a file server may hang for any time. A worker that hangs is kept and
 //! asked again, so that such processes do not pile up.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,9 +35,11 @@ const LEAD_SECONDS: u64 = 12 * 3600;
 /// The circumstances of a check. A good result holds until they change.
 #[derive(Debug, PartialEq)]
 struct Circumstances {
-    /// The mount at the mount point, or the automounter that makes it. That stays while its mounts come and go.
+    /// The mount at the directory's mount point. For an automount this is the autofs entry, which stays the same while
+    /// the real mount comes and goes.
     mount: Option<MountEntry>,
-    /// The due time of the next backup that is further away than [`LEAD_SECONDS`].
+    /// The due time of the next backup that is further away than [`LEAD_SECONDS`]. It changes that long before each
+    /// backup, which triggers a check.
     due: Option<u64>,
 }
 
@@ -60,7 +65,9 @@ pub(crate) struct BackupTargetMonitor {
     /// The configuration at the last pass. Each `adjust` replaces the `Arc`, which shows the change.
     live: Arc<Config>,
     has_targets: bool,
+    /// The directories whose last check has passed, with the circumstances of that check.
     good: BTreeMap<BackupTarget, Circumstances>,
+    /// The workers that have not answered yet.
     hanging: BTreeMap<BackupTarget, Running>,
 }
 
@@ -75,6 +82,7 @@ impl BackupTargetMonitor {
         }
     }
 
+    /// Has a worker check the directory without writing to it, or waits again for the worker that hangs on it.
     fn ask(&mut self, daemon: &Daemon, target: &BackupTarget) -> io::Result<Reply> {
         let job = Job::BackupQuery(BackupQuery::Check {
             target: target.clone(),

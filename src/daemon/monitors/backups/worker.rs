@@ -20,7 +20,7 @@ use twinblk_host::program::Running;
 use twinblk_host::wait::Timeout;
 use twinblk_policy::tasks::stall::STALL_TIMEOUT;
 
-/// Guests get the processors first.
+/// The worker's nice value, so that guests get the processors first.
 const NICE: i32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,11 +75,11 @@ impl BackupWorker {
         match records.iter().find(|record| record.is_running()) {
             Some(record) if record.is_stalled() => WorkerState::Stalled,
             Some(_) => WorkerState::Working,
-            // A shutdown finds only backups that have a record.
+            // A shutdown ends only the backups that have a running record. So a worker without one is ended here.
             None if is_shutting_down || records.iter().any(TaskRecord::is_interrupted) => {
                 WorkerState::Over
             }
-            // A record may have been refused.
+            // The worker has no record yet: it may hang before registering, or its record may have been refused.
             None if records.is_empty() && clock::now().since(self.began) >= STALL_TIMEOUT => {
                 WorkerState::Stalled
             }
@@ -108,6 +108,7 @@ impl BackupWorker {
         }
     }
 
+    /// The task records that this worker has registered.
     fn records(&self) -> Vec<TaskRecord> {
         let pid = i32::try_from(self.process.id()).ok();
         let is_own = |record: &&TaskRecord| {

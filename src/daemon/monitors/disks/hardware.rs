@@ -23,7 +23,7 @@ use twinblk_os::threads::{STACK_LEN, spawn_named};
 
 /// A round begins no further probe after this time, which is 0.4 % of a window.
 const ROUND_BUDGET: Duration = Duration::from_millis(20);
-/// A round probes one in this many volumes, but at least this number of them.
+/// A round probes a quarter of the volumes, but at least four. This constant is both the divisor and that minimum.
 const ROUND_PART: usize = 4;
 /// At this request latency, guest I/O already shows that the disk is slow, and a probe would only add to the load.
 const STRAINED: Duration = Duration::from_secs(1);
@@ -46,7 +46,8 @@ impl Hardware {
         self.rounds.iter().any(|(_, round)| !round.is_finished())
     }
 
-    /// Ends a window of `disks`, and begins a round of probes. `work` is the kernel's count.
+    /// Ends the current window of `disks`, and begins a round of probes. `work` is the kernel's counter of all I/O work
+    /// on this hardware, and `twin` gives the service time of a disk's twin.
     pub(super) fn check(
         &mut self,
         work: u64,
@@ -104,7 +105,7 @@ impl Hardware {
             };
             disk.probed_at = now;
             match result {
-                // These say nothing about the disk.
+                // These errors come from the path, permissions or resource limits, and say nothing about the disk.
                 Err(
                     Errno::ENOENT
                     | Errno::EACCES

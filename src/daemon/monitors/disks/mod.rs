@@ -1,13 +1,16 @@
 //! Finds the dead and slow disks of this host, also while no guest uses them.
 //!
 //! The Secondary's disk of an archive may get no request for months, and its death would show only at a failover.
-//! `hardware.rs` probes and measures, `policy::disk_health` judges, and `text.rs` describes. The peer repeats the
-//! warnings, as it does all others.
+//! `hardware.rs` probes and measures, `policy::disk_health` judges, and `text.rs` words the warnings. The peer's
+//! `status` repeats them.
 //!
 //! This file keeps the list of watched disks: data, metadata, and the disk of the state directory. Time is divided into
 //! windows. At the end of each, the disks are grouped by their backing (the physical disks below them), their latencies
 //! are judged, and new probes (small test reads) are started. A disk counts as slow by comparison with its own past and
 //! with its counterpart on the peer.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 mod hardware;
 mod text;
@@ -39,12 +42,12 @@ use twinblk_os::stored::Stored;
 /// The hardware below the disks is looked up again after so many passes.
 const LOOKUP_PASSES: u64 = 12;
 
-/// What a disk holds. The peer's disk with the same part is its twin.
+/// What a disk holds, with the name of its resource. The peer's disk with the same part is its *twin*.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
     Volume(String, VolumeId),
     Metadata(String),
-    /// The state directory, with the voter store.
+    /// The state directory, which holds the voter store: the file with this node's failover votes.
     System,
 }
 
@@ -58,8 +61,8 @@ impl Part {
         }
     }
 
-    /// The service time of the twin among the peer's `speeds`. A Secondary has no reads, so its slowest requests
-    /// stand in for a missing kind.
+    /// The service time of the twin for this `kind` of request, from the peer's `speeds`. If the twin has no figure for
+    /// that kind, as a Secondary has none for reads, its slowest kind is used instead.
     fn twin_in(&self, speeds: &[DiskSpeed], kind: RequestKind) -> Option<Duration> {
         let (resource, disk) = self.labels();
         let of_twin = speeds
@@ -69,6 +72,7 @@ impl Part {
             let time = Duration::try_from_secs_f64(speed.service_seconds.max(speed.usual_seconds));
             Some((speed.op == kind.word(), time.ok()?))
         });
+        // `true` sorts last, so a figure of the same kind wins over any other.
         times.max().map(|(_, time)| time)
     }
 }
@@ -85,11 +89,12 @@ struct Watched {
     health: DiskHealth,
 }
 
-/// The disks of one process.
+/// All disks that this daemon watches.
 #[derive(Default)]
 pub(crate) struct Disks {
     watched: Vec<Watched>,
     hardware: BTreeMap<Backing, Hardware>,
+    /// The path of the voter store, and the probe for its disk.
     system: Option<(PathBuf, DiskProbe)>,
     /// The usual latencies of each disk that has been slow since the boot. They are stored, so that after a restart or
     /// an attach its slowness is not learnt as normal.
@@ -201,6 +206,7 @@ fn attached(node: &Node) -> Vec<(Part, PathBuf, DiskProbe)> {
         });
         all.extend(probes.into_iter().flatten().filter_map(|(volume, probe)| {
             let name = resource.name.clone();
+            // The probe without a volume is that of the metadata disk.
             let Some(id) = volume else {
                 return Some((Part::Metadata(name), resource.meta(here).path, probe));
             };

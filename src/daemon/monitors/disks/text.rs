@@ -18,6 +18,7 @@ use super::{Part, Watched};
 use crate::state::daemon::Daemon;
 use crate::state::disks::DiskReport;
 
+/// The figures of all `disks`, the resources that have a dead one, and the problems for `status`.
 pub(super) fn report(daemon: &Daemon, disks: &[Watched]) -> DiskReport {
     let (mut report, mut reported) = (DiskReport::default(), BTreeSet::new());
     for disk in disks {
@@ -31,13 +32,15 @@ pub(super) fn report(daemon: &Daemon, disks: &[Watched]) -> DiskReport {
             Some(DiskDiagnosis::Hangs(_)) => Some(Ailment::Hangs),
             Some(DiskDiagnosis::Slow(_)) | None => None,
         };
+        // The first of a part's `labels` is the name of its resource, which the system disk lacks.
         report
             .dead
             .extend(disk.part.labels().0.map(ResourceId::of_name).zip(ailment));
         if disk.health.is_silent() {
             report.silent = Some(disk.path.clone());
         }
-        // The parts of a resource on the same hardware have one cause and one remedy.
+        // Report only one problem for the disks of a resource on the same hardware, since they have one cause and one
+        // remedy.
         if let Some(verdict) = disk.health.verdict()
             && reported.insert((
                 disk.part.labels().0,
@@ -65,7 +68,7 @@ fn speed(disk: &Watched, kind: RequestKind) -> Option<DiskSpeed> {
 }
 
 fn problem(daemon: &Daemon, disk: &Watched, verdict: DiskDiagnosis) -> Problem {
-    // All clusters of an arbitrator get the same text, and each may know it by another name.
+    // An arbitrator shows the same text to all its clusters, and each may know it by another name.
     let is_host = daemon.node().is_data();
     let node = match is_host {
         true => daemon.name(),
@@ -132,6 +135,7 @@ fn problem(daemon: &Daemon, disk: &Watched, verdict: DiskDiagnosis) -> Problem {
     .about(name)
 }
 
+/// Describes a slow disk: its latency and service time, beside the usual value and the twin's.
 fn figures(daemon: &Daemon, slowness: Slowness) -> String {
     let Slowness {
         speed, usual, twin, ..

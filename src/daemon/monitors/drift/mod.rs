@@ -6,6 +6,8 @@
 //! - Does a guest on the peer write to a file outside its mirrored volume? Such a guest must not be started here.
 //!
 //! The answers are published on the board, the daemon's shared state.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 pub(crate) mod probe;
 mod shared_problems;
@@ -94,6 +96,8 @@ impl DriftMonitor {
                     was_never_heard.then_some(false)
                 }
                 (false, Some(_)) => Some(false),
+                // The arbitrator counts a dead peer as seen for some seconds. Only a heartbeat that it has received
+                // after the peer fell silent here shows that the peer is alive.
                 (true, ago) => heard_since(ago?, silent_for?).then_some(true),
             }
         };
@@ -111,7 +115,7 @@ impl DriftMonitor {
         let are_two = || {
             node.daemon.config().arbitrator()?;
             let known = node.daemon.read(|board| board.node.clone())?;
-            // The answer need not list all resources.
+            // Ask the peer about one resource only, which keeps its answer small.
             let resource = node.daemon.resources().all().first()?.name.clone();
             if known.voters_seen < known.voters_total {
                 return None;
@@ -132,7 +136,7 @@ impl DriftMonitor {
         let digest_of = |other| node.peers.query(other, rpc::version()).ok()?.config;
         let differ = others(&node.daemon).filter(|other| match digest_of(*other) {
             Some(theirs) => own.differs(&theirs),
-            // Without an answer its last one still counts.
+            // A node that does not answer keeps its last result.
             None => known.contains(other),
         });
         let differ: Vec<_> = differ.collect();
@@ -195,8 +199,9 @@ fn peer_silence(daemon: &Daemon, board: &BoardState) -> Option<Duration> {
     Some(last_seen + status_age)
 }
 
-/// Whether this node, which gets answers from the arbitrator, reaches another copy of it than `peer` does. One
-/// arbitrator would hear every node that it answers.
+/// Whether this node reaches another copy of the arbitrator than `peer` does. That is so if the peer gets answers from
+/// an arbitrator, while the one that this node has asked does not hear all voters. A single arbitrator would hear every
+/// node that it answers.
 fn are_two_arbitrators(peer: &ClusterStatus, arbitrator: &ClusterStatus) -> bool {
     let answers_peer = peer.arbitrator.as_ref().is_some_and(|voter| voter.seen);
     answers_peer && arbitrator.voters_seen < arbitrator.voters

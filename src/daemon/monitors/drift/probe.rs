@@ -1,7 +1,11 @@
 //! Asks each other node for its status by TCP, and compares the outcome with the heartbeats, which use UDP. That shows
 //! firewalls that pass only one of the two protocols, and what only the peer knows about its readiness to take over.
 //!
-//! Only `status` and notifications use the results: nothing else is decided by them.
+//! Only `status` and notifications use the results: nothing else is decided by them. As a side effect, each probe of
+//! the peer also fetches its storage pools, and the losses of writes that an operator has accepted there.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,8 +71,8 @@ impl Series {
         self.count >= CONFIRMATIONS || self.is_clean()
     }
 
-    /// The published findings without the problems that have ended, as after a move. They do not wait until their
-    /// successors are confirmed.
+    /// Removes from the `published` findings those problems that the newest probe no longer shows, as after a move. A
+    /// problem thus ends at once, even while the probe's new findings await confirmation.
     fn without_ended(&self, mut published: Probed) -> Probed {
         let drop_ended = |problems: &mut Vec<Problem>, found: &[Problem]| {
             problems.retain(|old| {
@@ -162,6 +166,8 @@ fn probe(node: &Node, other: NodeId, publisher: &Publisher<subject::Probes>) -> 
     // of problems, and fetch everything only if needed.
     let first = node.daemon.resources().all().into_iter().next();
     let brief = first.filter(|_| other.is_data());
+    // `without_file` lists resources that were up here, but have lost their configuration file. The full status shows
+    // whether the peer serves them.
     let lacks_files = node.daemon.read(|board| !board.without_file.is_empty());
     let answer = match (ask(brief.as_ref().map(|first| &*first.name)), brief) {
         (Err(RpcError::Refused(_)), Some(_)) => ask(None),
@@ -181,6 +187,7 @@ fn probe(node: &Node, other: NodeId, publisher: &Publisher<subject::Probes>) -> 
             let is_mismatched = node.daemon.read(|board| board.mismatched.contains(&other));
             compare(&node.reporter.status(None), &theirs, seen, is_mismatched)
         }
+        // Heartbeats arrive, but TCP does not connect. A node that is merely too busy is no finding.
         Err(RpcError::Unknown(Silence::Unreachable, report)) if seen && report.id != Code::Busy => {
             Probed {
                 tcp_error: Some(report.why),
@@ -217,8 +224,8 @@ fn compare(own: &Status, theirs: &Status, seen: bool, is_mismatched: bool) -> Pr
     }
 }
 
-/// Whether the mismatch that another node reports is one with this node. Its status names the sender only in words, but
-/// a third node that works with either of the two cannot be the cause.
+/// Whether the other node reports a mismatch of keys or versions with this node. Its status names the sender only in
+/// free text. But the third node cannot be the cause if it works with either of the two, which leaves this node.
 fn refuses_this_node(own: &Status, theirs: &Status) -> bool {
     let sees = |status: &Status, node: &str| {
         status

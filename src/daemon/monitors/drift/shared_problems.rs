@@ -1,7 +1,8 @@
-//! Chooses the problems of another node that this one repeats, so that an operator can ask either host. Pure.
+//! Chooses the problems of another node that this node repeats in its own `status`, so that an operator can ask either
+//! host. The file does no I/O: the caller passes in the status of both nodes.
 //!
-//! Only the Secondary sees that its image was deleted, but people watch the Primary. So a host repeats every alarm of
-//! its peer, unless it is listed here as one that stays.
+//! Only the Secondary sees that its image was deleted, but people watch the Primary. So a host repeats every *alarm* (a
+//! problem that is more severe than a note) of its peer, unless `NOT_REPEATED` lists it.
 //!
 //! Invariant: a problem never returns to its origin. Its repetition has an id in `NOT_REPEATED`, or it is repeated in
 //! one direction only.
@@ -51,10 +52,10 @@ const FROM_ARBITRATOR: &[Code] = &[
     Code::ListenerClosed,
 ];
 
-/// What a Secondary lacks for the guest.
+/// The problems that a Primary repeats from its Secondary: what that host lacks to run or receive the guest.
 const TO_PRIMARY: &[Code] = &[Code::HostNotReady, Code::MigrationBlocked];
 
-/// What only the host of a running guest knows about it.
+/// The problems that a Secondary repeats from its Primary: what only the host of a running guest knows about it.
 const TO_SECONDARY: &[Code] = &[
     Code::DiskNotReplicated,
     Code::GuestStateStale,
@@ -62,8 +63,8 @@ const TO_SECONDARY: &[Code] = &[
     Code::GuestUnprotected,
 ];
 
-/// Sorts the problems in the other node's status, `theirs`, into the lists that this node repeats. An alarm is a
-/// problem that is more severe than a note.
+/// Sorts the problems in the other node's status, `theirs`, into the lists that this node repeats. Those in `readiness`
+/// and `takeover_blockers` keep their id, while those in `alarms` are reworded as reports about that node.
 pub(super) fn of(own: &Status, theirs: &Status) -> Probed {
     let (known, mut shared) = (own.problems(), Probed::default());
     for mut problem in theirs.problems() {
@@ -132,6 +133,7 @@ fn blocks_takeover(own: &Status, problem: &Problem) -> bool {
         | Code::NoWatchdog
         | Code::HookUnusable
         | Code::GuestTrouble => true,
+        // The peer lacks a voter. If this node sees all voters, it has no such problem of its own to show.
         Code::ArbitratorLost | Code::ArbitratorCopied | Code::UdpBlocked => {
             own.cluster.voters_seen == own.cluster.voters
         }

@@ -27,6 +27,8 @@ use twinblk_policy::fencing::{ArbitratorReport, Contact, Method, Step};
 use twinblk_policy::guests::Fence;
 
 impl BoardState {
+    /// The guests that owe a fence, and would start but for that. A guest's published status (`shown`) counts only if
+    /// it refers to the present activation.
     fn guests_that_wait(&self) -> Vec<Waiting> {
         let waiting = self.resources.iter().filter_map(|(id, known)| {
             let (shown, number) = (known.guest.shown.as_ref()?, known.guest.activation?.number);
@@ -36,7 +38,8 @@ impl BoardState {
         waiting.collect()
     }
 
-    /// What this node and the arbitrator know about whether `peer` is alive.
+    /// What this node and the arbitrator know about whether `peer` is alive. `witness` is the arbitrator's last answer
+    /// to whether it hears the peer.
     fn contact(&self, peer: NodeId) -> Option<Contact> {
         let voters = &self.node.as_ref()?.voters;
         Some(Contact {
@@ -130,14 +133,14 @@ impl Fencer {
             }
         };
         tracing::warn!(peer, "{why}");
-        // Also those that have begun to wait meanwhile.
+        // Record the failure for all waiting guests, including those that have begun to wait during the call.
         for guest in self.node.daemon.read(BoardState::guests_that_wait) {
             self.note_unfenced(guest, why.clone());
         }
         false
     }
 
-    /// Releases the guests of which the peer says that they are not there.
+    /// Asks the peer, and releases each guest that the peer confirms not to run.
     fn ask_peer_about(&self, waiting: &[Waiting]) {
         let peer_view = self.node.peers.view(None);
         let (here, peer) = (self.node.daemon.name(), self.node.daemon.peer_name());
@@ -185,8 +188,9 @@ impl Fencer {
     }
 }
 
-/// Whether the node that made `status` has looked for the guest of `resource` and has not found it, and knows that
-/// `successor` is the Primary. It names itself as the guest's node as long as the process is there.
+/// Whether the peer's `status` proves that it does not run the guest of `resource`. The peer must have probed the guest
+/// (`can_start` is set), and must name `successor` as the guest's node. It names itself as long as it has the guest's
+/// process.
 fn lacks_guest(status: &Status, resource: &str, successor: &str) -> bool {
     let shown = status.resources.iter().find(|shown| shown.name == resource);
     let guest = shown.and_then(|resource| resource.guest.as_ref());

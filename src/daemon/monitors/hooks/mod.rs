@@ -38,8 +38,8 @@ use twinblk_os::subprocess;
 use twinblk_os::threads::{STACK_LEN, spawn_named};
 use twinblk_quorum::controller::Input;
 
-/// Most calls that wait in a queue; further ones are dropped, which is logged. A hundred resources that change their
-/// place at once need two each.
+/// Most calls that wait in a queue; further ones are dropped, which is logged. A hundred resources that change hosts at
+/// once need two calls each.
 const CALLS_MAX: usize = 1024;
 
 /// Longest pause between two looks at the status, and at whether there are any hooks.
@@ -54,7 +54,7 @@ struct Progress {
     roles: AtomicUsize,
 }
 
-/// While it is shut, no hook is started.
+/// Holds back the hooks before a restart of the daemon: while it is shut, no hook is started.
 #[derive(Default)]
 struct Barrier {
     is_shut: Mutex<bool>,
@@ -127,7 +127,7 @@ impl Queues {
     }
 }
 
-/// Starts the threads. To be called before this node can be activated: that may need the consent of a hook.
+/// Starts the threads. Call this before this node can become Primary, which may need the consent of `pre-promote`.
 pub(crate) fn start(
     node: Arc<Node>,
     fences: Arc<Fences>,
@@ -249,13 +249,15 @@ impl HookWatcher {
                 queues.progress.seen.store(u64::MAX, Ordering::Release);
             } else {
                 self.note_installed(Installed::within(&directory));
-                // Read before the status: a change in between is only seen twice.
+                // Read the generation before the status, so that a change in between causes another pass instead of
+                // being missed.
                 seen = node.daemon.read(|board| board.generation);
                 let status = Arc::new(node.reporter.status(None));
                 self.pre_promote.ask_pre_promote(&status);
                 if clock::now() >= fences_from {
                     self.fencer.start_fence_attempt_if_due(&status);
                 }
+                // The scratch resource of `twinadm qualify` fails on purpose, and triggers no hooks.
                 let status = Arc::unwrap_or_clone(status);
                 let status = Arc::new(without_scratch(&node.daemon.board, status));
                 let observer = observer.get_or_insert_with(Observer::default);
@@ -288,7 +290,8 @@ impl HookWatcher {
         }
     }
 
-    /// Tells the controller and the board which of the hooks that may say no are there, if that has changed.
+    /// Tells the controller, which decides on promotions, and the board whether `pre-promote` and `fence` are
+    /// installed, if that has changed.
     fn note_installed(&self, installed: Installed) {
         let node = &self.node;
         if node.daemon.read(|board| board.hooks.installed) != installed {

@@ -16,7 +16,7 @@ use twinblk_api::{Code, ResourceStatus, Status};
 use crate::hooks::Hook;
 use crate::monitors::problems::{Debounced, WorstProblems};
 
-/// A resync has to last this long before a hook is called: every change of roles has one of milliseconds.
+/// A resync has to last this long before a hook is called, since every change of roles causes one of milliseconds.
 const RESYNC_DEBOUNCE_TIME: Duration = Duration::from_secs(1);
 
 /// After a start, `post-demote` is called for each resource that this node still does not serve after this time: the
@@ -37,7 +37,7 @@ pub(super) struct Call {
     pub(super) problem: Option<Code>,
 }
 
-/// What hooks were called for so far.
+/// Remembers which states have been reported to the hooks, and derives the next calls.
 #[derive(Debug, Default)]
 pub(super) struct Observer {
     resources: BTreeMap<String, ResourceCalls>,
@@ -72,6 +72,7 @@ impl Observer {
         let names = status.guest_names();
         let is_configured = |name: &str| names.contains_key(name);
         for (name, known) in &mut self.resources {
+            // A resource that was removed from the configuration counts as demoted.
             if !is_configured(name) {
                 known.observe(now, RoleState::NotPrimary, false);
             }
@@ -111,7 +112,8 @@ impl ResourceCalls {
             self.role_state == RoleState::HasLostLease && self.primary.reported != Some(true);
         match (resource.role, resource.suspended.as_deref()) {
             (Some(Role::Primary), Some("quorum" | "io-error")) => RoleState::HasLostLease,
-            // This node may see a majority of the voters again before it hears of its successor.
+            // This node may see a majority of the voters again before it hears of its successor. So after a lost lease
+            // it counts as Primary only once its I/O is no longer suspended for any reason.
             (Some(Role::Primary), Some(_)) if was_lost => RoleState::HasLostLease,
             (Some(Role::Primary), _) => RoleState::Serves,
             _ => RoleState::NotPrimary,

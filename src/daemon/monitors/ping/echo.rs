@@ -45,7 +45,8 @@ fn request(is_v6: bool, token: &Token) -> [u8; ECHO_LEN] {
 
 /// Whether a received packet answers the request with that token.
 fn is_answer(packet: &[u8], is_v6: bool, token: &Token) -> bool {
-    // An answer over IPv4 begins with a zero; a header in front of it begins with version and length.
+    // A raw IPv4 socket delivers the IP header, too, which begins with version 4 and its length in words. An echo reply
+    // itself begins with a zero.
     let header = match packet.first() {
         Some(first) if !is_v6 && first >> 4 == 4 => usize::from(first & 0xF) * 4,
         _ => 0,

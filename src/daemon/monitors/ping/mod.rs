@@ -1,6 +1,8 @@
 //! A background monitor that pings the addresses of `[quorum] ping`, such as the guests' gateway. It publishes the
 //! results on the board, the daemon's shared state. The placement monitor moves resources away from a host that has
 //! lost an address which its peer still reaches.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 mod echo;
 
@@ -25,7 +27,7 @@ use twinblk_quorum::controller::placement::reach::{ROUND, Target};
 pub(crate) struct PingMonitor {
     publisher: Publisher<subject::Ping>,
     pinger: Pinger,
-    /// What is left of the last round.
+    /// The time from the end of the last pass to the beginning of the next round.
     rest: Duration,
 }
 

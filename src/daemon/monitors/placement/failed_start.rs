@@ -7,6 +7,8 @@
 //! its checks.
 //!
 //! An activation is one period in which this node is Primary. The board is the daemon's shared state.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +52,7 @@ pub(super) struct Trials(BTreeMap<ResourceId, GuestHistory>);
 
 #[derive(Default)]
 struct GuestHistory {
-    /// Number of the newest activation here in which the resource arrived from the peer.
+    /// The number of the newest activation in which the resource has arrived from the peer, as of the last pass.
     taken: u64,
     /// Since when the guest runs.
     runs_since: Option<Instant>,
@@ -73,6 +75,7 @@ impl Placer<'_> {
             let history = trials.0.entry(resource.id()).or_default();
             let id = resource.id();
             let Some(why) = self.record_start_progress(&resource, history) else {
+                // `way_back` is the text in `status` about the move back.
                 self.publisher.set(|step| step.way_back(id), None);
                 continue;
             };
@@ -118,7 +121,7 @@ impl Placer<'_> {
         note_local(self.daemon, self.history, resource.id(), "guest", text);
     }
 
-    /// Records how far the guest is. Returns why it was given up here, if it was.
+    /// Updates and stores the guest's trial. Returns why its start was given up here, if it was.
     fn record_start_progress(
         &self,
         resource: &ResourceConfig,
@@ -163,7 +166,7 @@ impl Placer<'_> {
         }
     }
 
-    /// What keeps the resource here. The other node is asked only if nothing else does.
+    /// Why the resource cannot move back now. The peer is asked only if there is no obstacle on this node.
     fn obstacle(
         &self,
         resource: &ResourceConfig,
@@ -194,6 +197,7 @@ impl Placer<'_> {
         let policy = placement_policy(self.daemon, resource);
         let (facts, is_used) = self.daemon.read(|board| {
             (
+                // `false`: an operator's choice of this node does not count.
                 facts(board, resource, false, is_under_way),
                 is_used(board, resource),
             )
@@ -231,8 +235,8 @@ impl Placer<'_> {
     }
 }
 
-/// Number of the newest activation here that followed one of the other node, and how far the guest is. `None` if
-/// this node does not serve.
+/// The number of the newest activation here that followed one of the peer, and the outcome so far of the guest's start.
+/// `None` if this node does not serve.
 fn attempt(
     board: &BoardState,
     resource: &ResourceConfig,
@@ -245,7 +249,7 @@ fn attempt(
         (history.runs_since, history.off_since) = (None, None);
         return None;
     };
-    // What was reported for an earlier activation does not count any more.
+    // `shown` is the guest's last published status. One from an earlier activation does not count any more.
     let shown = guest.shown.as_ref();
     let shown = shown.filter(|shown| shown.activation == activation.number);
     let check = GuestCheck {
@@ -257,8 +261,8 @@ fn attempt(
     Some((activation.taken, history.judge(check, now)))
 }
 
-/// What is remembered of a guest after a check on the node that serves. `writes_to_overlay`: a file of this host is in
-/// front of the volume.
+/// The trial after one check on the Primary. `writes_to_overlay` says that the guest writes to a local file on top of
+/// the volume, such as an external snapshot.
 fn remember(old: &Trial, arrived: bool, attempt: &Attempt, writes_to_overlay: bool) -> Trial {
     let mut trial = old.after(arrived, attempt);
     // A guest that has run here with an overlay file has its newest data in that file. It keeps counting as having run

@@ -7,6 +7,12 @@
 //! judges them, and a due move runs like an operator's `twinadm move`. The placement file stores what must survive a
 //! restart: the times of past moves, which limit flapping, and a mark if an operator has chosen a node against the
 //! preference. While a pass hangs, nothing moves.
+//!
+//! A *view* is the voters' record of the Primary and the in-sync replicas. A guest has shut down *late* if it obeyed a
+//! request only after the move had stopped waiting. A [`Stop`] says how a move treats the guest: `Graceful` asks it to
+//! shut down and never kills it, and `KeptOff` only keeps it from starting.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 mod failed_start;
 mod network_loss;
@@ -62,6 +68,7 @@ const SHOWN_SLACK: Duration = Duration::from_secs(2);
 /// A wall clock before this date, 2023-11-14, was never set, so nothing is corrected by it.
 const CLOCK_MIN: u64 = 1_700_000_000;
 
+/// The reason that is given if a move is called off at its last check.
 const CHANGED: &str = "the situation changed while the move was being prepared";
 
 /// Fails resources back, and moves them away from a host on which their guests cannot run or be reached.
@@ -130,7 +137,7 @@ fn clocks() -> Clocks {
     }
 }
 
-/// Moves resources without a command.
+/// The handles for one pass of the monitor.
 struct Placer<'a> {
     daemon: &'a Daemon,
     publisher: &'a Publisher<subject::Placement>,
@@ -150,6 +157,7 @@ impl Placer<'_> {
         if is_exiting(&self.daemon.board, resource) {
             return;
         }
+        // Ask the peer. `away` is the reason why it cannot take the resource now, if any.
         let away = Destination::new(self.mover, Reason::Failback, resource).away();
         placement.note_peer(id, away, clock::now());
         if away.is_some() {
@@ -216,6 +224,8 @@ impl Placer<'_> {
                 Ok(())
             });
         self.publisher.publish(|step| *step.moves() = None);
+        // `Home`: the resource has moved. `Idle`: there was nothing to do. `Asked`: the guest was asked to shut down,
+        // and did not.
         let ended = match &outcome {
             Ok(Reply::Done { changed: true, .. }) => Ended::Home,
             Ok(_) => Ended::Idle,
@@ -243,6 +253,7 @@ impl Placer<'_> {
     fn find_due_failback(&self, placement: &mut Placement) -> Option<Arc<ResourceConfig>> {
         let resources = self.daemon.resources().all();
         let mut due = Vec::new();
+        // Maintain the placement file: drop ended entries, and repeat the writes that have failed.
         self.placement_file.forget_ended(clock::now());
         for (name, saved) in self.placement_file.write_all_again() {
             self.daemon.power().note_saved(name, &saved);
@@ -290,14 +301,15 @@ impl Placer<'_> {
         placement.state(self.daemon.node(), id, &policy, &facts, clocks)
     }
 
-    /// The facts on the board: clients without a connection are not among them.
+    /// The facts on the board. They lack clients without a connection, which [`Self::count_idle_clients`] adds.
     fn facts_of(&self, resource: &ResourceConfig, is_under_way: bool) -> Facts {
         let is_pinned = is_pinned_here(self.placement_file, resource);
         self.daemon
             .read(|board| facts(board, resource, is_pinned, is_under_way))
     }
 
-    /// Adds clients without a connection: an idle guest would lose its disk.
+    /// Marks the resource as busy if it has an *idle* client: an unmanaged guest that has no connection now, but will
+    /// reconnect with its next request. It would lose its disk by a move.
     fn count_idle_clients(&self, resource: &ResourceConfig, facts: &mut Facts) {
         let is_free = facts.serves && facts.busy.is_none_or(Busy::may_be_interrupted);
         if is_free
@@ -317,8 +329,8 @@ impl Placer<'_> {
         (state != PlacementState::Due).then(|| format!("{CHANGED}: {}", state.word()))
     }
 
-    /// Removes the mark of an operator's choice of node once the resource is Primary on the other node again, however
-    /// it got there.
+    /// Removes the mark of an operator's choice of node once the preferred node is Primary again, however that came
+    /// about.
     fn clear_mark_if_returned(&self, resource: &ResourceConfig) {
         let name = &resource.name;
         let Some(mark) = self.placement_file.mark(name) else {
@@ -328,6 +340,7 @@ impl Placer<'_> {
         let over = self.daemon.read(|board| {
             let controller = board.controller_state(resource.id())?;
             let primary = controller.view?.primary;
+            // `Away`: the operator chose the peer, and this node is preferred. `Here` is the reverse.
             Some(match mark.chosen {
                 Chosen::Away => controller.activated && primary == self.daemon.node(),
                 Chosen::Here => controller.peer?.active && primary == self.daemon.peer(),
@@ -417,7 +430,7 @@ fn facts(
     let engine = shard.map(|shard| &shard.engine);
     let guest = known.guest.shown.as_ref();
     // A client that is not the configured guest would lose its disk, and nobody would start it on the other host.
-    // With `forward`, too: its connection is older than this node's role as Secondary would be.
+    // `forward` does not help: a Secondary forwards only for recent processes, and this client would be too old.
     let clients = shard.map(|shard| &shard.nbd_clients);
     let is_used = resource.guest.is_none()
         && clients.is_some_and(|clients| clients.iter().any(NbdClient::needs_this_node));
@@ -428,6 +441,7 @@ fn facts(
         lossy: known.unaccepted_loss().is_some(),
         peer_ready_since: controller.and_then(|state| state.peer_ready_since),
         blocker: controller.and_then(|state| state.move_blocker),
+        // A running task or a client is the stronger reason, so it replaces one that a move may interrupt.
         busy: match engine.and_then(|engine| busy(known, engine, is_under_way)) {
             busy if busy.is_none_or(Busy::may_be_interrupted)
                 && pins_primary(&board.operations.records, &resource.name) =>
@@ -439,8 +453,9 @@ fn facts(
         },
         guest_idle: !is_under_way
             && resource.guest.as_ref().is_some_and(|configured| {
-                // The guest counts as idle, which blocks a failback, unless it runs or would run on the peer. So it
-                // does while libvirt here does not answer, since it could not be asked to shut down.
+                // The guest counts as idle, which blocks a failback, unless it runs or would run on the peer. It also
+                // counts as idle while libvirt here does not answer (`can_start` is false), since it could not be asked
+                // to shut down.
                 let asked = |shown: &GuestShown| shown.can_start || !configured.start_on_failover;
                 let follows = follows_failback(configured, known.guest.condition);
                 !guest.is_some_and(|shown| {
@@ -468,6 +483,7 @@ fn busy(known: &ResourceBoard, engine: &Snapshot, is_under_way: bool) -> Option<
     } else if ordered {
         Some(Busy::Order)
     } else if engine.equality == Equality::Assumed {
+        // The replicas were only declared equal, and no verify has confirmed that yet.
         Some(Busy::Uncompared)
     } else if replicas::differs(known) {
         Some(Busy::Differs)
@@ -479,7 +495,7 @@ fn busy(known: &ResourceBoard, engine: &Snapshot, is_under_way: bool) -> Option<
 }
 
 impl PlacementShown {
-    /// Whether `fresh` follows from this one, so that the board need not change.
+    /// Whether `fresh` is this state with only its remaining time counted down, so that the board need not change.
     fn is_still_accurate(&self, fresh: &Self) -> bool {
         let left = |shown: &Self| match shown.state {
             PlacementState::Stays(stay) => stay.left(),

@@ -14,7 +14,8 @@
 //! A guest that is off then starts here again.
 //!
 //! `Placer` holds the placement monitor's handles. `Placement` is its pure policy, which also remembers past moves to
-//! limit flapping.
+//! limit flapping. The board is the daemon's shared state, on which the ping results are published. `Stop::Asked` stops
+//! a guest by its configured `on-demote` steps, which may end with a kill.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,6 +92,7 @@ impl Placer<'_> {
     /// One pass: cancels the evacuations that cannot go on, begins new ones, and moves the resources whose guests are
     /// off.
     pub(super) fn check_network_loss(&self, placement: &mut Placement, loss: &mut NetworkLoss) {
+        // `reached` returns the ping state of every address, whether it answers or not.
         let is_lost = || reached(&self.daemon.board).iter().any(lost);
         if !is_lost() {
             loss.evacuated.clear();
@@ -145,6 +147,7 @@ impl Placer<'_> {
         {
             return;
         }
+        // The peer's status, which is fetched at most once, and only if a resource may leave.
         let view = OnceCell::new();
         for resource in resources {
             let (id, reason) = (resource.id(), loss.reason(resource.id()));
@@ -188,7 +191,7 @@ impl Placer<'_> {
             resource = resource.name,
             "leaving for {peer}, which reaches addresses that {here} does not: {addresses}"
         );
-        // Nobody reaches the guest here, so it has nothing to lose: it is stopped as by an operator's order.
+        // Nobody can reach the guest here, so it is stopped as by an operator's command, with force if need be.
         let evacuation = Evacuation {
             stopped: request_guest_stop(Local::new(self.daemon, resource), Stop::Asked),
             deadline: clock::now().plus(time_to_stop(resource)),

@@ -4,7 +4,7 @@
 //! snapshot. Its newest data is then only on that host. The drift monitor periodically calls `look_for_newer_data`,
 //! which reads the peer's status, and records such guests in [`NewerThere`](crate::state::newer_there::NewerThere). The
 //! note ends once the peer reports that the guest writes to its volume again. A `Trial` is the stored record of whether
-//! a guest has failed to start here.
+//! a guest has failed to start here. The placement file stores both.
 
 use replicator::types::Role;
 use twinblk_api::Status;
@@ -27,13 +27,14 @@ fn has_no_problems(status: &Status) -> bool {
 
 /// Whether the guest was not started here because of newer data on the other host.
 fn failed_for_newer_data(trial: &Trial) -> bool {
-    // The stored record has only the words.
+    // The stored record has only the error's text, so search that.
     (trial.failed.iter()).any(|why| why.contains(NEWEST_ELSEWHERE))
 }
 
 /// Asks the peer, for the guests that it runs, where their newest data are.
 pub(crate) fn look_for_newer_data(node: &Node) {
     let mut theirs = node.daemon.resources().all();
+    // The peer's last heartbeat says that it is Primary.
     let is_there = |resource: &ResourceConfig| {
         peer_claim(&node.daemon.board, resource).is_some_and(|claim| claim.active)
     };
@@ -46,10 +47,13 @@ pub(crate) fn look_for_newer_data(node: &Node) {
         .map(|resource| node.placement_file.trial(&resource.name));
     let is_noted = !node.placement_file.newer_there().is_empty()
         || trials.any(|trial| failed_for_newer_data(&trial));
-    // The whole status of hundreds of resources costs much more.
+    // Ask about one resource first, since the whole status of hundreds of resources costs much more. Go on only if the
+    // peer certainly has a problem, or if a note may have to end.
     if !is_noted && node.peers.view(Some(&first.name)).fact(has_no_problems) != Fact::No {
         return;
     }
+    // The peer also reports newer data unasked. This count lets `end_note` ignore an answer that such a report has
+    // overtaken.
     let asked = node.placement_file.newer_there().report_count();
     let view = node.peers.view(None);
     let peer = node.daemon.peer_name();
@@ -80,7 +84,8 @@ pub(crate) fn look_for_newer_data(node: &Node) {
     }
 }
 
-/// Also forgets that the guest was not started here because of newer data: that says nothing about this host.
+/// Ends the note about newer data on the peer. Also forgets a start that has failed for that reason, which says nothing
+/// about this host's ability to run the guest.
 fn end_note(placement_file: &PlacementFile, name: &str, asked: ReportCount) {
     if placement_file.newer_there().end(name, asked) {
         tracing::info!(resource = name, "its guest may be started here again");

@@ -6,6 +6,9 @@
 //! A `Departure` is this host's record of why a guest has left it: a shutdown, or an operator's move, which overrules
 //! `apart-from`. The placement monitor calls this when nothing else is due. Both are moves like a failback: they never
 //! kill a guest, and keep to the failback's time window and daily limit.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -69,6 +72,7 @@ impl Placer<'_> {
                 .filter_map(|name| named(&all, name))
                 .collect();
             self.end_departure(resource, &partners, is_return_period_over);
+            // Since when the peer has been healthy and able to take over; `None` if it is not.
             let since = self
                 .daemon
                 .read(|board| board.controller_state(id)?.peer_ready_since);
@@ -84,6 +88,7 @@ impl Placer<'_> {
             let Some(since) = since.filter(|_| self.runs_here(resource)) else {
                 continue;
             };
+            // The peer has already said that it does not want this guest back, and has been up ever since.
             if separation != Some(Separation::Moves) && state.unwanted.get(&id) == Some(&since) {
                 continue;
             }
@@ -99,6 +104,7 @@ impl Placer<'_> {
                 continue;
             };
             let destination = Destination::new(self.mover, reason, resource);
+            // The peer must have been healthy for the hold-down time, and be able to run the guest.
             let is_ready =
                 now.since(since) >= destination.hold_down() && destination.is_candidate(&peer);
             if is_ready && self.may_relocate(resource, placement) {
@@ -108,6 +114,7 @@ impl Placer<'_> {
         }
     }
 
+    /// The guest's published placement state, which includes its departure.
     fn rules(&self, resource: &ResourceConfig) -> RulesBoard {
         self.daemon
             .read(|board| board.known(resource.id()).guest.rules.clone())
@@ -129,6 +136,7 @@ impl Placer<'_> {
             |resource: &ResourceConfig| self.daemon.read(|board| serves(board, resource));
         let is_over = match self.rules(resource).departure {
             None => false,
+            // While this host is in standby it is still being emptied, so the record has to stay.
             Some(Departure::Shutdown) => {
                 (is_return_period_over || is_served(resource))
                     && !self.daemon.read(|board| board.automation.standby)
@@ -171,6 +179,7 @@ impl Placer<'_> {
             let node = match there.role == Some(Role::Primary) && guest.phase().is_running() {
                 true => self.daemon.peer(),
                 false if self.runs_here(other) => self.daemon.node(),
+                // A guest that runs on neither host does not count.
                 false => continue,
             };
             let placement = there.placement.as_ref();

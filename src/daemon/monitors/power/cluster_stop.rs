@@ -47,8 +47,11 @@ pub(crate) struct ClusterStopMonitor {
 /// Why a Primary is not parked yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ParkBlocker {
+    /// Its guest or service may still run here.
     Workload,
+    /// A client can write to it, or will reconnect.
     Clients,
+    /// The peer is being resynced.
     Resync,
 }
 
@@ -91,8 +94,8 @@ impl ClusterStopMonitor {
             self.park(node, stop);
         }
         for resource in self.served_resources(node) {
-            // A resource is reported as in use if foreign clients keep it. A guest's own connection may outlive it
-            // briefly, so that counts only after a delay.
+            // A resource is reported as in use if clients other than its guest keep it from being parked. The guest's
+            // own connection may outlive the guest briefly, so that counts only after a delay.
             let list = match self.obstacle(node, &resource, stop) {
                 Some(ParkBlocker::Clients)
                     if resource.guest.is_none()
@@ -112,6 +115,7 @@ impl ClusterStopMonitor {
                 leftovers.unfinished.push(backup.resource.clone());
             }
         }
+        // `Idle` means that all workloads here are off, while something still has to be parked or to end.
         let phase = match are_off {
             _ if now >= stop.deadline() => StopPhase::Stopped,
             true if may_park && leftovers.unfinished.is_empty() => StopPhase::Stopped,
@@ -189,7 +193,8 @@ impl ClusterStopMonitor {
         }
     }
 
-    /// A guest writes UEFI variables and TPM state while it shuts down, and may boot next on the peer.
+    /// Sends the guest's UEFI variables and TPM state to the peer. The guest writes them while it shuts down, and may
+    /// boot on the peer next.
     fn send_guest_state(&self, node: &Node, resource: &ResourceConfig, stop: &ClusterStop) {
         if clock::now() < stop.deadline()
             && node.daemon.read(|board| is_peer_seen(&node.daemon, board))

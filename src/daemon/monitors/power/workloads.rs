@@ -19,17 +19,20 @@ use twinblk_host::config::{GuestConfig, Rank, ResourceConfig, Workloads};
 use twinblk_policy::cluster_stop::ClusterStop;
 use twinblk_policy::guests::Stop;
 
-/// An `on-demote` that allows less than this was shortened on purpose: no default is shorter.
+/// No default of `on-demote`, the configured steps for stopping a workload, allows less time than this. An
+/// administrator who allows less has shortened it on purpose.
 const USUAL_SHUTDOWN: Duration = Duration::from_secs(60);
 
 /// The shutdown requests of one cluster stop. Dropping this withdraws them.
 #[derive(Default)]
 pub(super) struct Shutdowns {
-    /// For the workloads that were on at the last pass.
+    /// The requests for the workloads that were on at the last pass.
     requests: BTreeMap<ResourceId, Request>,
+    /// The names of the workloads that were ended by force.
     killed: BTreeSet<String>,
 }
 
+/// The request to shut one workload down and, after the kill time, the request to kill it.
 struct Request {
     asked: GuestStopped,
     forced: Option<GuestStopped>,
@@ -52,8 +55,8 @@ impl Shutdowns {
         for (rank, resource, guest) in ranked {
             let id = resource.id();
             let is_on = daemon.read(|board| may_run_here(board, resource));
-            // With `on-demote = "destroy"`, too: the administrator needs to know which guests will recover as from a
-            // crash.
+            // Note each kill, even one that `on-demote = "destroy"` asks for: the administrator needs to know which
+            // guests will recover as from a crash.
             let request = self.requests.get(&id);
             if request.is_some_and(|request| request.asked.kill().is_some()) {
                 self.killed.insert(guest.domain.clone());

@@ -1,6 +1,9 @@
-//! A background monitor that publishes, as problems in `status`, which managed guests were renamed or undefined in
-//! libvirt, or have a libvirt snapshot that lacks their twinblk volumes. `LostDomains` and `without_volumes` do the
-//! checks.
+//! A background monitor that reports two faults of managed guests as problems in `status`. `LostDomains` finds the
+//! guests that were renamed or undefined in libvirt, and so could not be started. `without_volumes` finds libvirt
+//! snapshots that lack the guest's twinblk volumes.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 use std::time::Duration;
 
@@ -31,6 +34,7 @@ impl Monitor for DomainMonitor {
     }
 
     fn run(&mut self, node: &Node) {
+        // `None`: libvirt does not answer, so the last findings stay.
         if let Some(mut found) = self.lost.check(&node.daemon) {
             for resource in node.daemon.resources().all() {
                 found.extend(without_volumes(&node.daemon, &resource));

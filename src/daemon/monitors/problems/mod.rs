@@ -119,6 +119,7 @@ fn log_end(resource: Option<&str>, id: Code) {
 
 /// Whether a problem is an alarm that no operator has caused on purpose.
 fn is_unexpected(problem: &Problem) -> bool {
+    // An operator has switched these on.
     let ordered = [Code::Standby, Code::Maintenance, Code::AutomationFrozen];
     // The peer logs its own problems, and calls its hooks for them.
     problem.is_alarm()
@@ -151,6 +152,8 @@ impl WorstProblems {
                 debounced.observe(now, None);
             }
         }
+        // A resource has two candidates: the worst of the node's problems that concern it, and its own `problem` in the
+        // status. `(None, None)` adds the entry of the node itself.
         let mut worst = self.worst_node_problems(now, status);
         let problems = status.problems();
         let severity = |name: &Option<String>, id: Code| {
@@ -178,8 +181,9 @@ impl WorstProblems {
         due
     }
 
-    /// For each resource and for the node, the id of the worst problem that is not a resource's `problem`. Of equally
-    /// bad ones the newest counts, so that one that stands for days hides no other.
+    /// For each resource and for the node, the id of the worst of the node's problems, which are those that the status
+    /// does not list as a resource's own `problem`. Of equally bad ones the newest counts, so that one that lasts for
+    /// days hides no other.
     fn worst_node_problems(
         &mut self,
         now: Instant,
@@ -189,7 +193,8 @@ impl WorstProblems {
         let names = status.guest_names();
         let is_listed = |name: &String| names.contains_key(name.as_str());
         let mut ranked = Vec::new();
-        // Causes come before their effects, and the last entry of a key wins.
+        // The status lists causes before their effects, and the last entry for a resource wins below. So reverse the
+        // list, to prefer the cause.
         let problems = status.node_problems().into_iter();
         for problem in problems.rev().filter(is_unexpected) {
             let key = (problem.resource.filter(is_listed), problem.id);

@@ -91,7 +91,7 @@ impl NotifyMonitor {
         new.into_iter().filter_map(report).collect()
     }
 
-    /// The disks that have returned since the last pass.
+    /// The disks that have returned since the last pass. They are reported in the same form as the exits of guests.
     fn take_disks(&mut self, board: &BoardState) -> Vec<ExitReport> {
         let new = board.resources.iter().filter_map(|(id, known)| {
             let last_count = self.disk_returns.insert(*id, known.returns.count());
@@ -112,6 +112,7 @@ impl NotifyMonitor {
         mut failovers: Vec<String>,
         mut exits: Vec<ExitReport>,
     ) -> Observation {
+        // Exchange with both other nodes what each has notified already. Only the peer's answer is needed here.
         self.notifier.exchange(NodeId::ARBITRATOR);
         let peer = self.notifier.exchange(node.daemon.peer());
         let status = board_status(&node.daemon, None);
@@ -140,6 +141,8 @@ impl NotifyMonitor {
 /// How often this host has taken each resource over from a peer that did not hand it over.
 fn failover_counts(board: &BoardState) -> BTreeMap<ResourceId, u64> {
     let counts = board.resources.iter().map(|(id, known)| {
+        // The metrics keep a histogram of failover times for each reason. A takeover after the peer's silence, or after
+        // `confirm-fenced`, was unplanned.
         let unplanned = ["silence", "fenced"].map(|reason| known.tally.failovers.get(reason));
         let buckets = unplanned
             .into_iter()

@@ -1,6 +1,6 @@
-//! Remembers differences that verifies found and nobody has repaired. The record outlives the process and the role
-//! in which they were found: the copies still differ, and after a change of roles a repair would keep the other
-//! copy.
+//! Remembers the differences between a resource's two replicas that verifies have found, and nobody has repaired. The
+//! record is stored, so it outlives the process and the role in which they were found: the replicas still differ, and
+//! after a change of roles a repair would keep the other replica's data.
 //!
 //! Only the Primary verifies, so the resync monitor also asks the other node at two occasions. A Secondary asks whether
 //! known differences are repaired by now (settled). A new Primary asks what the other node found while that was
@@ -31,10 +31,11 @@ const FINDINGS_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The known differences, and when to ask the other node about them.
 #[derive(Debug)]
 pub(super) struct KnownDifferences {
+    /// The result of the verify that has found them, by the name of the resource.
     known: Stored<BTreeMap<String, LastVerify>>,
     /// When to ask the other node whether the known differences of a resource are repaired.
     ask_at: BTreeMap<ResourceId, Instant>,
-    /// This node's newest time as Primary, by resource.
+    /// This node's newest period as Primary, by resource.
     served: BTreeMap<ResourceId, PrimaryPeriod>,
 }
 
@@ -48,7 +49,8 @@ struct PrimaryPeriod {
 }
 
 impl KnownDifferences {
-    /// Reads the differences that were found in earlier runs. If that fails, any resource may have some.
+    /// Reads the differences that were found in earlier runs. If the file is damaged, any resource may have some, so
+    /// each gets a *lost* result.
     pub(super) fn open(daemon: &Daemon) -> Self {
         let lost = LastVerify {
             ended: Some(rfc3339_seconds(clock::unix_millis())),
@@ -77,8 +79,8 @@ impl KnownDifferences {
         self.known.get().keys().cloned().collect()
     }
 
-    /// Whether to ask the other node, which is Primary now, if both copies have become equal. Asks at the end of
-    /// each of its verifies, and now and then, since a short one may have been missed.
+    /// Whether to ask the other node, which is Primary now, if the replicas have become equal. That is due at the end
+    /// of each of its verifies, and also periodically, since a short verify may go unnoticed here.
     pub(super) fn should_ask_if_settled(
         &mut self,
         name: &str,
@@ -105,8 +107,8 @@ impl KnownDifferences {
         is_due
     }
 
-    /// Whether to ask the other node what it found while it was Primary. Asks once in each period in which this
-    /// node is Primary, unless more is known here.
+    /// Whether to ask the other node what it found while it was Primary. That is due once in each period in which this
+    /// node is Primary, unless this node has a newer result.
     pub(super) fn should_ask_for_findings(
         &mut self,
         name: &str,
@@ -152,7 +154,7 @@ impl KnownDifferences {
         }
     }
 
-    /// Repeats a write that has failed, which is a problem until it succeeds.
+    /// Repeats a failed write of the file. `status` shows a problem until that succeeds.
     pub(super) fn save(&self, daemon: &Daemon) {
         daemon.power().note_saved(NAME, &self.known.save());
     }

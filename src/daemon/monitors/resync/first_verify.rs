@@ -11,13 +11,13 @@ use replicator::types::{Instant, ResourceId};
 
 use super::verify_schedule::VerifyCandidate;
 
-/// A verify begins only after this long without any. If the last one has caused a resync, that has begun by then.
+/// A verify begins only after this long without any other. If the last one has caused a resync, that has begun by then.
 const QUIET_MIN: Duration = Duration::from_secs(3);
 
 /// Chooses the next comparison.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FirstVerifies {
-    /// Since when nothing is compared, by this node or the peer.
+    /// Since when no verify has been running, on this node or the peer.
     quiet_since: Option<Instant>,
 }
 
@@ -32,6 +32,8 @@ impl FirstVerifies {
         if now < quiet_since.plus(QUIET_MIN) {
             return None;
         }
+        // The replicas were only declared equal (`assumed`), this node is Primary, both are up to date (`ready`), and
+        // no verify has completed or been stopped by an operator (`compared`).
         let owed = |one: &&VerifyCandidate| {
             one.assumed && one.serves && one.ready && one.compared.is_none()
         };

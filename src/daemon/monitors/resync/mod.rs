@@ -2,14 +2,15 @@
 //! - `schedule_resyncs`: which resyncs into this node run, and which wait for their turn ([`ResyncQueue`]);
 //! - `update_findings`: the stored record of differences that verifies have found and nobody has repaired;
 //! - `start_scheduled_verify`: the first verify of replicas that were only declared equal, and the verifies of a
-//!   configured
-//!   schedule ([`Rounds`]);
+//!   configured schedule ([`Rounds`]);
 //! - `start_routine_verify`: the verifies every four weeks and after an unclean stop ([`Routine`]).
 //!
 //! The types in brackets are pure, and decide. This file gives them facts from the board (the daemon's shared state,
 //! where `Snapshot` is a copy of a replication engine's status), and sends the resulting requests. If a pass hangs,
 //! nothing is lost: resyncs go on as they were last told to, those that wait for their turn still wait, and nothing is
 //! compared.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 pub(super) mod differences;
 mod first_verify;
@@ -132,7 +133,7 @@ pub(crate) fn recall(daemon: &Daemon, publisher: &Publisher<subject::Differences
     });
 }
 
-/// Whether the nodes run with different deadlines.
+/// Whether another node runs with another timing profile.
 fn has_other_timing(board: &BoardState) -> bool {
     let mut voters = board.node.iter().flat_map(|node| &node.voters);
     voters.any(|voter| voter.other_timing)
@@ -178,8 +179,8 @@ fn schedule_resyncs(node: &Node, priorities: &ResyncPriorities, queue: &mut Resy
             id: resource.id(),
             first: *first,
             priority: resource.priority,
-            // `WFBitMapT` counts as begun, too. Otherwise another resync would get this one's slot while its snapshot
-            // is taken.
+            // `WFBitMapT`, in which the target awaits the bitmap, counts as begun, too. Otherwise another resync would
+            // get this one's slot while the LVM snapshot that precedes it is taken.
             has_begun: engine.disk == DiskState::Inconsistent
                 || engine.replication == ReplicationState::WFBitMapT,
             done: engine.resync.map_or(0, |resync| resync.done_blocks),
@@ -201,11 +202,13 @@ fn schedule_resyncs(node: &Node, priorities: &ResyncPriorities, queue: &mut Resy
             // A paused resync uses no slot. Leave its flag alone, since its replica may still be consistent.
             true if is_paused_by_operator(engine) => engine.sync_waits,
             true => waiting.contains(&resource.id()),
-            // The next resync has to ask for its turn.
+            // No resync runs. If resyncs have to be scheduled, set the flag now, so that the next one waits for its
+            // turn.
             false if engine.disk == DiskState::UpToDate => take_turns,
             // The resync may have been admitted, and be about to begin.
             false => engine.sync_waits,
         };
+        // An operator's request to resync this resource first ends with that resync.
         if *first && !is_target(engine) {
             priorities.end(resource.id());
         }
@@ -223,7 +226,7 @@ fn update_findings(
     found: &mut KnownDifferences,
 ) {
     forget_removed(&node.daemon.board, found);
-    // One question for all resources: a peer that does not answer holds this monitor up.
+    // Fetch the peer's status at most once for all resources, since a peer that does not answer delays this monitor.
     let peer_view = LazyCell::new(|| node.peers.view(None));
     let ask = || peer_view.status().ok();
     for resource in node.daemon.resources().all() {
@@ -232,7 +235,8 @@ fn update_findings(
     found.save(&node.daemon);
 }
 
-/// Forgets what was found on removed resources: it does not concern the next ones of their names.
+/// Forgets the differences of removed resources, which have no view (the voters' record) any more. They do not concern
+/// a later resource with the same name.
 fn forget_removed(board: &Board, found: &mut KnownDifferences) {
     for name in found.names() {
         let is_over = board.read(|board| {
@@ -259,6 +263,8 @@ fn update_finding<'s>(
         let engine = known.shard.as_ref()?.engine.clone();
         Some((engine, known.settled, known.peer_found_at))
     });
+    // `settled` is when the peer has reported the replicas as equal again, and `peer_found_at` when it has reported
+    // differences.
     let Some((engine, settled, mut peer_found_at)) = known else {
         return;
     };
@@ -294,7 +300,8 @@ fn update_finding<'s>(
             Copies::Equal => found.note(name, None),
             Copies::Differ => {
                 let last = newest_verify(&engine, now);
-                // The date of one and the same verify moves by a millisecond with each check.
+                // The date of a verify is recomputed from the clocks in each pass, and may move by a millisecond. So
+                // compare its figures instead.
                 let is_it =
                     |found: &LastVerify| last.as_ref().is_some_and(|last| is_same(found, last));
                 if !found.of(name).as_ref().is_some_and(is_it) {
@@ -353,7 +360,7 @@ fn start_scheduled_verify(node: &Node, rounds: &mut Rounds, first_verifies: &mut
         && !peer_may_know_differences(&node.peers, resource);
     let name = &resource.name;
     let work = match repair {
-        // The configuration asks for that, whichever node is Primary.
+        // Keep this node's data: `repair_from_primary` asks for that, whichever node is Primary.
         true => Compare::Repair(Some(node.daemon.name().to_owned())),
         false => Compare::Only,
     };
@@ -430,7 +437,7 @@ fn start_routine_verify(
         return;
     };
     let (why, repair) = match occasion {
-        // The Primary may be the one whose disk has lost writes.
+        // Never repair here, since the Primary may be the node whose disk has lost writes.
         Occasion::UncleanEnd => ("a replica was not closed in order", false),
         Occasion::Interval => (
             "that is due every four weeks",
@@ -442,6 +449,7 @@ fn start_routine_verify(
     node.shards.admin(&resource, AdminRequest::Verify(order));
 }
 
+/// The facts about a resource that [`Routine`] needs.
 fn pair_of<'n>(name: &'n str, engine: &Snapshot) -> ReplicaPair<'n> {
     let ended_by = |wanted| {
         let (at, end) = engine.verify.as_ref()?.end?;
@@ -457,6 +465,7 @@ fn pair_of<'n>(name: &'n str, engine: &Snapshot) -> ReplicaPair<'n> {
         resyncing: is_resyncing(engine),
         verifies_begun: engine.verifies_begun,
         unclean_end: engine.unclean_end,
+        // A completed full resync makes the replicas equal, and so counts like a verify.
         completed: ended_by(VerifyEnd::Done).max(copied.and_then(|resync| resync.ended)),
         stopped: ended_by(VerifyEnd::Stopped),
     }

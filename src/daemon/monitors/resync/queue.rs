@@ -1,10 +1,11 @@
 //! Chooses which resyncs into this node go on, and which wait for their turn (`[resync] parallel`, `priority`).
 //!
-//! Each node orders the resyncs of which it is the target: they would compete for its disks, and no node can wait
-//! for a turn that another one gives. A resync that makes no progress takes no turn from others. Among equally
-//! important ones, a short one does not wait for one that takes hours, so that most guests soon have two copies. Among
-//! those of similar length, the ones that have begun go on: their replicas are part old, part new, and useless until
-//! the end. Pure: the monitor in `mod.rs` collects the facts and gives the orders.
+//! Each node orders only the resyncs of which it is the target. Those compete for its disks, and no node ever waits for
+//! a turn that another node gives. A resync that makes no progress takes no turn from others. Among equally important
+//! ones, a short one does not wait for one that takes hours, so that most guests soon have two copies. Among those of
+//! similar length, the ones that have begun go first: their replicas are inconsistent, and useless until the end.
+//!
+//! This file does no I/O: the monitor in `mod.rs` collects the facts, and pauses or resumes the resyncs.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use replicator::types::{Instant, ResourceId};
 
 /// Other resyncs no longer wait for one that has made no progress for this long, because its source cannot read or
-/// guests leave it nothing.
+/// guests use all the bandwidth.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// A resync into this node.
@@ -23,18 +24,18 @@ pub(super) struct Resync {
     pub(super) first: bool,
     /// The lowest value goes first.
     pub(super) priority: u32,
-    /// Its replica is part old, part new, or will be in a moment.
+    /// Its replica is inconsistent already, or will be in a moment.
     pub(super) has_begun: bool,
     /// Blocks done so far.
     pub(super) done: u64,
     /// Blocks left to do.
     pub(super) left: u64,
-    /// An operator holds it.
+    /// An operator has paused it, so it takes no turn.
     pub(super) held: bool,
 }
 
 impl Resync {
-    /// How long it takes, very roughly: each step is 16 times as long.
+    /// Its remaining length on a logarithmic scale: each step is 16 times as long.
     fn magnitude(&self) -> u32 {
         self.left.checked_ilog2().unwrap_or(0) / 4
     }
@@ -43,7 +44,7 @@ impl Resync {
 /// Chooses which resyncs wait.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ResyncQueue {
-    /// Progress of each resync when it last moved or was allowed to go on, and when that was.
+    /// For each resync: its blocks done, and when it last made progress or had to wait.
     progress: BTreeMap<ResourceId, (u64, Instant)>,
     waiting: Vec<ResourceId>,
 }

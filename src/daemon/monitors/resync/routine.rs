@@ -51,8 +51,8 @@ pub(super) struct Record {
     since: u64,
     /// When every block was last compared or copied.
     verified: Option<u64>,
-    /// Numbers of the newest request for a verify, and of the newest one that a verify has served. They only grow, so
-    /// the nodes agree on them whatever their clocks say.
+    /// An unclean stop *requests* a verify. These are the numbers of the newest request, and of the newest one that a
+    /// verify has served. They only grow, so the nodes agree on them whatever their clocks say.
     requested: u64,
     served: u64,
     /// When the next request for a verify takes effect. It is set after an unclean stop.
@@ -74,7 +74,7 @@ impl Record {
         match self.verified {
             Some(verified) => verified + INTERVAL_SECONDS,
             None => {
-                // The ids of similar names differ in few bits.
+                // The ids of similar names differ in few bits, so mix them (Fibonacci hashing).
                 let spread = id.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
                 self.since + DAY_SECONDS + spread % (INTERVAL_SECONDS - DAY_SECONDS)
             }
@@ -86,6 +86,7 @@ impl Record {
         let is_old = unix_seconds > last + INTERVAL_SECONDS + GRACE_SECONDS;
         match schedule {
             VerifySchedule::Auto => is_old,
+            // With a configured schedule, one of its times must also have been missed by the grace period.
             VerifySchedule::At(times) => {
                 is_old && last_due(times, unix_seconds - GRACE_SECONDS) > Some(last)
             }
@@ -93,8 +94,8 @@ impl Record {
         }
     }
 
-    /// For `status`, and so for the peer. Replicas that cannot be compared now have a graver problem than being
-    /// overdue.
+    /// The record as `status` shows it, which is also how the peer gets it. Replicas that cannot be compared now are
+    /// not reported as overdue, since they have a graver problem.
     pub(super) fn report(
         &self,
         pair: &ReplicaPair<'_>,
@@ -120,7 +121,7 @@ pub(super) struct ReplicaPair<'n> {
     pub(super) ready: bool,
     pub(super) verifying: bool,
     pub(super) resyncing: bool,
-    /// Shows a verify that began and ended between two passes, as that of a sparse volume does.
+    /// Counts the verifies. It reveals one that began and ended between two passes, as that of a sparse volume does.
     pub(super) verifies_begun: u64,
     /// How the last use of the attached replica ended, unless it was closed in order.
     pub(super) unclean_end: Option<UncleanEnd>,
@@ -188,6 +189,8 @@ impl Routine {
                 record.served = record.requested;
             }
             if let Some(end) = pair.unclean_end.filter(|_| seen.unclean_end.is_none()) {
+                // `Host`: the host went down, so the disk may have lost writes. `Process`: the daemon died, or the disk
+                // failed.
                 let at = match end {
                     UncleanEnd::Host => unix_seconds,
                     UncleanEnd::Process => unix_seconds + CRASH_DELAY_SECONDS,

@@ -37,9 +37,10 @@ pub(super) struct Rounds {
     missed: BTreeMap<ResourceId, u32>,
     /// Resources that this node served at the last check.
     served: BTreeSet<ResourceId>,
-    /// Resources that the peer has verified since the round began; `true` while that goes on.
+    /// Resources that the peer has verified since the round began: `true` while that verify is running or was cut
+    /// short, and `false` once it has ended in order.
     verified_by_peer: BTreeMap<ResourceId, bool>,
-    /// Since when nothing is compared, by this node or the peer.
+    /// Since when no verify has been running, on this node or the peer.
     quiet_since: Option<Instant>,
 }
 
@@ -55,9 +56,9 @@ pub(super) struct VerifyCandidate {
     pub(super) ready: bool,
     /// Either node is comparing its replicas.
     pub(super) verifying: bool,
-    /// When the last verify here began that compared everything or that an operator stopped.
+    /// The start of the last verify here, if it has compared everything or an operator has stopped it.
     pub(super) compared: Option<Instant>,
-    /// Its replicas were only said to be equal.
+    /// Its replicas were only declared equal (`create-md --assume-clean`), and have never been compared.
     pub(super) assumed: bool,
 }
 
@@ -69,6 +70,7 @@ impl Rounds {
         (now, unix_seconds): (Instant, u64),
         all: &[VerifyCandidate],
     ) -> Option<ResourceId> {
+        // A new round is due.
         if let Some(due) = schedule.due_at(unix_seconds)
             && self.due != Some(due)
         {
@@ -116,13 +118,15 @@ impl Rounds {
         self.missed.get(&id).copied().unwrap_or(0)
     }
 
-    /// Adds resources that came to this node before their turn, unless the peer had compared all of them.
+    /// Adds to the round the resources that have moved to this node, unless the peer has completed their verify in this
+    /// round.
     fn note_moved(&mut self, all: &[VerifyCandidate]) {
         for one in all {
             if !one.serves {
                 self.served.remove(&one.id);
                 match self.verified_by_peer.get_mut(&one.id) {
-                    // A verify also ends if its host dies, without being complete.
+                    // A verify also ends if its host dies. So its end counts as completion only if the replicas are
+                    // ready.
                     Some(is_running) if one.verifying || one.ready => *is_running = one.verifying,
                     Some(_) => {}
                     None if one.verifying => drop(self.verified_by_peer.insert(one.id, true)),

@@ -1,4 +1,5 @@
-//! Has this host's thick snapshots extended before they overflow, those of a resync and of a backup included.
+//! A background monitor that extends this host's thick LVM snapshots before they overflow: named snapshots, those of
+//! backups, and those that are taken before a resync.
 //!
 //! A guest can fill a snapshot within seconds, and LVM is too expensive to ask that often. So the monitor follows the
 //! kernel's counters of the origin, and asks LVM once the writes since its last answer could have used a third of the
@@ -50,7 +51,7 @@ pub(crate) struct SnapshotGrowth {
     is_incomplete: bool,
 }
 
-/// Changes whenever the set of snapshots may have.
+/// The facts from which the set of snapshots follows. They change whenever that set may have.
 #[derive(PartialEq, Eq)]
 struct Sources {
     resources_version: u64,
@@ -194,12 +195,13 @@ fn written_by_stat(stat: &str, write_overhead: u64) -> Option<u64> {
     Some(bytes.saturating_add(requests.saturating_mul(write_overhead)))
 }
 
-/// Decides when LVM is asked about one snapshot. Pure.
+/// Decides when LVM is asked about one snapshot. It does no I/O.
 #[derive(Default)]
 struct Pace {
     /// The last answer; `None` before the first.
     room: Option<SnapshotRoom>,
     answered_at: Option<Instant>,
+    /// The last answer has brought more free space, so LVM may be asked again without a pause.
     has_grown: bool,
     /// The counter when LVM was last asked.
     written_when_asked: Option<u64>,

@@ -4,6 +4,9 @@
 //!
 //! It asks LVM or the filesystem through a `twinadm` process: for all resources periodically, and for one resource when
 //! its snapshot records change. Without snapshots it runs no program, and sleeps.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 use std::time::Duration;
 
@@ -29,7 +32,7 @@ pub(crate) struct SnapshotHealth {
     /// `snapshot_changes` of the board at the last pass.
     seen: Option<u64>,
     has_snapshots: bool,
-    /// When all resources are checked next. Until then only those are whose records change.
+    /// When all resources are checked next. Until then only a resource whose records have changed is checked.
     all_due: Instant,
 }
 
@@ -74,6 +77,7 @@ impl Monitor for SnapshotHealth {
             let (id, name) = (resource.id(), &resource.name);
             let recorded = Records::new(&node.daemon, name).snapshots();
             self.has_snapshots |= !recorded.as_ref().is_ok_and(Vec::is_empty);
+            // The value that `snapshot_changes` had when this resource's records last changed.
             let changed = node
                 .daemon
                 .read(|board| Some(board.resources.get(&id)?.snapshots.changed));

@@ -1,10 +1,11 @@
-//! The monitor that preserves replicas as they are before a resync, by LVM snapshots of their volumes
-//! (docs/dev/design.md#snapshots). An engine asks for one, and copies nothing before it gets an answer; nothing else
+//! The monitor that takes LVM snapshots of a replica's volumes before a resync overwrites them
+//! (docs/dev/design.md#snapshots). A replica is inconsistent during its resync, so the snapshot is the way back if the
+//! source dies meanwhile. The engine asks for the snapshot, and copies nothing before it gets an answer; nothing else
 //! waits.
 //!
 //! ```text
-//! engine: SnapshotWanted → board → here: the worker takes it → SnapshotDone → accepted? → written down
-//! every 10 s: the view counts on the replica again → drop      it overflowed, or was merged back → noted
+//! engine: SnapshotWanted → board → here: the worker takes it → SnapshotDone → accepted? → recorded
+//! every 10 s: the replica is in sync again → remove it;  it has overflowed, or was merged back → record that
 //! ```
 //!
 //! The engine is a resource's replication engine, and its request for a snapshot is a `Question`, posted on the board
@@ -14,6 +15,8 @@
 //! Invariants: each question is answered, whatever LVM does. A snapshot counts only if LVM had finished before the
 //! answer, and the engine confirms that it waited the whole time. Any other may show a replica that is partly old
 //! and partly new, and is only removed.
+//!
+//! Results are published on the board. The parameter `step` of the closures that do so is the locked board.
 
 pub(crate) mod growth;
 pub(crate) mod health;
@@ -177,6 +180,7 @@ impl SnapshotMonitor {
             let is_over = view.is_some_and(|view| is_over(&view, &kept, node.daemon.node()));
             let step = step(is_over, &kept);
             match self.run_worker(node, &resource, step) {
+                // `Missing`: the snapshot is gone, for example because it was merged back.
                 Ok(health) if is_over || health == Some(Health::Missing) => {
                     tracing::info!(
                         resource = name,
@@ -190,8 +194,8 @@ impl SnapshotMonitor {
                 }
                 Ok(Some(Health::PoolFilling)) => self.drop_for_full_pool(node, &resource, kept),
                 Ok(_) => {}
-                // Logged once. A merge that LVM has put off to the next activation would overwrite a valid replica
-                // with old data.
+                // Warn, but only once for each reason. A snapshot that cannot be removed is dangerous if LVM has
+                // postponed its merge to the next activation, which would overwrite a valid replica with old data.
                 Err(why) if is_over && kept.why != Some(why.to_string()) => {
                     tracing::warn!(
                         resource = name,
@@ -263,7 +267,8 @@ impl SnapshotMonitor {
         // until it ends.
         let end = Deadline::after(Timeout::Cluster);
         if let Some(overdue_worker) = &mut self.overdue_worker {
-            // Other steps are tried again later. A resync asks only once for its snapshot, which takes time, too.
+            // A resync asks only once for its snapshot, so wait for the overdue worker, but leave half of the time for
+            // taking the snapshot. Other steps are simply tried again later.
             if matches!(step, Step::Take { .. }) && !self.hangs {
                 self.hangs = !overdue_worker.ends_within(Timeout::Cluster.get() / 2);
             }
@@ -272,7 +277,7 @@ impl SnapshotMonitor {
                 true => (self.overdue_worker, self.hangs) = (None, false),
             }
         }
-        // The disks in force: the files may say something else by now.
+        // Use the disks of the running configuration, since the files may name others by now.
         let volumes = resource.volumes.iter();
         let disks = volumes.map(|volume| &volume.replica(node.daemon.node()).disk);
         let disks = disks.cloned().collect();
@@ -302,10 +307,10 @@ fn step(is_over: bool, kept: &Kept) -> Step {
     }
 }
 
-/// Whether the resync is over, so that the snapshot is not needed any more: the view counts on the replica again.
-/// Only a newer view can say that: the one that this node knew when it asked may have been older than the view that
-/// left the replica out. A forced view does not say it: the replica may be part old, part new, and the snapshot may
-/// be the last whole copy. It is kept until a peer is in sync, too.
+/// Whether the resync is over, so that the snapshot is not needed any more: the view lists the replica as in sync
+/// again. Only a view that is newer than the one at the request shows that, since this node may not have known then
+/// that it was outdated. A forced view does not show it either: the replica may be inconsistent, and the snapshot may
+/// be the last complete copy. It is then kept until a peer is in sync, too.
 fn is_over(view: &View, kept: &Kept, node: NodeId) -> bool {
     view.number.0 > kept.view && view.in_sync.contains(node) && !view.forced
 }

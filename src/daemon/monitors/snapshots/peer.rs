@@ -25,8 +25,9 @@ pub(crate) struct SnapshotPeer {
     snapshots: Arc<SnapshotWork>,
     /// The count of changes to the snapshots' records at the last pass.
     seen: Option<u64>,
-    /// The resources that the peer must hear of, each with whether it was connected then.
+    /// The resources that have records of removals, each with whether it was connected at the last pass.
     watched: BTreeMap<ResourceId, bool>,
+    /// An exchange has failed because the peer was unreachable, and is repeated.
     has_work: bool,
 }
 
@@ -71,6 +72,8 @@ impl Monitor for SnapshotPeer {
                 peers: &node.peers,
                 resource: &resource,
             };
+            // `newest` is 0 if no volume was ever removed. An unreadable record counts as having removals, since the
+            // exchange repairs it.
             let has_removals = !subject
                 .records()
                 .generations()

@@ -142,9 +142,9 @@ fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {
     })
 }
 
-/// Anticipates a pending change: returns the `live` definition with `error_policy='stop'` for each NBD disk that has no
-/// policy now, but has that one in the persistent definition. `None` if there is no such disk. `next` fetches the
-/// persistent definition, and is called only if a disk lacks a policy.
+/// Returns the `live` definition with `error_policy='stop'` for each NBD disk that has no policy now, but has that one
+/// in the persistent definition. A live migration passes the result to its target. `None` if there is no such disk.
+/// `next` fetches the persistent definition, and is called only if a disk lacks a policy.
 pub fn with_pending_stop(live: &str, next: impl FnOnce() -> Option<String>) -> Option<String> {
     edited(live, |tree| {
         let without_policy = tree.elements("disk").filter_map(|disk| {

@@ -5,7 +5,6 @@
 //! must hold fewer bytes; `queue_length.rs` says how many. A disk is identified by its `target`, its name in the guest,
 //! and a *volume* is a replicated disk.
 //!
-//!
 //! A short queue takes two attributes of a `<driver>`: the length, and a second one that limits the number of queues or
 //! the size of requests. A vhost-user disk must also use its volume's *short* socket ([`SocketKind`]), on which twinblk
 //! asks the guest for small requests. [`Link`] is the speed and latency of the replication link.

@@ -48,8 +48,8 @@ pub(crate) const VIEW_LEN: usize = 8 + 1 + 1 + 16 + 2 * 16 + 3 * 16 + 8 + 1 + 1;
 // Bits of a view's `in_sync` byte: the replicas of data nodes A and B.
 const IN_SYNC_A: u8 = 1;
 const IN_SYNC_B: u8 = 2;
-// Bits of a view's flags: an operator has stopped the resource, acknowledged writes may be missing, and a promotion was
-// forced.
+// Bits of a view's flags: an operator has stopped the resource, acknowledged writes may be missing, and the data stem
+// from a forced promotion and no replica was added since.
 const HELD: u8 = 1;
 const LOSSY: u8 = 2;
 const FORCED: u8 = 4;

@@ -1,11 +1,13 @@
 //! Decides when a running guest's disks get the reconnect delay that they lack ([`twinblk_host::qemu_disks::delay`]).
 //!
-//! `guest protect` does that before it switches a disk. This covers the rest: a guest that an earlier version
-//! protected, one that `guest migrate-in` has switched, and the new QEMU of such a guest after each live migration.
+//! `twinadm guest protect` sets the delay before it switches a disk to a volume. This file covers the other cases: a
+//! guest that an earlier version protected, one that `guest migrate-in` has switched, and the new QEMU of such a guest
+//! after each live migration.
 //!
 //! QEMU's `reconnect-delay` makes an NBD disk hold its requests while the daemon restarts, instead of failing them. The
-//! guest risk monitor calls `extend` for each guest that lacks it. An attempt is made only while the resource is served
-//! without delay, since it blocks QEMU's main loop.
+//! guest risk monitor calls `extend` for each guest that lacks it. An attempt blocks QEMU's main loop until the disk
+//! has a new connection, so it is made only while the resource answers requests at once. The board is the daemon's
+//! shared state, and a `VolumeUse` is one guest process that uses one resource.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +28,7 @@ use twinblk_host::qemu_disks::delay::DelayError;
 const BACKOFF_MIN: Duration = Duration::from_secs(2);
 const BACKOFF_MAX: Duration = Duration::from_secs(3600);
 
+/// The retry state of the attempts to set the delay.
 #[derive(Default)]
 pub(super) struct Delays {
     /// By resource and process.
@@ -62,6 +65,7 @@ impl Delays {
         ready_guests(board).any(|guest| self.ready.binary_search(&guest).is_err())
     }
 
+    /// Notes which guests are ready, and forgets the failures of processes that are not among `uses` any more.
     pub(super) fn begin_pass(&mut self, node: &Node, uses: &[VolumeUse]) {
         self.ready = node.daemon.read(|board| ready_guests(board).collect());
         self.ready.sort_unstable();

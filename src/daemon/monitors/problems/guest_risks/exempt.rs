@@ -13,11 +13,12 @@ use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_os::stored::Stored;
 use twinblk_policy::guests::risk::Management;
 
-/// Has `Exempt::was_protected` as JSON. Its absence shows that an earlier version ran last.
+/// The file in the state directory that stores `Exempt::was_protected` as JSON. Its absence shows that an earlier
+/// version ran last.
 const FILE: &str = "unmanaged-at-upgrade";
 
 pub(super) struct Exempt {
-    /// For the id of each such resource, whether it has had a protected guest since.
+    /// For the id of each exempt resource, whether it has had a protected guest since. `None` while the file is absent.
     was_protected: Stored<Option<BTreeMap<u64, bool>>>,
     /// The resources that were configured at the last update. Only these can count as removed: one that is missing
     /// since the start may merely have an invalid file.
@@ -25,7 +26,8 @@ pub(super) struct Exempt {
 }
 
 impl Exempt {
-    /// `stored`: the resources that this node knew before its start. An unreadable file exempts nothing.
+    /// Reads the file. If it is absent, this is the upgrade, and `stored` becomes exempt: the resources that this node
+    /// knew before its start. An unreadable file exempts nothing.
     pub(super) fn load(state_dir: &Path, stored: &BTreeSet<ResourceId>) -> Self {
         let file = Kind::new(Format::JSON, OnDamage::Replace, OnFull::Retry).at(state_dir, FILE);
         let was_protected = Stored::open(file, || Some(BTreeMap::new()));
@@ -39,7 +41,8 @@ impl Exempt {
         }
     }
 
-    /// Protecting a guest ends the exemption, except for further guests that share its resource.
+    /// Whether the unprotected `guest` on `resource` is exempt. Protecting a guest ends the resource's exemption,
+    /// except for further guests that share the resource (`OtherGuest`).
     pub(super) fn covers(&self, resource: ResourceId, guest: Management) -> bool {
         self.was_protected
             .get()
@@ -48,7 +51,7 @@ impl Exempt {
             .is_some_and(|was_protected| !was_protected || guest == Management::OtherGuest)
     }
 
-    /// Records which resources were protected or removed. `is_protected` has all configured ones.
+    /// Records which resources were protected or removed. `is_protected` has an entry for each configured resource.
     pub(super) fn update(&mut self, is_protected: BTreeMap<ResourceId, bool>) {
         let is_kept = |id: &u64, was_protected: &mut bool| {
             let now = is_protected.get(&ResourceId(*id));

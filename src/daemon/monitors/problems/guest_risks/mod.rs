@@ -5,6 +5,9 @@
 //! This background monitor finds the QEMU processes among each resource's clients. A guest is protected (managed) if
 //! the resource's `[guest]` table names it. The second risk is removed by giving the running QEMU's disks a reconnect
 //! delay. Guests are left alone while `guest protect` or `guest release` is switching their disks.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 mod delays;
 mod exempt;
@@ -49,6 +52,7 @@ struct Disks {
     clients: Arc<[NbdClient]>,
     /// The worst reaction of any of these disks to a lost connection.
     worst: OnDisconnect,
+    /// The guest's persistent definition avoids the I/O errors, so the risk ends with its next start.
     is_safe_after_restart: bool,
     /// Whether a disk was found for each volume that the guest has open. That is not so while one is being plugged in
     /// or copied, and the result is then not reused.
@@ -100,6 +104,7 @@ impl GuestRiskMonitor {
             return known;
         }
         let disks = guest.disks(&resource.name, used.volume_count);
+        // `OnDisconnect` is ordered from worst to best: unknown, fails, fails later, pauses, waits.
         let worst = disks.iter().copied().min().unwrap_or(OnDisconnect::Waits);
         let is_known = worst != OnDisconnect::Unknown;
         Disks {
@@ -160,13 +165,15 @@ impl GuestRiskMonitor {
                 let problem = text::unprotected(host, &guest, &resource.name, Access::Socket);
                 problems.push(self.downgrade_if_exempt(&guest, problem, resource));
             }
+            // With `forward`, a guest on the Secondary sends its I/O through this daemon to the Primary.
             let is_forwarded = resource.forward
                 && (daemon.board).engine(resource, |engine| engine.role == Role::Secondary);
             let disks = self.disks_of(node, &guest, &used, known.remove(&key));
             let is_fixable = guest.is_of_libvirt()
                 && !is_forwarded
                 && needs_delay(disks.worst, guest.management, disks.is_safe_after_restart);
-            // A command that switches the guest's disks must find their block nodes as libvirt has them.
+            // A guest that has got its delay has no risk to report. During a switch no delay is set, since that command
+            // must find the block nodes as libvirt has them.
             if is_fixable
                 && (switching.contains(&resource.name) || self.delays.extend(node, &guest, &used))
             {
@@ -221,6 +228,7 @@ impl Monitor for GuestRiskMonitor {
     fn run(&mut self, node: &Node) {
         let has_arbitrator = node.daemon.config().arbitrator().is_some();
         let resources = node.daemon.resources().all().into_iter();
+        // A resource counts as protected if it has a guest table, and the cluster can fail over.
         self.exempt.update(
             resources
                 .map(|resource| (resource.id(), has_arbitrator && resource.guest.is_some()))

@@ -12,12 +12,14 @@ use twinblk_policy::guests::risk::{Management, OnDisconnect};
 /// How a guest reaches its volume.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
+    /// Through twinblk's NBD or vhost-user socket.
     Socket,
     /// Through a block device of the host, made by `twinadm map`.
     MappedDevice,
 }
 
-/// The problem of a guest that would not fail over.
+/// The problem of a guest that would not fail over. `guest.management` says whether the resource's guest table names
+/// this guest (`Managed`), names another one, or is absent.
 pub(super) fn unprotected(
     host: &str,
     guest: &RunningGuest,
@@ -52,7 +54,9 @@ pub(super) fn unprotected(
     .about(resource)
 }
 
-/// `None` if no interruption gives the guest an I/O error.
+/// The problem of a guest that would get I/O errors if its connection broke; `None` if it would not. `disks.worst` is
+/// the worst reaction of any of its disks. `is_forwarded` says that the guest runs on the Secondary, which passes its
+/// I/O on to the Primary.
 pub(super) fn fragile(
     host: &str,
     guest: &RunningGuest,

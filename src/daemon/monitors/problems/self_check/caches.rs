@@ -16,7 +16,7 @@ use crate::state::daemon::Daemon;
 use twinblk_host::disk_cache::{Layer, UnflushedCache, unflushed_below};
 use twinblk_host::disk_identity::sysfs;
 
-/// One problem for each disk with such a cache.
+/// One problem for each disk with such a cache, below the open data and metadata disks and the state directory.
 pub(super) fn unflushed(daemon: &Daemon) -> Vec<Problem> {
     let mut open = daemon.read(|board| {
         let shards = board
@@ -36,6 +36,7 @@ pub(super) fn unflushed(daemon: &Daemon) -> Vec<Problem> {
     problems(daemon.name(), found)
 }
 
+/// Groups the findings by disk, and words a problem for each, with the commands that repair it.
 fn problems(node: &str, found: impl Iterator<Item = UnflushedCache>) -> Vec<Problem> {
     let mut by_disk = BTreeMap::<String, Vec<Layer>>::new();
     for cache in found {

@@ -18,7 +18,7 @@ use crate::state::daemon::Daemon;
 use twinblk_os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_os::stored::Stored;
 
-/// Has `DirectWrites::last_seen` as JSON.
+/// The file in the state directory that stores `DirectWrites::last_seen` as JSON.
 const FILE: &str = "direct-writes";
 
 /// How often both hosts are asked for their last verify.
@@ -29,7 +29,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(5);
 #[serde(untagged)]
 enum Sighting {
     Seen(String),
-    /// The file was unreadable.
+    /// The stored file was unreadable, so a writer is assumed up to the time at which that was noticed.
     Unknown {
         until: String,
     },
@@ -38,12 +38,13 @@ enum Sighting {
 pub(super) struct DirectWrites {
     /// By resource.
     last_seen: Stored<BTreeMap<String, Sighting>>,
-    /// The resource that had one at the last inspection.
+    /// The resource that had a direct writer at the last inspection.
     open: Option<String>,
     ask_at: Instant,
 }
 
 impl DirectWrites {
+    /// Reads the stored sightings. If the file is damaged, every resource needs a verify.
     pub(super) fn load(daemon: &Daemon) -> Self {
         let until = rfc3339_seconds(clock::unix_millis());
         let unknown = Sighting::Unknown { until };
@@ -69,7 +70,8 @@ impl DirectWrites {
         self.open = resource;
     }
 
-    /// Forgets the resources that were compared since. `statuses` asks both hosts, since only a Primary verifies.
+    /// Forgets the resources that a complete verify has compared since their last sighting. `statuses` fetches the
+    /// status of both hosts, since only a Primary verifies.
     pub(super) fn settle(&mut self, statuses: impl FnOnce() -> Vec<Status>) {
         if self.last_seen.get().is_empty() || clock::now() < self.ask_at {
             return;
@@ -91,7 +93,8 @@ impl DirectWrites {
         self.last_seen.update(|all| all.retain(is_in_doubt)).ok();
     }
 
-    /// The problem of `resource` after its writer has gone.
+    /// The problem of `resource` after its writer has gone. A writer that is still there is reported by the storage
+    /// check instead.
     pub(super) fn problem(&self, resource: &str, node: &str) -> Option<Problem> {
         let sighting = self.last_seen.get().get(resource).cloned();
         let Sighting::Seen(seen) = sighting.filter(|_| self.open.as_deref() != Some(resource))?
@@ -107,7 +110,7 @@ impl DirectWrites {
             .steps([format!("if that has detached its disk, on {node}: twinadm attach {resource}"), format!("twinadm verify {resource}")]))
     }
 
-    /// Repeats a write that has failed, which is a problem until it succeeds.
+    /// Repeats a failed write of the file. `status` shows a problem until that succeeds.
     pub(super) fn save(&self, daemon: &Daemon) {
         daemon.power().note_saved(FILE, &self.last_seen.save());
     }

@@ -17,17 +17,19 @@ use twinblk_api::{Code, Problem};
 use crate::state::daemon::Daemon;
 use twinblk_host::config::{Config, ResourceConfig};
 
-/// One problem for each such path. `files`: the configuration that a start would read.
+/// One problem for each such path. `files` is the configuration that a start would read; `None` if it is invalid.
 pub(super) fn unlinked(daemon: &Daemon, files: Option<&Config>) -> Vec<Problem> {
     let mut found = Vec::new();
     for resource in daemon.resources().all() {
         let id = resource.id();
+        // The shard is the event loop thread that has the resource's disks open.
         let shard = daemon.read(|board| board.shard_state(id).cloned());
         let Some(shard) = shard else { continue };
         if shard.engine.role == Role::Primary {
             found.extend(missing_socket(daemon, &resource));
         }
         let Some(open) = shard.devices else { continue };
+        // Each disk must be as long as its volume. The row maps the resource's total size to the volumes.
         let row = resource.row();
         let total = BlockCount(shard.engine.size_blocks.unwrap_or(0));
         let lens = row
@@ -36,7 +38,8 @@ pub(super) fn unlinked(daemon: &Daemon, files: Option<&Config>) -> Vec<Problem> 
         let disks = open.disks.into_iter().zip(lens);
         let mut paths: Vec<_> = disks_of(&resource, daemon).zip(disks).collect();
         let meta = resource.meta(daemon.node()).path;
-        // Internal metadata share the path of their disk.
+        // Internal metadata share the path of their disk. An external metadata file must at least reach the start of
+        // the bitmap.
         if paths.iter().all(|(disk, _)| *disk != meta) {
             paths.push((&meta, (open.meta, BITMAP_OFFSET.0)));
         }
@@ -79,6 +82,7 @@ pub(super) fn unlinked(daemon: &Daemon, files: Option<&Config>) -> Vec<Problem> 
     found
 }
 
+/// The problem of a Primary whose NBD or vhost-user socket was deleted.
 fn missing_socket(daemon: &Daemon, resource: &ResourceConfig) -> Option<Problem> {
     let (name, here) = (&resource.name, daemon.name());
     let socket = daemon.nbd_socket(name);

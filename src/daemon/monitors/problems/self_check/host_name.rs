@@ -14,7 +14,8 @@ use twinblk_os::state_file;
 const STATIC_NAME_FILE: &str = "/etc/hostname";
 
 pub(super) struct HostName {
-    /// A static name that evidently does not apply to this process, as in a container.
+    /// A static name that does not apply to this process, as in a container. It is the one that the file had when a
+    /// process other than a system service started.
     ignored: Option<String>,
 }
 
@@ -28,6 +29,8 @@ impl HostName {
         (!has_node_flag).then_some(Self { ignored })
     }
 
+    /// The problem if the host's present name, or the one for its next boot, is not `node`. `program` names the
+    /// daemon's systemd unit.
     pub(super) fn problem(&self, node: &str, program: &str) -> Option<Problem> {
         let present = nix::unistd::gethostname().ok()?;
         let cause = if present == node {
@@ -48,7 +51,8 @@ impl HostName {
     }
 }
 
-/// `None` if the name will come from elsewhere, such as DHCP or the machine's id.
+/// The name in `/etc/hostname`. `None` if the name will come from elsewhere: from DHCP if the file has none, or from
+/// the machine id if it contains the wildcard `?`.
 fn static_name() -> Option<String> {
     let text = state_file::read(Path::new(STATIC_NAME_FILE)).ok()?;
     let name = text

@@ -1,5 +1,9 @@
-//! Reports uses of a mapped volume that work until the first failure, such as swapping to it: the daemon may then wait
-//! for memory that only its own writes could free.
+//! Reports unsafe uses of a *mapped* volume, one that `twinadm map` has made a block device of this host through the
+//! kernel's NBD driver. They work until the first failure:
+//!
+//! - Swap on the volume can deadlock, since the daemon may wait for memory that only its own writes could free.
+//! - So can the daemon's own state directory or disks on the volume.
+//! - `forward = true` keeps an external cluster manager from mapping the volume on the other host after a failure.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -19,7 +23,8 @@ pub(super) struct Mapped {
     resource: String,
     /// Such as `/dev/nbd0`.
     devices: Vec<String>,
-    /// A cluster manager would have to map it on the survivor, and `forward` forbids that while the peer is away.
+    /// Failover is manual, so an external cluster manager would have to map the volume on the survivor. But with
+    /// `forward`, `map` is refused while the peer is away, since a guest there may use the volume.
     blocks_failover: bool,
 }
 
@@ -40,7 +45,7 @@ impl Mapped {
         mapped.collect()
     }
 
-    /// `own_files`: the daemon's state directory and disks. May block.
+    /// The problems of this resource's devices. `own_files` are the daemon's state directory and disks. May block.
     pub(super) fn inspect(&self, node: &str, own_files: &[&Path]) -> Vec<Problem> {
         let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
         let holds = |path: &Path| device_of(path).is_some_and(|device| self.is_beneath(&device));
@@ -60,6 +65,7 @@ impl Mapped {
             || lower.any(|lower| self.is_beneath(&lower))
     }
 
+    /// `swaps` is the text of `/proc/swaps`, and `holds` says whether a path is stored on one of the mapped volumes.
     fn problems(
         &self,
         node: &str,

@@ -2,6 +2,9 @@
 //! after its disks, files or keys are gone. It also notices backups that are overdue, and unsafe storage.
 //!
 //! `status` shows the results. A Secondary's replica that can no longer be trusted is also taken out of use.
+//!
+//! Results are published on the *board*, the daemon's shared state. The parameter `step` of the closures that do so is
+//! the locked board.
 
 mod caches;
 mod direct_writes;
@@ -48,7 +51,7 @@ const WATCHDOGS: &str = "/sys/class/watchdog";
 /// The only trace of the driver `ipmi_watchdog`, which is not listed in [`WATCHDOGS`].
 const LEGACY_WATCHDOG: &str = "/dev/watchdog";
 
-/// Publishes what would go wrong at a restart.
+/// The background monitor that publishes what would go wrong at a restart.
 pub(crate) struct SelfCheck {
     publisher: Publisher<subject::SelfCheck>,
     next_start: NextStart,
@@ -95,6 +98,7 @@ impl Monitor for SelfCheck {
 fn forget_removed(daemon: &Daemon, quorum: &QuorumHandle) {
     for (id, _) in daemon.read(|board| board.without_file.clone()) {
         let has_ended = match quorum.ask(Question::Why(id)) {
+            // The failover controller has no view (the voters' record) of a resource that has been removed.
             Some(Answer::Why(why)) => why.is_none_or(|why| why.view.is_none()),
             _ => false,
         };
@@ -164,8 +168,8 @@ fn fence_hook_problem(daemon: &Daemon) -> Option<Problem> {
     Some(Problem::new(Code::HookUnusable, what).why("no guest would start there after a takeover"))
 }
 
-/// A watchdog that should be armed, but cannot be. With `"auto"` none is expected unless the host has one and the
-/// timing is long enough for it.
+/// Reports a host watchdog that should be armed, but cannot be. With `watchdog = "auto"` none is expected unless the
+/// host has a device, and the timing profile is `relaxed`, the only one that is long enough for it.
 fn watchdog_problem(daemon: &Daemon, reporter: &Reporter) -> Option<Problem> {
     let quorum = &daemon.config().quorum;
     let is_required = quorum.watchdog == WatchdogMode::Required;

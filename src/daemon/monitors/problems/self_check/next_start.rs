@@ -43,13 +43,13 @@ pub(super) struct NextStart {
 /// The configuration as a start would load it. `stamp` identifies the version of the files.
 struct Loaded {
     stamp: u64,
-    /// When they are read again in any case.
+    /// When the files are read again, even if their stamp is unchanged.
     reload_at: Instant,
     /// `None` if a start would refuse the files, or if an arbitrator has dropped the configuration to save memory until
     /// the next rehearsal.
     config: Option<Box<Config>>,
     problems: Vec<Problem>,
-    /// When they are rehearsed again.
+    /// When a start with these files is rehearsed again.
     rehearse_at: Instant,
 }
 
@@ -79,6 +79,8 @@ impl NextStart {
         let mut loaded = loaded.unwrap_or_else(|| load(daemon, stamp, now));
         let mut found = loaded.problems.clone();
         if let Some(files) = loaded.config.as_ref().filter(|_| now >= loaded.rehearse_at) {
+            // A setback is a reason why the daemon would not start, or would start without something, such as a
+            // listener.
             let setbacks = rehearse_restart(daemon, files);
             if setbacks.is_empty() && !needs_unheld_resources(daemon, files) {
                 loaded.rehearse_at = now.plus(REHEARSAL_INTERVAL);
@@ -87,7 +89,8 @@ impl NextStart {
                 found.push(setback_problem(daemon.name(), setback));
             }
         }
-        // An arbitrator may have hundreds of clusters, and little memory.
+        // An arbitrator may have hundreds of clusters, and little memory. So it drops the configuration, and loads it
+        // again for the next rehearsal.
         if !daemon.node().is_data() && loaded.rehearse_at > now {
             (loaded.config, loaded.reload_at) = (None, loaded.rehearse_at);
         }
@@ -140,8 +143,8 @@ impl NextStart {
     }
 }
 
-/// Whether a start with `files` would need something that this process does not hold, so that another program can
-/// take it at any time.
+/// Whether a start with `files` would need a port or a watchdog device that this process does not hold, so that another
+/// program can take it at any time.
 fn needs_unheld_resources(daemon: &Daemon, files: &Config) -> bool {
     let (running, node) = (daemon.config(), daemon.node());
     let addresses = |config: &Config| config.node(node).map(|node| node.written_addresses.clone());
@@ -182,6 +185,7 @@ fn stamp(daemon: &Daemon) -> u64 {
     hasher.finish()
 }
 
+/// Loads the configuration files as a start would, and words their errors as problems.
 fn load(daemon: &Daemon, stamp: u64, now: Instant) -> Loaded {
     let usable = match daemon.node().is_data() {
         // Load as after a reboot, when the last valid version of a broken file is no longer available as a fallback.
@@ -207,8 +211,8 @@ fn load(daemon: &Daemon, stamp: u64, now: Instant) -> Loaded {
     }
 }
 
-/// Reports the resource files that have an error. Their resources stay in the configuration as they run, or each would
-/// be reported once more, as having no file.
+/// Reports the resource files that have an error, and returns the configuration to rehearse. Their resources are put
+/// into it as they run now. Otherwise each would be reported a second time, as having no file.
 fn refused_file_problems(daemon: &Daemon, usable: Usable) -> (Option<Config>, Vec<Problem>) {
     let name = daemon.name();
     let reported = daemon.read(|board| board.unused_files.clone());

@@ -31,6 +31,8 @@ impl Service {
         Self::of_cgroups(&fs::read_to_string("/proc/self/cgroup").ok()?)
     }
 
+    /// Finds the unit in the text of `/proc/self/cgroup`, if the process is directly in a twinblk service of
+    /// `system.slice`.
     fn of_cgroups(text: &str) -> Option<Self> {
         let mut units = text
             .lines()
@@ -46,6 +48,7 @@ impl Service {
         self.problem_below(Path::new("/"), node)
     }
 
+    /// The problem if the unit is masked or not enabled, by the unit directories below `root`.
     fn problem_below(&self, root: &Path, node: &str) -> Option<Problem> {
         let (unit, word) = (&self.unit, quoted(&self.unit));
         let dirs = UNIT_DIRS.map(|dir| root.join(dir));

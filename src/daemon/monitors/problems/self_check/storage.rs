@@ -70,7 +70,8 @@ impl StorageCheck {
         daemon: &Daemon,
         direct_writes: &mut DirectWrites,
     ) -> Vec<Problem> {
-        // An arbitrator may serve hundreds of clusters, and without ZFS their threads would find nothing.
+        // On an arbitrator the only hazard is a state directory on ZFS with `sync=disabled`. It may serve hundreds of
+        // clusters, so start no threads if ZFS is not loaded.
         if !daemon.node().is_data() && !Path::new("/sys/module/zfs").exists() {
             return Vec::new();
         }
@@ -125,6 +126,8 @@ impl Storage {
     fn inspect(&self, asks_lvm: bool) -> Findings {
         let mut unsound = Vec::new();
         let mut inspection = Inspection::default();
+        // The state directory holds the failover votes, which must be durable. It belongs to no single resource, hence
+        // "all".
         let of_votes = inspection.of_zfs(&self.state_dir);
         let mut found =
             Vec::from_iter(of_votes.map(|hazard| self.problem("all", &self.state_dir, hazard)));

@@ -13,8 +13,8 @@ use crate::commands::resync::invalidate::invalidate;
 use crate::monitors::scheduler::Node;
 use crate::report::decisions::note_history;
 
-/// Does what `invalidate` and `detach` do, so the only good copy is never given up, and the next `attach` copies
-/// everything. A refusal leaves it to the next inspection.
+/// Invalidates and detaches the replica, as the commands `invalidate` and `detach` do. So the only good copy is never
+/// given up, and the next `attach` copies everything. If that is refused, the next inspection tries again.
 pub(super) fn take_out(node: &Node, name: &str) {
     let daemon = &node.daemon;
     let Some(resource) = daemon.resources().named(name) else {
@@ -31,6 +31,7 @@ pub(super) fn take_out(node: &Node, name: &str) {
     {
         return;
     }
+    // Mark it as detached on purpose, so that it is not attached again automatically.
     node.shards.attachments.set_detached(name, true);
     node.shards.admin(&resource, AdminRequest::Detach);
     let text = format!(

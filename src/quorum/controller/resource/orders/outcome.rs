@@ -16,13 +16,13 @@ use crate::controller::resource::Resource;
 
 impl RunningCommand {
     /// Whether `view` carries out this command, or a step of it.
-    // Each view records its cause. `Founded`, `Recovered`, `TookOver`, `Claimed` and `Forced` are the ways in which a
-    // node becomes Primary, and `Held` means that an operator has stopped the resource.
     fn is_advanced_by(&self, cx: &Context<'_>, view: &View) -> bool {
         use ViewCause::{
             Claimed, Ended, Forced, Founded, Held, Recovered, Resized, TookOver, VoterAdded,
             VoterDismissed,
         };
+        // Each view records its cause. `Founded`, `Recovered`, `TookOver`, `Claimed` and `Forced` are the ways in which
+        // a node becomes Primary, and `Held` means that an operator has stopped the resource.
         match self.kind {
             Command::Primary | Command::Force => {
                 view.primary == cx.me.node
