@@ -1,10 +1,13 @@
-//! `backup browse`: gets single files out of a backup, by running `guestfish` on its images. It needs no daemon.
+//! `twinadm backup browse`: gets single files out of a backup, by running `guestfish` on its images. It needs no
+//! daemon.
 //!
-//! By hand, a forgotten `--ro` spoils every later backup of the chain, a forgotten volume hides the guest's LVM, and QEMU
-//! returns damaged data without a word.
+//! A backup has a qcow2 image for each volume, whose backing files are the images of earlier backups: its *chain*.
+//! Running `guestfish` on them by hand is risky. Without `--ro` it spoils every later backup of the chain, a forgotten
+//! volume hides the guest's LVM, and QEMU returns damaged data without an error. This command opens all volumes
+//! read-only, and verifies them first.
 //!
-//! Invariant: every image of the chain is locked before the directory is unlocked, and until `guestfish` has ended. So a
-//! prune leaves these images alone, while new backups can be made.
+//! Invariant: every image of the chain is locked before the directory is unlocked, and until `guestfish` has ended. So
+//! a *prune*, which deletes and merges old backups, leaves these images alone, while new backups can be made.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -28,9 +31,10 @@ use crate::context::{Context, Failure};
 
 const GUESTFISH: &str = "guestfish";
 
-/// Becomes `guestfish`, which then owns the terminal, the exit code and the locks.
+/// Replaces this process by `guestfish`, which inherits the terminal and the image locks, and supplies the exit code.
 pub(crate) fn browse(context: &Context, arguments: &BackupBrowse) -> Result<u8, Failure> {
     if context.node.is_some() {
+        // Refuses `--node` for another host: the directory is a path of this one.
         super::here(context, "backup browse")?;
     }
     let locked = Directory::open_shared(&arguments.dir)?;
@@ -68,9 +72,11 @@ pub(crate) fn browse(context: &Context, arguments: &BackupBrowse) -> Result<u8, 
     Err(not_started(&error).into())
 }
 
-/// Also refuses an image that would lead QEMU to a file outside the chain.
+/// Opens and locks every image of the backup's chains. Refuses an image whose backing file lies outside its chain,
+/// since QEMU would follow it.
 fn hold_images(context: &Context, dir: &Directory, manifest: &Manifest) -> Result<Vec<File>> {
-    // Six volumes with the longest chains exceed the usual limit, here and in QEMU.
+    // Each image is an open file, here and in QEMU. Six volumes with chains of the maximum length exceed the usual soft
+    // limit of 1024.
     let limit = getrlimit(Resource::Nofile);
     let current = limit.maximum;
     setrlimit(Resource::Nofile, Rlimit { current, ..limit }).ok();
@@ -81,7 +87,7 @@ fn hold_images(context: &Context, dir: &Directory, manifest: &Manifest) -> Resul
             images.push(files::open(&layer.image.path)?);
         }
     }
-    // A mount without locks must not keep anybody from a file.
+    // A mount that does not support locks must not prevent the rescue of a file.
     if let Err(error) = images.iter().try_for_each(files::hold) {
         context.tell_result(&format!(
             "warning: the images cannot be locked, so do not prune meanwhile: {error}"
@@ -104,7 +110,7 @@ fn verify(context: &Context, dir: &Directory, manifest: &Manifest) -> Result<()>
 
 fn guestfish(dir: &Directory, manifest: &Manifest, words: &[OsString]) -> Command {
     let mut command = Command::new(GUESTFISH);
-    // With the other backend, libvirt would give the images to QEMU's user.
+    // With libguestfs's `libvirt` backend, libvirt would change the owner of the images to QEMU's user.
     command.env("LIBGUESTFS_BACKEND", "direct");
     command.args(["--ro", "--format=qcow2"]);
     for volume in &manifest.volumes {

@@ -14,10 +14,11 @@ use crate::context::Context;
 use crate::context::clock::unix_millis;
 use twinblk_host::rpc;
 
-/// Far more than a query takes, and less than the shortest period of a schedule.
+/// Largest tolerated difference between the clocks. It is far more than a query takes, and less than the shortest
+/// period of a schedule.
 const SKEW_SECONDS_MAX: u64 = 600;
 
-/// `None` if the peer is away.
+/// Asks the connected peer for its wall-clock time; `None` if it does not answer.
 fn peer_unix_millis(context: &Context, resource: &ResourceStatus) -> Option<u64> {
     let mut peers = resource.peers.iter();
     let peer = peers.find(|it| it.connection == ConnectionState::Connected)?;

@@ -1,7 +1,8 @@
-//! The forms of `twinadm backup` that name less than one resource and its directory: `backup all`, and a backup without
-//! `--to`, which follows the `[backup]` tables.
+//! The entry point of `twinadm backup`. It expands `backup all` into one backup for each resource. Without `--to`, it
+//! takes the directory and the other options from the `[backup]` tables of the configuration.
 //!
-//! Both hosts have the configured directory, so such a backup runs on the Primary if this host cannot make it.
+//! Both hosts have the configured directory. So if this host cannot make such a backup, because its replica may be
+//! stale or its disks have no snapshots, the Primary's daemon runs the command as a background task.
 
 use replicator::types::Role;
 use serde_json::json;
@@ -39,10 +40,13 @@ pub(crate) fn create(context: &Context, given: &BackupCreateArgs) -> Result<u8, 
     Ok(code)
 }
 
+/// Backs up one resource. Without `--to`, it completes the arguments from the configuration, and then calls itself or
+/// hands the command to the Primary.
 fn create_one(context: &Context, given: &BackupCreateArgs) -> Result<u8, Failure> {
     let name = &given.resource;
     if let Some(to) = &given.to {
         let intent = super::intent(TaskKind::Backup, name, to);
+        // `with_preamble` has the daemon list the command as a task even if it hangs early, as on a dead mount.
         return with_preamble(context, intent, || {
             super::create::create(context, given, to)
         });
@@ -62,7 +66,7 @@ fn create_one(context: &Context, given: &BackupCreateArgs) -> Result<u8, Failure
         .iter()
         .find(|peer| peer.role == Role::Primary)
     {
-        // A timer runs on both hosts.
+        // A timer's run (`--scheduled`) is never handed over, since the Primary has the same timer.
         Some(primary) if given.scheduled.is_none() && !(is_fit && can_snapshot(resource)) => {
             create_on(context, &primary.node, &arguments)
         }
@@ -70,7 +74,8 @@ fn create_one(context: &Context, given: &BackupCreateArgs) -> Result<u8, Failure
     }
 }
 
-/// The options that were `given`, and those of `table` for the rest. Retention rules are not mixed.
+/// The options that were `given` on the command line, and those of the configuration's `table` for the rest. If any
+/// retention rule was given, none of the configured ones applies.
 fn with_defaults(given: &BackupCreateArgs, table: &BackupCreateArgs) -> BackupCreateArgs {
     let has_rules = Policy::new(given.keep, &given.periods).count() > 0;
     let rules = if has_rules { given } else { table };

@@ -57,6 +57,7 @@ pub(super) fn create(context: &Context, arguments: &cli::BackupCreateArgs, to: &
     };
     let event = schedule::scheduled(&arguments.words(), age);
     schedule::note(context, status, &event);
+    // While backups fail or are overdue, the Primary no longer leaves them to its Secondary.
     let is_alarmed = status.problems().iter().any(|it| it.is(Code::BackupStale));
     let outcome = run(Trigger::Timer {
         age_seconds: age.as_secs(),
@@ -137,6 +138,7 @@ impl Backup<'_> {
         if is_scheduled && resource.role != Some(Role::Primary) && !can_snapshot(resource) {
             return skip("its disks have no snapshots, so its Primary backs it up");
         }
+        // The target must be mounted, and stay so, or the backup would fill the filesystem below the mount point.
         let _mounted = match self.trigger {
             Trigger::Operator | Trigger::Timer { .. } => {
                 schedule::hold_configured_mounts(context, name, self.to)?
@@ -172,6 +174,7 @@ impl Backup<'_> {
             }
             dir => dir?,
         };
+        // Check again under the lock: the other host may have just finished a backup.
         if let Some(time) = newest_time(&dir)?
             && let Some(why) = not_due(Some(time))
         {
@@ -368,6 +371,8 @@ impl Backup<'_> {
         new: Option<&Manifest>,
     ) -> Result<(), Failure> {
         let mut retention = Retention::new(self.context, self.policy, self.rate_max());
+        // `Scope::Heirs` verifies only the data that replace the dropped backups, which is much faster. If that meets
+        // damage, all backups that stay are verified.
         let mut applied = match retention.apply(dir, verifier, Scope::Heirs) {
             Err(damage) if damage.id == Code::BackupDamaged => {
                 retention.apply(dir, verifier, Scope::All)
@@ -388,8 +393,8 @@ impl Backup<'_> {
         Ok(applied?)
     }
 
-    /// Tells the daemons which backups have failed their last verification. An operator may use another directory than
-    /// the schedule, and sees the warning.
+    /// Tells the daemons which backups have failed their last verification. An operator's run is not reported: it may
+    /// use another directory than the schedule, and the operator sees the warning anyway.
     fn note_damage(self, dir: &Directory) {
         if self.trigger != Trigger::Operator
             && let Ok(mut damaged) = dir.numbers(Part::Damaged)

@@ -1,5 +1,9 @@
 //! The digest list of a volume in one backup: the number and the BLAKE3 digest of each cluster that is not all zeroes,
 //! in ascending order. It is streamed, so memory does not grow with the volume.
+//!
+//! A *cluster* is 64 KiB of the volume. The next backup compares its own digests with the list to find what has
+//! changed, and a verification checks the image against it. Each entry is a big-endian `u64` and the 32-byte digest.
+//! The *checksum*, a hash of the whole list, is stored in the backup's manifest.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek};
@@ -24,11 +28,12 @@ pub(super) fn checksum(content: &[u8]) -> String {
     blake3::hash(content).to_string()
 }
 
+/// Writes a new list. The caller pushes the clusters in ascending order.
 pub(super) struct Writer {
     file: File,
     path: PathBuf,
     buffer: Vec<u8>,
-    /// Of all that is in the file.
+    /// Has hashed all bytes that were written to the file, so its count is also the offset of the next write.
     hasher: blake3::Hasher,
 }
 
@@ -66,7 +71,7 @@ impl Writer {
     }
 }
 
-/// The default is an empty list.
+/// Reads a list from front to back, with one entry of lookahead in `next`. The default is an empty list.
 #[derive(Default)]
 pub(super) struct Reader {
     file: Option<(BufReader<File>, PathBuf)>,
@@ -136,7 +141,8 @@ impl Reader {
         Ok(next)
     }
 
-    /// The digest of `cluster`. Skips the entries before it.
+    /// The digest of `cluster`; `None` if it is all zeroes. It skips the entries before that one, so clusters must be
+    /// asked for in ascending order.
     pub(super) fn find(&mut self, cluster: u64) -> Result<Option<Digest>> {
         while self.next_before(cluster)?.is_some() {}
         Ok(self.next_before(cluster + 1)?.map(|(_, digest)| digest))

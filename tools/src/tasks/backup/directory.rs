@@ -29,9 +29,10 @@ pub(super) use super::manifest::{GuestRecord, Manifest, SCHEMA, VolumeRecord};
 use super::{files, privacy};
 
 const LOCK: &str = "backup.lock";
-/// Keeps two off-site copies apart, and shows that the directory has one.
+/// Locked while `backup.offsite-command` copies the directory elsewhere, so that only one copy runs. Its existence
+/// shows that the directory is copied off site.
 const OFFSITE_LOCK: &str = "offsite.lock";
-/// An empty file, as old as the last periodic verification.
+/// An empty file whose mtime is the time of the last periodic verification.
 const VERIFIED: &str = "backup.verified";
 
 /// A file of a backup.
@@ -42,7 +43,8 @@ pub(super) enum Part {
     Manifest,
     /// The manifest of a backup that was deleted, or an empty marker in its place.
     Dropped,
-    /// Dropped by version 0.2.0, which would remove such a backup even from the middle of a chain.
+    /// Like `Dropped`, but written by twinblk 0.2.0. That name is no longer written, since 0.2.0 would remove such a
+    /// backup even from the middle of a chain.
     Expired,
     /// An empty file: the last verification has failed.
     Damaged,
@@ -361,7 +363,7 @@ fn modified(path: &Path) -> u64 {
 /// manifest beside the marker; then the backup is still valid.
 fn is_dropped(parts: &[Part]) -> bool {
     let is_marked = parts.contains(&Part::Dropped) || parts.contains(&Part::Expired);
-    // Version 0.2.0 removes all other files of a damaged backup.
+    // A `Damaged` marker alone is a leftover, too: version 0.2.0 removes all other files of such a backup.
     (is_marked && !parts.contains(&Part::Manifest)) || parts == [Part::Damaged]
 }
 

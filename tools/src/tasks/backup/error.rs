@@ -1,4 +1,8 @@
-//! The errors that all parts of a backup share.
+//! The errors that all parts of `twinadm backup` share.
+//!
+//! They distinguish *damage*, where a backup's file is missing or is not what was written, from failures that say
+//! nothing about the backup, such as a denied permission. Only damage marks a backup as bad. A failed write tells a
+//! full filesystem from other causes.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -23,7 +27,8 @@ pub(super) fn damaged(path: &Path, why: impl Display) -> ErrorReport {
     Code::BackupDamaged.error(what, printable(&why.to_string()))
 }
 
-/// Tells damage, the inner error, from a failure that says nothing about the backup.
+/// Separates damage from other failures. `Ok(Err(_))` means that the backup is damaged, and the outer `Err` that its
+/// state is unknown.
 pub(super) fn damage_of<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
         Err(report) if report.id != Code::BackupDamaged => Err(report),
@@ -31,6 +36,7 @@ pub(super) fn damage_of<T>(result: Result<T>) -> Result<Result<T>> {
     }
 }
 
+/// Converts an error from reading `path`. A missing, truncated or unreadable file counts as damage.
 pub(super) fn reading(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| match error.kind() {
         ErrorKind::NotFound => damaged(path, "it is missing"),
@@ -45,7 +51,8 @@ pub(super) fn writing(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| WriteError::new(path, &error).into()
 }
 
-/// Why an image was not written. A prune goes on if the target is full, since another merge may make room.
+/// Why a file was not written. `Full` is separate because the merging of old backups goes on after it: another merge
+/// may make room.
 #[derive(Debug)]
 pub(crate) enum WriteError {
     Full(ErrorReport),

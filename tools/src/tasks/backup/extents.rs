@@ -7,17 +7,19 @@ use std::ops::Range;
 use super::error::Result;
 use super::qcow2::CLUSTER;
 
-/// Extents ascend and do not overlap. The clusters between them are zero.
+/// A run of clusters that may hold data. The extents of a volume ascend and do not overlap, and the clusters between
+/// them are zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) clusters: Range<u64>,
-    /// They are known to be as in the previous backup.
+    /// These clusters are known to have the same content as in the previous backup, so they need not be read.
     pub(super) is_unchanged: bool,
 }
 
 pub(super) type Extents<'a> = Box<dyn Iterator<Item = Result<Extent>> + 'a>;
 
-/// All but the holes, up to byte `size`. `next_data` finds the first bytes from an offset on that may not be zero.
+/// The extents of a volume of `size` bytes, without its holes, rounded outwards to whole clusters. `next_data(offset)`
+/// returns the next byte range that may hold data, or `None` if only a hole follows.
 pub(super) fn allocated<'a>(
     size: u64,
     next_data: impl Fn(u64) -> Result<Option<Range<u64>>> + 'a,

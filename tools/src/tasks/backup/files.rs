@@ -1,6 +1,8 @@
 //! Opens and creates the files of a backup. They hold a guest's data and secrets, on a mount that others may share.
 //!
 //! Every change to a directory of backups passes through here, so that tests can fail or crash at each one.
+//!
+//! It also has the helpers for holes and the page cache, and the byte-range locks that show whether an image is in use.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -40,6 +42,8 @@ pub(super) fn open(path: &Path) -> Result<File> {
     not(test),
     allow(dead_code, reason = "only the tests' faults read the fields")
 )]
+/// Describes a change to the tests' fault injector. `Name` is a creation or a rename, and `Hole` has the punched
+/// length.
 pub(super) enum Change<'a> {
     Name,
     Removal,
@@ -157,12 +161,14 @@ pub(super) fn evict(file: &File, offset: u64) {
     .ok();
 }
 
-/// Whether no process has a byte-range lock on the file. QEMU locks each image that it has open, and so does [`hold`].
+/// Whether no process has a byte-range lock on the file; `Unknown` if the file or its locks cannot be examined. QEMU
+/// locks each image that it has open, and so does [`hold`].
 pub(super) fn is_unlocked(path: &Path) -> Fact {
     let mut lock = byte_lock(libc::F_WRLCK, 0);
     match damage_of(open(path))
         .map(|opened| opened.map(|file| fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock))))
     {
+        // The kernel has answered, and has set the type to `F_UNLCK` if no lock conflicts.
         Ok(Ok(Ok(_))) => (i32::from(lock.l_type) == libc::F_UNLCK).into(),
         // It is missing or no regular file, so nobody reads an image from it.
         Ok(Err(_)) => Fact::Yes,

@@ -58,6 +58,7 @@ pub(super) fn load(dir: &Directory, number: u32, record: &GuestRecord) -> Result
         content.map(|it| it.map(|it| BASE64.encode(it)))
     };
     let definition = read(Part::Definition, &record.definition)?;
+    // `view`, `is_unused`, `local_stores` and `received_definition` describe a live host, so a backup has none of them.
     Ok(GuestStateReport {
         view: 0,
         definition: String::from_utf8_lossy(&definition).into_owned(),

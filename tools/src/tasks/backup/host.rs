@@ -10,10 +10,11 @@ use twinblk_api::ResourceStatus;
 /// This host's part in the backups of a resource.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Duty<'a> {
-    /// This is the Secondary, or a Primary without an up-to-date one.
+    /// This host makes the backups: it is an in-sync Secondary, or a Primary without one.
     Here,
-    /// This is the Primary, and that Secondary can do it too.
+    /// This host is the Primary, and could make them, but the named in-sync Secondary is preferred.
     Peer(&'a str),
+    /// This host must not make them.
     Unfit(Unfit),
 }
 
@@ -60,7 +61,8 @@ pub(super) fn peer_state(resource: &ResourceStatus) -> Option<(Role, DiskState)>
 
 pub(super) fn duty<'a>(resource: &'a ResourceStatus, node: &str) -> Duty<'a> {
     let is_in_sync = |node: &str| resource.in_sync.iter().any(|it| it == node);
-    // Volumes fail together, and one that is being added or removed is in no snapshot.
+    // The first volume stands for all, since a resource's volumes fail together. One that is being added or removed may
+    // have another state, but is not backed up.
     let has_disks = resource.volumes.first().and_then(|it| it.disk) == Some(DiskState::UpToDate);
     let peer = (resource.peers.iter()).find(|it| it.connection == ConnectionState::Connected);
     match (resource.role, peer) {

@@ -41,7 +41,8 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// Also returns the errors of the manifests that are left out.
+    /// Reads the manifests of the backups `numbers`. Those that cannot be read are left out, and their errors are
+    /// returned.
     pub(super) fn read(dir: &Directory, numbers: &[u32]) -> (Self, Vec<ErrorReport>) {
         let (mut listing, mut errors) = (Self::default(), Vec::new());
         listing.count = numbers.len();
@@ -131,7 +132,8 @@ pub(super) fn list(context: &Context, path: &Path) -> Result<u8, Failure> {
     Ok(errors.last().map_or(exit::OK, |report| report.exit))
 }
 
-/// Below a configured mount point, a directory may only seem to have no backups.
+/// Improves the error `absence` for a directory without backups. If the directory lies below a configured mount point,
+/// the real cause may be that nothing is mounted, or that the other host has its own disk there.
 fn explain_absence(context: &Context, path: &Path, absence: ErrorReport) -> ErrorReport {
     let mount_point = || {
         let config = context.load_usable().ok()?.checked.config;
@@ -188,6 +190,7 @@ pub(super) fn verify_all(
             let fault = |number| {
                 Some((
                     number,
+                    // A backup that could not be checked is a fault, too. A good one yields `None`.
                     verifier.damage(number, advance).unwrap_or_else(Some)?,
                 ))
             };

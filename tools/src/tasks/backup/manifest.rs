@@ -71,7 +71,7 @@ pub(super) struct VolumeRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) generation: Option<u64>,
     pub(super) size_bytes: u64,
-    /// It was written with a backing file.
+    /// The image was written with the previous backup's image as its backing file.
     pub(super) incremental: bool,
     pub(super) read_bytes: u64,
     pub(super) written_bytes: u64,
@@ -137,7 +137,7 @@ impl Manifest {
         }
     }
 
-    /// A sentence for each reason why it is not complete.
+    /// A warning for each disk of the guest that the backup lacks, or may lack.
     pub(super) fn caveats(&self) -> impl Iterator<Item = String> {
         let number = self.number;
         let partial = self

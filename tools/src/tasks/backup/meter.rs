@@ -12,7 +12,8 @@ use crate::context::liveness::Waiting;
 use crate::context::progress::CopyProgress;
 use crate::context::{Context, interrupt};
 
-/// After a pause of this length, the daemon could take the copy for stalled.
+/// A pause for the rate limit of at least this length is announced to the daemon, which could otherwise report the
+/// backup as stalled.
 const LONG_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct Meter<'a> {
@@ -39,11 +40,12 @@ impl<'a> Meter<'a> {
         }
     }
 
+    /// Counts `bytes` as done, and sleeps as the rate limit requires. Fails once Ctrl-C was pressed.
     pub(super) fn advance(&mut self, bytes: u64) -> Result<()> {
         self.done += bytes;
         if let Some((rate, due)) = &mut self.limit {
             let cost = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / *rate);
-            // A stall earns no burst.
+            // `due` never lies in the past, so the time lost in a stall is not made up by a burst above the limit.
             *due = (*due + cost).max(now());
             let _waiting = (cost >= LONG_PAUSE).then(|| Waiting::begin("its rate limit"));
             Wait::new(due.saturating_duration_since(now())).until(interrupt::is_pressed);
@@ -69,7 +71,8 @@ impl<'a> Meter<'a> {
     }
 }
 
-/// Shows the title and the progress of `work`, unless that reads nothing.
+/// Runs `work`, which reports each read to the callback that it is given. The title and the progress appear at the
+/// first read, so work that reads nothing prints nothing.
 pub(super) fn metered<T>(
     context: &Context,
     title: &str,

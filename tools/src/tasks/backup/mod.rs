@@ -86,7 +86,8 @@ pub(crate) fn restore(context: &Context, arguments: &cli::RestoreArgs) -> Result
     with_preamble(context, intent, || restore::restore(context, arguments))
 }
 
-/// Describes the command for the daemon's list of tasks. Does not access `directory`, whose mount may hang.
+/// Describes the command for the daemon's list of *tasks* (long commands). With [`with_preamble`], the daemon lists it
+/// even if it hangs before its task begins. So this does not access `directory`, whose mount may hang.
 fn intent(kind: TaskKind, resource: &str, directory: &Path) -> Intent {
     let absolute = std::path::absolute(directory);
     Intent::new(kind, resource).subject(absolute.as_deref().unwrap_or(directory).display())

@@ -34,15 +34,18 @@ pub(crate) fn copy_off_site(
         .is_err_and(|report| report.id == Code::TimedOut);
     let printed = reply(context, result);
     if is_timeout {
-        // The children of the shell are in the group that the daemon has given this process.
+        // The timeout has ended only the shell. The daemon starts this worker as the leader of a process group, so this
+        // kills the shell's children, and this process, whose reply is already printed.
         killpg(getpid(), Signal::SIGKILL).ok();
     }
     printed
 }
 
-/// Whether `node` copies a directory whose newest backup was made at `unix_seconds` by `maker`.
+/// Whether `node` should copy a directory whose newest backup was made at `unix_seconds` by the host `maker`. The
+/// daemon sets `is_fallback` if the other host is away or a copy has failed.
 fn is_due(copy: &OffsiteCopy, node: &str, (unix_seconds, maker): (u64, &str)) -> bool {
-    // The last backup is new even if a wrong clock has dated it before the copied one.
+    // `last_unix_seconds` is the time of the last backup that the daemon has recorded. That backup counts as new even
+    // if a wrong clock has dated it before the one that was copied last.
     let is_new = unix_seconds > copy.copied_unix_seconds || unix_seconds == copy.last_unix_seconds;
     is_new && (maker == node || copy.is_fallback)
 }
@@ -50,7 +53,8 @@ fn is_due(copy: &OffsiteCopy, node: &str, (unix_seconds, maker): (u64, &str)) ->
 /// Returns whether it has made a copy.
 fn copy_if_due(context: &Context, copy: &OffsiteCopy, timeout: Duration) -> Result<bool> {
     let (node, context, plan) = (context.local_node(), &context.here(), &copy.plan);
-    // Unusable storage is reported by itself, and the other host may have the backup.
+    // A directory that is unmounted or locked is no failure of the copy. The daemon checks the storage separately, and
+    // the other host may have the backup.
     let (Ok(_mounted), Ok(dir)) = (
         hold_mount(&plan.mount_point),
         Directory::open_shared(&plan.to),
@@ -78,7 +82,8 @@ fn copy_if_due(context: &Context, copy: &OffsiteCopy, timeout: Duration) -> Resu
     let ended = Program::from(shell)
         .env("TWINBLK_RESOURCE", &plan.resource)
         .env("TWINBLK_BACKUP_DIR", &dir.path)
-        // The lock then lasts while the command runs, even if this process is killed.
+        // The command inherits the lock file as its stdin, so the lock lasts while it runs, even if this process is
+        // killed.
         .stdin(dir.lock_file().map_or_else(Stdio::null, Stdio::from))
         .merge_stderr()
         .keep_tail(OUTPUT_LEN_MAX)

@@ -2,6 +2,10 @@
 //!
 //! The hosts may share one mount, or each may have its own disk there, and either may have made a backup. So each is
 //! asked for its [`Holding`]. One that cannot read its directory, or does not answer, never counts as having none.
+//!
+//! The file has both sides of that query: [`list`] asks, and [`answer`] runs on each host as a worker of its daemon.
+//! `restore` uses the same query in [`check_not_elsewhere`], so that it does not take an older local backup when the
+//! other host has the one that is meant.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -42,9 +46,11 @@ struct Holding {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 enum State {
+    /// The host has read its directory, which may have no backups.
     Read(Listing),
     Unconfigured,
     Unreadable,
+    /// The host has not answered.
     #[default]
     Unknown,
 }
@@ -84,6 +90,7 @@ struct Row<'a> {
 }
 
 impl Row<'_> {
+    /// The cells of the table row: resource, last backup, its age, schedule, off-site copy, and the count on each host.
     fn cells(&self, now: u64) -> [String; 6] {
         let found = self
             .hosts
@@ -91,6 +98,7 @@ impl Row<'_> {
             .filter_map(|host| host.listing()?.good().next_back());
         let newest = found.max_by_key(|manifest| manifest.unix_seconds());
         let is_all_read = self.hosts.iter().all(|host| host.listing().is_some());
+        // The time that the daemons have recorded counts only if a directory could not be read. 0 means no backup.
         let recorded = self
             .last_backup_unix_seconds
             .filter(|time| *time > 0 && !is_all_read);
@@ -213,6 +221,7 @@ fn list_resources(context: &Context, resource: Option<&str>) -> Result<u8, Failu
             && context.output == Output::Plain
             && listing.count > 0
         {
+            // Hosts that share one mount have the same listing, which is printed only once.
             let is_same = shown.replace(json!(listing)) == Some(json!(listing));
             let same = if is_same { " the same" } else { "" };
             context.put(&format!(
@@ -281,6 +290,7 @@ pub(super) fn answer(context: &Context, resource: Option<&str>) -> Result<u8, Fa
                 None => (State::Unconfigured, None),
                 Some(Err(cause)) => (State::Unreadable, Some(unreadable(&node, &cause))),
                 Some(Ok((mut listing, errors))) => {
+                    // The table of all resources needs only the newest good backup of each.
                     if resource.is_none() {
                         let newest = listing.good().next_back().cloned();
                         listing.backups = Vec::from_iter(newest);
@@ -308,7 +318,8 @@ pub(super) fn answer(context: &Context, resource: Option<&str>) -> Result<u8, Fa
     Ok(exit::OK)
 }
 
-/// There are no backups only if the configured directory can be read, and has none of the resource.
+/// Lists the configured directory of one resource. A missing directory means "no backups" only if the storage is
+/// mounted and its parent directory can be read.
 fn read(plan: &BackupPlan) -> Result<(Listing, Vec<ErrorReport>)> {
     let _mounted = hold_mount(&plan.mount_point)?;
     Directory::open(plan.to.parent().unwrap_or(&plan.to))?;
@@ -339,6 +350,8 @@ pub(super) fn check_not_elsewhere(
             .plan_at_any_time(name)?;
         (plan.to == path).then(|| Some((orders::snapshot(context, Some(name)).ok()?, plan)))?
     };
+    // Nothing is checked for a directory that is not the configured one, or if `--at` names a backup number that this
+    // host has.
     let Some((status, plan)) = configured().filter(|_| chosen.and(number).is_none()) else {
         return Ok(());
     };
@@ -349,6 +362,8 @@ pub(super) fn check_not_elsewhere(
         .filter(|node| *node != status.node)
     {
         let holding = holdings(context, node, Some(&plan.resource))(&plan.resource);
+        // The other host's list is missing or incomplete. Warn only if the daemons know of a newer backup than the
+        // chosen one.
         if let Some(error) = &holding.error
             && status.resources[0].last_backup_unix_seconds > Some(own_time)
         {

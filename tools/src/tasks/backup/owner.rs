@@ -1,9 +1,12 @@
-//! Whose backups a directory has. Pure.
+//! Decides whether the backups in a directory belong to the resource that wants to use it. Does no I/O.
 //!
 //! A recovery drill that is set up from the saved configuration has the names, the directory and the schedule of the
-//! real cluster. By names alone it would continue the real backups, and its retention would drop them. So a directory
-//! belongs to the resource whose identity its newest backup records, and changes hands only by `backup --adopt`
-//! (B6).
+//! real cluster. By names alone it would continue the real backups, and its retention would delete them. So a directory
+//! belongs to the resource whose *identity* its newest backup records, and changes hands only by `backup --adopt` (B6).
+//!
+//! An identity is a set of random ids: those of the resource's data generation, its replicas, and the cluster's nodes.
+//! A forced promotion, a new disk or a new node each change one of them, so two identities are compared by the ids that
+//! they still share.
 
 use twinblk_api::ResourceIdentity;
 use twinblk_api::text::quoted;
@@ -15,7 +18,7 @@ use super::manifest::Manifest;
 pub(super) struct Claimant<'a> {
     pub(super) cluster: &'a str,
     pub(super) resource: &'a str,
-    /// `None` if its daemon is older.
+    /// `None` if the daemon's version reports no identity.
     pub(super) identity: Option<&'a ResourceIdentity>,
 }
 
@@ -31,17 +34,19 @@ pub(super) enum Foreign<'a> {
 }
 
 impl Foreign<'_> {
-    /// Under another name, a mistyped directory is far more likely than a replacement.
+    /// Whether `--adopt` may take the directory over. It may not if the resource's name differs, since a mistyped
+    /// directory is then far more likely than a replaced resource.
     pub(super) fn is_adoptable(&self) -> bool {
         !matches!(self, Self::OtherName { .. })
     }
 }
 
 impl Claimant<'_> {
-    /// Whose the newest of these backups is, unless it is the claimant's. They are listed oldest first.
+    /// The other resource that owns the directory; `None` if the claimant does. `manifests` are listed oldest first.
     ///
-    /// A backup without an identity is judged by its names, and then by the backups before it: an older host may have
-    /// continued any chain.
+    /// The newest backup with an identity decides. A backup without one, from an older version, must have the
+    /// claimant's names, and then leaves the decision to the backups before it: that version continued any chain
+    /// without a check.
     pub(super) fn foreign_owner<'m>(self, manifests: &'m [Manifest]) -> Option<Foreign<'m>> {
         for manifest in manifests.iter().rev() {
             let Manifest {
@@ -62,8 +67,8 @@ impl Claimant<'_> {
         None
     }
 
-    /// Whose backup `number` is, unless it is the claimant's. Over the years all ids of a resource may change, so the
-    /// newer backups lead back to those that it had then.
+    /// The other resource that backup `number` was made of; `None` if it is the claimant's. Over the years all ids of a
+    /// resource may change, so its identity at that time is traced back through the newer backups.
     pub(super) fn foreign_origin<'m>(
         self,
         manifests: &'m [Manifest],

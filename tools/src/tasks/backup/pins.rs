@@ -1,7 +1,8 @@
-//! Keeps the backups on which booted guests depend.
+//! *Pins*: marker files that keep retention from deleting a backup on which a booted guest depends.
 //!
-//! The overlay of `backup boot` is useless without its backup. While that guest is off, nothing locks the images, and
-//! the nightly prune may run on another machine. So the guest leaves a file `pin-NUMBER.UUID` in the directory.
+//! `twinadm backup boot` runs a guest on qcow2 overlays, which are useless without their backup. While that guest is
+//! off, nothing locks the images, and retention may run on another machine. So the command leaves an empty file
+//! `pin-NUMBER.UUID` in the backup directory, named after the backup and the guest.
 
 use std::collections::BTreeMap;
 use std::fs;

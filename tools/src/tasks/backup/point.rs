@@ -1,6 +1,8 @@
-//! The restore point that `--at` names, for `restore`, `backup boot` and `backup browse`.
+//! Selects the backup that `--at` names, for `restore`, `backup boot` and `backup browse`, and verifies its data.
 //!
-//! `--at 2026-03-14` means the last backup of that day or before, unless a wrong clock has put their order in doubt.
+//! `--at` is a backup's number or a time. `--at 2026-03-14` means the last backup of that day or before, unless a wrong
+//! clock has put their order in doubt. Without `--at`, the newest backup is meant. A backup's *manifest* is its JSON
+//! description, and a [`Chain`] reads one of its volumes from the qcow2 images.
 
 use std::path::Path;
 
@@ -15,7 +17,7 @@ use super::verifier::check_restorable;
 use super::{inspect, timeline};
 use crate::context::Context;
 
-/// One backup, in a directory whose shared lock keeps a prune away.
+/// The selected backup. Its directory has a shared lock, so retention cannot delete or merge images meanwhile.
 pub(super) struct Backup {
     pub(super) dir: Directory,
     pub(super) manifest: Manifest,
@@ -52,12 +54,13 @@ pub(super) fn verify(
     })
 }
 
-/// Whether a backup of this time was taken at or before `at`, which may end after any part of the time.
+/// Whether a backup of this RFC 3339 `time` was taken at or before `at`, which may be any prefix of such a time.
 pub(super) fn is_by(time: &str, at: &str) -> bool {
     time.get(..at.len()).unwrap_or(time) <= at
 }
 
-/// A damaged manifest is an error: it may be that of the backup that is meant.
+/// The manifest of the backup that `at` names. A damaged manifest on the way is an error and is not skipped, since it
+/// may be that of the backup that is meant.
 pub(super) fn choose(dir: &Directory, at: Option<&str>) -> Result<Manifest> {
     let wanted = at.and_then(|it| it.parse().ok());
     for number in inspect::numbers(dir)?.into_iter().rev() {
@@ -83,7 +86,8 @@ pub(super) fn choose(dir: &Directory, at: Option<&str>) -> Result<Manifest> {
         .next(format!("twinadm backup list {}", quoted(&path))))
 }
 
-/// Refuses a backup that was chosen by its time, if that may be earlier than the truth.
+/// Refuses a backup that was chosen by its time if one with a lower number has a later time. Numbers give the true
+/// order, so the chosen backup may be newer than its time says.
 fn check_time(dir: &Directory, chosen: &Manifest, at: &str) -> Result<()> {
     let manifests = dir.manifests()?;
     let times = manifests.iter().map(|it| (it.number, it.unix_seconds()));

@@ -32,7 +32,7 @@ impl Access {
         }
     }
 
-    /// Whether a user other than the owner and root's group has one of these permissions, given as those of others.
+    /// Whether the mode gives any of `permissions` (bits of `0o7`) to all users, or to a group other than root's.
     fn grants(self, permissions: u32) -> bool {
         self.mode & permissions != 0 || self.gid != 0 && self.mode & (permissions << 3) != 0
     }
@@ -42,7 +42,8 @@ impl Access {
 #[derive(Debug)]
 struct Facts<'a> {
     file: Access,
-    /// Its directories within the mount. One above that does not count: the other host may mount the share elsewhere.
+    /// The directories from the mount point down to the file. A private directory above the mount point does not
+    /// protect it, since the other host may mount the share elsewhere.
     directories: Vec<Access>,
     fs_type: &'a str,
     options: &'a [String],
@@ -71,6 +72,7 @@ impl Facts<'_> {
         if has("noperm") {
             return Some(Exposure::Unchecked("noperm"));
         }
+        // With `allow_other` but without `default_permissions`, sshfs lets every local user act as the remote one.
         if self.fs_type == "fuse.sshfs" && !has("default_permissions") {
             return Some(Exposure::Unchecked("allow_other"));
         }
@@ -79,6 +81,7 @@ impl Facts<'_> {
         if let Some(uid) = self.other_owner.filter(|_| imposes_owner) {
             return Some(Exposure::Owner(uid));
         }
+        // Another user needs to search (`0o1`) every directory, and to read or write (`0o6`) the file.
         let is_reachable = self
             .directories
             .iter()

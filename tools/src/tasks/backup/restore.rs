@@ -32,6 +32,8 @@ pub(crate) fn restore(context: &Context, arguments: &RestoreArgs) -> Result<u8, 
     let backup = Backup::open(&arguments.dir, arguments.at.as_deref());
     let is_absent =
         |report: &ErrorReport| matches!(report.id, Code::NoSuchBackup | Code::BackupUnreadable);
+    // Each host may have its own disk at this path. Refuse if the backup that is meant is on the other host, whether
+    // this host has an older one or none.
     if backup.as_ref().err().is_none_or(is_absent) {
         let chosen = backup.as_ref().ok().map(|backup| &backup.manifest);
         super::overview::check_not_elsewhere(context, arguments, chosen)?;
@@ -61,6 +63,7 @@ pub(crate) fn restore(context: &Context, arguments: &RestoreArgs) -> Result<u8, 
         .command(words);
     task::run(context, intent, |task| {
         let target = match Target::survey(context, task, name) {
+            // For a resource that does not exist, the plan's refusal is the more helpful error.
             Err(report) if report.id == Code::NoSuchResource => {
                 return Err(backup
                     .plan(name, None, arguments)
@@ -81,6 +84,7 @@ pub(crate) fn restore(context: &Context, arguments: &RestoreArgs) -> Result<u8, 
         let with_guest = !arguments.no_guest_state
             && arguments.volumes.is_empty()
             && backup.manifest.resource == name;
+        // Why the guest's definition, UEFI variables and TPM state are not restored, if that deserves a warning.
         let missing = match &backup.manifest.guest {
             _ if arguments.no_guest_state => None,
             None => domain(context, target.status()).map(|_| "the backup lacks them"),
@@ -151,6 +155,7 @@ impl Backup {
                 target,
             );
             match refusal {
+                // Volume 0 fits, and only a later one does not, so a partial restore would work.
                 ReplaceRefusal::NoRoom(pairs) if pairs[0].target > 0 && facts.chosen.is_empty() => {
                     report.next("or restore only some volumes, as with --volume 0")
                 }

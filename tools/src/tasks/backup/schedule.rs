@@ -60,6 +60,7 @@ pub(crate) fn run_due(
         Ok(has_backed_up)
     };
     let intent = super::intent(TaskKind::Backup, &plan.resource, &plan.to);
+    // `with_preamble` has the daemon list the backup as a task even while it hangs on the mount.
     match with_preamble(context, intent.command(arguments.words()), run) {
         Ok(changed) => reply(context, Ok(changed)),
         Err(Failure::Report(report)) => reply(context, Err(system_error::attribute(*report))),
@@ -99,7 +100,8 @@ pub(super) fn arguments_of(plan: &BackupPlan) -> cli::BackupCreateArgs {
     }
 }
 
-/// [`hold_mount`] for a backup whose `--to` leads below a mount point of `[backup]`, however that path is written.
+/// Checks and holds open, by [`hold_mount`], each configured `[backup]` mount point below which `to` lies, as written
+/// or with its symlinks resolved. Refuses without `--yes` if the configuration cannot be read.
 pub(super) fn hold_configured_mounts(
     context: &Context,
     name: &str,
@@ -182,7 +184,7 @@ pub(super) fn failed(node: &str, report: &ErrorReport) -> BackupEvent {
     BackupEvent::failed(node, &system_error::attribute(report.clone()))
 }
 
-/// Like [`record`], but a backup goes on whatever the daemon answers.
+/// Like [`record`], but only prints a failure: a backup goes on whatever the daemon answers.
 pub(super) fn note(context: &Context, status: &Status, event: &BackupEvent) {
     if !context.dry_run
         && let Err(ErrorReport { what, why, .. }) = record(context, status, event)
@@ -201,7 +203,7 @@ pub(super) fn record(context: &Context, status: &Status, event: &BackupEvent) ->
         |node: &str| client::send(context, Some(node), rpc::verb(verb(&resource.name, event)));
     let here = send(&status.node);
     for peer in &resource.peers {
-        // A peer that is away gets it from the daemon here.
+        // If the peer is away, this host's daemon passes the event on later.
         send(&peer.node).ok();
     }
     Ok(here?.changed)

@@ -41,6 +41,7 @@ pub(super) struct Volume {
     pub(super) access: Access,
 }
 
+/// How a volume's data are read: from the path of a snapshot, or from an NBD export of QEMU or of the daemon.
 pub(super) enum Access {
     Snapshot(PathBuf),
     /// `base` is its snapshot from the previous backup.
@@ -74,7 +75,7 @@ pub(super) struct Source {
 pub(super) enum Freeze {
     Never,
     Required,
-    /// Nobody could repeat the command, so a failure gives a crash-consistent backup.
+    /// For scheduled backups, which no operator can repeat: if the freeze fails, the backup is only crash-consistent.
     IfPossible,
 }
 
@@ -84,7 +85,8 @@ pub(super) enum Hold {
         name: String,
         id: String,
     },
-    /// The connection ends with this host's right to serve.
+    /// The live volumes under a reservation. The daemon closes `client` when this host stops serving the resource, so a
+    /// last read through it proves that no other host can have written meanwhile.
     Unused {
         client: Box<Nbd>,
         _reservation: Box<Reservation>,
@@ -117,8 +119,8 @@ pub(super) struct Snapshots<'a> {
     prefix: String,
 }
 
-/// Whether the snapshot that has failed with `report` could succeed without a freeze. A Primary of version 0.5 names no
-/// cause, so only trying tells.
+/// Whether the snapshot that has failed with `report` could succeed without freezing the guest's filesystems. A Primary
+/// of version 0.5 does not report the cause, so any failure of its snapshot is worth that attempt.
 fn may_be_unfrozen(report: &ErrorReport, primary_version: impl FnOnce() -> Option<String>) -> bool {
     report.cause == Some(ErrorCause::NotFrozen)
         || report.id == Code::SnapshotFailed
@@ -147,7 +149,8 @@ impl<'a> Snapshots<'a> {
         }
     }
 
-    /// Removes all but the thin copies of the snapshot with the id `base`. Returns this host's copy of that.
+    /// Removes this directory's backup snapshots on both hosts, except for usable thin ones with the id `base`. Returns
+    /// this host's copy of that base, if it has one.
     pub(super) fn prune(&self, base: Option<&str>) -> Result<Option<SnapshotInfo>> {
         // A failure of the other host must not leave a snapshot here, where it may slow the guest.
         let listing = snapshot::list(self.context, self.resource)
@@ -163,7 +166,8 @@ impl<'a> Snapshots<'a> {
         Ok(local)
     }
 
-    /// A snapshot that stays is no reason to go without a backup. The next one tries again.
+    /// Removes a snapshot on `node`. A failure is only printed, since it is no reason to go without a backup; the next
+    /// backup tries again.
     fn remove(&self, name: &str, node: &str) {
         let remove = || snapshot::remove_on(self.context, self.resource, name, node);
         // The next backup may be a day away, so one failed call is not final.
@@ -172,7 +176,8 @@ impl<'a> Snapshots<'a> {
         }
     }
 
-    /// `base` is the id of the snapshot that the previous backup has read.
+    /// Makes the point-in-time image, in the first of the three ways that works. `base` is the id of the snapshot that
+    /// the previous backup has read.
     pub(super) fn take(
         &self,
         base: Option<&str>,
@@ -193,6 +198,7 @@ impl<'a> Snapshots<'a> {
             Err(report) => report,
             taken => return taken,
         };
+        // The other two ways are tried only if the storage has no snapshots, or no room for one.
         let is_unsupported = report.id == Code::SnapshotUnsupported;
         if !is_unsupported && report.id != Code::NoRoom {
             return Err(report);
@@ -201,6 +207,7 @@ impl<'a> Snapshots<'a> {
         if let Some(domain) =
             domain(self.context, resource).filter(|_| resource.role == Some(Role::Primary))
         {
+            // Waits for a guest that is in transition, as during a shutdown, and refuses one that twinblk has frozen.
             settle(
                 self.context,
                 &pull::libvirt_of(self.context, &status.node),
@@ -246,6 +253,7 @@ impl<'a> Snapshots<'a> {
         )
     }
 
+    /// Handles a failed freeze: returns the `failure` if the freeze is required, and otherwise warns and goes on.
     fn without_freeze(&self, failure: ErrorReport, freeze: Freeze) -> Result<Consistency> {
         if freeze == Freeze::Required {
             return Err(failure);
@@ -302,7 +310,8 @@ impl<'a> Snapshots<'a> {
             access: match it.kind {
                 SnapshotKind::Thin => Access::ThinSnapshot {
                     path: PathBuf::from(&it.path),
-                    // Behind the old end, equal chunks are not in the previous backup.
+                    // The base is used only if the volume has the same size. After it has grown, chunks beyond the old
+                    // end may be equal in both snapshots, although the previous backup lacks them.
                     base: old()
                         .find(|old| (old.volume, old.size_bytes) == (it.volume, it.size_bytes))
                         .map(|old| PathBuf::from(&old.path)),
@@ -379,6 +388,7 @@ impl<'a> Snapshots<'a> {
             Hold::Qemu(hold) => hold.release(self.context, self.resource).map(|()| None),
             Hold::Snapshot { name, id } => {
                 let listing = snapshot::list_local(self.context, self.resource)?;
+                // The snapshot was valid throughout the copy if it is still listed as usable.
                 let id = listing.local(&name).map(|_| Some(id));
                 id.ok_or_else(|| {
                     changed("its snapshot has overflowed, or was removed")

@@ -20,7 +20,9 @@ use crate::context::{Context, Failure};
 /// With less than this, not even the backup of an idle guest has room.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
-/// Answers [`BackupQuery::Check`](twinblk_api::BackupQuery::Check).
+/// Runs the check for the daemon's [`BackupQuery::Check`](twinblk_api::BackupQuery::Check), and prints the reply: an
+/// error, or that nothing has changed (`false`). With `may_write`, a probe file is also created and removed, to see
+/// whether the mount would expose backups to other users.
 pub(super) fn answer(
     context: &Context,
     target: &BackupTarget,

@@ -14,7 +14,8 @@ use super::extents::{Extent, Extents};
 use super::files;
 use super::qcow2::CLUSTER;
 
-/// The report of `thin_delta`, in a file: the metadata snapshot is not held while the data are copied.
+/// The report of `thin_delta`. It is spooled to a file, so that the pool's metadata snapshot, which `thin_delta` needs,
+/// is released before the data are copied.
 pub(super) struct Delta {
     report: File,
     has_base: bool,
@@ -41,6 +42,7 @@ impl Delta {
             has_base: self.has_base,
             ..Parser::default()
         };
+        // A final `None` marks the end of the file, where a report without its closing tag is refused as truncated.
         let lines = lines.map(Some).chain([None]);
         Ok(Box::new(lines.filter_map(move |line| {
             let parsed = match line {
@@ -71,7 +73,7 @@ struct Parser {
 }
 
 impl Parser {
-    /// `None` if the line is not understood.
+    /// Parses one line. Returns `None` if it is not understood, and `Some(None)` if it is valid but yields no extent.
     fn line(&mut self, line: &str) -> Option<Option<Extent>> {
         let attribute = |name: &str| -> Option<u64> {
             let (_, rest) = line.split_once(&format!(" {name}=\""))?;
@@ -79,8 +81,11 @@ impl Parser {
         };
         let element = line.split([' ', '>']).next()?;
         match element {
+            // The base is the left side, and the new snapshot the right. These three kinds of range are mapped in the
+            // new snapshot, and are parsed below. A `left_only` range is unmapped there, and so is zero.
             "<same" | "<different" | "<right_only" if line.matches('<').count() == 1 => {}
             "<superblock" => {
+                // The pool's chunk size is given in sectors.
                 let chunk = attribute("data_block_size")?.checked_mul(512)?;
                 self.clusters_per_chunk = chunk.is_multiple_of(CLUSTER).then_some(chunk / CLUSTER);
                 return Some(None);

@@ -15,7 +15,8 @@ pub(super) fn contradiction(times: &BTreeMap<u32, u64>, number: u32) -> Option<u
     earlier.rfind(|(_, time)| *time > own).map(|(it, _)| *it)
 }
 
-/// The largest set of backups whose times agree with their order; of several, the one with the newest backup.
+/// The largest set of backups whose times agree with their order; of several, the one with the newest backup. This is
+/// the longest non-decreasing subsequence of the times.
 pub(super) fn consistent(times: &BTreeMap<u32, u64>) -> BTreeSet<u32> {
     // For each length, the backup with the earliest time at which such a sequence ends.
     let mut ends: Vec<u32> = Vec::new();

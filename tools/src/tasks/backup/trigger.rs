@@ -7,19 +7,22 @@
 
 use twinblk_api::text::duration;
 
-/// A Primary leaves the timer's backups to its Secondary until one fails, or the last is this many times as old as asked.
+/// A Primary leaves a timer's backups to its Secondary until one fails, or the newest is this many times as old as
+/// `--scheduled` allows.
 const PRIMARY_AGE_FACTOR: u64 = 3;
 
-/// Times are in Unix seconds.
+/// What has started this run of `twinadm backup`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trigger {
     Operator,
-    /// `--scheduled`. `is_alarmed`: a backup has failed, or is overdue.
+    /// An external timer, with `--scheduled AGE`: a backup is due once the newest is `age_seconds` old. `is_alarmed`
+    /// means that the daemon reports a failed or overdue backup.
     Timer {
         age_seconds: u64,
         is_alarmed: bool,
     },
-    /// `[backup] schedule`. `is_fallback`: the Secondary has had its turn.
+    /// The daemon, for `[backup] schedule`: a backup is due unless one was made since the Unix time `due`.
+    /// `is_fallback` means that the Secondary has had its turn.
     Schedule {
         due: u64,
         is_fallback: bool,
@@ -35,14 +38,16 @@ pub(super) enum NotDue<'a> {
 }
 
 impl Trigger {
-    /// `newest` is the time of the newest backup, and `secondary` the other host, if that can take the next.
+    /// Why this host should make no backup now; `None` if it should. `now` and `newest`, the time of the newest backup,
+    /// are in Unix seconds. `secondary` is the other host, if this is the Primary and that host can make the backup.
     pub(super) fn not_due(
         self,
         now: u64,
         newest: Option<u64>,
         secondary: Option<&str>,
     ) -> Option<NotDue<'_>> {
-        // Clocks differ, but a backup from far in the future must not stop the schedule.
+        // The age is an absolute difference. So a backup that is dated slightly ahead counts as fresh, but one from far
+        // in the future does not stop the schedule.
         let age = newest.map_or(u64::MAX, |it| it.abs_diff(now));
         let (is_left, is_fresh) = match self {
             Self::Operator => (false, false),

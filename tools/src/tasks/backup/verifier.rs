@@ -16,7 +16,7 @@ use super::error::{Result, damage_of, damaged};
 use super::guest;
 use super::stack::DEPTH_MAX;
 
-/// Gets the number of bytes of each read, and may wait or fail.
+/// A progress callback, which gets the number of bytes of each read. It may sleep for a rate limit, or fail at Ctrl-C.
 pub(super) type Advance<'a> = &'a mut dyn FnMut(u64) -> Result<()>;
 
 /// An image: the number of its backup, and its volume.
@@ -198,8 +198,8 @@ pub(super) fn check_restorable(
     Ok(())
 }
 
-/// The volumes of a backup whose chains have room for another image. It refuses known damage and checks the structure, but
-/// reads no data.
+/// The volumes of a backup whose chains have room for another image. It refuses known damage and checks the structure,
+/// but reads no data that have a digest.
 pub(super) fn extensible(dir: &Directory, number: u32) -> Result<Vec<VolumeRecord>> {
     let mut volumes = Vec::new();
     for record in dir.manifest(number)?.volumes {
@@ -211,6 +211,7 @@ pub(super) fn extensible(dir: &Directory, number: u32) -> Result<Vec<VolumeRecor
             layer.image.check_structure()?;
         }
         while let Some(stored) = chain.next_stored()? {
+            // A stored cluster without a digest must be all zeroes. Reading it reports damage otherwise.
             if stored.digest.is_none() {
                 chain.read(stored)?;
             }

@@ -38,10 +38,11 @@ pub(super) struct BackupWriter<'a> {
 
 impl BackupWriter<'_> {
     pub(super) fn write(&self) -> Result<Manifest> {
-        // Before the snapshot, which costs the guest something for as long as it exists.
+        // This check runs before the snapshot is taken, since a snapshot slows the guest for as long as it exists.
         let extensible = self.extensible()?;
         let snapshots = Snapshots::new(self.context, self.task, self.arguments, self.dir);
-        // A thick snapshot that stayed would slow the guest, so the first Ctrl-C only ends the copy.
+        // Within `left_to_child`, the first Ctrl-C only ends the copy. So the snapshots are still removed afterwards,
+        // except for the thin one that the next backup compares with.
         let (written, _) = interrupt::left_to_child(|| {
             let written = self.write_from(&snapshots, &extensible);
             let newest = written.as_ref().ok().or(self.previous);
@@ -67,6 +68,7 @@ impl BackupWriter<'_> {
             Ok(volumes) if self.previous.is_some_and(|it| it.number == newest) => {
                 return Ok(volumes);
             }
+            // The newest backup is not the one that this run builds on, so a full backup is written.
             Ok(_) => {}
             Err(damage) => {
                 let what = format!("backup {newest} is damaged, so this one is a full one");

@@ -57,8 +57,8 @@ pub(super) fn create_copy(
     file.sync_all().map_err(unusable(&path))
 }
 
-/// Starts a server that outlives this process, and ends when the guest's QEMU disconnects. Until then its image locks
-/// keep a prune away.
+/// Starts the `qemu-nbd` for one volume. It outlives this process, and ends when the guest's QEMU disconnects. Until
+/// then its image locks keep a prune from changing the chain.
 pub(super) fn serve(
     instance: &Instance<'_>,
     backup: &Backup,
@@ -80,13 +80,14 @@ pub(super) fn serve(
                     .file(backup.manifest.number, Part::Image(volume.volume)),
             )
     })?;
-    // libvirt gives files to QEMU's user, but not the sockets of disks.
+    // libvirt changes the owner of disk images to QEMU's user, but not the owner of a disk's socket.
     fs::set_permissions(&socket, Permissions::from_mode(0o600))
         .and_then(|()| lchown(&socket, qemu_uid, None))
         .map_err(unusable(&socket))
 }
 
-/// Ends a server to which no QEMU has connected. The lock on its pid file names it; the number in that may be stale.
+/// Kills the volume's `qemu-nbd`, which would wait for ever if no QEMU has connected. The process is found by its lock
+/// on the pid file, since the pid written there may be stale.
 pub(super) fn stop_serving(instance: &Instance<'_>, volume: u16) {
     let [socket, pid_file] = ["sock", "pid"].map(|it| instance.file(volume, it));
     let holder = |file| fcntl_getlk(file, &FlockType::WriteLock.into()).ok()??.pid;

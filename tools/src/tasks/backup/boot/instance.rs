@@ -39,16 +39,17 @@ pub(super) struct Record {
     /// The number of the backup; `time` is when it was taken.
     pub(super) number: u32,
     pub(super) time: String,
-    /// Checksums of the backup's digest lists. An overlay fits no other content.
+    /// Checksums that identify the content of the backup's volumes. An overlay is valid only on exactly that content.
     pub(super) digests: Vec<String>,
     /// Target and volume of each disk.
     pub(super) disks: Vec<(String, u16)>,
     pub(super) has_overlays: bool,
-    /// The value of `--network`; empty for the original's networks.
+    /// The value of `--network`: `None` for no network, and empty for the original's networks.
     pub(super) network: Option<String>,
-    /// UUID of the original, if the two would have the same addresses on one network.
+    /// UUID of the original, if both guests would have the same addresses on one network. This guest is then not
+    /// started while the original runs.
     pub(super) rival: Option<String>,
-    /// What the original has, but this guest lacks.
+    /// The parts of the original's definition that were left out of this guest's, in words.
     pub(super) omitted: Vec<String>,
     pub(super) nvram: Option<PathBuf>,
     pub(super) tpm: Option<PathBuf>,
@@ -119,6 +120,7 @@ impl<'a> Instance<'a> {
             self.lock()?;
         }
         match self.load()? {
+            // Another command has completed the instance since this one looked.
             Some(old) if old.is_complete => return Err(BootRefusal::Busy.about(self)),
             Some(old) => self.clear(&old)?,
             None => {}
@@ -148,6 +150,7 @@ impl<'a> Instance<'a> {
     /// Removes everything but the record, including the UEFI variables and TPM state, which may lie outside the
     /// directory.
     fn clear(&self, record: &Record) -> Result<()> {
+        // libvirt keeps the TPM state in a directory that is named after the domain's UUID.
         let mut above_tpm = record.tpm.iter().flat_map(|it| it.ancestors());
         if let Some(directory) =
             above_tpm.find(|it| it.file_name() == Some(record.uuid.as_ref()) && it.exists())

@@ -46,7 +46,8 @@ pub(crate) fn boot(context: &Context, arguments: &BackupBoot) -> Result<u8, Fail
     }
     context.note(json!({ "changed": !steps.is_empty() }));
     let pin = pins::path(&arguments.dir, survey.record.number, &survey.record.uuid);
-    // The survey's lock keeps a prune away until now. A read-only directory must not prevent a recovery.
+    // Pin the backup while the survey's shared lock still keeps a prune away. A failure is usually only a warning,
+    // since a read-only backup directory must not prevent a recovery.
     if survey.backup.is_some()
         && survey.record.has_overlays
         && let Err(cause) = pins::create(&pin)
@@ -54,7 +55,8 @@ pub(crate) fn boot(context: &Context, arguments: &BackupBoot) -> Result<u8, Fail
         let what =
             format!("a prune elsewhere may drop the backup of {name} while that guest is off");
         let warning = Code::BackupNotPinned.error(what, format!("{}: {}", cause.what, cause.why));
-        // A new guest with network access is a real recovery, not a test: it will write data that exist nowhere else.
+        // A new guest (only that has a `draft`) with network access is a real recovery, not a test: it will write data
+        // that exist nowhere else.
         if survey.draft.is_some() && survey.record.network.is_some() {
             let what = format!("{name} is not booted on this backup");
             let why = format!(

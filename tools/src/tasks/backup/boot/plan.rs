@@ -4,12 +4,14 @@
 //! The guest's disks are either qcow2 *overlays*, which read unchanged data from the backup, or independent copies
 //! (`--copy`). A *pull* is QEMU's block-stream job, which makes an overlay independent while the guest runs.
 
+/// What the command line asks for. `verifies` is false with `--no-verify`, and `copies` is `--copy`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Goal {
     Run { verifies: bool, copies: bool },
     Discard,
 }
 
+/// The state of the new guest's disks: they still read from the backup (`Overlays`), or no longer need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disks {
     /// They do not exist, or are incomplete.
@@ -18,6 +20,7 @@ pub(super) enum Disks {
     Independent,
 }
 
+/// The state of the new guest in libvirt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Domain {
     Undefined,
@@ -68,7 +71,8 @@ pub(super) fn plan(goal: Goal, Facts { disks, domain }: Facts) -> Vec<Step> {
         Goal::Run { verifies, copies } => {
             let (overlays, pulls) = (is_new && !copies, disks == Disks::Overlays && copies);
             vec![
-                // A plain copy checks the digests as it reads; QEMU does not.
+                // Creating plain copies checks the data against the backup's checksums anyway. QEMU does not, so a
+                // backup that it will read is verified first.
                 (Step::Verify, verifies && (overlays || pulls)),
                 (Step::CreateOverlays, overlays),
                 (Step::CreateCopies, is_new && copies),

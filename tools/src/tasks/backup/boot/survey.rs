@@ -59,6 +59,8 @@ impl<'a> Survey<'a> {
         let instance = Instance::open(arguments, name_of(arguments)?)?;
         // A libvirt that was just installed first asks each QEMU what it can do.
         let libvirt = Libvirt::new(&arguments.connect).with_timeout(Timeout::Storage);
+        // An instance that was only partly created or removed counts as missing, and is created anew. Only `--discard`
+        // needs its record.
         let record = instance
             .load()?
             .filter(|it| it.is_complete || arguments.discard);
@@ -265,11 +267,13 @@ impl<'a> Survey<'a> {
             has_overlays && copy.has_encoded_disk,
             BootRefusal::EncodedDisk,
         )?;
+        // A socket path has a length limit. The highest volume number gives the longest name.
         let is_too_long = SocketAddr::from_pathname(instance.file(u16::MAX, "sock")).is_err();
         self.refuse_if(
             instance.path.to_str().is_none() || (has_overlays && is_too_long),
             BootRefusal::UnfitPath,
         )?;
+        // An existing file of UEFI variables is another guest's, unless an interrupted run has left its record here.
         let is_nvram_taken =
             nvram.as_ref().is_some_and(|it| it.exists()) && instance.load()?.is_none();
         self.refuse_if(
@@ -381,7 +385,8 @@ fn digests_of(manifest: &Manifest) -> Vec<String> {
         .collect()
 }
 
-/// The volume of the backup that the original has opened as `source`.
+/// The volume of the backup that the original guest has opened as `source`; `None` for any other disk. NBD exports are
+/// named `RES/VOL`, or `RES` for volume 0. On the resource's `own_socket`, the empty name means volume 0, too.
 fn volume_behind(source: &Source, manifest: &Manifest, own_socket: &str) -> Option<u16> {
     let Source::Export { name, socket } = source else {
         return None;

@@ -55,6 +55,7 @@ impl Disks {
                 return Err(Unexportable::Overlay(target));
             }
             match volume_of(disk.top.source.as_ref(), resource) {
+                // This disk is not a volume of the resource.
                 None => {}
                 Some(_) if disk.is_vhost_user => return Err(Unexportable::VhostUser(target)),
                 Some(_)
@@ -79,7 +80,8 @@ impl Disks {
         })
     }
 
-    /// The job for `virsh backup-begin`. Each export has the name of its disk, and other disks take no part.
+    /// The XML for `virsh backup-begin`. QEMU exports each disk on `socket` under its target name, and saves the blocks
+    /// that the guest overwrites meanwhile in the file `scratch(volume)`. Other disks take no part.
     pub(super) fn job_xml(&self, socket: &Path, scratch: impl Fn(u16) -> PathBuf) -> String {
         let text = |path: &Path| escaped(&path.to_string_lossy());
         let disk = |(volume, target): (&u16, &String)| {
@@ -98,7 +100,8 @@ impl Disks {
     }
 }
 
-/// The volume, and the socket that serves it.
+/// If `source` is an NBD export of `resource`: its volume, and the socket that serves it. Exports are named `RES/VOL`,
+/// or `RES` for volume 0. On the resource's own socket, the empty name means volume 0, too.
 fn volume_of<'a>(source: Option<&'a Source>, resource: &str) -> Option<(u16, &'a str)> {
     let Source::Export {
         name,

@@ -79,6 +79,7 @@ impl Job {
         domain: &str,
         directory: &Path,
     ) -> Result<Self> {
+        // If this task resumes an interrupted backup, it takes over that backup's duty to thaw the guest.
         let mut inherited = task.previous().into_iter().flat_map(|it| &it.undo);
         let pending = PendingUndo {
             task: task.clone(),
@@ -135,6 +136,8 @@ impl Job {
         let mut pending = locked(&self.pending);
         pending.may_have_job = true;
         pending.record()?;
+        // `virsh` goes on if this process is killed. It holds the task's lock file meanwhile, so that the task counts
+        // as running, and is not cleaned up before its job has begun.
         Ok(self.domain.begin_backup(xml, pending.task.lock_handle())?)
     }
 
@@ -187,6 +190,7 @@ pub(crate) fn undo_interrupted_backup(context: &Context, task: &Task, node: &str
 pub(crate) fn recover(context: &Context, operation: &TaskRecord) -> Result<u8, Failure> {
     task::run(context, Intent::recovery(operation), |task| {
         let inherited = task.previous().into_iter().flat_map(|it| it.undo.clone());
+        // A `Recover` action stands for a backup job, and its target is the guest. Other actions stay with the daemon.
         let (jobs, others): (Vec<_>, Vec<_>) =
             inherited.partition(|it| it.action == UndoAction::Recover);
         for job in jobs {

@@ -77,7 +77,8 @@ impl GuestPath {
         })
     }
 
-    /// A path for this process and its children, short enough for a socket.
+    /// A path to the file `name` in this directory that works outside QEMU's namespace, through the open handle. It is
+    /// also short enough for a socket address.
     fn reach(&self, name: &str) -> PathBuf {
         format!(
             "/proc/{}/fd/{}/{name}",
@@ -138,7 +139,7 @@ impl<'a> Pull<'a> {
             )
             .next("shut the guest down for the backup; or keep its volumes on LVM, XFS or btrfs")
         })?;
-        // Otherwise libvirt would wait for it, with the guest frozen.
+        // libvirt runs one job for a domain at a time. It would wait for the other one while the guest is frozen.
         if job.domain.has_job()? {
             return Err(refused(
                 resource,
@@ -195,7 +196,7 @@ impl<'a> Pull<'a> {
             system_error::report(format!("cannot write {}", xml_file.display()), &it)
         })?;
         for volume in self.disks.targets.keys() {
-            // A crash of the host may have left it.
+            // A crash of the host may have left an old scratch file.
             fs::remove_file(self.scratch_dir.reach(&scratch_name(*volume))).ok();
         }
         let unix_millis = unix_millis();
@@ -249,8 +250,9 @@ impl<'a> Pull<'a> {
     }
 }
 
-/// Starts a thread that keeps extending the scratch files until the returned sender is dropped. If space runs out, it
-/// ends the job and returns the error. It is a separate thread because the backup's target may hang.
+/// Starts a thread that keeps preallocating space in the scratch files until the returned sender is dropped. If space
+/// runs out, it ends the job before a write of the guest fails, and returns the error. It is a separate thread because
+/// the backup's target may hang.
 fn watch(scratch: Scratch, job: &Job) -> Result<(Sender<()>, JoinHandle<Option<Errno>>)> {
     let (domain, name) = (job.domain.clone(), job.name.clone());
     let (sender, stop_channel) = channel();

@@ -1,20 +1,23 @@
-//! A set of clusters of a file. Its memory follows its members, not the length that the file claims.
+//! A sparse bitmap of the 64 KiB clusters of a qcow2 file, which tracks the clusters that are in use.
+//!
+//! Its memory grows with the number of members, not with the length of the file, which may be sparse or damaged. Each
+//! word of the bitmap covers an aligned *run* of 128 clusters.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The clusters that [`ClusterSet::filled`] takes together: 8 MiB.
+/// Clusters in a run: 8 MiB.
 pub(super) const RUN_LEN: u32 = u128::BITS;
 const WORD_BITS: u64 = RUN_LEN as u64;
 
 #[derive(Default)]
 pub(crate) struct ClusterSet {
-    /// No word is zero.
+    /// The bits of each run, by the run's index. A run without members has no entry, so no word is zero.
     words: BTreeMap<u64, u128>,
 }
 
 impl ClusterSet {
-    /// Returns whether it is new.
+    /// Adds `cluster`, and returns whether it was not a member before.
     pub(crate) fn insert(&mut self, cluster: u64) -> bool {
         let word = self.words.entry(cluster / WORD_BITS).or_default();
         let old = *word;
@@ -27,13 +30,14 @@ impl ClusterSet {
         word.is_some_and(|it| it >> (cluster % WORD_BITS) & 1 == 1)
     }
 
-    /// The cluster behind the last member.
+    /// One more than the highest member; 0 for the empty set.
     pub(crate) fn end(&self) -> u64 {
         let last = self.words.last_key_value();
         last.map_or(0, |(at, word)| at * WORD_BITS + u64::from(word.ilog2()) + 1)
     }
 
-    /// The set with all clusters of each aligned run of [`RUN_LEN`] that has at least `members_min`, up to its end.
+    /// A copy in which each run with at least `members_min` members is full, except that [`Self::end`] stays the same.
+    /// The qcow2 writer uses it to leave the few free clusters of a mostly used run untouched.
     pub(crate) fn filled(&self, members_min: u32) -> Self {
         let mut words = self.words.clone();
         for word in words
@@ -58,7 +62,7 @@ impl ClusterSet {
         })
     }
 
-    /// The runs before the last member that are not in the set.
+    /// The ranges of clusters below the highest member that are not in the set.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
         let mut next = 0;
         let before = self

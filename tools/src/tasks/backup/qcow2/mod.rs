@@ -1,7 +1,9 @@
-//! The part of qcow2 version 3 that backups use: clusters of 64 KiB, zero clusters and a backing file.
+//! A reader and a writer for the part of qcow2 version 3 that backups use: clusters of 64 KiB, zero clusters and a
+//! backing file. This file has the constants of the format.
 //!
-//! QEMU's tools would have to read the source a second time for the digests, and `qemu-img commit` overwrites its target
-//! before it is known to succeed. The reader also reads what that command has changed.
+//! twinblk does not use QEMU's tools for this. A backup also needs a hash of each cluster, for which the source would
+//! have to be read a second time. And `qemu-img commit` overwrites its target before the merge is known to succeed. The
+//! reader still accepts an image that `qemu-img commit` has changed.
 
 mod cluster_set;
 mod reader;
@@ -33,10 +35,12 @@ const COPIED: u64 = 1 << 63;
 const OFFSET: u64 = 0x00ff_ffff_ffff_0000;
 const ZERO: u64 = 1;
 
+/// Decodes a big-endian field of up to eight bytes.
 pub(super) fn number(big_endian: &[u8]) -> u64 {
     (big_endian.iter()).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
+/// Converts an offset or a length for indexing. A value that does not fit saturates, and so is out of bounds.
 pub(super) fn index(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }

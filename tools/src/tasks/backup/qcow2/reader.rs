@@ -24,7 +24,8 @@ const REFCOUNT_CLUSTERS_MAX: u64 = 128;
 const HEADER_AREA_LEN: usize = 4096;
 /// Entries of the L1 table that are read at once.
 const WINDOW_ENTRIES: u64 = 512;
-/// Only an interrupted `qemu-img commit` leaves empty L2 tables: those in its cache, which holds half as many.
+/// Most L2 tables without any entry; the limit bounds the time spent on a damaged file. twinblk writes none. An
+/// interrupted `qemu-img commit` can leave as many as QEMU's table cache holds, which is half this number.
 const EMPTY_TABLES_MAX: usize = 1024;
 
 /// What an image has for a cluster that it does not leave to its backing file.
@@ -43,7 +44,7 @@ pub(crate) struct Image {
     l1_entries: u64,
     refcount_offset: u64,
     refcount_clusters: u64,
-    /// The fields that only QEMU reads are valid.
+    /// Whether the header fields that this reader does not need for a restore, but QEMU does, are valid.
     is_header_valid: bool,
     pub(crate) path: PathBuf,
     pub(crate) size: u64,
@@ -116,7 +117,7 @@ impl Image {
         files::evict(&self.file, 0);
     }
 
-    /// Whether the file takes space there.
+    /// Whether the file has storage allocated at `offset`, as opposed to a hole.
     pub(crate) fn is_allocated(&self, offset: u64) -> bool {
         files::next_data(&self.file, offset) == offset
     }
@@ -130,7 +131,7 @@ impl Image {
         self.size.div_ceil(CLUSTER * TABLE_ENTRIES)
     }
 
-    /// The offset of an L2 table, if it has exactly this content.
+    /// The file offset of the L2 table with the index `table`, if that table has exactly this `content`.
     pub(super) fn find_table(&self, table: u64, content: &[u8]) -> Result<Option<u64>> {
         if table >= self.table_count() {
             return Ok(None);
@@ -155,6 +156,7 @@ impl Image {
                     ));
                 }
                 _ if entry & ZERO != 0 => (cluster, Mapping::Zero),
+                // The cluster is unallocated, so it comes from the backing file.
                 0 => continue,
                 offset if offset + len > self.file_len => {
                     return Err(damaged(&self.path, "it is truncated"));
@@ -225,6 +227,7 @@ impl Image {
                 let offset = table.chunks(8).nth(index(block)).map(number);
                 self.read_at(offset.filter(|it| *it != 0).ok_or_else(wrong)?, &mut counts)?;
             }
+            // Without internal snapshots, each cluster in use has the 16-bit refcount 1.
             if counts[at..at + 2] != [0, 1] {
                 return Err(wrong());
             }

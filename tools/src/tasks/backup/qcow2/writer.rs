@@ -23,20 +23,21 @@ const WRITEBACK_LEN: u64 = 8 << 20;
 pub(crate) enum FreeClusters {
     /// Each is given back to the filesystem, and used again by the next merge.
     Reclaimed,
-    /// They keep their content until a quarter of their run is free, and new data go to the end of the file. A program
-    /// that copies in chunks of megabytes then finds few chunks changed. The file may be a third larger.
+    /// For a directory that is copied off site. Freed clusters keep their content until a quarter of their *run* (an
+    /// aligned 8 MiB) is free, and new data go to the end of the file. A program that copies in chunks of megabytes
+    /// then finds few chunks changed. The file may be a third larger.
     Left,
 }
 
 type Result<T> = std::result::Result<T, WriteError>;
 
-/// Clusters must be given in ascending order. Dropping it before the commit gives back the space that it has taken beside
-/// an old image.
+/// Builds one image. The guest's clusters must be given in ascending order. If the writer is dropped before the commit,
+/// it frees the space that it has taken beside an old image.
 pub(crate) struct Writer {
     file: File,
     path: PathBuf,
     size: u64,
-    /// The image that the file holds, and its clusters.
+    /// For a merge: the image that the file holds so far, and the clusters of the file that must not be overwritten.
     old: Option<(Image, ClusterSet)>,
     free_clusters: FreeClusters,
     /// The clusters of the new image.
@@ -56,11 +57,12 @@ impl Writer {
         Ok(Self::new(files::create(path)?, path, size, None))
     }
 
-    /// Begins the successor of the image in this file.
+    /// Begins a new image in the file at `path`, which will replace the image that the file holds now.
     pub(crate) fn replace(path: &Path, size: u64, free_clusters: FreeClusters) -> Result<Self> {
         let image = Image::open(path)?;
         let clusters = match free_clusters {
             FreeClusters::Reclaimed => image.check_structure()?,
+            // A run that is at least three quarters in use counts as full, so nothing is allocated in it.
             FreeClusters::Left => image.check_structure()?.filled(RUN_LEN / 4 * 3),
         };
         let mut writer = Self::new(
@@ -75,6 +77,7 @@ impl Writer {
 
     fn new(file: File, path: &Path, size: u64, old: Option<(Image, ClusterSet)>) -> Self {
         let mut used = ClusterSet::default();
+        // Cluster 0 holds the header.
         used.insert(0);
         Self {
             file,
@@ -96,7 +99,7 @@ impl Writer {
         self.map(cluster, offset | COPIED)
     }
 
-    /// Hides what the backing file has there.
+    /// Marks the guest's `cluster` as zero, which hides the backing file's data there.
     pub(crate) fn write_zeroes(&mut self, cluster: u64) -> Result<()> {
         self.map(cluster, ZERO)
     }
@@ -162,7 +165,8 @@ impl Writer {
         self.fill(offset, bytes).map(|()| offset)
     }
 
-    /// Writes clusters. The rest of the last one reads as zeroes.
+    /// Writes `bytes` at a cluster boundary, so that the rest of the last cluster reads as zeroes. Within the old file
+    /// that rest may hold stale data, and is overwritten.
     fn fill(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
         files::write_at(&self.file, &self.path, offset, bytes)?;
         let end = offset + bytes.len() as u64;
@@ -177,7 +181,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns the offset of the refcount table, and its clusters.
+    /// Writes the refcount blocks and their table. Returns the table's offset, and its length in clusters.
     fn write_refcounts(&mut self) -> Result<(u64, u64)> {
         // The refcount structures count themselves, and may double the length of a tiny file.
         let end = self
@@ -259,6 +263,7 @@ impl Writer {
         let old = self.old.take();
         files::write_at(&self.file, &self.path, 0, &header)?;
         files::sync_file(&self.file, &self.path)?;
+        // Holes are punched only for runs that are entirely free.
         if self.free_clusters == FreeClusters::Left {
             self.used = self.used.filled(1);
         }

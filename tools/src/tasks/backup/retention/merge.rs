@@ -30,7 +30,7 @@ pub(super) struct Merge<'a> {
     number: u32,
     record: &'a VolumeRecord,
     stack: Stack,
-    /// The layers that may be changed, by depth.
+    /// The depths of the layers whose files may be changed, in ascending order. Depth 0 is always among them.
     writable: Vec<usize>,
 }
 
@@ -63,7 +63,8 @@ impl<'a> Merge<'a> {
         let stack = Stack::open(dir, number, record, |it| staying.contains(&it))?;
         let is_writable = |depth: &usize| {
             let layer = &stack.layers[*depth];
-            // A hard link belongs to a copy of the directory. The top image reads the same afterwards.
+            // A file with a second hard link is shared with a copy of the directory, which a change would corrupt. The
+            // top image may be changed anyway, since it reads the same afterwards.
             let is_linked = layer.image.path.metadata().is_ok_and(|it| it.nlink() > 1);
             *depth == 0 || !(is_linked || shared.contains(&(layer.number, record.volume)))
         };
@@ -77,7 +78,8 @@ impl<'a> Merge<'a> {
         }))
     }
 
-    /// The depth of the host, and the bytes that have to be copied into it.
+    /// Chooses as the host the writable layer that supplies the most data. Returns its depth, and the bytes that have
+    /// to be copied into it from the other layers.
     pub(super) fn choose_host(&mut self) -> Result<(usize, u64)> {
         let mut bytes = vec![0; self.stack.layers.len()];
         self.stack.rewind();
@@ -110,7 +112,8 @@ impl<'a> Merge<'a> {
     ) -> Result<Option<(Entry, Placement)>> {
         let visible = self.stack.layers[host].visible;
         while let Some(entry) = self.stack.next_entry()? {
-            // Behind the end of a smaller image, its last cluster may hold anything.
+            // An image from before the volume has grown may end within this cluster, and may hold anything behind its
+            // end. Such a cluster is copied, not adopted.
             let is_whole = visible >= self.record.size_bytes.min((entry.cluster + 1) * CLUSTER);
             let placement = match (digests.find(entry.cluster)?, entry.mapping) {
                 (None, _) if self.stack.floor.is_none() => continue,
@@ -129,7 +132,8 @@ impl<'a> Merge<'a> {
     pub(super) fn prepare(mut self, advance: Advance<'_>) -> Result<Prepared, WriteError> {
         let (host, copied_bytes) = self.choose_host()?;
         let image = &self.stack.layers[host].image;
-        // Room for the next backup matters more than a small copy.
+        // If the directory is copied off site, freed clusters are left untouched, so that the next copy has less to
+        // transfer. That makes the file larger, so it is done only if there is plenty of room.
         let has_room = || {
             free_bytes(&self.dir.path).is_ok_and(|free| free > image.file_len / 2 + copied_bytes)
         };
@@ -160,7 +164,8 @@ impl<'a> Merge<'a> {
         })
     }
 
-    /// Reads all that was written. The adopted data were verified with the backup.
+    /// Checks the new image before its commit: every mapping, and the data that were copied. Adopted data are not read,
+    /// since they were verified with the backup.
     fn read_back(&mut self, host: usize, image: Image, advance: Advance<'_>) -> Result<()> {
         image.check_structure()?;
         let (mut merged, mut digests) = (Stack::of(self.number, image), self.rewind()?);
@@ -191,7 +196,8 @@ impl<'a> Merge<'a> {
         }
     }
 
-    /// The data that only the dropped backups read, in files that can have holes.
+    /// Finds the clusters of the lower writable layers that a layer above them hides, so that only the backups to be
+    /// dropped read them. Files in which no holes can be punched are left out.
     pub(super) fn hidden(mut self) -> Result<Vec<Hidden>> {
         let mut visible: Vec<_> = self
             .stack

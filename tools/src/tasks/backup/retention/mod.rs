@@ -83,8 +83,8 @@ fn prune_once(context: &Context, arguments: &cli::BackupPrune) -> Result<u8, Fai
     Ok(exit::OK)
 }
 
-/// Waits until no image is open, without the directory's lock: that would hold new backups up. After the timeout, the
-/// pruner refuses if it needs one of these images.
+/// Waits until no process has an image open, or until the timeout. It does not take the directory's lock, which would
+/// hold new backups up. If an image that must change is still open afterwards, the pruner refuses.
 fn wait_for_readers(context: &Context, dir: &Directory, timeout: Duration) -> Result<()> {
     let open_image = || -> Result<_> {
         let images = dir.images()?.into_iter();
@@ -121,6 +121,8 @@ fn check_unneeded(
                 .next("or, if no restore is unfinished, add --yes"));
         }
     };
+    // A restore records its backup's number after `--at`, its directory as `subject`, and its half-written volumes as
+    // `incomplete`.
     for it in unfinished {
         let at = it.command.iter().skip_while(|it| *it != "--at").nth(1);
         let number = at.and_then(|it| it.parse().ok());
@@ -193,8 +195,8 @@ impl<'a> Retention<'a> {
         Ok(plan)
     }
 
-    /// Refuses to drop an image on which a guest of this host lies. One that reaches it only through a backup that
-    /// stays reads the same after the merge.
+    /// Refuses to drop an image that a guest of this host uses as a disk or as a backing file. A guest that reaches the
+    /// image only through a backup that stays is unharmed, since that backup reads the same after the merge.
     fn check_no_guest_needs(&self, dir: &Directory, plan: &Plan) -> Result<()> {
         let usable = self.context.load_usable().ok();
         let config = usable.as_ref().map(|usable| &usable.checked.config);
@@ -232,6 +234,7 @@ impl<'a> Retention<'a> {
         scope: Scope,
     ) -> Result<()> {
         let mut pruner = Pruner::new(dir, self.plan(dir, verifier, scope)?);
+        // With `--yes`, the operator vouches that nothing else uses a directory whose locks cannot be checked.
         pruner.is_sole_user = self.context.yes;
         let total = pruner.total_bytes()?;
         let pruned = metered(self.context, "merging", total, self.rate_max, |it| {

@@ -21,7 +21,8 @@ use super::Policy;
 use crate::tasks::backup::pins;
 use crate::tasks::snapshot::Coverage;
 
-/// Each image of a directory, with the backup of its backing file.
+/// Maps each image of a directory (backup number and volume) to the number of the backup that holds its backing file;
+/// `None` for a full image.
 #[derive(Default)]
 pub(super) struct Links(pub(super) BTreeMap<ImageId, Option<u32>>);
 
@@ -39,7 +40,8 @@ impl Links {
             .map(Self)
     }
 
-    /// The backing files that a backup reads, down to those of `floors`, without them.
+    /// The backing files that backup `number` reads, in all its volumes. Each chain is followed down to the first
+    /// backup in `floors`, whose image is not included.
     pub(super) fn below(&self, number: u32, floors: &BTreeSet<u32>) -> Vec<ImageId> {
         let backing = |image: &ImageId| {
             let older = (*self.0.get(image)?)?;
@@ -50,7 +52,7 @@ impl Links {
             .collect()
     }
 
-    /// The images of other backups that these read.
+    /// The images that `backups` read as backing files, but that belong to other backups.
     pub(super) fn needed_by(&self, backups: &BTreeSet<u32>) -> BTreeSet<ImageId> {
         backups
             .iter()
@@ -64,9 +66,10 @@ impl Links {
 pub(crate) enum Scope {
     /// All backups that stay.
     All,
-    /// What the newest backup adds, and what each *heir*, the next backup that stays, adds to those that go. Damage to
-    /// the rest of an heir is also in those that go, so dropping them loses nothing. If this scope meets damage, the
-    /// plan or its merge fails, and must be repeated with [`Self::All`].
+    /// Only the data that the newest backup adds to its predecessor, and that each *heir* adds to the dropped backups
+    /// before it. An heir is the first backup that stays after some that are dropped. Its other data are shared with
+    /// those, so damage there is in them, too, and dropping them loses nothing. If this scope meets damage, the plan or
+    /// its merge fails, and must be repeated with [`Self::All`].
     Heirs,
 }
 
@@ -75,11 +78,11 @@ pub(crate) enum Scope {
 pub(crate) struct Plan {
     /// The backups that go.
     pub(crate) surplus: BTreeSet<u32>,
-    /// Those that an earlier run has dropped, but not removed.
+    /// The backups that an earlier run has dropped, but whose files are not removed yet.
     pub(crate) leftovers: BTreeSet<u32>,
-    /// All others.
+    /// The backups that are kept.
     pub(super) staying: BTreeSet<u32>,
-    /// Those among them that the [`Scope`] has found good. Only these are merged.
+    /// The staying backups that were found good within the [`Scope`]. Only these are merged.
     pub(super) good: BTreeSet<u32>,
     pub(super) links: Links,
 }
@@ -171,8 +174,8 @@ fn check_heirs(
     Ok(())
 }
 
-/// The backups that one more, taken at `now`, would displace, unless further damage is found. It is expected to be partial
-/// if the newest one is.
+/// Predicts which backups would be dropped after one more, taken at `now`, unless further damage is found. The new
+/// backup is assumed to be partial if the newest one is.
 pub(crate) fn displaced(dir: &Directory, policy: Policy, now: u64) -> Result<BTreeSet<u32>> {
     const NEW: u32 = u32::MAX;
     let mut times = dir.times()?;
@@ -192,11 +195,12 @@ fn is_partial(dir: &Directory, number: u32) -> bool {
         .is_ok_and(|manifest| manifest.coverage() != Coverage::Complete)
 }
 
-/// What the policy keeps, and the newest complete backup: partial ones lack a disk that it may have.
+/// The backups that the policy keeps, and the newest one that is not partial, since only that has all disks.
 ///
-/// A backup with a wrong time counts for a period of its own, or for that of another. It must displace none, so the
-/// policy is also applied without the backups that are out of order. Nor may one go for sharing its false period with a
-/// later one, so it stays for as long as it would if each backup had a period of its own.
+/// The policy keeps one backup for each period, such as a day, so a wrong clock could mislead it in two ways. A
+/// misdated backup could displace a correct one, so the policy is applied a second time, to only the backups whose
+/// times agree with their numbers. And a misdated backup could be dropped because it seems to share a period with
+/// another, so it stays while it is among the newest `policy.count()` backups.
 fn backups_to_keep(
     policy: Policy,
     times: &BTreeMap<u32, u64>,

@@ -1,4 +1,5 @@
-//! Which backups `--keep` and its siblings keep. Pure.
+//! The retention policy: computes which backups `--keep`, `--keep-hourly`, `--keep-daily`, `--keep-weekly` and
+//! `--keep-monthly` keep, from the backups' numbers and times. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
@@ -22,7 +23,7 @@ pub(crate) struct Policy {
     pub(crate) zone: Zone,
 }
 
-/// On the calendar of the policy's zone, not the host's, so that both hosts agree.
+/// A calendar period. It is in the policy's time zone, not the host's, so that both hosts agree.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Period {
     Hour(u64),
@@ -53,7 +54,8 @@ impl Period {
 }
 
 impl Policy {
-    /// Without any rule it equals the default, whatever the zone.
+    /// Builds the policy from the options. Without any rule the time zone is ignored, so that the result equals the
+    /// default, which keeps everything.
     pub(crate) fn new(last: Option<NonZeroUsize>, periods: &KeepPeriods) -> Self {
         let count = |it: Option<NonZeroUsize>| it.map_or(0, usize::from);
         let rules = Self {
@@ -83,10 +85,12 @@ impl Policy {
         counts.into_iter().fold(0, usize::saturating_add)
     }
 
-    /// `times` has each backup's number and time. The numbers give the order, since a clock may have been wrong.
+    /// The numbers of the backups to keep. `times` has each backup's number and Unix time. The numbers give the order,
+    /// since a clock may have been wrong.
     ///
-    /// Each rule keeps the newest backup of its newest periods. It skips the periods in which an earlier rule has kept
-    /// one, and the backups that an earlier rule has passed over.
+    /// The rules apply in turn: last, hourly, daily, weekly, monthly. A rule with the count N keeps the newest backup
+    /// of each of the N newest periods that have one. It skips the periods in which an earlier rule has kept a backup.
+    /// The other backups of the periods that it has chosen are decided, too: no later rule keeps them.
     pub(crate) fn kept(self, times: &BTreeMap<u32, u64>) -> BTreeSet<u32> {
         if self == Self::default() {
             return times.keys().copied().collect();

@@ -80,7 +80,7 @@ impl<'a> Pruner<'a> {
         }
     }
 
-    /// How much [`Self::run`] reads: each copied cluster, and its copy.
+    /// The bytes that [`Self::run`] reads. Each copied cluster counts twice, since its copy is read back for a check.
     pub(crate) fn total_bytes(&self) -> Result<u64> {
         self.unmerged()
             .into_iter()
@@ -99,7 +99,8 @@ impl<'a> Pruner<'a> {
         let needed = self.plan.links.needed_by(&self.plan.staying);
         self.drop_backups(&self.plan.surplus - &needed.iter().map(|it| it.0).collect())?;
         self.remove_files()?;
-        // Each merge may make room for the others.
+        // Three passes, each over the backups that are still unmerged. The first merges what fits, and each merge may
+        // make room for the others. The second retries, punching holes if necessary. The third reports the rest.
         for number in self.unmerged() {
             self.merge(number, advance)?;
         }
