@@ -138,6 +138,8 @@ fn only_reports(command: &Command) -> bool {
     }
 }
 
+/// Ctrl-C ends every verb. Some also treat SIGTERM and SIGHUP like Ctrl-C, so that they can clean up first: a backup,
+/// for example, must remove its snapshot.
 fn install_signal_handlers(command: &Command) {
     match command {
         // These install their own: the demo must stop its children first, and `top` must restore the terminal.
@@ -153,6 +155,7 @@ fn install_signal_handlers(command: &Command) {
     }
 }
 
+/// Dispatches the verb. [`give`] sends the daemon one request, a [`Verb`], for each resource that the arguments select.
 fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
     // Lets later errors say so if their real cause is an unreachable peer.
     peer_away::explain_errors_of(command);

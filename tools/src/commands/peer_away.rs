@@ -83,10 +83,12 @@ pub(crate) fn explain_errors_of(command: &Command) {
     ERROR_EXPLAINER.get_or_init(|| Box::new(explainer));
 }
 
-/// The verb's own steps stay, since the host may have failed halfway through it.
+/// If the other host is away, says so in `report`, and adds what to do until it returns. The command's own next steps
+/// stay, since the host may have failed halfway through it.
 fn explain(report: &mut ErrorReport, status: &Status, advice: &str) {
     let cluster = &status.cluster;
     let hosts = (cluster.other_nodes.iter()).filter(|other| !cluster.is_arbitrator(&other.node));
+    // A peer that sends no heartbeats, but answers by TCP (`udp_blocked`), is up and has a firewall problem instead.
     let peer = match Vec::from_iter(hosts)[..] {
         [peer] if !peer.seen && !peer.udp_blocked => &peer.node,
         _ => return,
@@ -98,6 +100,7 @@ fn explain(report: &mut ErrorReport, status: &Status, advice: &str) {
         .resources
         .iter()
         .filter_map(|resource| resource.volumes.first()?.disk);
+    // The advice assumes that this host can serve every resource, which takes quorum and up-to-date replicas.
     if cluster.quorum && disks.all(|disk| disk == DiskState::UpToDate) {
         report.next.push(format!("meanwhile, {advice}"));
         report.next.push(format!(

@@ -67,6 +67,7 @@ fn resources(
 ) -> Result<Vec<String>, ErrorReport> {
     let report = snapshot(context, None)?;
     let all = &report.resources;
+    // `restart all` skips the workloads that an operator has stopped.
     let stays_off = |name: &String| {
         let mut stopped = report.workloads.iter().filter(|workload| workload.stopped);
         action == PowerAction::Restart && stopped.any(|workload| workload.resource == *name)
@@ -85,9 +86,12 @@ fn resources(
                 found.extend(managed().map(|it| it.0.clone()).filter(|it| !stays_off(it)))
             }
             Some((resource, _)) => found.push(resource.clone()),
+            // The name is that of no workload. The status query fails if it is no resource either; a resource without a
+            // workload is left for the daemon to judge.
             None => found.push(snapshot(context, Some(name)).map(|_| name.clone())?),
         }
     }
+    // The daemon lists the workloads in start order.
     found.sort_by_key(|name| report.workloads.iter().position(|it| it.resource == *name));
     if action == PowerAction::Stop {
         found.reverse();

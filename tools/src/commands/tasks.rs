@@ -124,7 +124,8 @@ fn cancel(context: &Context, list: TaskList, id: &str) -> Result<u8, Failure> {
         let step = task.is_running().then(|| format!("interrupt task {id}"));
         return put_plan(context, step.as_slice());
     }
-    // A task of an unreachable host only seems interrupted.
+    // A task of an unreachable host is listed as interrupted, but may still run. So the cancellation is still
+    // attempted.
     let is_unknown = task.is_interrupted() && task.node != list.node && list.peer_error.is_some();
     if !task.is_running() && !is_unknown {
         return context.unchanged(&format!("task {id} has ended already"));
@@ -254,6 +255,8 @@ fn command_of(context: &Context, task: &TaskRecord) -> io::Result<Command> {
     Ok(command)
 }
 
+/// Gives an unfinished task up. For an interrupted `guest protect` or `guest release`, it first deals with the disk
+/// copies that may still run in libvirt.
 fn abandon(context: &Context, list: &TaskList, task: &TaskRecord) -> Result<u8, Failure> {
     let (id, dry_run) = (task.id.clone(), context.dry_run);
     // Only the task's own node can discard its pending cleanup, so that node is asked if it is reachable.
@@ -262,6 +265,7 @@ fn abandon(context: &Context, list: &TaskList, task: &TaskRecord) -> Result<u8, 
     } else {
         &list.node
     };
+    // Only the task's own host can reach its copies. The dry run lets the daemon refuse before anything is changed.
     if *node == task.node && protect::may_copy(task) {
         let check = TaskRequest::Abandon {
             id: id.clone(),
@@ -272,7 +276,8 @@ fn abandon(context: &Context, list: &TaskList, task: &TaskRecord) -> Result<u8, 
         if background::names_other_node(&there) {
             return background::start(&there, &["tasks", "--abandon", &id].map(str::to_owned));
         }
-        // A resource with half a disk would look like any other, so it does not stay.
+        // If the guest still has its old disks, its half-copied resource would look like a complete one. So
+        // `guest release` runs in place of this process, and removes that resource.
         if let Some(command) = protect::take_back_command(&there, task)? {
             let mut release = task.clone();
             release.command = command;

@@ -2,6 +2,9 @@
 //!
 //! Ctrl-C normally ends the program at once, with exit code 130. Within [`left_to_child`], the first one only sets a
 //! flag and is passed on to the child process, so that the work there can clean up; the second one ends the program.
+//!
+//! Some commands treat SIGTERM and SIGHUP like Ctrl-C. A long command can also block SIGHUP, to survive the loss of its
+//! terminal, and postpone Ctrl-Z. Work without a child process uses [`left_to_child`], too, and polls [`is_pressed`].
 
 use std::io;
 use std::process::{Child, Command};
@@ -20,8 +23,8 @@ static CHILD: AtomicI32 = AtomicI32::new(0);
 /// Whether Ctrl-C was pressed while it was left to a child process.
 static IS_PRESSED: AtomicBool = AtomicBool::new(false);
 
-/// Makes Ctrl-C end the program with the documented exit code. Nothing needs cleaning up: the daemon notices
-/// that its client is gone, and `create-md` leaves nothing incomplete that looks whole.
+/// Makes Ctrl-C end the program with the documented exit code. Nothing needs cleaning up: the daemon notices that its
+/// client is gone, and an interrupted `create-md` never leaves metadata that look complete.
 pub(crate) fn exit_on_interrupt() {
     exit_on(ctrl_c());
 }
@@ -33,7 +36,8 @@ pub(crate) fn exit_on_termination() {
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     let mut signals = ctrl_c();
     for signal in [Signal::SIGHUP, Signal::SIGTERM] {
-        // A signal that is blocked arrives even if it is ignored.
+        // Linux queues a blocked signal even if it is set to be ignored, as `nohup` does. So an ignored one is not
+        // blocked.
         if ignored.is_some_and(|mask| mask & (1 << (signal as u32 - 1)) == 0) {
             signals.add(signal);
         }
@@ -41,13 +45,14 @@ pub(crate) fn exit_on_termination() {
     exit_on(signals);
 }
 
-/// Lets the program go on when its terminal is lost, unless [`exit_on_termination`] handles that. Threads and children
-/// inherit it.
+/// Blocks SIGHUP, so that the program goes on when its terminal is lost. Threads and children inherit the mask. After
+/// [`exit_on_termination`], the signal thread still receives SIGHUP.
 pub(crate) fn survive_hangup() {
     SigSet::from(Signal::SIGHUP).thread_block().unwrap_or(());
 }
 
-/// Postpones Ctrl-Z, or ends that.
+/// Blocks or unblocks the signals that suspend the process: Ctrl-Z, and terminal output from the background. A task
+/// defers them while it has something to undo, such as a frozen guest.
 pub(crate) fn defer_stop(is_deferred: bool) {
     let how = match is_deferred {
         true => SigmaskHow::SIG_BLOCK,
@@ -63,7 +68,8 @@ fn exit_on(signals: SigSet) {
         return;
     }
     let wait = move || {
-        // The main thread alone decides whether these take effect.
+        // This thread blocks the hangup and stop signals for good, so that only the main thread's mask decides whether
+        // they take effect.
         survive_hangup();
         defer_stop(true);
         let mut received = SigSet::empty();

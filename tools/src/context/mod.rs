@@ -31,10 +31,11 @@ use crate::render::message;
 /// Longest answer to a question that is read, in bytes.
 const ANSWER_LEN_MAX: u64 = 256;
 
-/// The first error that this process has printed.
+/// The first error that this process has printed. If the daemon runs the command in the background and it fails, this
+/// becomes the error in the task's record.
 pub(crate) static FIRST_ERROR: OnceLock<ErrorReport> = OnceLock::new();
 
-/// Completes each error before it is printed.
+/// A hook that may extend each error before it is printed, for example to say that the other host is away.
 pub(crate) static ERROR_EXPLAINER: OnceLock<Box<Explainer>> = OnceLock::new();
 type Explainer = dyn Fn(&Context, &mut ErrorReport) + Send + Sync;
 
@@ -299,7 +300,8 @@ impl Context {
 
     /// Like [`Self::put`], for text with escape sequences of its own.
     pub(crate) fn put_styled(&self, text: &str) -> Result<(), Failure> {
-        // A verb that changes something prints only one object, at its end.
+        // With `-o json`, a verb that changes something prints only one object, at its end. Until then its output is
+        // collected: a JSON object as a record, and any other text as messages.
         if let Some(outcome) = &mut *outcome::current() {
             match serde_json::from_str(text) {
                 Ok(record @ Value::Object(_)) => outcome.records.push(record),

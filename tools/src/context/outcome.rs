@@ -29,6 +29,7 @@ pub(crate) struct Outcome {
 impl Outcome {
     /// The object for a verb that has ended with the exit `code`. `None` if it has failed without any result.
     pub(crate) fn document(self, code: u8, dry_run: bool) -> Option<Value> {
+        // `PENDING` is no failure: it is the exit code of a dry run that has found something to change.
         if self.records.is_empty() && ![exit::OK, exit::PENDING].contains(&code) {
             return None;
         }
@@ -39,7 +40,8 @@ impl Outcome {
             .filter_map(|record| record["message"].as_str());
         let messages = Vec::from_iter(told.chain(self.messages.iter().map(String::as_str)));
         object.insert("message".to_owned(), messages.join("\n").into());
-        // A script must not skip what follows a change, so silence counts as one.
+        // `changed` is false only if every record says so. A verb without records counts as a change, since a script
+        // must not skip the steps that follow a real one.
         let is_unchanged = !self.records.is_empty()
             && self.records.iter().all(|record| record["changed"] == false);
         object.insert("changed".to_owned(), (!is_unchanged).into());

@@ -135,7 +135,8 @@ pub(crate) fn bitmap_len(device: ByteLen) -> u64 {
 }
 
 impl Superblock {
-    /// Why another node's data may differ, once DRBD is down here.
+    /// Why the peer's data may differ from this disk's, judged from the superblock after DRBD was stopped here; `None`
+    /// if nothing suggests that.
     pub fn apart(&self) -> Option<&'static str> {
         match (self.out_of_sync, self.is_primary) {
             (true, _) => Some("DRBD has written blocks here that another node lacks"),

@@ -16,7 +16,7 @@ const RESOURCES_MAX: usize = 1024;
 const HOSTS_MAX: usize = 32;
 const VOLUMES_MAX: usize = 256;
 const ADDRESSES_MAX: usize = 32;
-/// Of all resources on all hosts.
+/// Most backing disks of all resources on all hosts together.
 const ALL_VOLUMES_MAX: usize = 16_384;
 
 /// Everything the files say.
@@ -351,7 +351,7 @@ fn read_part(
                 read_part(inner, &scope, drafts, settings)?;
             }
         }
-        // The name or minor by which guests found DRBD's device; they get another one.
+        // The name or minor of DRBD's device is only checked for its syntax, since twinblk does not use it.
         "device" => {
             let words = statement.arguments();
             let minor = words.iter().take(2).position(|word| word.text == "minor");
@@ -429,6 +429,8 @@ fn read_connections(connections: &[&Statement], resource: &mut Resource) -> Resu
     let own: Vec<_> = hosts.map(|host| host.addresses.first().copied()).collect();
     for connection in connections {
         let paths = connection.inner().iter().filter(|it| it.name() == "path");
+        // `hosts` has a bit for the index of each host that takes part. `ends` has each host with its address on a
+        // path.
         let (mut hosts, mut ends) = (0_u64, Vec::new());
         for inner in connection
             .inner()
@@ -445,6 +447,7 @@ fn read_connections(connections: &[&Statement], resource: &mut Resource) -> Resu
                 _ => {}
             }
         }
+        // A connection to a diskless host, such as a tiebreaker, is not the replication link.
         let has_disk = |(host, _): &(usize, _)| !resource.hosts[*host].volumes.is_empty();
         let carries_data = ends.iter().all(has_disk);
         for (host, address) in ends {

@@ -5,7 +5,8 @@
 use twinblk_api::text::{brief_list, classes, shared_wording};
 use twinblk_api::{HistoryEntry, HistoryReport, rfc3339_millis};
 
-/// Like decisions about different resources count as one event if they are this close.
+/// In the history of all resources, decisions with the same wording are merged into one *event* if they are at most
+/// this far apart, as when a dead host causes a takeover of each resource.
 const EVENT_MILLIS: u64 = 10_000;
 
 const OLDER: &str = "(older entries are not shown)";
@@ -38,12 +39,14 @@ pub(crate) fn history_of_all_text(reports: &[HistoryReport], last: usize) -> Str
         );
     }
     all.sort_by_key(|(_, entry)| entry.unix_millis);
+    // The common wording of two decisions, with `RES` for their resources' names; `None` if they differ otherwise.
     let shared = |one: Decision<'_>, other: Decision<'_>| {
         shared_wording(
             [&words(one.1), &words(other.1)],
             &[([one.0, other.0], "RES")],
         )
     };
+    // A decision joins an event of its kind that is recent, has the same wording, and lacks its resource so far.
     let events = classes(
         all,
         |(_, entry)| Some(entry.kind.clone()),

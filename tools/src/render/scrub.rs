@@ -88,6 +88,7 @@ fn without_urls(line: &str) -> String {
     out
 }
 
+/// Replaces each join token, from its prefix to the first character that a token cannot contain.
 fn without_tokens(line: &str) -> String {
     let mut parts = line.split(TOKEN);
     let mut out = parts.next().unwrap_or_default().to_owned();

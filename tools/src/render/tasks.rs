@@ -143,6 +143,7 @@ fn details(record: &TaskRecord, verbose: bool) -> Vec<String> {
             "to finish it, on {host}: twinadm tasks --resume {}",
             record.id
         ));
+        // Abandoning is not offered while the task leaves volumes half written, or a guest paused or frozen.
         if !record.needs_recovery() {
             let goal = match record.kind {
                 twinblk_api::TaskKind::Protect => "give it up",

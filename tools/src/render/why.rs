@@ -47,6 +47,8 @@ pub fn why_text(report: &WhyReport, shows_met: bool) -> String {
     lines.extend(guest_words(report).map(|words| label(noun, &words)));
     let rules = report.guest.iter().flat_map(|guest| &guest.rules);
     lines.extend(labelled("rules", rules.cloned()));
+    // The operator's command that is under way, the change of the view that the voters are deciding, and the reason why
+    // the last such change has failed.
     for (name, value) in [
         ("order", &report.order),
         ("deciding", &report.proposal),
@@ -99,6 +101,7 @@ fn guest_words(report: &WhyReport) -> Option<String> {
     }
 }
 
+/// The line for one precondition of a promotion; `None` if it does not apply at present.
 fn precondition_line(report: &PreconditionReport) -> Option<String> {
     let mark = match report.met? {
         true => "yes",

@@ -50,6 +50,7 @@ pub(super) fn cipher_of_disk(
     let layers = std::iter::once(disk.top).chain(disk.beneath);
     let sources = Vec::from_iter(layers.filter_map(|layer| layer.source));
     let mut paths = hosts.libvirt.images_of(&sources)?;
+    // A layer that is an NBD export of a twinblk resource is stored on that resource's backing disks.
     let exports = sources.iter().filter(|own| local_export(own).is_some());
     for resource in &hosts.config.resources {
         if exports.clone().any(|own| is_export_of(own, &resource.name)) {

@@ -20,7 +20,7 @@ use twinblk_host::rpc;
 pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8, Failure> {
     let selector = arguments.selector.as_ref();
     if selector.is_some_and(Selector::is_of_a_part) {
-        // For a part that does not exist, no event would ever come.
+        // Fails if the named peer or volume does not exist, since no event would ever come for it.
         selected(context, selector)?;
     }
     let resource = selector.and_then(|selector| selector.resource.as_deref());

@@ -59,6 +59,8 @@ fn schema(context: &Context, arguments: &cli::Status) -> Option<StatusSchema> {
     arguments.json.or(by_output)
 }
 
+/// Chooses what the text shows. `is_read_elsewhere` means that `--node` names another host, so that advice has to say
+/// on which host its commands run.
 fn detail(context: &Context, arguments: &cli::Status) -> Detail {
     Detail {
         problems_only: arguments.problems,
@@ -79,6 +81,7 @@ fn text(report: &Status, detail: Detail) -> String {
     text
 }
 
+/// The *tasks* (long commands of which the daemon keeps a record) to list. Only an interrupted one is a problem.
 fn shown_tasks(report: &Status, problems_only: bool) -> impl Iterator<Item = &TaskRecord> {
     report
         .operations

@@ -65,6 +65,8 @@ fn requests(policy: Option<OnNoQuorum>) -> &'static str {
     }
 }
 
+/// The fate of a resource whose Primary is `host`. A Primary whose peer is in sync must stop serving once it hears no
+/// other node, since it cannot rule out a takeover. Its guest is then frozen if possible, and otherwise killed.
 fn fate(host: &Status, resource: &ResourceStatus, policy: Option<OnNoQuorum>) -> FateReport {
     let (node, outage) = (&host.node, Outage::of(host, resource));
     let guest = resource.guest.as_ref().map_or("", |guest| &guest.domain);

@@ -60,7 +60,8 @@ pub(crate) fn isolate(context: &Context, node: &str, time: Duration) -> Result<u
         );
         return Err(Code::NeedsYes.error(what, why).next(next).into());
     }
-    // A drill speaks to both data nodes, whichever one `--node` names.
+    // The prediction comes from the data node that would be left. The drill speaks to both data nodes, whichever one
+    // `--node` names.
     let survivor = context.at(&prediction.node);
     let mut primaries = prediction
         .resources
@@ -150,8 +151,9 @@ fn failure(result: &ResourceResult, survivor: &str) -> Option<ErrorReport> {
     })
 }
 
-/// Waits until both replicas of each resource are in sync. Returns how long after `ended`
-/// each resource was; `None` for one that is not resynced now, so that it was not waited for.
+/// Waits until both replicas of each resource are in sync, or until the deadline. Maps each resource to the time from
+/// `ended` until it was in sync, or to `None` if nobody serves it, so that no resync will come. A resource that is
+/// absent from the map has missed the deadline.
 fn wait_until_in_sync(
     survivor: &Context,
     prediction: &WhatIfReport,
@@ -164,7 +166,7 @@ fn wait_until_in_sync(
         // The remaining node cannot be reached yet if this machine is the one that was cut off.
         if let Ok(status) = client::query(survivor, rpc::status(None)) {
             for resource in status.resources {
-                // A resource that no node serves is not resynced.
+                // A resource without a Primary, or one that an operator has demoted (`held`), is not resynced.
                 let is_served = resource.view_primary.is_some() && !resource.held;
                 let is_equal = resource.in_sync.len() == 2;
                 if is_equal || !is_served {
@@ -207,8 +209,9 @@ enum Outcome {
     Unaffected,
 }
 
-/// What the history shows since the newest request to isolate `isolated`. A `primary` entry is a takeover. A view that
-/// this node decided without one means that it dropped its peer and went on.
+/// Reads the survivor's history from the newest request (an `order` entry) to isolate `isolated`. A `primary` entry
+/// after it is a takeover. A `view` entry that the survivor itself has decided, without a takeover, means that it was
+/// Primary already and has continued without its peer.
 fn outcome(history: &HistoryReport, isolated: &str) -> Outcome {
     let request = format!("drill isolate {isolated}");
     let is_request =

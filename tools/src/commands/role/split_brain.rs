@@ -41,6 +41,8 @@ impl Side {
             .is_ok_and(|status| status.role == Some(Role::Primary))
     }
 
+    /// Whether this side knows of a split brain: it has refused its peer's data as diverged, or has found writes to its
+    /// backing disk that bypassed twinblk.
     fn is_diverged(&self) -> bool {
         let has_outside_writes = |status: &ResourceStatus| {
             (status.volumes.iter())
@@ -134,7 +136,8 @@ fn ways_out(name: &str, sides: &[Side]) -> String {
     let mut text = String::new();
     let mut statuses = sides.iter().flat_map(|side| &side.status);
     if let Some(removed) = statuses.find(|status| status.removed) {
-        // Not a split brain: one of the two is left over from another resource.
+        // This is no split brain: the resource was removed while one node was away, and that node still has the old
+        // data. Its own status says what to do.
         let lines = removed.status.iter().chain(&removed.action);
         return lines.map(|line| line.clone() + "\n").collect();
     }

@@ -33,7 +33,8 @@ pub(crate) fn adjust(context: &Context, arguments: &Adjust) -> Result<u8, Failur
     })
 }
 
-/// Whether the daemon has followed `change`. One that waits is reported again by each repetition.
+/// Whether the daemon has followed `change`. It has not if the change waits for a `down`, a `replace-disk` or a
+/// restart, or applies only to new metadata. Each `adjust` reports such a change again.
 pub(super) fn takes_effect(change: &twinblk_api::ConfigChange) -> bool {
     use twinblk_api::ChangeEffect::{
         ForNewMetadata, OnlyForNewMetadata, WaitsForDown, WaitsForReplaceDisk, WaitsForRestart,
@@ -64,6 +65,7 @@ pub(super) fn check_backup_schedules(
     context: &Context,
     resource: Option<&str>,
 ) -> Result<(), ErrorReport> {
+    // A dry run (`true`) gives the keys that would change, which show whether a schedule is new.
     if let Ok(usable) = context.load_usable()
         && !usable.checked.config.backup_targets().is_empty()
         && !names_other_node(context)

@@ -55,17 +55,22 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Guests> {
         let Some(guest) = resource.guest.as_ref().filter(|guest| !guest.service) else {
             continue;
         };
+        // With `replicate-state` (`state_copy` is set), the Primary's definition is copied to the other host, so the
+        // advice names the Primary as the `home` on which to edit it. Otherwise each host keeps its own.
         let home = resource
             .view_primary
             .clone()
             .filter(|_| guest.state_copy.is_some());
         match check_guest(&guest.domain, &resource.name, home) {
             Ok(found) => guests.checked.extend(found),
+            // The guest is not defined on this host, so there is nothing to check here.
             Err(LibvirtError::NoDomain { .. }) => {}
             Err(LibvirtError::Failed { .. } | LibvirtError::Incomplete) => {
                 guests.is_incomplete = true
             }
             Err(error) => {
+                // If libvirt fails at once and for the first guest, the host may simply have none. That is not reported
+                // as an incomplete check.
                 let is_slow = matches!(error, LibvirtError::TimedOut { .. });
                 guests.is_incomplete |= is_slow || !guests.checked.is_empty();
                 // libvirt itself is unreachable or hangs, so each further guest would fail, too, perhaps as slowly.

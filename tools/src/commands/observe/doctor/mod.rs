@@ -52,6 +52,8 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
         json!({ "checks": as_json(&checks) }),
         worst(&facts, &checks),
     );
+    // The check `nodes` lists the nodes that sent no report. If the cluster's problems already name each of them as
+    // silent, the text leaves that repetition out.
     if cluster::explains_missing_reports(&facts) && context.verbose == 0 {
         checks.retain(|check| check.name != "nodes" || check.findings.is_empty());
     }
@@ -106,6 +108,7 @@ fn text(checks: &[Check], is_verbose: bool) -> String {
 fn as_json(checks: &[Check]) -> Vec<serde_json::Value> {
     let all = checks.iter().map(|check| {
         let found = check.findings.iter().map(|finding| {
+            // A finding carries its severity as the exit code that it would cause.
             let severity = match finding.exit {
                 exit::OK => Severity::Note,
                 exit::UNAVAILABLE => Severity::Critical,

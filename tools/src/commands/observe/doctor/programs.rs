@@ -44,7 +44,8 @@ pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
         Check::new("hooks", "none is unusable", hooks),
         Check::new("LVM", "holds no replica's disk", lvm),
     ];
-    // Without a finding, it is not known whether the daemons have checked this.
+    // The daemons report a libvirt problem only if they have found one, and silence does not show that they have
+    // looked. So this check is never listed as passed.
     let libvirt = Some(reported(Code::LibvirtUnguarded)).filter(|findings| !findings.is_empty());
     let libvirt = libvirt.map(|findings| Check::new("libvirt", "", findings));
     checks
@@ -54,8 +55,8 @@ pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
         .collect()
 }
 
-/// Disks of replicas on which LVM would activate a guest's volume group at the next boot. The daemon reports those on
-/// which it has done so.
+/// Finds this host's backing disks that its LVM scans. If the guest has a volume group on such a disk, the host would
+/// activate it at the next boot, and the daemon could then not open the disk.
 fn scanned_disks(config: &Config, node: NodeId) -> Vec<ErrorReport> {
     let volumes = config.resources.iter().flat_map(|it| &it.volumes);
     let disks = volumes.map(|volume| volume.replica(node).disk.as_path());

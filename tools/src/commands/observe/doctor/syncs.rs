@@ -29,7 +29,8 @@ pub(super) fn syncs(hosts: &[&HostReport]) -> Option<Check> {
     (!known.is_empty()).then(|| Check::new("syncs", summary, findings))
 }
 
-/// What is wrong with the state directory that `place` names. What may be harmless is only a note.
+/// The first sign that fsync is not durable in a state directory; `place` names that directory and its node. A sign
+/// that may be harmless becomes a *note*, which does not change the exit code.
 fn finding(place: &str, store: &StoreReport) -> Option<ErrorReport> {
     let report = |what: String, why: &str| Code::VotesNotDurable.error(what, why);
     let filesystem = store.filesystem.as_str();
@@ -47,6 +48,7 @@ fn finding(place: &str, store: &StoreReport) -> Option<ErrorReport> {
         let step = "unless the overlay is kept on a disk, give the directory a volume or a partition of its own";
         return Some(note(report(format!("{place} is on an overlay"), why)).next(step));
     }
+    // The node sets this time only if all disks below the directory rotate, and its fsync was faster than any platter.
     let millis = store.hasty_sync_seconds? * 1000.0;
     let disks = store.disks.join(", ");
     let what = format!(

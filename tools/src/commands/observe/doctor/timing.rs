@@ -1,5 +1,5 @@
-//! Checks of `twinadm doctor` for causes of a needless or failed failover: late heartbeats, slow votes, and machines or
-//! cables that fail together.
+//! Checks of `twinadm doctor` for causes of a needless or failed failover: late heartbeats, pauses that go unnoticed,
+//! slow votes, and machines or cables that fail together.
 //!
 //! While both replicas are in sync, the Primary serves only with a *lease*, which each answered heartbeat renews;
 //! `[quorum] timing` sets its length. If a data host dies, the survivor and the arbitrator must each write their
@@ -33,8 +33,8 @@ pub(super) fn priority(hosts: &[&HostReport]) -> Check {
     Check::new("priority", summary, findings)
 }
 
-/// Whether each data host would notice that it was suspended. `kvm-clock` stands still while the machine above pauses
-/// this one, and so do all clocks that the daemon could compare.
+/// Whether each data host would notice that it was suspended. A host that is itself a virtual machine with `kvm-clock`
+/// would not: all its clocks stand still while its hypervisor pauses it, so it takes an expired lease for valid.
 pub(super) fn pauses(hosts: &[&HostReport]) -> Check {
     let data = data_hosts(hosts);
     // With everything on one machine this is a trial, on which no real guests depend.
@@ -126,8 +126,10 @@ fn timing_too_short(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
 /// lost and nobody can decide. `None` if no arbitrator reports where it runs.
 pub(super) fn arbitrator(hosts: &[&HostReport]) -> Option<Check> {
     let data = data_hosts(hosts);
+    // Data nodes run `twinblkd`, so a node with another program is the arbitrator.
     let arbitrator = hosts.iter().find(|host| host.daemon.program != "twinblkd");
     let arbitrator = arbitrator.filter(|host| host.boot_id.is_some())?;
+    // Nodes with the same boot id run on the same kernel.
     let shares_kernel = |host: &HostReport| host.boot_id == arbitrator.boot_id;
     let mut beside = data
         .iter()
@@ -162,7 +164,7 @@ pub(super) fn arbitrator(hosts: &[&HostReport]) -> Option<Check> {
 fn has_guest(host: &HostReport, guest: &HostReport) -> bool {
     let ends = host.cards.iter().filter_map(|it| it.strip_prefix("fe:"));
     let mut cards = guest.cards.iter().filter_map(|card| card.split_once(':'));
-    // An address with `fe` in the guest belongs to a guest of its own.
+    // An `fe` address that `guest` reports is the tap interface of a nested guest, not one of its own cards.
     cards.any(|(first, rest)| first != "fe" && ends.clone().any(|end| end == rest))
 }
 
@@ -184,6 +186,7 @@ pub(super) fn shared_paths(hosts: &[&HostReport]) -> Check {
             Code::PathsShared.error(what, why)
         })
     });
+    // A single path gets a warning, too, unless it is the loopback interface of a trial on one machine.
     let has_one = |host: &HostReport| matches!(&host.addresses[..], [only] if only.interface.as_deref().is_some_and(|name| name != "lo"));
     let single = data_hosts(hosts).into_iter().any(has_one).then(single_path);
     Check::new("paths", "each on its own interface", findings.chain(single))

@@ -1,8 +1,10 @@
-//! The check of `twinadm doctor` for settings that slow this host's guests down:
+//! The check of `twinadm doctor` for settings that slow this host's guests down. It looks for three faults.
 //!
-//! - A disk whose queue does not fit the replication link, or whose cache mode does not fit the replicas. The finding
-//!   appears if the [`DiskPolicy`] would change that.
-//! - No transparent huge pages for shared memory. A guest with a vhost-user disk has all its RAM in shared memory.
+//! A disk's virtio queue may not fit the replication link: in a long queue small commits wait behind large writes, and
+//! a short one cannot fill a fast link. A disk's cache mode may not fit the replicas. Both are found by comparing the
+//! guest's libvirt definition with the one that [`DiskPolicy`], the automatic choice of these settings, would produce.
+//!
+//! Shared memory may lack transparent huge pages. A guest with a vhost-user disk has all its RAM in shared memory.
 
 use std::cell::LazyCell;
 use std::fs;
@@ -25,7 +27,7 @@ use crate::tasks::guest::replication::Replication;
 
 const SHMEM_ENABLED: &str = "/sys/kernel/mm/transparent_hugepage/shmem_enabled";
 
-/// `None` if there is nothing to note.
+/// Checks each libvirt guest of this host. `None` if there are no findings.
 pub(super) fn check(context: &Context, status: &Status) -> Option<Check> {
     let (config, node) = this_host(context)?;
     let libvirt = Libvirt::for_checks(config.node(node)?);
@@ -38,7 +40,7 @@ pub(super) fn check(context: &Context, status: &Status) -> Option<Check> {
         let xml = match libvirt.domain(&guest.domain).xml(Xml::Next) {
             Ok(xml) => xml,
             Err(LibvirtError::NoDomain { .. } | LibvirtError::Failed { .. }) => continue,
-            // Each further guest could take as long.
+            // libvirt is unreachable or hangs, so each further guest would fail, too, perhaps after the same timeout.
             Err(_) => break,
         };
         let mut disks = Inventory::of(&xml).unwrap_or_default().disks;
@@ -78,7 +80,8 @@ pub(super) fn check(context: &Context, status: &Status) -> Option<Check> {
     (!findings.is_empty()).then(|| Check::new("speed", "", findings))
 }
 
-/// Why the definition `xml` should become `fitted`, and the flags that do it; `None` if that would gain little.
+/// Compares the definition `xml` with `fitted`, the one that the policy would write. Returns why they differ, and the
+/// flags of `twinadm guest transport` that make the change; `None` if it would gain little.
 fn misfit(
     xml: &str,
     fitted: &Fitted,
@@ -91,7 +94,8 @@ fn misfit(
     });
     let queues = |target: &String| (queue_of(xml, target), queue_of(&fitted.xml, target));
     let of_queue = targets.iter().filter_map(|target| {
-        // A length within a factor of two is no fault: near a threshold, either one fits.
+        // `Unset` is QEMU's long default queue, and `Short` a length that twinblk has set. A length within a factor of
+        // two of the fitting one is no fault: near a threshold, either one fits.
         let fault = match queues(target) {
             (Some(Queue::Unset), Some(Queue::Short(_))) => "long",
             (Some(Queue::Short(old)), Some(Queue::Short(new))) if old / 2 > new => "long",

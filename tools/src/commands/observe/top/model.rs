@@ -16,6 +16,7 @@ use super::pages;
 use super::rates::{AllRates, push};
 use crate::render::event::{EventForm, EventPrinter};
 
+/// Whether an online verify of the resource is running.
 fn verifies(resource: &ResourceStatus) -> bool {
     use ReplicationState::{VerifyS, VerifyT};
     let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
@@ -77,7 +78,8 @@ pub(super) struct Moment {
 pub(super) struct Model {
     /// Commands are only shown, never run.
     pub(super) read_only: bool,
-    /// Options at the end of each command line, by which it reaches the same node and daemon.
+    /// The `--node` and `--run-dir` options of `top`. They are appended to each command, so that it reaches the same
+    /// daemon.
     pub(super) globals: Vec<String>,
     pub(super) status: Option<Status>,
     /// Why there is no newer status.
@@ -117,7 +119,8 @@ impl Model {
         }
     }
 
-    /// Takes the status of the node, and that of its peer for resources that the peer serves.
+    /// Takes a new status of the node that is shown. `peer` is the other host's, which has the write counters of the
+    /// resources that are Primary there.
     pub(super) fn note_status(&mut self, at: Moment, status: Status, peer: Option<&Status>) {
         match &self.status {
             Some(old) => {
@@ -126,7 +129,8 @@ impl Model {
                     self.note_event(line.trim_end().to_owned());
                 }
             }
-            // Later changes are compared with these states.
+            // The first status produces no lines. It only teaches the printer the old values for later `OLD->NEW`
+            // lines.
             None => Event::snapshot(&status, at.unix_millis)
                 .iter()
                 .for_each(|event| drop(self.printer.line(event))),

@@ -48,6 +48,7 @@ pub(super) fn rows(model: &Model, theme: Theme, width: usize) -> Vec<Row<'static
     let entries = model.decisions(resource).take(DECISIONS);
     rows.extend(entries.map(|entry| {
         let at = rfc3339_seconds(entry.unix_millis);
+        // The time of day within the RFC 3339 time stamp.
         let time = at.get(11..19).unwrap_or_default();
         Row::from(format!(" {time}   {}", entry.text))
     }));

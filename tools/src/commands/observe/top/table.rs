@@ -189,6 +189,7 @@ fn content(
         }
         Column::Role => match resource.role {
             None => (Tone::Quiet, "down".to_owned()),
+            // The resource's I/O is suspended, as without quorum. That matters more than its role.
             Some(_) if resource.suspended.is_some() => (Tone::Bad, "held".to_owned()),
             Some(Role::Primary) => (Tone::Strong, "Primary".to_owned()),
             Some(role) => (Tone::Plain, role.to_string()),
@@ -227,6 +228,7 @@ fn content(
     }
 }
 
+/// The emphasis of a disk state. [`Tone`] is declared from harmless to bad, so its highest value marks the worst disk.
 fn disk_tone(disk: DiskState) -> Tone {
     match disk {
         DiskState::UpToDate => Tone::Plain,

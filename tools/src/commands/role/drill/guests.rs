@@ -26,7 +26,8 @@ pub(super) fn observe(nodes: &[Context]) -> Guests {
         .collect()
 }
 
-/// Waits until each guest that ran `before` runs again or has been given up.
+/// Waits until each guest that ran `before` runs again, or is `Blocked`, which means that it cannot be started. Returns
+/// the last observation, also at the deadline.
 pub(super) fn wait_until_settled(nodes: &[Context], before: &Guests, deadline: Deadline) -> Guests {
     let mut wait = Wait::new(deadline);
     loop {

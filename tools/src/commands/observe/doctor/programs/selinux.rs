@@ -1,4 +1,7 @@
-//! Asks the kernel whether the SELinux policy lets QEMU connect to a socket of the daemon.
+//! For `twinadm doctor`: asks the kernel whether the SELinux policy lets QEMU connect to a socket of the daemon.
+//!
+//! A connection needs two permissions: `write` on the socket file, and `connectto` on the listening process. For each
+//! one that is missing, the returned [`Denial`] has the shell command that grants it.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
@@ -33,6 +36,7 @@ struct Contexts<'a> {
 pub(super) fn denial(qemu: &str, socket: &Path, run_dir: &Path) -> Option<Denial> {
     let stat = Program::new("stat").args(["--format=%C", "--"]).arg(socket);
     let socket_file = stat.run(Timeout::Query).ok()?.success().ok()?;
+    // The peer credentials of the daemon's control socket give its pid, and so its security context.
     let control = UnixStream::connect(run_dir.join("control.sock")).ok()?;
     let pid = getsockopt(&control, sockopt::PeerCredentials).ok()?.pid();
     let daemon = fs::read_to_string(format!("/proc/{pid}/attr/current")).ok()?;
@@ -46,12 +50,14 @@ pub(super) fn denial(qemu: &str, socket: &Path, run_dir: &Path) -> Option<Denial
     })
 }
 
-/// `allows`: whether QEMU has a permission on an object with this context and of this class.
+/// Checks both permissions, and builds the advice for the sockets in `dir`. `allows(context, class, permission)` says
+/// whether QEMU has that permission on such an object.
 fn judge(
     contexts: Contexts<'_>,
     dir: &Path,
     allows: impl Fn(&str, &str, &str) -> bool,
 ) -> Option<Denial> {
+    // A context is `user:role:type:level`, and rules name only the type.
     let [qemu, file, daemon] = [contexts.qemu, contexts.socket_file, contexts.daemon]
         .map(|context| context.split(':').nth(2).unwrap_or(context));
     let (mut missing, mut steps) = (Vec::new(), Vec::new());
@@ -93,7 +99,8 @@ fn allows(source: &str, target: &str, class: &str, permission: &str) -> Option<b
     is_granted(&decision, bit)
 }
 
-/// Reads `allowed decided auditallow auditdeny seqno flags`. Permissions are numbered from 1.
+/// Parses the kernel's answer, the hexadecimal fields `allowed decided auditallow auditdeny seqno flags`. Permissions
+/// are numbered from 1. A permissive domain is granted everything.
 fn is_granted(decision: &str, permission: u32) -> Option<bool> {
     let field = |nr| u32::from_str_radix(decision.split_whitespace().nth(nr)?, 16).ok();
     let mask = 1_u32.checked_shl(permission.checked_sub(1)?)?;
