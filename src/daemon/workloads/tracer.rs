@@ -36,8 +36,9 @@ use twinblk_policy::guests::ProcessId;
 /// The name of a tracer whose guest is frozen.
 const FROZEN: &CStr = c"twinblk-frozen";
 
-/// How often a freeze or a thaw is checked until it is complete, and how often a frozen guest.
+/// How often a freeze or a thaw is checked until it is complete.
 const PENDING_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a frozen guest is checked.
 const FROZEN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How much later than the rest of QEMU the guest's processors are thawed. The timeouts of its drivers are due at once,
@@ -58,7 +59,8 @@ fn name_of(thread: i32) -> Vec<u8> {
     fs::read(format!("/proc/{thread}/comm")).unwrap_or_default()
 }
 
-/// With `debug-threads=on`, which libvirt sets, QEMU gives these threads names such as `CPU 0/KVM`.
+/// Whether `thread` runs a virtual CPU. With `debug-threads=on`, which libvirt sets, QEMU gives these threads names
+/// such as `CPU 0/KVM`.
 fn is_processor(thread: i32) -> bool {
     let name = name_of(thread);
     name.starts_with(b"CPU ") || name.starts_with(b"ALL CPUs")
@@ -101,7 +103,7 @@ impl Tracer {
         }
     }
 
-    /// Lets the guest run under a lease that lasts `until` then. Returns whether that ends a freeze.
+    /// Lets the guest run under a lease that ends at `until`. Returns whether that ends a freeze.
     pub(super) fn thaw(&self, until: Instant) -> bool {
         let before = core::mem::replace(&mut *self.goal.lock(), Goal::RunsUntil(until));
         let was_frozen = !matches!(before, Goal::RunsUntil(_));
@@ -124,7 +126,8 @@ impl Tracer {
         }
     }
 
-    /// Completes a thaw, since the end of this process would kill the guest before that. May block.
+    /// Thaws the guest and ends the tracer thread. Call it before this process exits, since the kernel would kill a
+    /// guest that is still traced. May block.
     pub(super) fn finish(self) {
         *self.goal.lock() = Goal::Finished;
         self.thread.thread().unpark();

@@ -19,8 +19,8 @@ use twinblk_policy::guests::ResourceRole;
 use twinblk_policy::guests::exit::Kill;
 use twinblk_quorum::controller::restart::restart_lease;
 
-/// Freezes each guest that has only an ordinary lease, and postpones its kill. Call it after the controller and the
-/// guests' thread have ended, which would undo both.
+/// Freezes each guest that has only an ordinary lease, and postpones its kill to the end of the long lease. Call it
+/// after the threads that renew leases and supervise guests have ended, since they would undo both.
 pub(crate) fn freeze_guests(daemon: &Daemon, warden: &Warden) {
     let timing = timing(daemon.config().quorum.timing);
     let guardians = daemon.run_dir().join(GUARDIANS);
@@ -28,13 +28,14 @@ pub(crate) fn freeze_guests(daemon: &Daemon, warden: &Warden) {
     let (ordinary, long) = (now.plus(timing.lease), now.plus(restart_lease(&timing)));
     let mut postponed = Vec::new();
     for resource in daemon.resources().all() {
-        // The kernel answers for the addresses of a frozen service.
+        // Services are left out: the kernel would still answer on the IP addresses of a frozen service.
         let is_guest = (resource.guest.as_ref()).is_some_and(|guest| guest.service.is_none());
         let links = daemon.resources().guards_of(resource.id());
         let Some(links) = links.filter(|links| is_guest && !links.is_released()) else {
             continue;
         };
-        // A guest whose lease is over is left to its guardian: the peer may not be waiting at all.
+        // Skip a resource that is not Primary here (`None`), or whose lease is longer than an ordinary one, so that its
+        // guest may run on. A guest whose lease is over is left to its guardian: the peer may not be waiting at all.
         if links
             .until()
             .is_none_or(|until| until > ordinary || until <= now)
@@ -57,11 +58,14 @@ pub(super) fn may_thaw(role: ResourceRole, now: Instant) -> bool {
     let ResourceRole::Primary(activation) = role else {
         return false;
     };
+    // `taken` is 0 unless, since this daemon process started, this node has become Primary after the peer was, or after
+    // a loss of writes.
     activation.serves && activation.taken == 0 && activation.lease.is_none_or(|until| until > now)
 }
 
-/// Kills the frozen guests that an earlier daemon process has left, if `role` says that they are stale. This does not
-/// wait for a probe either, since a further daemon process might not know of that role (G3).
+/// Kills the frozen guests that an earlier daemon process has left, if their memory is stale: the peer is or was
+/// Primary meanwhile, writes were lost, or an operator has stopped the resource. The kill does not wait for the
+/// hypervisor, since the daemon might restart again, and its next process might not know that they are stale (G3).
 pub(super) fn kill_superseded(daemon: &Daemon, resource: &str, role: ResourceRole) {
     let is_superseded = match role {
         ResourceRole::Primary(activation) => activation.taken > 0,

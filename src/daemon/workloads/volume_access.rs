@@ -1,8 +1,10 @@
 //! Identifies a local client that opens a volume, so that one guest cannot open the disk of another.
 //!
-//! The QEMUs of a host usually share one user, so the permissions of the socket do not separate them. This module finds
-//! out whether the client is the resource's own guest, a foreign guest or another program, and
-//! [`twinblk_policy::volume_access`] decides. `table` is the resource's guest configuration.
+//! The QEMUs of a host usually share one user, so the permissions of the socket do not separate them. This module
+//! classifies the client, and [`twinblk_policy::volume_access`] decides: a privileged client and the resource's own
+//! guest are let in, a foreign guest never is, and any other program only if the resource belongs to no guest. `table`
+//! is the resource's guest configuration; a guest with one is *managed*. [`DomainFiles`] reads libvirt's definition and
+//! status files.
 //!
 //! This runs on an event loop of the data path, once for each connection. So it starts no program, and reads no
 //! process's memory.
@@ -26,7 +28,8 @@ use twinblk_policy::volume_access::{AccessRefusal, LocalClient, check};
 /// process out of them.
 const GUEST_CGROUPS: [&str; 2] = ["/machine-qemu", ".libvirt-qemu"];
 
-/// Checks a client of the user `uid`. One that connects by TCP has no `pid`.
+/// Checks whether a client that runs as the user `uid` may open the volumes of `resource`. A client that connects by
+/// TCP has no `pid`. An unknown user is treated like QEMU's.
 pub(crate) fn check_access(
     daemon: &Daemon,
     resource: &ResourceConfig,
@@ -37,13 +40,16 @@ pub(crate) fn check_access(
     let client = match pid {
         _ if is_privileged(uid) => LocalClient::Privileged,
         Some(pid) => identify(daemon, &files, resource, pid, uid),
+        // A TCP client of QEMU's user is a foreign guest, unless a running domain has a disk that reaches this resource
+        // by TCP.
         None if uid.is_none_or(is_qemu_user) && !files.any_has_by_tcp(&resource.name) => {
             LocalClient::ForeignGuest
         }
         None => LocalClient::Other,
     };
     let is_managed = resource.guest.iter().any(|table| table.service.is_none());
-    // A client on TCP may be the unmanaged guest itself.
+    // Whether the resource belongs to a guest. A libvirt definition that names it counts only against a client with a
+    // `pid`, since a client on TCP may be that unmanaged guest itself.
     let has_guest = || {
         is_managed
             || is_being_protected(&daemon.board, &resource.name)
@@ -52,7 +58,8 @@ pub(crate) fn check_access(
     check(client, || !resource.shareable && has_guest())
 }
 
-/// Whether `protect` is filling the volumes, or was interrupted while it did. No definition names them yet.
+/// Whether `twinadm guest protect` is copying a guest's disks into the volumes, or was interrupted while it did. They
+/// belong to that guest already, although no definition names them yet.
 fn is_being_protected(board: &Board, resource: &str) -> bool {
     let records = board.read(|board| board.operations.records.clone());
     records.iter().any(|record| {
@@ -67,6 +74,8 @@ pub(crate) fn is_privileged(uid: Option<u32>) -> bool {
     uid.is_some_and(|uid| uid == 0 || uid == geteuid().as_raw())
 }
 
+/// Classifies the unprivileged process `pid`. Its name alone never makes it the resource's own guest, since a
+/// compromised QEMU can take any name.
 fn identify(
     daemon: &Daemon,
     files: &DomainFiles,
@@ -77,6 +86,8 @@ fn identify(
     let table = resource.guest.iter().find(|table| table.service.is_none());
     let domains = Vec::from_iter(files.running());
     let own = Vec::from_iter(domains.iter().filter(|(process, _)| *process == pid));
+    // The process is the QEMU of a running libvirt domain. It is the resource's own guest if the table names that
+    // domain, or the domain was given one of the volumes.
     if !own.is_empty() {
         let socket = daemon.nbd_socket(&resource.name);
         let has_resource = own.iter().any(|(_, domain)| {
@@ -88,18 +99,21 @@ fn identify(
             false => LocalClient::ForeignGuest,
         };
     }
-    // The program of a guest without libvirt may leave QEMU in the background, or start a unit. What remains is that
-    // this process listens at the table's monitor.
+    // A guest without libvirt is recognised by listening on the monitor socket that its table names. Its process id is
+    // not known otherwise, since its start command may leave QEMU in the background, or start a systemd unit.
     let monitor = table.and_then(|table| Some(&table.qemu.as_ref()?.monitor));
     if monitor.is_some_and(|path| is_qemu(pid) && listener_of(path) == Some(pid)) {
         return LocalClient::OwnGuest;
     }
     let cgroups_of = |pid: i32| fs::read_to_string(format!("/proc/{pid}/cgroup")).ok();
+    // A process that cannot be examined is refused.
     let Some(cgroups) = cgroups_of(pid) else {
         return LocalClient::ForeignGuest;
     };
     let is_in_guest = GUEST_CGROUPS.iter().any(|part| cgroups.contains(part));
-    // libvirt may be set to make no cgroups. Of QEMU's user, only a guest that was started elsewhere is then let in.
+    // A process in a guest's cgroup may have been started by that guest's QEMU, so it counts as foreign. libvirt may be
+    // set to make no cgroups, so any process of QEMU's user counts as foreign, too, unless it is a QEMU that shares its
+    // cgroups with no libvirt guest.
     let is_beside = |(process, _): &(i32, String)| cgroups_of(*process).as_ref() == Some(&cgroups);
     let is_separate_guest = || is_qemu(pid) && !domains.iter().any(is_beside);
     match is_in_guest || uid.is_none_or(is_qemu_user) && !is_separate_guest() {

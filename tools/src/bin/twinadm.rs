@@ -1,4 +1,5 @@
-//! `twinadm`.
+//! The entry point of `twinadm`, twinblk's administration command. It records the commit of this build for `--version`,
+//! and leaves everything else to `tools::run`.
 
 use std::process::ExitCode;
 

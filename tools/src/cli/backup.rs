@@ -1,4 +1,7 @@
-//! The verbs that create, check and restore backups.
+//! Arguments of `twinadm backup`, its subcommands (*verbs*) and `twinadm restore`, with the parsers of their values.
+//! The doc comments on the clap types are the help texts.
+//!
+//! A directory holds the backups of one resource as *chains*: a full backup, followed by incremental ones.
 
 use std::ffi::OsString;
 use std::num::{NonZeroU64, NonZeroUsize};
@@ -258,6 +261,7 @@ pub(super) fn rate(text: &str) -> Result<NonZeroU64, String> {
     })
 }
 
+/// Parses `--volume FROM[:TO]` into the volume's number in the backup and its number in the resource.
 fn volume_pair(text: &str) -> Result<(u16, u16), &'static str> {
     let (from, to) = text.split_once(':').unwrap_or((text, text));
     from.parse()
@@ -268,6 +272,7 @@ fn volume_pair(text: &str) -> Result<(u16, u16), &'static str> {
 
 /// Parses `--at`: a number, or a time in UTC that has at least its date.
 pub(super) fn restore_point(text: &str) -> Result<String, String> {
+    // A shortened time is completed with zeroes, so that it can be validated. Its first 10 characters are the date.
     let rest = "0000-00-00T00:00:00Z"
         .get(text.len()..)
         .filter(|_| text.len() >= 10);

@@ -1,4 +1,5 @@
-//! The verbs that read, change and apply the configuration.
+//! Arguments of the `twinadm` subcommands for the configuration: `adjust` puts a node's files into force, `apply` also
+//! sends them to the other nodes, `set` edits keys, and `dump` and `schema` print the configuration and its schema.
 
 use clap::{Args, ValueEnum};
 

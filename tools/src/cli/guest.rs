@@ -1,4 +1,9 @@
-//! The verbs that protect a libvirt guest, or move single disks into and out of resources.
+//! Arguments of the subcommands of `twinadm guest`. They *protect* a libvirt guest, which replicates it and lets it
+//! fail over, release or delete it, move single disks into and out of resources, and manage its disk settings and its
+//! UEFI and TPM state. The doc comments on the clap types are the help texts.
+//!
+//! A *view* is the cluster's numbered record of a resource's Primary and in-sync replicas. A confirmation names it, so
+//! that it is valid only for the state that the user has seen.
 
 use std::path::PathBuf;
 

@@ -13,10 +13,12 @@ use twinblk_host::config::keys;
 use super::help::in_either_order;
 use super::{CommandLine, Globals};
 
-/// The rewritten line of this process. A task records it, since the guest's name may change before it is resumed.
+/// The rewritten command line of this process. The record of a long command (a *task*) stores this line, since the
+/// guest may be renamed before the command is resumed.
 pub(crate) static RESOLVED_LINE: OnceLock<Vec<OsString>> = OnceLock::new();
 
-/// The verbs whose `RES` is the name of a new resource.
+/// The verbs whose `RES` is the name of a new resource, and so is never rewritten. Each word follows a space, as in the
+/// `path` of [`with_raw_values`].
 const CREATING: [&str; 3] = [" create", " adopt", " guest protect"];
 
 /// Marks a word while the line is parsed again. No real argument contains it.
@@ -25,8 +27,11 @@ const MARKER: &str = "\0";
 /// A resource's name, and that of its guest.
 pub(crate) type Named = (String, Option<String>);
 
-/// `line` with resources in place of their guests. `known` lists the resources, and is called only if the line has a
-/// mention. Its second argument tests whether a list would change the line.
+/// Returns `line` with each guest's name replaced by the name of its resource. A line that does not parse is returned
+/// unchanged.
+///
+/// `known` lists the resources, and is called only if the line has a mention. It is passed a function that tells
+/// whether a given list would change the line, so that it need not ask the daemon otherwise.
 pub(crate) fn resolved(
     mut line: Vec<OsString>,
     known: impl FnOnce(&Globals, &dyn Fn(&[Named]) -> bool) -> Vec<Named>,
@@ -47,7 +52,9 @@ pub(crate) fn resolved(
         let Some(new) = with_resource(&value, separators, &known) else {
             continue;
         };
-        // A verb, a node or a snapshot may be called like the guest, so clap decides which word is meant.
+        // A verb, a node or a snapshot may have the same name as the guest. To find the word that is the mention, each
+        // candidate is prefixed with `MARKER` in turn, and the line is parsed again: the right word comes back as a
+        // marked mention.
         let replaced = |index: usize, text: &str| {
             let option = line[index].to_str()?.strip_suffix(&value)?;
             let mut line = line.clone();
@@ -83,6 +90,7 @@ fn with_resource(value: &str, separators: &str, known: &[Named]) -> Option<Strin
     let guests = known
         .iter()
         .filter_map(|(resource, guest)| Some((resource, after(guest.as_ref()?)?)));
+    // If several guests' names match, the longest wins.
     let (resource, rest) = guests.min_by_key(|(_, rest)| rest.len())?;
     let is_table = |name: &str| keys::schema()["properties"].get(name).is_some();
     let is_taken = after("all").is_some()
@@ -111,7 +119,8 @@ fn parse_raw(line: &[OsString]) -> Option<ArgMatches> {
     in_either_order(line, |line| command().try_get_matches_from(line)).ok()
 }
 
-/// `path` has the words that lead to `verb`, each after a space.
+/// Makes each argument of `verb` and its subcommands that names an existing resource parse as a [`RawValue`]. `path`
+/// has the words that lead to `verb`, each after a space.
 fn with_raw_values(verb: Command, path: &str) -> Command {
     let accept = |argument: Arg| {
         // A confirmation is typed as it was printed, so it is not rewritten.

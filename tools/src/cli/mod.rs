@@ -61,7 +61,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     twinblk_host::config::parse_duration(text)
 }
 
-/// Parses a size in bytes; `all` is `u64::MAX`.
+/// Parses the value of `--yes-discard`: how many bytes the user accepts to lose. `all` is `u64::MAX`.
 fn discard(text: &str) -> Result<u64, String> {
     match text {
         "all" => Ok(u64::MAX),

@@ -134,6 +134,7 @@ pub(crate) fn with_tip(error: clap::Error, arguments: &[OsString]) -> clap::Erro
     });
     // clap's own tips only compare letters.
     error.remove(ContextKind::SuggestedSubcommand);
+    // The tip for a word of `drbdadm` is kept, unless the word follows a verb: `drbdadm` has no second words.
     if from_drbd::instead_of(&word).is_none() || parent.is_some() {
         error.remove(ContextKind::Suggested);
         if let Some(tip) = tip(parent.map(clap::Command::get_name), &word) {
@@ -159,7 +160,8 @@ pub(crate) fn tip(parent: Option<&str>, word: &str) -> Option<String> {
     known.or_else(|| nearest(parent, word))
 }
 
-/// The verbs whose spelling is nearest to `word`, if any is near.
+/// The verbs whose spelling is nearest to `word` by edit distance, if any is near. At equal distance, harmless verbs
+/// win over harmful ones.
 fn nearest(parent: Option<&str>, word: &str) -> Option<String> {
     let top = CommandLine::command();
     let mut near = Vec::new();
@@ -185,7 +187,10 @@ fn nearest(parent: Option<&str>, word: &str) -> Option<String> {
                 Some(parent) if first != Some(parent) => {
                     first.is_none() && distance == 0 && (!is_harmful || parent == "guest")
                 }
+                // A harmful verb tolerates one typing error only if it was typed in its proper place, after its own
+                // parent verb or first on the line. Otherwise it must match exactly.
                 _ if is_harmful => distance <= usize::from(first == parent),
+                // A harmless verb tolerates one typing error, or two in a longer word, and may be abbreviated.
                 _ => distance <= 1 + usize::from(word.len() > 5) || is_prefix,
             };
             near.extend(is_near.then_some(((distance, is_harmful), format!("twinadm {typed}"))));

@@ -1,4 +1,6 @@
-//! The verbs that move resources between nodes, take a node out of service, or restart its daemon.
+//! Arguments of the `twinadm` subcommands that move resources between nodes (`move`), take a node out of service or
+//! replace it (`node`), suspend automatic actions (`maintenance`, `freeze-automation`), or restart a daemon (`reexec`).
+//! The doc comments on the clap types are the help texts.
 
 use std::path::PathBuf;
 

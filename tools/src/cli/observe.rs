@@ -1,4 +1,5 @@
-//! The verbs that show the state of the cluster, explain its decisions, or rehearse a failure.
+//! Arguments of the `twinadm` subcommands that show the state of the cluster, explain its decisions, or predict the
+//! effect of a failure. The *voters* are the two hosts and the arbitrator, which elect each resource's Primary.
 
 use std::time::Duration;
 

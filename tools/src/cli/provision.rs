@@ -1,4 +1,8 @@
-//! The verbs that create a resource, from new disks or from existing data, and that remove one.
+//! Arguments of the `twinadm` subcommands that create a resource (`create` from new disks, `adopt` from existing data,
+//! `import-drbd` from DRBD's configuration) and that `remove` one, with the parsers of their values.
+//!
+//! A *pool* is where new disks are created. A *view* is the cluster's numbered record of a resource's Primary and
+//! in-sync replicas, so a confirmation that names one is valid only for the state that the user has seen.
 
 use std::path::PathBuf;
 
@@ -95,6 +99,7 @@ pub(super) fn new_name(text: &str) -> Result<String, String> {
     }
 }
 
+/// Parses `[NODE:]VG[/THINPOOL]` or `[NODE:]/DIR`. A colon within an absolute path does not name a node.
 pub(super) fn pool(text: &str) -> Result<Pool, String> {
     let (node, place) = match text.split_once(':') {
         Some((node, place)) if !text.starts_with('/') => (Some(node.to_owned()), place),

@@ -27,6 +27,7 @@ pub(crate) fn steps(context: &Context, verb: &Verb) -> Result<Vec<String>, Error
 pub(crate) fn put(context: &Context, mut plan: CommandPlan) -> Result<u8, Failure> {
     let refusal = plan.refusal.take();
     match context.output {
+        // A refused command shows only its refusal, unless the plan says what would happen to each guest.
         _ if refusal.is_some() && plan.guests.is_empty() => {}
         Output::Json => context.put_json(&plan, true)?,
         Output::Plain => {

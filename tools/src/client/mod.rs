@@ -3,6 +3,9 @@
 //! The daemon listens on the Unix socket `control.sock`. A [`Conversation`] sends one request as a line of JSON, and
 //! reads lines of progress until the reply or an error arrives. This file also turns each failure of the socket into a
 //! report for the user.
+//!
+//! A *job* is the reverse direction: the daemon starts `twinadm` as a worker, and passes it a JSON description of the
+//! work ([`read_job`]).
 
 pub(crate) mod bench;
 pub(crate) mod drill;
@@ -80,7 +83,8 @@ impl Conversation {
             Err(error) if is_timeout(&error) => return Err(self.silent()),
             Err(error) => return Err(self.gone(&error.to_string())),
         }
-        // The daemon keeps sending lines while a long command waits, so each further line proves that nothing hangs.
+        // The daemon keeps sending lines while a long command waits, so each line after the first proves that nothing
+        // hangs. The heartbeat keeps this process's task from being reported as stalled.
         if std::mem::replace(&mut self.has_answered, true) {
             liveness::heartbeat();
         }

@@ -23,13 +23,15 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 const REQUEST_LEN: usize = 256 << 10;
 const QUEUE_DEPTH: usize = 16;
 
-/// A disk that cannot unmap writes the zeroes, and must answer within the timeout.
+/// Longest range of one write-zeroes request. A disk that cannot unmap writes the zeroes, and must finish within the
+/// timeout.
 const ZEROES_LEN_MAX: u64 = 16 << 20;
 
 /// Range of one block status request.
 const STATUS_LEN_MAX: u64 = 64 << 30;
 
-/// A busy server reports the rest of a range as data, so it is asked again after this many bytes.
+/// Most bytes of one data extent that are believed. A busy server reports the whole rest of a range as data, so the
+/// block status is requested again after this many bytes.
 const DATA_LEN_MAX: u64 = 256 << 20;
 
 /// A connection to one export. `client` is the protocol's state machine, which does no I/O.
@@ -40,8 +42,9 @@ pub(crate) struct Nbd {
     buffer: Vec<u8>,
     /// Requests whose replies have not been taken.
     in_flight: usize,
-    /// The range of the last block status, and its parts that may have data.
+    /// The range that the last block status reply covers.
     mapped: Range<u64>,
+    /// The parts of `mapped` that may be non-zero, in ascending order.
     data: Vec<Range<u64>>,
 }
 
@@ -72,7 +75,8 @@ impl Nbd {
         self.try_read_at(offset, buffer)?.map_err(server_error)
     }
 
-    /// The inner error is the server's for this range; the connection is still usable then.
+    /// Like [`Self::read_at`], but returns an error that the server reports for this range as the inner error. The
+    /// connection is still usable then.
     pub(crate) fn try_read_at(
         &mut self,
         offset: u64,

@@ -87,6 +87,7 @@ pub(crate) fn give(
 fn concurrency_limit(verb: &Verb, is_bare: bool) -> usize {
     match verb {
         Verb::Up { .. } | Verb::Primary { force: false, .. } => CONCURRENT_ORDERS_MAX,
+        // A resource without a guest or service (`is_bare`) moves without stopping anything, so several move at once.
         Verb::Move { .. } if is_bare => WAVE_LEN_MAX,
         _ => 1,
     }
@@ -110,8 +111,8 @@ pub(crate) fn after(
     Ok(first_failure(code, this))
 }
 
-/// The exit code of several steps so far, after the next one: that of the first failure; without one, whether anything
-/// would change.
+/// Combines the exit code so far, `before`, with that of the next step. The first failure wins. Without a failure,
+/// `PENDING` wins over `OK`.
 pub(crate) fn first_failure(before: u8, this: u8) -> u8 {
     if before == exit::OK || (before == exit::PENDING && this != exit::OK) {
         this
@@ -181,7 +182,8 @@ pub(crate) fn with_user_timeout(context: &Context, command: Verb) -> Rpc<Done> {
         true => request.time(),
         false => Timeout::Cluster.get(),
     };
-    // The daemon may be silent during its checks, and then during its wait for the new state, so both times count.
+    // `time` limits how long this process waits for an answer, and the callee timeout how long the daemon waits for the
+    // new state. The daemon may be silent during its checks and then during that wait, so `time` covers both.
     let time = context.timeout.unwrap_or(request.time() + default);
     request
         .with_time(Some(time))

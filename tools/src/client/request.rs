@@ -33,6 +33,7 @@ impl<R> Pending<R> {
     ) -> Result<Self, ErrorReport> {
         let (time, call) = (request.time(), request.call(node));
         let conversation = Conversation::open(&context.run_dir, timeout, &call, time)?;
+        // A request without any time limit of its own is one that the daemon answers at once.
         if time.is_zero() && call.timeout_ms.is_none() {
             conversation.shorten_timeout(context)?;
         }

@@ -109,7 +109,8 @@ impl Standing {
 /// What this node knows of the voters' decisions about its replica.
 pub(crate) enum KnownStanding {
     Known(Standing),
-    /// No view can count on it: it never held data, its resource has ended, or the view names no replica here.
+    /// No view depends on the replica: it never held data, its resource was removed, or the view names no replica on
+    /// this node.
     Unneeded,
     /// Neither the daemon nor the voter store has a view, as after the loss of the root disk.
     Unknown,
@@ -138,14 +139,15 @@ impl KnownStanding {
         // Without a superblock, only a voter store could show that there is a replica to lose.
         let has_no_data = superblock_in(&resource.meta(node))
             .map_or(store.is_ok(), |own| own.state == ReplicaState::Blank);
+        // `Standing::of` has found nothing, so a view that exists does not name a replica on this node.
         match has_view || has_no_data {
             true => Self::Unneeded,
             false => Self::Unknown,
         }
     }
 
-    /// Checks whether `replica` may be forgotten; it is `None` if its id cannot be read. `again` is the command that
-    /// would do it all the same.
+    /// Checks whether the metadata of `replica` may be erased or replaced. `replica` is `None` if its id cannot be
+    /// read. `again` is the command line that the error suggests to repeat with `--yes-lose`.
     ///
     /// # Errors
     /// Unless another node is known to have its data, or `yes_lose` confirms the loss.
@@ -171,6 +173,7 @@ impl KnownStanding {
                 )
             }
             Self::Known(_) | Self::Unneeded => return Ok(()),
+            // Without a known view, the confirmation names view 0.
             Self::Unknown => (
                 format!("{resource}@0"),
                 "neither the daemon nor the voter store says whether another node has the latest writes".to_owned(),

@@ -84,7 +84,8 @@ pub(crate) fn explained(context: &Context, name: &str, report: ErrorReport) -> E
     completed(name, &names, context.node.as_deref(), report)
 }
 
-/// `names`: the resources in the files here; `node`: whose daemon was asked, if it was named.
+/// Rewrites the reason and the advice of `report`: the daemon has not read the resource's file yet, or the user should
+/// pick one of `names`, the resources in this host's files. `node` is the node named by `--node`, if any.
 fn completed(name: &str, names: &[&str], node: Option<&str>, report: ErrorReport) -> ErrorReport {
     let (why, next) = if names.contains(&name) {
         match node {
@@ -92,7 +93,7 @@ fn completed(name: &str, names: &[&str], node: Option<&str>, report: ErrorReport
                 "the daemon has not read its file yet".to_owned(),
                 "twinadm adjust, then run the command again".to_owned(),
             ),
-            // Only the files here are known.
+            // Only this host's files can be read, so it is not known whether `node` has the file.
             Some(node) => (
                 format!("{node} does not have its file, or has not read it yet"),
                 format!(

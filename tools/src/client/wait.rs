@@ -57,9 +57,12 @@ pub(crate) fn needs_resync(status: &Status) -> bool {
     mirrored.any(|resource| !resource.up || !is_reached(resource, Goal::InSync))
 }
 
-/// Whether the resource should have both replicas. Nothing is resynced without a Primary.
+/// Whether [`await_resyncs`] waits for this resource. Nothing is resynced without a Primary, so it waits only for a
+/// resource that is served, or that may be.
 fn is_mirrored(resource: &ResourceStatus) -> bool {
+    // `held` means that an operator has demoted the resource. `view_primary` is the Primary that this node knows of.
     let is_served = !resource.held && resource.view_primary.is_some();
+    // A node that is not connected yet may not have heard that its peer is Primary.
     let is_informed = !resource.peers.is_empty() && is_reached(resource, Goal::Connected);
     !resource.removed && (is_served || resource.up && !is_informed)
 }
@@ -88,7 +91,8 @@ pub(crate) fn await_daemon(
     }
 }
 
-/// The loop of [`wait`], or without a `selector` that of [`await_resyncs`].
+/// The loop of [`wait`], or without a `selector` that of [`await_resyncs`]. The two differ for a resource that is down:
+/// `wait` fails if the user has named it, while `await_resyncs` waits for it to come up.
 fn wait_for(
     context: &Context,
     selector: Option<&Selector>,
@@ -126,7 +130,8 @@ fn wait_for(
         if wait.pause().is_err() {
             return Err(timed_out(resource, goal).into());
         }
-        // Not an error: that command may be running.
+        // A configured volume that is not added yet keeps the resource from getting in sync. That is not an error,
+        // since `volume add` may be running.
         if let Some(command) = missing_addition(resource, goal)
             && told.as_ref() != Some(&command)
         {

@@ -6,6 +6,9 @@
 //!
 //! The host and its guests are measured together. Otherwise memory that a booting guest takes in between would count
 //! twice, or not at all.
+//!
+//! The file also predicts, for `status`, which of the peer's guests would not fit on this host ([`crowded_out`]). A
+//! [`Watched`] is one supervised guest or service, and the *board* is the state that the daemon's threads share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -36,7 +39,7 @@ pub(super) struct Measurement {
     test_root: Option<PathBuf>,
     due_at: Instant,
     available_bytes: Option<u64>,
-    /// The use and the age of each guest's process; `None` for one that is exiting.
+    /// For each guest's process, the bytes of memory that it uses and its age; `None` for a process that is exiting.
     processes: BTreeMap<ProcessId, Option<(u64, Duration)>>,
 }
 
@@ -60,15 +63,18 @@ impl Measurement {
             guests.iter().filter_map(|one| one.guest.process()),
         ));
         for one in guests {
+            // The activation is this node's current term as Primary. An unplanned change of the Primary is a failover.
             let activation = daemon.read(|board| board.known(one.resource).guest.activation);
             let mut facts = MemoryFacts {
                 recorded: daemon.memory_uses().get(&one.name),
+                // Huge pages are reserved in advance, so such a guest takes none of the available memory.
                 size_bytes: one.has_huge_pages.then_some(0).or(one.build.memory_bytes),
                 has_failed_over: activation
                     .is_some_and(|activation| activation.change == PrimaryChange::Unplanned),
                 process: (one.guest.process()).and_then(|id| *self.processes.get(&id)?),
             };
-            // The source of a migration keeps its process for a while.
+            // Only a guest that runs here updates its record. The source of a migration keeps its process for a while
+            // after the guest has left.
             if let Some(record) = facts.new_record().filter(|_| one.guest.runs_here()) {
                 daemon.memory_uses().set(&one.name, record);
                 daemon.power().announce();
@@ -78,6 +84,8 @@ impl Measurement {
         }
     }
 
+    /// Reads the host's available memory and the use of `processes`, unless the same processes were measured less than
+    /// [`MEASURE_INTERVAL`] ago.
     fn measure(&mut self, mut processes: Vec<ProcessId>) {
         processes.sort_unstable();
         if clock::now() < self.due_at && self.processes.keys().eq(&processes) {
@@ -105,6 +113,7 @@ impl Measurement {
     }
 }
 
+/// The guests in the form that [`Room`] works with. A guest of unknown size counts as 0 bytes.
 pub(super) fn tenants(watched: &mut BTreeMap<ResourceId, Watched>) -> Vec<Tenant<'_>> {
     let all = watched.values_mut().map(|one| Tenant {
         resource: one.resource,
@@ -116,7 +125,8 @@ pub(super) fn tenants(watched: &mut BTreeMap<ResourceId, Watched>) -> Vec<Tenant
     all.collect()
 }
 
-/// The guests of the peer for which no memory would be left if all came here. `planned` has this host's own guests.
+/// The peer's guests for which no memory would be left if all of them came to this host. `planned` is the budget after
+/// this host's own guests have started.
 pub(super) fn crowded_out(
     board: &BoardState,
     planned: &Room,
@@ -126,11 +136,14 @@ pub(super) fn crowded_out(
         let known = board.known(one.resource);
         let controller = known.controller.as_ref()?;
         let is_ready = one.guest.can_start() && known.guest.readiness.obstacles.is_empty();
+        // A guest would come here if the peer is its Primary, it can start here, and no operator has stopped it.
         let would_start = controller.peer?.active && is_ready && !board.power.stays_off(&one.name);
         would_start.then_some((one, controller.takeover_blocker))
     }));
-    // A failover starts the guests without a blocker, in the order of `Room::distribute_memory`; one that waits for
-    // others becomes due after those that do not. An evacuation also brings those that need a resync, and a drain all.
+    // The guests claim memory in the order in which they would arrive. A failover brings those whose takeover nothing
+    // blocks (`needs_operator` is `None`). An evacuation also brings those that need a resync first (`Some(false)`),
+    // and a drain also those that move only by command (`Some(true)`). Within each group, guests with `after`
+    // dependencies come last, and `priority` decides the rest, as in `Room::distribute_memory`.
     arrivals.sort_by_key(|(one, blocker)| {
         let needs_operator = blocker.map(|blocker| matches!(blocker, Blocker::ByHandOnly { .. }));
         (needs_operator, !one.config.after.is_empty(), one.priority)
@@ -142,7 +155,7 @@ pub(super) fn crowded_out(
     refused.map(|(resource, _)| resource).collect()
 }
 
-/// The `guest-memory` with which all guests fit.
+/// The smallest value of the setting `guest-memory`, the host's memory limit for guests, with which all guests fit.
 pub(super) fn limit_for_all(watched: &BTreeMap<ResourceId, Watched>) -> u64 {
     let sizes = watched.values().filter_map(|one| one.build.memory_bytes);
     sizes.fold(0, u64::saturating_add)

@@ -12,14 +12,18 @@ const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// The cgroups that contain all guests: the root, which has a limit only in a container, and libvirt's partition.
 const CGROUPS: [&str; 2] = ["sys/fs/cgroup", "sys/fs/cgroup/machine.slice"];
 
-/// The memory that further guests may take, by the kernel's files below `root`; `None` if it does not say.
+/// The bytes of memory that further guests may take, according to the kernel's files below `root`; `None` if
+/// `/proc/meminfo` cannot be read.
 pub(super) fn available_bytes(root: &Path) -> Option<u64> {
     available_by(&|name| fs::read_to_string(root.join(name)).ok())
 }
 
+/// Adds up `MemAvailable`, the reclaimable part of ZFS's cache and free swap, less a reserve for the host. The limit of
+/// a cgroup may lower the result. `read` returns the text of a kernel file.
 fn available_by(read: &dyn Fn(&str) -> Option<String>) -> Option<u64> {
     let meminfo = read("proc/meminfo")?;
     let swap = free_swap(&read("proc/swaps").unwrap_or_default());
+    // ZFS shrinks its cache, the ARC, under memory pressure, but not below `c_min`.
     let arc = read("proc/spl/kstat/zfs/arcstats")
         .and_then(|stats| Some(number(&stats, "size")?.saturating_sub(number(&stats, "c_min")?)));
     let of_host = kibibytes(&meminfo, "MemAvailable:")? + arc.unwrap_or(0) + swap;
@@ -30,7 +34,7 @@ fn available_by(read: &dyn Fn(&str) -> Option<String>) -> Option<u64> {
     Some(limits.fold(of_host.saturating_sub(reserve), u64::min))
 }
 
-/// `None` without a limit.
+/// The bytes that a cgroup may still take, including swap and its reclaimable caches; `None` if it has no limit.
 fn left_in_cgroup(read: &dyn Fn(&str) -> Option<String>, free_swap: u64) -> Option<u64> {
     let value = |name| read(name)?.trim().parse::<u64>().ok();
     let (limit, stat) = (value("memory.max")?, read("memory.stat")?);
@@ -45,7 +49,8 @@ fn left_in_cgroup(read: &dyn Fn(&str) -> Option<String>, free_swap: u64) -> Opti
     Some(limit.saturating_sub(used) + swap_left.map_or(free_swap, |left| left.min(free_swap)))
 }
 
-/// zram keeps its pages in memory, compressed to about half.
+/// The free bytes of all devices in `swaps`, the text of `/proc/swaps`. A zram device counts half, since it keeps its
+/// pages in memory, compressed to about half their size.
 fn free_swap(swaps: &str) -> u64 {
     let free = |line: &str| {
         let mut numbers = line.split_whitespace().skip(2).map(str::parse::<u64>);

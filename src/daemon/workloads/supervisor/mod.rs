@@ -15,6 +15,10 @@
 //! | table | the `guest` or `service` section of a resource's configuration |
 //! | room | the host's memory budget for guests |
 //!
+//! A *lease* is the time until which the peer will not take over, so a guest must not run beyond it. A *probe* is a
+//! driver's check of the guest's process and hypervisor. A *view* is the cluster's numbered record of a resource's
+//! Primary.
+//!
 //! Commands such as `start` and `move` reach this thread through `WorkloadHandle`.
 
 mod freeze;
@@ -82,8 +86,8 @@ use twinblk_quorum::controller::Timing;
 /// Most messages that may be waiting: one for each guest, and [`SupervisorMessage::Stop`].
 const MESSAGES_MAX: usize = 8 * 1024;
 
-/// How often the kernel is asked whether a guest that is being stopped has begun to exit. It reports only the end of
-/// that. A frozen guest is checked as often.
+/// How often the supervisor checks whether a guest that is being stopped has begun to exit, since a pidfd reports only
+/// the end of an exit. A frozen guest is checked at the same interval.
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Messages to the thread. A change of the board only wakes it.
@@ -97,17 +101,25 @@ pub(crate) enum SupervisorMessage {
 /// The result of a driver's job, and what the driver's probe saw afterwards.
 pub(crate) struct JobReport {
     pub(super) resource: ResourceId,
+    /// Identifies the job, so that a report which the state machine no longer awaits is ignored.
     pub(super) order: OrderId,
     pub(super) result: Result<(), Fault>,
+    /// The guest's process and the state of its domain, as the probe found them.
     pub(super) seen: Seen,
     pub(super) condition: Option<Condition>,
+    /// Whether the hypervisor has reset the guest after a panic; `None` if it did not answer the probe.
     pub(super) was_reset: Option<bool>,
     pub(super) process: Option<(ProcessId, PidFd)>,
+    /// The guest's memory, processors and network cards, according to its definition.
     pub(super) build: Build,
     pub(super) has_huge_pages: bool,
+    /// libvirt has a managed save of the guest.
     pub(super) has_saved_memory: bool,
+    /// libvirt leaves the guest as it is after a panic.
     pub(super) preserves_crash: bool,
+    /// Why the guest cannot stay frozen without a lease, and would be killed instead.
     pub(super) freeze_obstacle: Option<FreezeObstacle>,
+    /// Why a service's last keeper has given up.
     pub(super) failure: Option<Failure>,
 }
 
@@ -129,8 +141,8 @@ impl GuestsThread {
     }
 }
 
-/// Looks for guardians left by the previous daemon process, then starts the thread. To be called before the beacon
-/// thread is started.
+/// Looks for guardians left by the previous daemon process, then starts the thread. Call it before starting the beacon
+/// thread, which renews the leases and reports them to the guardians.
 #[allow(clippy::too_many_arguments, reason = "the handles that it needs")]
 pub(crate) fn start(
     daemon: &Arc<Daemon>,
@@ -173,6 +185,7 @@ pub(crate) fn start(
         warden_process: None,
         followed: None,
     };
+    // Load the stored record of which guests are meant to stay off.
     recall_intents(daemon);
     run.release_unconfigured();
     run.follow_configuration(AddedAt::DaemonStart);
@@ -207,6 +220,7 @@ struct Supervisor {
     mapper: Arc<Mapper>,
     timing: GuestTiming,
     mailbox: Arc<Mailbox<SupervisorMessage>>,
+    /// The supervised guests and services, each with its state machine and driver.
     watched: BTreeMap<ResourceId, Watched>,
     overview: Arc<Overview>,
     room: SharedRoom,
@@ -286,13 +300,14 @@ impl Supervisor {
         }
     }
 
-    /// Lets go of the guests whose tables were removed while no daemon ran.
+    /// Handles the workloads whose tables were removed while no daemon ran: a service is stopped, while a virtual
+    /// machine is released from its guardian and the warden, and runs on.
     fn release_unconfigured(&self) {
         let guardians = self.daemon.run_dir().join(GUARDIANS);
         for resource in self.daemon.resources().all() {
             let record = RecordFile::new(&guardians, &resource.name);
             if service_of(&resource).is_none() && record.exists() {
-                // It keeps its guardian until it has stopped.
+                // The record file shows that the service still runs here. It keeps its guardian until it has stopped.
                 service::retire(record, Arc::clone(&self.mapper));
             } else if resource.guest.is_none() && !guests_in(&guardians, &resource.name).is_empty()
             {
@@ -338,6 +353,7 @@ impl Supervisor {
                 Some((_, Some(_))) | None => {}
             }
             self.publisher.publish(|step| {
+                // The guest is no longer supervised, so its state is removed from the board.
                 *step.shown(*id) = None;
                 *step.condition(*id) = None;
                 *step.is_libvirt_silent(*id) = false;
@@ -401,7 +417,8 @@ impl Supervisor {
             let is_overdue = cluster_stop.is_on() && clock::now() >= cluster_stop.kill_at();
             one.guest.set_cluster_stop_overdue(is_overdue);
             // Pass on what may keep the guest from starting: frozen automation, standby, its `after` dependencies, an
-            // operator's stop, and an automatic move in progress.
+            // operator's stop, and an automatic move in progress. The operator's stop is the `hold`, which also covers
+            // a guest that was shut down from within, and a restart or cluster stop in progress.
             one.guest.set_automation_frozen(board.automation.frozen);
             one.guest.set_standby(board.automation.standby);
             one.guest
@@ -428,6 +445,7 @@ impl Supervisor {
 
         let (requests, (role, arrival, elsewhere, clients)) =
             self.daemon.workloads().receive(resource, name, read);
+        // The guest has migrated to the peer, and its process here is only exiting.
         if requests.has_departed {
             one.guest.note_departed();
         }
@@ -495,7 +513,7 @@ impl Supervisor {
             mailbox.wake();
         };
         // Pause only a virtual machine that is not being stopped or migrated: a migration would mistake the pause for
-        // an operator's, and a stop would end it.
+        // an operator's, and a stop would end the pause.
         let is_steady = one.service.is_none() && one.guest.runs_here() && one.stop == Stop::No;
         let process = one.guest.process().filter(|_| is_steady);
         let pause = process.and_then(|process| {
@@ -511,7 +529,8 @@ impl Supervisor {
         spawn_named("thaw-pause", STACK_LEN, ask).ok();
     }
 
-    /// Records a guest's freezes in `history`. Returns whether the board lacks something about them.
+    /// Records a guest's freezes and thaws in `history`. Returns whether its count of thaws, its freeze limit or its
+    /// obstacle to a freeze has changed, and so has to be published.
     fn record_freezes(&mut self, resource: ResourceId) -> bool {
         let Some(one) = self.watched.get_mut(&resource) else {
             return false;
@@ -540,7 +559,9 @@ impl Supervisor {
         one.exits != before
     }
 
-    /// Puts a guest's state on the board if it has changed. `planned`: the room that is left for it.
+    /// Publishes a guest's state on the board, as a `GuestShown`, if it has changed. `planned` is the memory budget
+    /// after all guests that are due here have started. `is_crowded_out` means that the guest runs on the peer and
+    /// would not fit here in a failover. `limit_for_all` is the `guest-memory` with which all guests would fit.
     fn show(
         &mut self,
         resource: ResourceId,
@@ -584,6 +605,8 @@ impl Supervisor {
         let have_exits_changed =
             log.follow(&mut one.guest, failure, &mut one.exits) || have_freezes_changed;
         let has_libvirt = one.service.is_none() && one.config.qemu.is_none();
+        // libvirt's silence is reported only if it keeps a guest from being started after a failover. For a frozen
+        // guest the silence is expected, since its QEMU cannot answer.
         let is_silent = has_libvirt
             && one.config.start_on_failover
             && !one.freeze.is_frozen()
@@ -603,7 +626,8 @@ impl Supervisor {
             }
             _ => errors::guest_why(&state, noun),
         };
-        // Whoever has killed its keeper, a service is here until its driver has removed what is left.
+        // A service counts as present until its driver has removed its mounts, addresses and units, even if its keeper
+        // was killed. Its record file exists until then.
         let remains = one
             .service
             .as_ref()
@@ -639,7 +663,9 @@ impl Supervisor {
             can_start: one.guest.can_start() && shortage.is_none(),
             shortage,
             needed_limit_bytes: (is_crowded_out || shortage.is_some()).then_some(limit_for_all),
+            // A guest is astray if its disk is not this resource's volume, or cannot be used.
             astray: one.guest.astray().cloned(),
+            // The guest has been probed at least once since the daemon started.
             looked: state != State::Unknown,
             activation: one.guest.activation(),
             given_up: one
@@ -694,6 +720,10 @@ impl Supervisor {
 }
 
 /// This node's role as the state machine needs it. `until` is the end of the lease; `None` unless this node is Primary.
+///
+/// In the result, `taken` is the number of the latest activation that followed service by the peer or a loss of writes,
+/// or 0; a guest that was started before it has stale memory. A Secondary is `superseded` if the peer is Primary or an
+/// operator has stopped the resource (`held`), so that a guest which still runs here must be killed.
 fn role_of(
     board: &BoardState,
     resource: ResourceId,

@@ -17,23 +17,31 @@ use crate::workloads::pause_record::{Pause, Pauses};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_os::guarded::Guarded;
 
-/// All guests of a host are thawed together, so they share the lock that keeps their pauses from ending too early.
+/// The file lock that keeps the daemon from resuming paused guests. It is held until the pauses are complete. It is
+/// exclusive, and all guests of a host are thawed together, so their threads share one.
 static LOCK: Guarded<Weak<File>> = Guarded::new(Weak::new());
 
-/// Asks for the pause, calls `may_thaw` as soon as nothing more can be done for it before the thaw, and waits for it.
+/// Asks libvirt to pause the frozen guest, and waits for the reply. Calls `may_thaw` as soon as libvirt is busy with
+/// the request, or at once if no pause is possible.
 pub(super) fn pause_at_thaw(pauses: &Pauses, pause: &Pause, may_thaw: impl FnOnce()) {
     let control = &pause.control;
-    // A frozen QEMU itself answers no question. Only libvirt knows whether the administrator has asked for a pause.
+    // A guest is *undisturbed* if it runs, and its monitor is busy with no other command, such as an administrator's
+    // pause. Only libvirt can tell that, since a frozen QEMU answers no question. Other guests are thawed without a
+    // pause.
     let is_libvirt = matches!(control, Control::Libvirt { .. });
     let is_undisturbed = || is_libvirt && control.is_running_undisturbed() == Ok(true);
     let lock = shared_lock(pauses);
     if lock.is_err() || !is_undisturbed() || pauses.add(pause).is_err() {
         return may_thaw();
     }
+    // If libvirt is restarted before QEMU replies, the new libvirt must not get that reply: it would misread it and
+    // kill the guest.
     late_reply::intercept(control, pause.pid);
     thread::scope(|scope| {
         let asked = thread::Builder::new().spawn_scoped(scope, || control.pause().ok());
         if let Ok(asked) = asked {
+            // The request cannot finish while QEMU is frozen. It has reached the monitor once the guest is no longer
+            // undisturbed.
             Wait::new(Timeout::Brief).until(|| asked.is_finished() || !is_undisturbed());
         }
         may_thaw();

@@ -122,7 +122,7 @@ pub(super) struct Watched {
     pub(super) footprint: Footprint,
     /// The state that was last published on the board.
     pub(super) shown: Option<GuestShown>,
-    /// The condition that was published with `shown`.
+    /// The guest's condition, such as running, paused or crashed, that was published with `shown`.
     pub(super) condition: Option<Condition>,
     /// A command has requested a start or a probe, and waits for the next publication even if nothing changes.
     pub(super) needs_publish: bool,
@@ -278,6 +278,7 @@ impl Watched {
     pub(super) fn release(&mut self, warden: &Warden) {
         self.links.release();
         warden.release(self.resource);
+        // A released guardian ends, and the kernel then kills a guest that it keeps frozen with ptrace.
         if self.freeze.is_frozen() {
             tracing::warn!(
                 resource = self.name,
@@ -289,6 +290,7 @@ impl Watched {
                 self.signal(process, Signal::SIGCONT);
             }
         }
+        // Forget the stored state, so that it does not apply if the guest is configured again.
         self.memo.note(Memo::default(), ExitMemo::default());
         fs::remove_file(&self.stop_marker).ok();
     }
@@ -344,7 +346,7 @@ impl Watched {
         self.freeze.confirm(now, process, &mut self.guest);
     }
 
-    /// What a new warden has to know about the guest; `None` if it does not run, or this node is not active.
+    /// What a new warden has to know about the guest; `None` if it has no process, or this node is not Primary.
     pub(super) fn registration(&self, timing: GuestTiming) -> Option<Registration> {
         let (process, _) = self.process.as_ref()?;
         Some(Registration {

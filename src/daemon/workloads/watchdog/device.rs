@@ -67,7 +67,8 @@ pub(super) fn take(
     })
 }
 
-/// Like [`take`], as far as sysfs tells: to open a watchdog would start it. `own`: the one that the warden has.
+/// Predicts the result of [`take`] from sysfs, without opening a watchdog. `own` is the device that the running warden
+/// holds, which therefore does not count as used by another program.
 pub(super) fn rehearse(
     sys: &Path,
     dev: &Path,
@@ -146,7 +147,7 @@ fn find(sys: &Path) -> Vec<Candidate> {
                     false => Kind::Hardware,
                 },
                 name: entry.file_name().to_string_lossy().into_owned(),
-                // One that does not say that it can be stopped is not tried.
+                // A watchdog counts as `nowayout` unless sysfs says that it can be stopped.
                 is_nowayout: says("nowayout") != "0",
                 identity,
             }

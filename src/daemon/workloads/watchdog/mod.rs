@@ -60,13 +60,14 @@ const READY: &str = "keeps";
 /// Name of the warden's socket, in the directory of the guardians' sockets.
 const SOCKET: &str = "warden";
 
-/// The file there in which a warden that spares frozen guests leaves its process id.
+/// The file, beside the socket, in which the warden writes its process id to show that it does not kill frozen guests.
+/// Older versions kill them, and write no such file.
 const SPARES_FILE: &str = "warden.spares";
 
 /// Most leases in one datagram: each takes 42 bytes at most.
 const LEASES_MAX: usize = message::LEN_MAX / 64;
 
-/// Tries to start the warden and tell it about a guest. A warden that is just ending costs one of them.
+/// Most attempts to register a guest, each of which may start a warden. An attempt is lost if a warden is just ending.
 const TRIES: usize = 3;
 
 /// The daemon's side of the warden.
@@ -114,8 +115,9 @@ pub(crate) fn check_required(quorum: &QuorumConfig, run_dir: &Path) -> Result<()
 }
 
 impl Warden {
-    /// Tells a warden that the previous daemon process left the present settings. `dir`: directory of the guardians'
-    /// sockets; `longest`: longest timeout of a watchdog that the leases allow, in seconds.
+    /// Creates the handle, and sends the present timeout to a warden that has survived the previous daemon process.
+    /// `dir` is the directory of the guardians' sockets. `longest` is the longest watchdog timeout that the leases
+    /// allow, in seconds, or `None` if they are too short for any.
     pub(crate) fn new(
         dir: PathBuf,
         state_dir: PathBuf,
@@ -174,8 +176,8 @@ impl Warden {
         self.send(&Message::Release(resource)).ok();
     }
 
-    /// Whether all leases have to be sent again although they have not changed, because a message was lost: *for ever*
-    /// is sent only once.
+    /// Whether all leases have to be sent again although they have not changed, because a message was lost. An
+    /// unlimited lease is never renewed, so no later message would replace it.
     pub(crate) fn take_needs_resend(&self) -> bool {
         self.missed.swap(false, Ordering::AcqRel)
     }
@@ -269,9 +271,10 @@ impl Warden {
             return;
         };
         if self.is_there() {
-            // A driver has started another one already.
+            // A driver thread has started another warden already.
             return;
         }
+        // No watchdog may be armed with the present settings, so the one that was left running is stopped.
         let Ok(settings) = self.settings else {
             stop_orphan_in(&self.dir);
             return;
@@ -286,8 +289,8 @@ impl Warden {
         }
     }
 
-    /// State of the watchdog. `None`: there is one that no guest has needed yet, or the warden was killed a moment
-    /// ago.
+    /// The state of the watchdog. Returns `None` if the host has a usable watchdog that no guest has needed yet, or if
+    /// the warden was killed a moment ago.
     fn state(&self) -> Option<State> {
         let settings = match &self.settings {
             Ok(settings) => settings,

@@ -40,7 +40,7 @@ use twinblk_os::polling::poll_until;
 use twinblk_os::subprocess::name_process;
 use twinblk_policy::guests::{CpuIdleDetector, Feeder, Step};
 
-/// How long the warden stays without a guest, so that one that is started again finds it.
+/// How long the warden stays without a guest, so that a guest that is restarted needs no new warden.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// How often a guest is checked that was killed and still exists.
@@ -84,7 +84,8 @@ fn watch(
 ) -> io::Result<()> {
     let _lock = match PrivilegedLock::on_file(dir, "warden.lock") {
         Ok(lock) => lock,
-        // Another warden was faster, and gets the same messages.
+        // Another warden has started first. It listens on the socket that the daemon uses, so this one reports success
+        // and exits.
         Err(LockError::Held { .. }) => return writeln!(io::stdout(), "{READY}"),
         Err(error) => return Err(io::Error::other(error)),
     };
@@ -109,6 +110,7 @@ fn watch(
         )),
         _ => Ok(()),
     };
+    // Unless a watchdog is required, none is armed without real-time priority, locked memory and the marker.
     let fit = settings.check_feeder(protected).and_then(|()| noted());
     let taken = match stopped {
         None => fit.and_then(|()| take()),
@@ -122,7 +124,7 @@ fn watch(
             return State::None { why }.write(dir).map(drop);
         }
     };
-    // A host that shuts down asks every process to end: the warden does so after the guests.
+    // A host that shuts down sends SIGTERM to every process. The warden only notes it, and ends after the last guest.
     let signals = SigSet::from(Signal::SIGTERM);
     signals.thread_block()?;
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
@@ -188,6 +190,8 @@ impl WatchedGuest {
         self.has_stopped = detector
             .get_or_insert(CpuIdleDetector::new(now, ticks))
             .look(now, ticks);
+        // `dead_by` is when the guest must be dead, and `kill_after` is the time from its kill deadline until then. The
+        // guest gets the first half of that time to show that it is idle, which leaves the second half for a kill.
         let has_time = bound.dead_by().since(now) > bound.kill_after / 2;
         self.frozen = detector.filter(|_| self.has_stopped || has_time);
         self.frozen.is_some()
@@ -209,7 +213,8 @@ struct Warden {
 }
 
 impl Warden {
-    /// Runs until no guest is left, and none has come for [`IDLE_MAX`].
+    /// Runs until no guest is left, and none has come for [`IDLE_MAX`]. `shown` is the open state file, from which the
+    /// daemon reads whether the watchdog runs.
     fn serve(&mut self, shown: &File, socket: &UnixDatagram, signals: &SignalFd) {
         let mut buffer = vec![0; LEN_MAX];
         loop {
@@ -314,6 +319,8 @@ impl Warden {
                 }
             }
             None => {
+                // The timeout is 0, which means that no watchdog is wanted, or the device does not support it. The
+                // warden gives up its guests and ends.
                 self.registrations.clear();
                 self.leaving = true;
             }
@@ -352,7 +359,7 @@ impl Warden {
                         let name = &held.registration.name;
                         log_to_stderr(&format!("{name}: guest killed, because its lease is over"));
                     }
-                    // Tried again: nothing else can be done.
+                    // The kill has failed, and is tried again in the next round.
                     Err(_) => {}
                 },
                 // The process is just ending.
@@ -402,6 +409,7 @@ impl Warden {
     /// Announces a coming reset, also in the kernel's log, which may reach another machine: it is the last that is
     /// seen of this host.
     fn announce_reset(&mut self, now: Instant) {
+        // The reset is announced when a killed guest still runs shortly before the time at which it must be dead.
         let survives_kill = |held: &&WatchedGuest| {
             let left = held.registration.bound.dead_by().since(now);
             held.killed.is_some()

@@ -16,7 +16,8 @@ const THROUGHPUT: &str = "net-throughput";
 const COMPRESS: &str = "compression could up to double large writes and resyncs on this link, but shows their \
                         lengths through TLS: twinadm set net.compression=lz4";
 
-/// Whether the link is slow enough for `[net] compression` to pay.
+/// Whether the link carries data, which one to the arbitrator does not, and is slow enough for `[net] compression` to
+/// pay.
 pub(super) fn would_compression_pay(measured: &NetReport) -> bool {
     measured.replicates
         && measured.throughput.bytes_per_second() < Compression::LINK_RATE_MAX as f64

@@ -166,6 +166,7 @@ fn check(resource: &ResourceStatus, node: &str) -> Result<String, ErrorReport> {
         let why = format!("{clients} NBD clients are attached");
         return Err(refusing(Code::ClientsAttached, why).next("stop them first"));
     }
+    // The reason "user" means `twinadm suspend-io`, which lasts until `resume-io`.
     if resource.suspended.as_deref() == Some("user") {
         let report = refusing(Code::IoSuspended, "its writes are suspended".to_owned());
         return Err(report.next(format!("twinadm resume-io {name}")));
@@ -244,7 +245,8 @@ fn saved_bytes(context: &Context, name: &str) -> u64 {
     saved.zero_bytes + saved.input_bytes.saturating_sub(saved.output_bytes)
 }
 
-/// Whether `saved` bytes are enough of the replicated writes to distort their rate. Any filesystem has some zeroes.
+/// Whether zero detection and compression have `saved` more than a tenth of the replicated writes, which distorts their
+/// rate. A smaller share is normal, since any filesystem has some zeroes.
 fn were_writes_compressed(cases: &[Case], saved: u64) -> bool {
     let written = JOBS.iter().filter(|job| job.writes()).filter_map(|job| {
         let name = Leg::Replicated.case(job.name);

@@ -1,7 +1,10 @@
-//! `node resume --failback`: moves every resource to its preferred node now, whatever `failback` and `hold-down` say.
+//! `twinadm node resume --failback`: after a node's standby has ended, moves every resource to its preferred node at
+//! once. The settings `failback` and `hold-down`, which govern automatic failback, do not apply.
 //!
-//! Each move is an ordinary `move`, which never falls back from a migration to a reboot. So `--live-only` only has to
-//! ask for their plans, and to refuse if one of them interrupts a guest. The moves of one *wave* run concurrently.
+//! Each move is an ordinary `twinadm move`, which never falls back from a live migration to a reboot. So `--live-only`
+//! only has to ask for each move's *plan*, the result of its dry run, and to refuse if one interrupts a guest. The
+//! moves run in *waves*, one wave after another: several resources without a guest or service move concurrently in one
+//! wave, while each other resource has a wave to itself.
 
 use twinblk_api::{CommandPlan, ErrorReport, Verb, exit};
 use twinblk_policy::move_waves::waves;
@@ -26,7 +29,8 @@ pub(super) struct Failback {
 }
 
 impl Failback {
-    /// `resumed` addresses the node whose standby ends. Nothing goes to the other one if that is in standby.
+    /// Lists the moves. `resumed` addresses the node whose standby ends. No resource is moved to the other node if that
+    /// is in standby. Resources that are down, or that an operator has demoted (`held`), stay as they are.
     pub(super) fn of(resumed: &Context, is_live_only: bool) -> Result<Self, ErrorReport> {
         let status = snapshot(resumed, None)?;
         let (mut moves, mut is_other_in_standby) = (Vec::new(), None);
@@ -38,6 +42,7 @@ impl Failback {
             let (Some(from), Some(to)) = (resource.view_primary, resource.prefer) else {
                 continue;
             };
+            // The other node is asked about its standby once, and only if a resource prefers it.
             if from != to && to != status.node && is_other_in_standby.is_none() {
                 is_other_in_standby = Some(snapshot(&resumed.at(&to), None)?.cluster.standby);
             }
@@ -61,7 +66,7 @@ impl Failback {
         })
     }
 
-    /// The plans of all moves as one. It has the first refusal.
+    /// Combines the plans of all moves. If several moves would be refused, the result has the first refusal.
     pub(super) fn plan(&self) -> Result<CommandPlan, ErrorReport> {
         self.plan_of(&self.moves)
     }
@@ -84,8 +89,8 @@ impl Failback {
     pub(super) fn run(&self) -> Result<u8, Failure> {
         let mut code = exit::OK;
         for (index, wave) in waves(&self.moves, |one| one.has_workload).enumerate() {
-            // All are checked before the first move. A guest may be started meanwhile, so each later one is checked
-            // again.
+            // All moves are checked before the first wave. A guest may be started meanwhile, so each later wave is
+            // checked again.
             if self.is_live_only {
                 let checked = if index == 0 { &self.moves[..] } else { wave };
                 self.plan_of(checked)?.refusal.map_or(Ok(()), Err)?;

@@ -74,7 +74,8 @@ pub(crate) fn resume(context: &Context, arguments: &cli::NodeResume) -> Result<u
     }
 }
 
-/// The step of a dry run whose moves cannot be checked yet. It never waits itself.
+/// The plan of a dry run with `--wait` or `--failback` while a resync is pending. A dry run never waits, so it cannot
+/// check the moves that would follow.
 fn after_resync(node: &str, then: &str) -> String {
     format!("{node}: wait until all replicas are in sync, then check the moves and {then}")
 }
@@ -95,8 +96,9 @@ pub(crate) fn switch(
     send_to_each(context, &nodes, &verb(arguments.switch == Switch::On))
 }
 
-/// `voter readmit` and `voter replace`. Each data node decides for the resources of which it is Primary, so `--node`
-/// does not matter. One that is itself replaced is not asked.
+/// `voter readmit` and `voter replace`. A node's *voter store* is its on-disk record of its votes; a node that has lost
+/// it has no vote until one of these commands is run. Each data node decides for the resources of which it is Primary,
+/// so both are asked, and `--node` does not matter. A node that is itself replaced is not asked.
 ///
 /// # Errors
 /// If no daemon can be reached.

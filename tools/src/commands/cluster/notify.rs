@@ -30,6 +30,8 @@ pub(crate) fn test(context: &Context) -> Result<u8, Failure> {
             .map_err(ErrorReport::from)
         {
             Ok(deliveries) => deliveries,
+            // A failure of the node that answered first ends the command. That of another node counts as one failed
+            // delivery.
             Err(report) if *node == status.node => return Err(report.into()),
             Err(ErrorReport { what, why, .. }) => vec![TestDelivery::new(
                 node,

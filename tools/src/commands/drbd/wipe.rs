@@ -1,4 +1,5 @@
-//! `wipe-drbd-md`: erases the superblock that DRBD has left behind the end of a volume.
+//! `twinadm wipe-drbd-md`: after a migration from DRBD, erases the superblock of DRBD's internal metadata, which lies
+//! on the backing disk beyond the end of the twinblk volume.
 //!
 //! The replica must be attached. While it is not, the daemon counts every write to its disk as a foreign change of the
 //! data, and would refuse the replica afterwards.
@@ -59,7 +60,8 @@ fn attached_disks<'r>(
     })
 }
 
-/// Returns the step, if there is one to take.
+/// Erases DRBD's superblock on `disk`, whose volume has `size` bytes, after a confirmation. Returns a description of
+/// that step, which a dry run only plans; `None` if there is no superblock.
 fn wipe_disk(context: &Context, disk: &Path, size: u64) -> Result<Option<String>, ErrorReport> {
     let path = disk.display();
     let Some(at) = find_behind(disk, size).map_err(|error| failed(disk, &error))? else {

@@ -48,14 +48,18 @@ pub(crate) fn bind(
     let volume = &resource.volumes[index];
     let endpoint = Endpoint::of(context, &config, resource, volume.id, transport)?;
     let backing = |format: &str| endpoint.backing(format, " error_policy='stop'");
+    // `guest migrate-in` records its copy as a task of the kind `Protect`.
     check_no_partial_copy(context, &TaskKind::Protect, &arguments.disk)?;
     if found.is_defined_with(&backing(&found.defined.top.format)) {
         return context.unchanged(&format!("{} is {export} already", found.name()));
     }
     found.check_guest_off(&RelatedCommands::of(&found, &arguments.resource).migrate_in)?;
+    // Refuse a resource that is configured for another guest, and a guest that writes to an overlay on top of the
+    // resource's disk, whose data the resource lacks.
     check_bind_target(context, (resource, node), &found)?;
     let other = defined_with_export(config.node(node), name, &arguments.disk.domain)?;
     check_no_other_guest(context, &found, name, other)?;
+    // Refuse a volume that is another disk of the same guest.
     check_export_unused(&found, named)?;
     let new = NewSource {
         data: &volume.replica(node).disk,
@@ -69,6 +73,8 @@ pub(crate) fn bind(
         return redefine(context, &found, &backing, export);
     }
     let code = redefine(context, &found, &backing, export)?;
+    // An error policy that the definition has already is kept. Any policy but `stop` lets the guest see I/O errors
+    // while its volume is not served, so the user is told.
     if let Some(other) = found
         .defined
         .read_error_policy
@@ -106,8 +112,11 @@ pub(crate) fn unbind(context: &Context, arguments: &ToPath) -> Result<u8, Failur
         return context.unchanged(&format!("{} is {path} already", found.name()));
     }
     found.check_guest_off(&RelatedCommands::of(&found, &path).migrate_out)?;
+    // Refuse if twinblk starts this guest with a resource, since a failover would bring the old data back, or if the
+    // path is a backing disk of a resource.
     check_may_leave_resource(context, &config, &found, &arguments.path)?;
     check_path_unused(&found, &arguments.path)?;
+    // `guest migrate-out` records its copy as a task of the kind `Release`.
     check_no_partial_copy(context, &TaskKind::Release, &arguments.disk)?;
     let domain = Some(arguments.disk.domain.as_str());
     let other = defined_with(config.node(found.node), &arguments.path, domain)?;

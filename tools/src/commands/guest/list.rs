@@ -29,7 +29,7 @@ struct Guest {
     domain: String,
     /// In libvirt's words.
     state: &'static str,
-    /// The same in twinblk's words, which tell a pause from an I/O error.
+    /// The state in twinblk's words, which distinguish, for example, an operator's pause from one after an I/O error.
     condition: &'static str,
     /// The resource that manages it.
     resource: Option<String>,
@@ -37,12 +37,12 @@ struct Guest {
     /// For a protected guest that is off here, and may be on the other host.
     #[serde(skip_serializing_if = "Option::is_none")]
     elsewhere: Option<Elsewhere>,
-    /// `None` if the daemon does not say.
+    /// Whether the guest would survive the failure of its host; `None` if the daemon does not say.
     survival: Option<Survival>,
-    /// 0 for never, and `None` if that is not known.
+    /// The time of the last backup: 0 if there was none, and `None` if that is not known.
     last_backup_unix_seconds: Option<u64>,
     last_verify_unix_seconds: Option<u64>,
-    /// The ages of both, in words.
+    /// The ages of the last backup and of the last verify, in words.
     #[serde(skip)]
     ages: [String; 2],
 }

@@ -35,7 +35,8 @@ pub(super) fn xml(context: &Context, GuestXml { over, queue }: &GuestXml) -> Res
     let count = named.number.map_or(resource.volumes.len(), |_| 1);
     let target = resource.guest.as_ref().and_then(|it| it.target.as_deref());
     let first = target.unwrap_or(TARGET);
-    // A volume keeps its target when an earlier one is removed.
+    // Targets are counted by each volume's place in the resource's `row`, the list of its volumes that includes removed
+    // ones. So a volume keeps its target when an earlier one is removed.
     let row = resource.row();
     let places = row.disk_places().skip(index).take(count);
     let targets = Vec::from_iter(places.map(|nr| target_after(first, nr)));
@@ -54,11 +55,15 @@ pub(super) fn xml(context: &Context, GuestXml { over, queue }: &GuestXml) -> Res
     if over.transport == Transport::VhostUser {
         QemuVersions::ask(context, &config).refuse_old()?;
     }
+    // The policy depends on how the resource is replicated: a slow link gets a short queue, and the cache mode follows
+    // the protocol and the write caches of the backing disks.
     let replication = Replication::survey(context, &config, Some(&resource.name));
     let cache = Some(CacheChoice::Auto);
     let policy = DiskPolicy::chosen(&replication, &resource.name, *queue, cache);
+    // The empty string stands for the disks' earlier XML, which new disks do not have.
     let fitted = policy.fit("", &(disks + CONTROLLER), &targets);
     policy.check(&fitted, &targets)?;
+    // The controller was appended last, and is one line.
     let (disks, controller) = fitted.xml.rsplit_once('\n').unwrap_or_default();
     context.put(&format!("{disks}\n"))?;
     let memory = (over.transport == Transport::VhostUser).then_some(vhost_user::SHARED_MEMORY);

@@ -1,5 +1,6 @@
-//! Writes `docs/commands.md` and `docs/errors.md` from the help and the catalogue of errors, so that a renamed option
-//! or a new error id cannot be missing from the manual. Pure.
+//! Generates the texts of `docs/commands.md` and `docs/errors.md` from the help and the catalogue of errors, so that a
+//! renamed option or a new error id cannot be missing from the manual. It is compiled only for the tests in
+//! `reference.rs`, which compare or rewrite those pages. Does no I/O.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Turns a document of `docs/` into a manual page, so that both say the same. Pure.
+//! Converts a Markdown document of `docs/` into roff for a manual page, so that both say the same. Does no I/O.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -8,6 +8,8 @@ use pulldown_cmark::{Event, HeadingLevel, Options, Parser, Tag, TagEnd};
 
 /// The body of a page: everything below the document's title.
 pub(super) fn roff(markdown: &str) -> String {
+    // `line` collects the text of the current heading, paragraph, code block or table cell. `number` is that of the
+    // next item of a numbered list, and `is_in_section` is set within a second-level heading.
     let (mut out, mut line) = (String::new(), String::new());
     let (mut number, mut cells) = (None, Vec::new());
     let (mut is_in_item, mut is_in_code, mut is_in_section) = (false, false, false);
@@ -52,7 +54,8 @@ pub(super) fn roff(markdown: &str) -> String {
             }
             Event::Start(Tag::Table(columns)) => {
                 let [bold, plain] = ["lbx", "lx"].map(|style| vec![style; columns.len()].join(" "));
-                // Justified text in narrow columns would have large gaps.
+                // `.na` turns justification off, which would leave large gaps in narrow columns. Cells are separated by
+                // the BEL character, which no text contains.
                 _ = writeln!(out, ".PP\n.na\n.TS\ntab(\u{7});\n{bold}\n{plain}.");
             }
             Event::End(TagEnd::TableCell) => cells.push(std::mem::take(&mut line)),
@@ -88,7 +91,7 @@ pub(super) fn push_code<'a>(out: &mut String, lines: impl Iterator<Item = &'a st
     out.push_str(".fi\n.RE\n");
 }
 
-/// Converts the marks within a line.
+/// Converts the inline Markdown of one line, such as code and emphasis, to roff.
 pub(super) fn text(line: &str) -> String {
     Parser::new(line).map(|event| inline(&event)).collect()
 }

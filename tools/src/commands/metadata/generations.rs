@@ -53,6 +53,7 @@ pub(super) struct Claim {
     pub(super) data_generation: Option<String>,
     pub(super) size_bytes: u64,
     pub(super) blank: bool,
+    /// Every block read as zero when the metadata were created, and the bitmap is still relative to that.
     pub(super) zero_proven: bool,
     pub(super) bitmap_base: Option<String>,
     pub(super) dirty_blocks: u64,
@@ -115,7 +116,8 @@ impl Claim {
         let superblock = &contents.superblock;
         let state = superblock.state;
         let failed = state == ReplicaState::Failed;
-        // A failed disk may have lost writes that its bitmap does not mark, so the next resync must not rely on it.
+        // A failed disk may have lost writes that its bitmap does not mark, so the next resync must not rely on it. A
+        // new replica, which was never served or resynced, has had no such writes, and keeps its base.
         let base = superblock
             .bitmap_base
             .filter(|_| !failed || superblock.is_new());
@@ -151,8 +153,10 @@ fn marks_are_coarse(contents: &Contents) -> bool {
         || contents.bitmap.damaged > 0
 }
 
-/// Whether completed writes may be missing: they may if the replica was left open in another boot. Below
-/// protocol C a restart of the daemon is enough, so such a replica records no boot id while it is attached.
+/// Whether completed but unflushed writes may be missing. They may if the superblock still says `open`, which means
+/// attached, and records another boot than this one. Under protocols A and B a restart of the daemon is enough to lose
+/// them, so such a replica records [`NO_BOOT`], which differs from every boot. While its daemon still holds it
+/// (`in_use`), it has lost nothing.
 fn lost_volatile(contents: &Contents, live: &LiveState<'_>) -> Option<bool> {
     let superblock = &contents.superblock;
     if !superblock.open || (live.in_use && superblock.boot_id == NO_BOOT) {
@@ -260,6 +264,8 @@ fn generation_words(superblock: &Superblock) -> String {
 
 /// The sentence that says what the dirty bitmap is relative to, and when it is enough for a resync.
 fn marks_words(superblock: &Superblock, claim: &Claim) -> String {
+    // A *protected* replica is a new one whose disk already held data, which must not be overwritten before an operator
+    // decides. Its bitmap base records that, and stays valid after a failure.
     if superblock.state == ReplicaState::Failed && !superblock.is_protected() {
         return "Its bitmap is not used: a resync copies everything.".to_owned();
     }

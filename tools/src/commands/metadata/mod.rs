@@ -80,8 +80,8 @@ pub(crate) fn show_gi(context: &Context, arguments: &cli::Volumes) -> Result<u8,
 pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, Failure> {
     for_each(context, "wipe-md", &arguments.volumes, |config, wanted| {
         if wanted.further {
-            // The metadata belong to the whole replica, and are erased when the resource or its first volume is
-            // named.
+            // `further` means that the user has named only a volume other than the first. The metadata cover all
+            // volumes, so they are erased only if the resource or its first volume is named.
             let (label, node) = (wanted.label(), &wanted.node_name);
             context.tell_result(&format!(
                 "{label} on {node}: only its first volume has metadata, which covers all volumes"
@@ -145,8 +145,9 @@ pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<
         let mut steps = repair::plan(wanted, &seen)?;
         let replica = (local::resource(config, &wanted.resource_name)?, wanted.node);
         let standing = Standing::of(context, &arguments.state_dir.state_dir, config, replica);
-        // `lost` is set if the metadata were created anew, while the view still counts on the old replica on this disk.
-        // `--yes-same-data` confirms that the data are unchanged, and the new metadata then get the old identity.
+        // `lost` is set if the metadata were created anew, with a new replica id, while the cluster still counts the
+        // old replica on this disk as in sync. `--yes-same-data` confirms that the data are unchanged, and the new
+        // metadata then get the old identity.
         let lost = same_data::lost(wanted, standing.as_ref(), &seen)?;
         steps.extend(lost.map(|lost| same_data::step(wanted, lost)));
         let (label, node) = (wanted.label(), &wanted.node_name);

@@ -36,7 +36,7 @@ pub(super) fn text(metadata: &Metadata) -> String {
     text
 }
 
-/// The line for one copy of the superblock. The copy in use has `counts:yes_no`, and `choice` says why it was chosen.
+/// The line for one copy of the superblock. The copy in use has `counts:yes`, and `choice` says why it was chosen.
 fn superblock(copy: &CopyReport, choice: Option<&str>) -> String {
     let mut line = format!(
         "superblock copy:{} offset:{} content:{}",

@@ -21,6 +21,7 @@ pub(super) fn check(
     correction: &str,
 ) -> Result<(), ErrorReport> {
     let missing = missing(here);
+    // An arbitrator is only warned, since behind NAT it does not have its configured address.
     if !here.node.is_data() || context.yes || missing.len() < here.addresses().len() {
         warn(context, here);
         return Ok(());
@@ -64,6 +65,8 @@ pub(super) fn note_single_path(context: &Context, here: &LocalNode) {
     }
 }
 
+/// This node's configured addresses that no local interface has, including those that name an interface which does not
+/// exist.
 fn missing(here: &LocalNode) -> Vec<String> {
     let mut config = here.config.clone();
     let without_interface = config.resolve_interfaces(here.node, |name| if_nametoindex(name).ok());

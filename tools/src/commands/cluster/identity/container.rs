@@ -1,8 +1,10 @@
 //! `twinadm container`: the first process of the arbitrator's container image. It joins if need be, and then becomes the
 //! arbitrator.
 //!
-//! A NAS may offer only a form with variables and volumes, and discards a container's own files at each upgrade.
-//! Invariant: nothing is joined or started unless the state directory is a volume.
+//! The arbitrator is the cluster's third voter, and often runs on a NAS. A NAS may offer only a form with environment
+//! variables and volumes, so the node's name and its one-time join token come from variables. It also discards a
+//! container's own files at each upgrade. Invariant: nothing is joined or started unless the state directory is a
+//! container volume.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -21,7 +23,8 @@ const NODE_VARIABLE: &str = "TWINBLK_NODE";
 const TOKEN_VARIABLE: &str = "TWINBLK_TOKEN";
 const ARBITRATOR: &str = "twinblk-arbitrator";
 
-/// Returns only why the arbitrator does not run.
+/// Joins the cluster if the node has no keys, and replaces this process with the arbitrator. Returns only on failure,
+/// or from a dry run.
 pub(crate) fn container(context: &Context, arguments: &cli::StateDir) -> Result<u8, Failure> {
     let state_dir = &arguments.state_dir;
     let context = &Context {
@@ -38,7 +41,7 @@ pub(crate) fn container(context: &Context, arguments: &cli::StateDir) -> Result<
         let next = format!("create the container again, with: --volume twinblk:{dir}");
         return Err(not_started(Code::DirectoryUnusable, why).next(next).into());
     }
-    // The token stays in the container's settings after it was used.
+    // The token stays in the container's settings after it was used, so it is ignored once there are keys.
     if matches!(NodeKeys::open(state_dir), Err(KeysError::Missing(_))) {
         match variable(TOKEN_VARIABLE) {
             Some(token) => join_with(context, token, arguments)?,
@@ -47,15 +50,15 @@ pub(crate) fn container(context: &Context, arguments: &cli::StateDir) -> Result<
                 let report = not_started(Code::TlsKeysMissing, why);
                 return Err(how_to_get_keys(report, &name).into());
             }
-            // The arbitrator knows whether this configuration needs keys.
+            // A configuration without keys may be valid, as with TLS off. The arbitrator checks that itself.
             None => {}
         }
     }
     if context.dry_run {
         return put_plan(context, &[format!("run {ARBITRATOR}")]);
     }
-    // The signals that end it stay blocked, so none is lost until it reads them. The first process of a container would
-    // ignore them.
+    // The termination signals stay blocked across the exec, so none is lost before the arbitrator reads them. Unblocked
+    // and without a handler, they would be ignored in the first process of a container.
     let error = match std::env::current_exe() {
         Ok(own) => Command::new(own.with_file_name(ARBITRATOR))
             .args(["--node", &name, "--config"])
@@ -75,6 +78,7 @@ fn variable(name: &str) -> Option<String> {
     Some(value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
+/// Whether `dir` is the mount point of a filesystem that is not in memory.
 fn is_volume(table: &[MountEntry], dir: &Path) -> bool {
     mounts::topmost_at(table, dir).is_some_and(|it| !["tmpfs", "ramfs"].contains(&&*it.fs_type))
 }

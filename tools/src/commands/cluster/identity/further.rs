@@ -52,6 +52,7 @@ pub(super) fn join(
     check(context, first, &here, &cluster, &text)?;
     let config_dir = cluster.config_dir(&context.config_dir);
     let keys_at = cluster.dir(state_dir);
+    // If the directory exists, the arbitrator serves this cluster already, and at most gets new keys.
     if context.dry_run || config_dir.exists() {
         return get_keys(context, token, &here, &keys_at);
     }
@@ -68,7 +69,7 @@ pub(super) fn join(
     for dir in config_dir.ancestors().take(3) {
         sync(dir).map_err(unusable(dir))?;
     }
-    // An interrupted run may have got the keys already.
+    // The configuration is new, so this run has changed something even if an interrupted run has got the keys already.
     context.note(json!({ "changed": true }));
     context.tell(&format!(
         "its configuration is in {}; a running arbitrator begins to serve it by itself",
@@ -105,7 +106,8 @@ fn check(
         .iter()
         .filter(|other| !is_same_cluster(other))
         .map(|other| &other.name);
-    // Datagrams name their cluster by this hash.
+    // Datagrams identify their cluster by a hash of its name, the same hash that gives a resource its id. So two
+    // clusters of one arbitrator must not have the same hash.
     let has_same_hash = |other: &&String| ResourceId::of_name(other) == ResourceId::of_name(name);
     match others.chain([&first.config.cluster]).find(has_same_hash) {
         None => Ok(()),

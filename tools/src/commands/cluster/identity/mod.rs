@@ -147,11 +147,13 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     // A user who writes the configuration by hand may not be done with it, so the daemon is not started then.
     let starts = has_node_list && !arguments.no_start;
     let unit = service::unit(context, &here, state_dir).filter(|_| starts);
-    // A generated file would lack the settings of the cluster that these keys belong to.
+    // On a node that has its keys, `init` is a harmless repetition. That does not hold if `twinblk.toml` is missing: a
+    // generated file would lack the settings of the cluster that the keys belong to, so the command is refused below.
     if new_file.is_none() && repetition::is_member(&here, state_dir) {
         return repetition::init(context, &here, state_dir, unit);
     }
     refuse_existing(state_dir)?;
+    // If another node's daemon already runs with keys of this cluster, a second authority would split the cluster.
     if let Some(other) = living_node(&here.config, here.node) {
         let what = format!("{cluster} exists already");
         let why = format!("{} runs with its keys", here.config.node_name(other));
@@ -434,6 +436,7 @@ pub(crate) fn leave(context: &Context, arguments: &cli::StateDir) -> Result<u8, 
         // The keys belong to this host, so the name of another node is refused.
         local::node_name(context, "leave")?;
     }
+    // Finish a switch to new keys that was interrupted.
     files::complete_replacement(state_dir)?;
     if !files_exist(&keys_dir)? {
         // Removes what a killed process left behind, if anything.

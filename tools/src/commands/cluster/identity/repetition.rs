@@ -25,7 +25,8 @@ pub(super) fn is_member(here: &LocalNode, state_dir: &Path) -> bool {
     NodeKeys::open(state_dir).is_ok_and(|keys| are_keys_of(here, &keys))
 }
 
-/// Whether this node has the keys that `token` would give it, in use or as their successors.
+/// Whether this node has keys from the certificate authority that issued the join `token`. They may be in use, or be
+/// the new keys of a key rotation that is under way.
 pub(super) fn has_joined(here: &LocalNode, state_dir: &Path, token: &Token) -> bool {
     let own = [NodeKeys::open(state_dir), NodeKeys::open_newest(state_dir)];
     own.iter()
@@ -33,7 +34,8 @@ pub(super) fn has_joined(here: &LocalNode, state_dir: &Path, token: &Token) -> b
         .any(|keys| are_keys_of(here, keys) && fingerprint(&keys.authority) == token.authority)
 }
 
-/// Ends `init` on a member. `unit` is the daemon that the command is to start, which an earlier run may not have done.
+/// Completes `init` on a node that [`is_member`]. `unit` is the systemd unit that the command is to start, which an
+/// earlier run may not have done.
 pub(super) fn init(
     context: &Context,
     here: &LocalNode,

@@ -16,7 +16,8 @@ use crate::client::orders::put_plan;
 use crate::client::{self, local};
 use crate::context::{Context, Failure};
 
-/// Creates the successors of all keys here, and prints the tokens by which the other nodes get theirs.
+/// Creates a new authority and new keys for this node, beside the old ones, and prints the tokens by which the other
+/// nodes get their new keys.
 ///
 /// # Errors
 /// What was refused or failed.
@@ -25,6 +26,8 @@ pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8,
     let state_dir = &arguments.state_dir;
     let keys = NodeKeys::open(state_dir)?;
     refuse_unfit(&here, &keys)?;
+    // A rotation that was begun on this node makes the command a repetition. One that was begun on another node, which
+    // gave this one new keys but not the authority, makes it an error.
     if files::has_next_authority(state_dir) {
         context.note(json!({ "cluster": keys.cluster, "node": here.name, "tokens": [] }));
         return context.unchanged(
@@ -84,6 +87,7 @@ pub(crate) fn finish(context: &Context, arguments: &cli::StateDir) -> Result<u8,
         // The keys belong to this host, so the name of another node is refused.
         local::node_name(context, "identity finish")?;
     }
+    // Finish a switch to new keys that was interrupted.
     files::complete_replacement(state_dir)?;
     let next = NodeKeys::open_next(state_dir)?;
     let Some(next) = next else {

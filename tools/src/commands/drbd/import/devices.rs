@@ -17,7 +17,8 @@ use super::translate::{Size, Sizes};
 use crate::drbd::metadata::{DataState, SUPERBLOCK_LEN, Superblock, decode, internal_superblock};
 use crate::drbd::model::{Drbd, MetaDisk, Volume};
 
-/// The sizes that the disks of `node` show. On another machine the same paths are other disks.
+/// The sizes of the DRBD devices on `node`, which must be this machine: the paths of another host would name other
+/// disks here.
 pub(super) fn sizes(drbd: &Drbd, node: &str) -> Sizes {
     let mut sizes = Sizes::new();
     for resource in &drbd.resources {
@@ -47,19 +48,24 @@ pub(super) fn mapped_volumes(drbd: &Drbd) -> BTreeSet<String> {
     disks.filter(is_volume).cloned().collect()
 }
 
+/// The size of the volume's DRBD device; `None` if its disk cannot be opened here, or its metadata are on a shared
+/// device.
 fn size(volume: &Volume) -> Option<Size> {
     let (disk, len) = open(&volume.disk)?;
     match &volume.meta {
         MetaDisk::Internal => {
             let found = internal_superblock(len).and_then(|at| superblock(&disk, at));
             let found = found.and_then(|found| found.device(len).map(|size| (found, size)));
-            // If the disk was enlarged, the metadata are still at its former end, where guests would overwrite them.
+            // `NoMetadata` makes the import refuse the resource. The disk may have been enlarged, and DRBD's metadata
+            // are then still at its former end, where a guest would overwrite them.
             Some(found.map_or(Size::NoMetadata, |(found, size)| known(&found, size)))
         }
         // The volume's place on a shared metadata device is not computed, so its size stays unknown.
         MetaDisk::Indexed(_) => None,
         MetaDisk::External(device) => {
             let found = open(device).and_then(|(meta, _)| superblock(&meta, 0));
+            // With external metadata the device has the size that DRBD's nodes last agreed on, or else that of the
+            // disk.
             let agreed = found.and_then(|found| found.agreed);
             let size = agreed.unwrap_or(len).min(len);
             Some(found.map_or(Size::Metadata(size.0), |found| known(&found, size)))

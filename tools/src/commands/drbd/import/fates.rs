@@ -16,7 +16,9 @@ pub(super) enum Fate {
     Refused(&'static str),
 }
 
-/// Options by section. A name that ends with `*` stands for all options with that beginning.
+/// Each entry has a section of DRBD's configuration, names of options in it, and their fate. The empty section stands
+/// for statements outside the option sections. A name that ends with `*` stands for all options with that beginning,
+/// and the first entry that matches counts.
 const FATES: &[(&str, &[&str], Fate)] = &[
     (
         "global",
@@ -34,7 +36,8 @@ const FATES: &[(&str, &[&str], Fate)] = &[
         &["sdp", "ssocks", "sci"],
         Dropped("twinblk uses TCP at the same IP address"),
     ),
-    // A resource to which `yes` applies is refused.
+    // A resource with `allow-two-primaries yes` is refused as a whole, so this entry is for the cases in which the
+    // option has no effect.
     (
         "net",
         &["allow-two-primaries"],

@@ -17,14 +17,15 @@ use crate::drbd::options::{Replica, most_specific, number};
 /// DRBD's default `c-max-rate`, in bytes per second.
 const DEFAULT_RATE: u64 = 100 << 20;
 
-/// What became of a setting that has a counterpart. If it is inherited by several resources, the greatest counts.
+/// What became of a DRBD setting that has a counterpart in twinblk. A setting that several resources inherit may have a
+/// different effect on each; the variant that is declared last then counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Effect {
     /// Another section overrides it, or it is about a host or connection that is not imported.
     Overridden,
     /// `resync-rate` while DRBD's resync controller is on.
     ControllerOn,
-    /// `c-max-rate` while it is off.
+    /// `c-max-rate` while DRBD's resync controller is off.
     ControllerOff,
     /// `on-no-quorum` with `quorum off`.
     QuorumOff,
@@ -106,7 +107,7 @@ pub(super) struct ResourceOptions<'d> {
     pub(super) disk_timeout: Option<Duration>,
     /// Its limit for a resync in bytes per second, and the setting that it comes from.
     rate: (u64, Option<&'d Setting>),
-    /// The settings that make requests fail without quorum; none unless they do so on both hosts.
+    /// The `on-no-quorum io-error` settings; empty unless one applies to every volume on both hosts.
     io_error: Vec<&'d Setting>,
     checksums: bool,
     /// The effects that are known so far.
@@ -209,7 +210,8 @@ impl<'d> ResourceOptions<'d> {
         self.disk_timeout = tenths.map(|tenths| Duration::from_millis(tenths.saturating_mul(100)));
     }
 
-    /// DRBD's controller is on unless `c-plan-ahead` is 0. Only without it is `resync-rate` a limit.
+    /// DRBD's controller is on unless `c-plan-ahead` is 0. Only without it is `resync-rate` a limit. Each limit is
+    /// provisionally marked as `DiffersInCluster`, until [`ClusterOptions::settle`] has chosen the cluster's rate.
     fn read_rate(&mut self, options: &Options<'d>) {
         let [plans, fixed, ceiling] =
             ["c-plan-ahead", "resync-rate", "c-max-rate"].map(|name| options.each("disk", name));

@@ -13,7 +13,8 @@ pub(super) const NAMES_MAX: usize = 20_000;
 #[derive(Debug)]
 pub(super) enum ExpandError {
     TooManyNames,
-    /// drbdadm runs as root, and would have read it.
+    /// This directory may not be read. That is an error rather than no match, since `drbdadm` runs as root and would
+    /// have included its files.
     Forbidden(PathBuf),
 }
 
@@ -46,6 +47,7 @@ impl Expander {
             }
             found = below;
         }
+        // A path that may not be examined is kept, so that reading it reports the missing permission.
         let is_missing = |error: io::Error| error.kind() != io::ErrorKind::PermissionDenied;
         found.retain(|path| !fs::symlink_metadata(path).is_err_and(is_missing));
         found.sort();
@@ -87,7 +89,7 @@ impl Expander {
     }
 }
 
-/// Whether `text` may match nothing without being an error.
+/// Whether `text` has a wildcard. Only such an `include` may match nothing without being an error.
 pub(super) fn is_pattern(text: &str) -> bool {
     text.contains(['*', '?', '['])
 }

@@ -158,6 +158,8 @@ impl<'d> Draft<'d> {
     /// The volumes with their sizes. A volume without a size is as large as the smaller disk, as with DRBD.
     fn volumes(&self, sizes: &Sizes) -> Result<Vec<Volume>, ImportBlocker> {
         let numbers: Vec<u16> = self.hosts[0].volumes.keys().copied().collect();
+        // twinblk needs a volume 0. DRBD's numbers are kept if they include 0; otherwise the volumes are renumbered
+        // from 0.
         let has_first = numbers.contains(&0);
         let mut volumes = Vec::new();
         for (id, number) in (0_u16..).zip(numbers.iter().copied()) {
@@ -239,7 +241,8 @@ impl<'d> Draft<'d> {
         self.disks.extend(disks.into_iter().enumerate());
     }
 
-    /// Writes the settings beside volume 0 that apply to all volumes; `disks` are its own.
+    /// Writes the settings that apply to all volumes, which twinblk's files keep in the table of volume 0: the place of
+    /// the metadata, the activity log and the disk timeout. `disks` are those of volume 0 on both hosts.
     fn write_replica(&mut self, volumes: &[Volume], disks: [&str; 2], facts: &Facts) {
         let total = volumes
             .iter()
@@ -303,6 +306,9 @@ impl<'d> Draft<'d> {
         let is_plain = disk
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"/+_.-".contains(&byte));
+        // A path of the form /dev/GROUP/NAME or /dev/mapper/GROUP-NAME looks like a logical volume. It is doubtful if
+        // it is a device-mapper name that was not confirmed here, has characters that LVM does not allow, or lies in
+        // the directory of another driver.
         let may_not_be_lvm = lvm::split_path(disk).is_some_and(|(group, _)| {
             let is_mapped =
                 disk.starts_with("/dev/mapper/") && !facts.mapped_volumes.contains(disk);

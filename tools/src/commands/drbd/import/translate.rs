@@ -187,7 +187,8 @@ impl Import {
         }
         let effects = Effects::collect(&draft.options.effects);
         self.note_settings(name, &resource.settings, &effects);
-        // What it inherits was reported for all resources together, and may have applied to others only.
+        // Inherited settings were reported once for all resources, as mapped if they applied to any. Those that this
+        // resource has lost are reported again under its name.
         let is_lost =
             |set: &&Setting| !matches!(effects.of(set), Effect::Applied | Effect::Overridden);
         let lost: Vec<_> = drbd
@@ -304,13 +305,16 @@ fn refuse_invalid(cluster: &str, drafts: &mut [Result<Draft<'_>, ImportBlocker>]
     }
     let texts: Vec<_> = drafts.iter().flatten().map(|it| it.text.clone()).collect();
     if !errors(cluster, &texts).is_empty() {
-        // Faults of single resources first, since looking for conflicts reads all valid ones again and again.
+        // The first pass checks the resources without those accepted earlier, and so removes the ones that are invalid
+        // on their own. The second finds the remaining conflicts. It is slower, since it parses all accepted files
+        // again at each step.
         refuse_invalid_by_bisection(cluster, None, drafts);
         refuse_invalid_by_bisection(cluster, Some(&mut Vec::new()), drafts);
     }
 }
 
-/// Finds the invalid ones by bisection. With `accepted`, the files that were valid so far are checked along.
+/// Refuses the invalid drafts, which it finds by bisection. If `accepted` is given, it collects the texts of the valid
+/// drafts, and each later draft is validated together with them, which reveals conflicts between resources.
 fn refuse_invalid_by_bisection(
     cluster: &str,
     mut accepted: Option<&mut Vec<String>>,

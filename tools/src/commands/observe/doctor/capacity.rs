@@ -1,16 +1,16 @@
 //! Checks of `twinadm doctor` for whether one host could carry everything after a failover: memory for all guests, room
 //! in the thin pools for a full resync, and equal guest definitions on both hosts.
 //!
-//! A [`Check`] has the problems found, and a summary that is printed
-//! if there are none.
+//! A [`Check`] has the problems found (*findings*), and a summary that is printed if there are none.
 
 use twinblk_api::text::{quoted, size};
 use twinblk_api::{Code, GuestReport, HostReport};
 
 use super::judge::{Check, listed};
 
-/// Whether each host has enough memory for all guests. `guest-memory` says how much that is. Without it all of
-/// the host's memory counts, though its own system and other guests need more on top.
+/// Whether each host has enough memory for all guests; `None` if no host reports guests of a known size. The limit is
+/// the host's setting `guest-memory`. Without that setting it is the host's whole memory, which the guests must stay
+/// below, since the host's own system needs some, too.
 pub(super) fn memory(hosts: &[&HostReport]) -> Option<Check> {
     let known = hosts.iter().filter_map(|host| {
         let needs = host.guests.iter().filter_map(|guest| guest.memory_bytes);
@@ -52,6 +52,7 @@ pub(super) fn memory(hosts: &[&HostReport]) -> Option<Check> {
 /// Whether the thin pools below the replicas have room for a full resync, which writes the free space of a guest's
 /// filesystem, too.
 pub(super) fn pools(hosts: &[&HostReport]) -> Check {
+    // Each daemon lists in `thin_disks` only the disks whose pool a full resync may fill.
     let crowded = hosts.iter().filter(|host| !host.thin_disks.is_empty());
     let findings = crowded.map(|host| { let (node, disks) = (&host.daemon.node, listed(&host.thin_disks));
         let what = format!("a full resync may fill the thin pool of {disks} on {node}");

@@ -14,7 +14,7 @@ pub(super) fn resources(facts: &Facts) -> Check {
     Check::new("resources", summary, found)
 }
 
-/// The other problems, except those that have a check of their own.
+/// The problems that concern no resource, except those that have a check of their own.
 pub(super) fn cluster(facts: &Facts) -> Check {
     let checked = [Code::CacheNotFlushed, Code::ConfigDrift, Code::NoWatchdog];
     let has_check = |problem: &Problem| checked.iter().any(|id| problem.is(*id));
@@ -24,7 +24,8 @@ pub(super) fn cluster(facts: &Facts) -> Check {
     Check::new("cluster", "works automatically", found)
 }
 
-/// Whether the problems already say of each node without a report that it is silent.
+/// Whether the status already lists, as a silent node, every node that has not answered `doctor`'s request for a host
+/// report.
 pub(super) fn explains_missing_reports(facts: &Facts) -> bool {
     let problems = facts.status.problems();
     let mut missing = facts.nodes.iter().filter(|node| node.host_answer.is_err());

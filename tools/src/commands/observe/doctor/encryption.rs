@@ -17,7 +17,8 @@ struct Host<'a> {
     volumes: BTreeMap<String, Option<bool>>,
 }
 
-/// `None` if no host reports a volume.
+/// Asks each data host which of its volumes are encrypted, and compares the answers; `None` if no host reports a
+/// volume. A host that does not answer leaves its volumes unknown.
 pub(super) fn check(context: &Context, facts: &Facts) -> Option<Check> {
     let hosts = data_hosts(&facts.reports()).into_iter().map(|host| {
         let name = host.daemon.node.as_str();
@@ -53,7 +54,8 @@ fn compare(hosts: &[Host<'_>]) -> Option<Check> {
     (!volumes.is_empty()).then(|| Check::new("encryption", summary, findings))
 }
 
-/// Only a note: one host may stand in a safer place, or have disks that encrypt by themselves.
+/// The finding for a volume that is encrypted on one host only. It is a note, which does not change the exit code: one
+/// host may stand in a safer place, or have self-encrypting disks.
 fn finding(volume: &str, encrypted: &str, plain: &str) -> ErrorReport {
     let what = format!("{volume} is encrypted on {encrypted}, but not on {plain}");
     let why = format!(

@@ -56,7 +56,8 @@ pub(super) struct Guests {
 pub(super) struct Guest {
     pub(super) domain: String,
     pub(super) resource: String,
-    /// The host whose definition the other one gets; `None` if each keeps its own.
+    /// The host on which to edit the guest's definition, since the other host gets a copy; `None` if each host keeps
+    /// its own.
     pub(super) home: Option<String>,
     pub(super) disks: DiskSettings,
     /// Whether this host's libvirt knows a reconnect delay for NBD disks.
@@ -290,6 +291,8 @@ fn kernels(status: &Status, hosts: &[&HostReport]) -> Check {
             ));
         }
     }
+    // "portable" is the I/O backend that a daemon falls back to without io_uring. It is reported only if no finding
+    // above has been made.
     let mut portable = status
         .resources
         .iter()
