@@ -44,6 +44,7 @@ pub(super) fn of(
     resource: Option<&ResourceStatus>,
 ) -> Option<Cause> {
     let cluster = &status.cluster;
+    // The problem, such as a firewall, that keeps this node from working with `other` although both run.
     let blocked = |other: &NodeStatus| links::to(&status.node, cluster, other);
     let link = |node: &String| Cause::Link { node: node.clone() };
     let silent = |node: &String| Cause::SilentNode { node: node.clone() };
@@ -81,6 +82,7 @@ pub(super) fn of(
             let peer = resource?.peers.first()?;
             let other = cluster.other_node(&peer.node)?;
             match blocked(other) {
+                // The connection is not merely waiting for the peer: it exists, or was refused or ended on purpose.
                 _ if peer.connection != ConnectionState::Connecting || peer.refused.is_some() => {
                     None
                 }

@@ -13,6 +13,9 @@
 //!
 //! Invariant: a note ends only when the guest runs, on the other host from the volume, or here because an operator
 //! started it. Any other news may be wrong: while a host shuts down, a guest that is off there may seem to be in order.
+//!
+//! A *note* is one line of that file. Its *place* is the text after the resource's name, which tells people where the
+//! newest data are.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -110,8 +113,8 @@ impl NewerThere {
         self.places.save()
     }
 
-    /// Notes that the resource's guest runs here. If its newest data are on the other host, twinblk has not started it:
-    /// people have, and gave that data up.
+    /// Ends the note because the resource's guest runs here. twinblk starts no guest that has a note, so an operator
+    /// has started it, and has given up the data on the other host.
     pub(crate) fn note_started(&self, resource: &str) {
         let place = self.place(resource);
         self.note(resource, None);

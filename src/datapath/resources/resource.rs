@@ -105,6 +105,7 @@ impl Resource {
         &mut self.engine
     }
 
+    /// Tells the engine how all resources of the host use the network link, and adds its own recent use to that sum.
     pub(super) fn trade_link_use(&mut self, host: &SharedLinkUse) {
         host.add(self.engine.trade_link_use(host.get()));
     }

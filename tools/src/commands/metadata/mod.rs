@@ -145,8 +145,9 @@ pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<
         let mut steps = repair::plan(wanted, &seen)?;
         let replica = (local::resource(config, &wanted.resource_name)?, wanted.node);
         let standing = Standing::of(context, &arguments.state_dir.state_dir, config, replica);
-        // `lost` is set if the metadata were created anew, while the view still counts on the old replica on this disk.
-        // `--yes-same-data` confirms that the data are unchanged, and the new metadata then get the old identity.
+        // `lost` is set if the metadata were created anew, with a new replica id, while the cluster still counts the
+        // old replica on this disk as in sync. `--yes-same-data` confirms that the data are unchanged, and the new
+        // metadata then get the old identity.
         let lost = same_data::lost(wanted, standing.as_ref(), &seen)?;
         steps.extend(lost.map(|lost| same_data::step(wanted, lost)));
         let (label, node) = (&wanted.label, &wanted.node_name);

@@ -190,6 +190,7 @@ fn has_link_in(
         // A virtual interface needs no carrier: a tap has none without its guest, and the port of an Open vSwitch may
         // be down.
         let read = |file| fs::read_to_string(dir.join(file)).ok();
+        // So only a device with a parent, such as a VLAN, a physical device or a bond counts as having lost its link.
         let has_parent = read("iflink")? != read("ifindex")?;
         return Some(
             !(has_parent || dir.join("device").is_symlink() || dir.join("bonding").exists()),
