@@ -38,8 +38,8 @@ enum Sighting {
 pub(super) struct DirectWrites {
     /// By resource.
     last_seen: Stored<BTreeMap<String, Sighting>>,
-    /// The resource that had a direct writer at the last inspection.
-    open: Option<String>,
+    /// The resources that had a direct writer at the last inspection.
+    open: Vec<String>,
     ask_at: Instant,
 }
 
@@ -56,18 +56,18 @@ impl DirectWrites {
         let kind = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
         Self {
             last_seen: Stored::open(kind.at(daemon.state_dir(), FILE), assume),
-            open: None,
+            open: Vec::new(),
             ask_at: Instant::ZERO,
         }
     }
 
-    /// Records which resource has a direct writer according to the newest storage inspection, if any.
-    pub(super) fn note_open(&mut self, resource: Option<String>) {
-        if let Some(name) = &resource {
+    /// Records which resources have a direct writer according to the newest storage inspection.
+    pub(super) fn note_open(&mut self, resources: Vec<String>) {
+        for name in &resources {
             let seen = Sighting::Seen(rfc3339_seconds(clock::unix_millis()));
             self.last_seen.set(name, Some(seen)).ok();
         }
-        self.open = resource;
+        self.open = resources;
     }
 
     /// Forgets the resources that a complete verify has compared since their last sighting. `statuses` fetches the
@@ -84,7 +84,7 @@ impl DirectWrites {
                 .iter()
                 .filter_map(|status| last_verify_in(status, name));
             // Both dates have the same form, so their order is that of the text.
-            self.open.as_ref() == Some(name)
+            self.open.contains(name)
                 || !verifies.any(|verify| {
                     verify.why.as_deref() == Some(VERIFY_DONE)
                         && verify.ended.as_ref() > Some(&*seen)
@@ -97,7 +97,7 @@ impl DirectWrites {
     /// check instead.
     pub(super) fn problem(&self, resource: &str, node: &str) -> Option<Problem> {
         let sighting = self.last_seen.get().get(resource).cloned();
-        let Sighting::Seen(seen) = sighting.filter(|_| self.open.as_deref() != Some(resource))?
+        let Sighting::Seen(seen) = sighting.filter(|_| !self.open.iter().any(|it| it == resource))?
         else {
             return Some(needs_verify(node, resource, "writes to the backing disk"));
         };
@@ -125,7 +125,7 @@ mod tests {
     fn an_unreadable_record_asks_for_a_verify_without_claiming_a_writer() {
         let (a, _b) = pair();
         std::fs::write(a.state_file(FILE), "{\"data\":\"20").unwrap();
-        DirectWrites::load(&a.daemon()).note_open(Some("web".to_owned()));
+        DirectWrites::load(&a.daemon()).note_open(vec!["web".to_owned()]);
 
         let mut restarted = DirectWrites::load(&a.daemon());
         restarted.settle(Vec::new);

@@ -52,8 +52,8 @@ pub(super) struct StorageCheck {
 /// The result of one inspection.
 struct Findings {
     problems: Vec<Problem>,
-    /// The resource that has a direct writer.
-    written: Option<String>,
+    /// The resources that have a direct writer.
+    written: Vec<String>,
     /// The resources with a direct writer or a postponed merge.
     unsound: Vec<String>,
 }
@@ -137,9 +137,9 @@ impl Storage {
                 found.push(self.problem(name, disk, hazard).about(name));
             }
         }
-        let writer = self.direct_writer();
-        let written = writer.as_ref().and_then(|problem| problem.resource.clone());
-        found.extend(writer);
+        let writers = self.direct_writers();
+        let written = Vec::from_iter(writers.iter().filter_map(|it| it.resource.clone()));
+        found.extend(writers);
         let disks = self.disks.iter().map(|(_, disk)| disk.as_path());
         let own_files = Vec::from_iter(disks.chain([self.state_dir.as_path()]));
         for mapped in &self.mapped {
@@ -153,18 +153,24 @@ impl Storage {
         }
     }
 
-    /// Reports a guest or loop device that has a backing disk open for writing. An attach refuses such a disk, but no
-    /// lock keeps out a writer that comes later.
-    fn direct_writer(&self) -> Option<Problem> {
-        let paths = Vec::from_iter(self.disks.iter().map(|(_, disk)| disk.clone()));
-        let (path, writer) = (!paths.is_empty()).then(|| guest_or_loop(&paths))??;
-        let (name, _) = self.disks.iter().find(|(_, disk)| *disk == path)?;
-        let (node, path) = (&self.node, path.display());
-        let what = format!("{name}: {writer} has {path} open for writing on {node}");
-        Some(Problem::new(Code::StorageUnsafe, what)
-            .about(name)
-            .why("its writes are not replicated, so the replicas may differ although both are UpToDate")
-            .steps([format!("on {node}: {}", release_advice(&writer)), format!("then: twinadm verify {name}")]))
+    /// Reports each resource with a backing disk that a guest or loop device has open for writing. An attach refuses
+    /// such a disk, but no lock keeps out a writer that comes later.
+    fn direct_writers(&self) -> Vec<Problem> {
+        let (mut unreported, mut problems) = (self.disks.clone(), Vec::new());
+        while !unreported.is_empty()
+            && let paths = Vec::from_iter(unreported.iter().map(|(_, disk)| disk.clone()))
+            && let Some((path, writer)) = guest_or_loop(&paths)
+            && let Some((name, _)) = self.disks.iter().find(|(_, disk)| *disk == path)
+        {
+            let (node, shown) = (&self.node, path.display());
+            let what = format!("{name}: {writer} has {shown} open for writing on {node}");
+            problems.push(Problem::new(Code::StorageUnsafe, what)
+                .about(name)
+                .why("its writes are not replicated, so the replicas may differ although both are UpToDate")
+                .steps([format!("on {node}: {}", release_advice(&writer)), format!("then: twinadm verify {name}")]));
+            unreported.retain(|(other, disk)| other != name && *disk != path);
+        }
+        problems
     }
 
     fn problem(&self, resource: &str, path: &Path, hazard: Hazard) -> Problem {
@@ -188,5 +194,42 @@ impl Storage {
                     .steps(["check them yourself: /usr/share/doc/twinblk/storage.md, \"Unsafe storage\""])
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn every_resource_with_a_direct_writer_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let disks = ["web", "idle", "db"].map(|name| (name.to_owned(), dir.path().join(name)));
+        for (_, disk) in &disks {
+            std::fs::write(disk, "").unwrap();
+        }
+        // A shell under QEMU's name has two of the three disks open.
+        let program = dir.path().join("qemu-system-x86");
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        let mut guest = Command::new(program)
+            .args(["-c", "exec 3<>\"$0\" 4<>\"$1\"; echo; read end"])
+            .args([&disks[0].1, &disks[2].1])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        guest.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+
+        let storage = Storage {
+            disks: disks.into(),
+            ..Storage::default()
+        };
+        let mut written = storage.inspect(false).written;
+        guest.wait().unwrap();
+        written.sort();
+        assert_eq!(written, ["db", "web"]);
     }
 }
