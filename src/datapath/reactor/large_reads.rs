@@ -7,9 +7,9 @@
 
 use std::collections::VecDeque;
 
-/// Bytes of large reads, and of the writes of each vhost-user client, after which a turn takes no more: about 0.2 ms of
+/// Bytes of large reads, and of the writes of each vhost-user client, after which a turn takes no more: about 50 µs of
 /// copying.
-pub(crate) const TURN_BYTES_MAX: usize = 1 << 20;
+pub(crate) const TURN_BYTES_MAX: usize = 256 << 10;
 /// Longest read that never waits.
 const SMALL_LEN_MAX: usize = 32 << 10;
 
