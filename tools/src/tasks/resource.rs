@@ -56,6 +56,7 @@ pub(super) fn data_disks(
 /// may still name volumes that have left the resource.
 pub(super) fn own_superblock(resource: &ResourceConfig, node: NodeId) -> Option<Superblock> {
     let meta = resource.meta(node);
+    // The id in the metadata also depends on the layout of the volumes, so a resource has several possible ids.
     let ids = replica_ids_in(resource, &meta);
     superblock_in(&meta).filter(|found| found.node == node && ids.contains(&found.resource))
 }

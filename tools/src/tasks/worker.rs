@@ -41,6 +41,8 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
     let put_part = |report: Result<PartReport, ErrorReport>| put_report(report.map_err(with_node));
     match job {
         Job::Part(order) => {
+            // This is one node's share of creating a resource. If that is the test resource of `twinadm qualify`, the
+            // lock keeps its cleanup waiting until this job has ended.
             let _claim = qualify::delay_cleanup(context, &order.resource);
             put_part(provision::run_part(quiet, &order))
         }
@@ -75,6 +77,8 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
                 output: if json { Output::Json } else { Output::Plain },
                 ..context.clone()
             };
+            // This replaces the process with the requested twinadm command, and returns only if that is refused or
+            // fails.
             let report = background::exec(&context, &words, is_query, is_from_arbitrator);
             if !json {
                 return Err(report.into());

@@ -22,7 +22,8 @@ pub(super) fn of(result: &Qualification) -> [KeyFigure; 4] {
         let all = result.stages.iter().flat_map(|stage| &stage.checks);
         all.filter(move |check| check.id == id)
     };
-    // The second check of the volume is made without the peer.
+    // The speed stage records two checks with the id `volume`: first with replication, and then with the peer
+    // disconnected. Only the first one describes normal operation.
     let replicated = || checks("volume").take(1);
     [
         KeyFigure {
@@ -48,8 +49,8 @@ pub(super) fn of(result: &Qualification) -> [KeyFigure; 4] {
     ]
 }
 
-/// The largest figure called `name`, or "failed" if one of the checks has: a time in one direction must not hide a
-/// failure in the other.
+/// The largest figure called `name` among `checks`, formatted, or "failed" if any of them has failed. A failover or
+/// migration is checked in both directions, and a good time in one must not hide a failure in the other.
 fn largest<'a>(checks: impl Iterator<Item = &'a Check> + Clone, name: &str) -> Option<String> {
     if checks.clone().any(|check| check.verdict == Verdict::Failed) {
         return Some(Verdict::Failed.word().to_owned());

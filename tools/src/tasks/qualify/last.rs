@@ -34,6 +34,8 @@ pub(super) fn stored_here(context: &Context) -> Result<Option<Qualification>, Fa
     }
 }
 
+/// Merges the stored results of both hosts. Of the stages from earlier runs, only those with a failure or warning are
+/// kept. If the peer does not answer, this host's result is used alone, with a note.
 pub(super) fn newest(
     context: &Context,
     hosts: &ClusterUnderTest,

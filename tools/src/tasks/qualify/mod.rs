@@ -49,6 +49,7 @@ use crate::client::orders::put_plan;
 use crate::context::{Context, Failure, Output, interrupt};
 use crate::tasks::task::{self, Intent};
 
+/// Runs the command: shows the stored result for `--last`, prints the plan for a dry run, or else runs the test.
 pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8, Failure> {
     let hosts = ClusterUnderTest::of(context)?;
     if !arguments.last {
@@ -68,6 +69,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
     confirm(context, &plan)?;
     let intent = Intent::new(TaskKind::Qualify, scratch::NAME);
     task::run(context, intent, |task| {
+        // The session handles the first Ctrl-C itself, so that it still cleans up. An interrupted run stores no result.
         let session = || Session::new(Run::new(context, &hosts, task, &plan)).run();
         let (result, is_interrupted) = interrupt::left_to_child(session);
         if is_interrupted {
@@ -84,6 +86,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
     })
 }
 
+/// Names the stages that failed or warned in an earlier run, and have not run again since.
 fn tell_earlier_findings(context: &Context, hosts: &ClusterUnderTest) {
     let open = last::newest(context, hosts).map_or(Vec::new(), |all| earlier::names(&all));
     if !open.is_empty() {
@@ -109,7 +112,8 @@ fn confirm(context: &Context, plan: &Plan) -> Result<(), ErrorReport> {
         .next("run the command again with --yes"))
 }
 
-/// Prints the text or the JSON, and writes the page. Either is done even if the other fails.
+/// Prints the result as text or JSON, and writes the HTML report to `page` (`--report`). Either is done even if the
+/// other fails. Returns the exit code for the verdict.
 fn show(context: &Context, page: Option<&Path>, result: &Qualification) -> Result<u8, Failure> {
     let printed = match context.output {
         Output::Plain => {

@@ -13,8 +13,8 @@ use super::scratch::NAME;
 /// The id of a check that stands for a whole stage.
 pub(super) const STAGE: &str = "stage";
 
-/// A skipped check for each obstacle, so that one round of advice removes them all. `statuses` are those of
-/// [`ClusterUnderTest::both`].
+/// Returns a skipped check for each obstacle to `stage`, so that one round of advice removes them all. `statuses` has
+/// this host's status, and then the peer's. `may_disturb` (`--disturb`) accepts the risk to real guests.
 pub(super) fn of(
     stage: StageName,
     hosts: &ClusterUnderTest,
@@ -22,6 +22,7 @@ pub(super) fn of(
     may_disturb: bool,
 ) -> Vec<Check> {
     let mut found = Vec::new();
+    // This stage only runs `twinadm doctor`, which works in any state.
     if stage == StageName::Readiness {
         return found;
     }
@@ -47,6 +48,8 @@ fn operator_states(
     is_this_host: bool,
     cluster: &ClusterStatus,
 ) -> Vec<Check> {
+    // These stages move the test guest between the hosts. The others serve the test resource only from this host, so a
+    // drained peer (`standby`) does not hinder them.
     let uses_both = matches!(stage, StageName::Guest | StageName::Failures);
     let mut found = Vec::new();
     let mut skip = |state: &str, command: &str| {
@@ -65,8 +68,9 @@ fn operator_states(
     found
 }
 
-/// The load of `stage` may separate the hosts. Without the arbitrator's vote neither could then go on, and all guests
-/// would be killed.
+/// Returns a skipped check if the load of `stage` would endanger a resource other than the test resource [`NAME`]. The
+/// load can break the connection between the hosts. If the arbitrator (the third voter) is then unreachable, or has no
+/// vote on a resource, neither host has a majority, and that resource's guest would be killed.
 fn risk_of_load(stage: StageName, status: &Status) -> Option<Check> {
     let arbitrator = status.cluster.arbitrator.as_ref()?;
     let mut others = status

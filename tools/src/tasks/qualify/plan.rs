@@ -41,12 +41,12 @@ pub(super) enum Site {
     /// No stage that will run needs a scratch resource.
     Unneeded,
     Found {
-        /// Of this host and of the other one.
+        /// The pool on this host, and the pool on the peer.
         pools: [String; 2],
-        /// An earlier run has left something.
+        /// An earlier run has left its scratch resource, or its claim on the name, on at least one host.
         has_remains: bool,
     },
-    /// A host does not answer. The run still says what it can about that.
+    /// A host does not answer. The run still checks the nodes that do, and reports this failure.
     Unreachable(Failure),
 }
 
@@ -188,6 +188,8 @@ fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> 
     let mut has_remains = false;
     for node in hosts.both() {
         match hosts.ask(node, Probe::Scratch(scratch::Probe::Survey))? {
+            // A claim is the file by which a host records that `qualify` owns the name and the disks. `Busy` means that
+            // a process still works under that claim, and `Foreign` that a user's resource has the name.
             Presence::Nothing => {}
             Presence::Claimed | Presence::Busy => has_remains = true,
             Presence::Foreign => return Err(scratch::name_taken(node).into()),
@@ -195,6 +197,7 @@ fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> 
     }
     let [own, theirs] = hosts.both().map(|node| pool_on(hosts, node, named));
     let pools = [own?, theirs?];
+    // The remains of an earlier run would fail this check. They are removed only after the confirmation.
     if !has_remains {
         let checked = check_thin_resource(&here, &scratch_resource(hosts, &pools), &[BYTES]);
         checked.map_err(with_other_pool)?;
@@ -202,6 +205,7 @@ fn find_site(hosts: &ClusterUnderTest, named: &[Pool]) -> Result<Site, Failure> 
     Ok(Site::Found { pools, has_remains })
 }
 
+/// The pool for `node`: the one that `--pool` names for it, or else one named for all hosts, or else its default.
 fn pool_on(hosts: &ClusterUnderTest, node: &str, named: &[Pool]) -> Result<String, Failure> {
     let own = named.iter().find(|pool| pool.node.as_deref() == Some(node));
     if let Some(pool) = own.or_else(|| named.iter().find(|pool| pool.node.is_none())) {

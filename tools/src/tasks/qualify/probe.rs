@@ -18,6 +18,9 @@ use crate::client;
 use crate::context::{Context, Failure};
 use twinblk_host::rpc;
 
+/// A request from the process that runs the test to one host. The first four variants belong to the stages of the same
+/// name, and `Scratch` prepares or deletes that host's part of the test resource. The others ask for the host's
+/// hardware, the findings of `twinadm doctor`, its stored result, and its daemon's state directory.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Probe {
@@ -34,8 +37,8 @@ pub(super) enum Probe {
 
 /// Carries out a probe in this process.
 pub(super) fn answer(context: &Context, probe: Probe) -> Result<Value, Failure> {
-    // The cleanup waits for a probe that writes, even if its requester has gone. Those of a power cut only read, and
-    // must work on a host whose lying disk has lost the claim.
+    // A probe that writes holds a shared lock on the claim, so that the cleanup waits for it even if its requester has
+    // gone. The probes of a power cut only read, and must work on a host whose disk has lost the claim in the cut.
     let _claim = match probe {
         Probe::Speed(_) | Probe::Guest(_) | Probe::Failures(_) => {
             Some(scratch::use_claim(context)?)

@@ -15,7 +15,7 @@ use crate::tasks::provision::answering;
 /// The checks of `doctor` whose warnings mean that a failover would not work, or could lose writes.
 const DECISIVE: [&str; 5] = ["nodes", "caches", "syncs", "votes", "MTU"];
 
-/// What the drained host and its peer report.
+/// The warnings that `doctor` gives on a drained host and on its peer, merely because of the drain.
 const DRAIN_WARNINGS: [Code; 2] = [Code::Standby, Code::NoFailover];
 
 /// The JSON of `doctor`.
@@ -41,8 +41,8 @@ struct DoctorFinding {
     severity: Severity,
 }
 
-/// Runs `doctor` on both hosts, and records its findings. `needs_drain`: the run requires a drained host, so that is no
-/// warning.
+/// Runs `doctor` on both hosts, and records its findings. `needs_drain` is set for `--power-cut`, which requires a
+/// drained host, so that the [`DRAIN_WARNINGS`] count as passed.
 pub(super) fn run(run: &Run, is_peer_usable: bool, needs_drain: bool) -> Result<(), Failure> {
     let mut all = Vec::new();
     for node in run.both() {
@@ -74,11 +74,12 @@ pub(super) fn doctor_here(context: &Context) -> Result<DoctorReport, Failure> {
     };
     let node = answering(context)?;
     let printed = child::run(context, &node, &words, None, check_in)?;
-    // Its exit code says how bad the findings are.
+    // The exit code of `doctor` is not zero if it has findings, so only missing JSON counts as a failure to run it.
     printed.value().map_err(|_| printed.error(&words).into())
 }
 
-/// One check for each finding, and one for each subject without any. What both hosts report is listed once. Pure.
+/// Makes one check of each finding, and a passed one of each check of `doctor` that has no finding on either host. A
+/// finding that both hosts report is listed once. Pure.
 fn judge(all: &[DoctorCheck], needs_drain: bool) -> Vec<Check> {
     let mut checks: Vec<Check> = Vec::new();
     for examined in all {

@@ -4,6 +4,8 @@
 //! other twinadm commands as child processes, and probes, which are pieces of the test that run on a given host. It
 //! dereferences to [`ClusterUnderTest`] for the names of the nodes and for requests to their daemons. The scratch
 //! resource is the temporary resource under test.
+//!
+//! The file also has the test whether a resource is fully mirrored, and turns failures into messages and failed checks.
 
 use std::ops::Deref;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -151,7 +153,7 @@ impl<'a> Run<'a> {
         Check::skipped(id, "the time for this stage is used up").next(next)
     }
 
-    /// The longest time that the guest has needed in this run, from `start` to its first record.
+    /// The longest time that the test guest has needed in this run, from its start to its first write.
     pub(super) fn longest_start(&self) -> Duration {
         self.state().longest_start
     }
@@ -264,7 +266,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Whether both replicas are connected, equal, and in the view.
+/// Whether both replicas are connected and equal, and the voters have recorded both as in sync.
 pub(super) fn is_mirrored(resource: &ResourceStatus) -> bool {
     is_in_sync(resource) && is_reached(resource, Goal::InSync)
 }

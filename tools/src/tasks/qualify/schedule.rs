@@ -14,7 +14,7 @@ use super::outcome::StageName;
 /// The time that is planned for a run, unless it waits for a power cut.
 const RUN_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// A person pulls the plug, and the host boots.
+/// The time limit of a run with `--power-cut`, in which a person pulls the plug and the host boots again.
 const POWER_CUT_TIME_MAX: Duration = Duration::from_secs(3600);
 
 /// How long a step is given before it counts as failed. A step may include a start of the guest, so it gets at least
@@ -39,6 +39,7 @@ pub(super) fn budget(stage: StageName) -> Duration {
 pub(super) struct Schedule(pub(super) Vec<StageName>);
 
 impl Schedule {
+    /// The time that is set aside for all stages after `stage`.
     fn after(&self, stage: StageName) -> Duration {
         let later = self.0.iter().skip_while(|other| **other != stage).skip(1);
         later.copied().map(budget).sum()
@@ -55,7 +56,8 @@ impl Schedule {
     /// The deadline of a stage once it begins a check that would be over at `end`. `None`: the check is skipped.
     pub(super) fn admit(&self, deadline: Duration, end: Duration) -> Option<Duration> {
         match self.0[..] {
-            // `end` is an estimate, and the deadline also limits how long the check may wait.
+            // A stage that runs alone skips no check. Its deadline moves to a whole budget beyond `end`, since `end` is
+            // only an estimate, and the deadline also limits how long the check may wait.
             [only, StageName::Cleanup] => Some(deadline.max(end + budget(only))),
             _ => (end <= deadline).then_some(deadline),
         }

@@ -7,6 +7,9 @@
 //!
 //! Invariant: only what a claim names is deleted, and the claim goes last. Whatever works on the scratch resource in
 //! another process holds a shared lock on the claim, and the cleanup waits for that.
+//!
+//! A *pool* is where the disks are created: a directory (`/path`), a volume group (`vg`), or a thin pool (`vg/pool`).
+//! The file also has the helpers by which the stages reach the scratch volume, and the directories of `qualify`.
 
 use std::fs::{self, File};
 use std::io;
@@ -72,7 +75,7 @@ pub(super) enum Presence {
     Nothing,
     /// A claim, with or without the resource.
     Claimed,
-    /// A claim that another process works on.
+    /// A claim whose lock another process holds, since it still works on the scratch resource.
     Busy,
     /// A resource that `qualify` has not created.
     Foreign,
@@ -275,8 +278,8 @@ fn sweep(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The files about guest, clients and backups that the daemon keeps of a removed resource, for a peer or a process
-/// that may return. The next run would inherit them.
+/// The files in which the daemon remembers a resource's guest, clients and backups. It keeps them after the resource is
+/// removed, for a peer or a process that may return, so the next run would inherit them.
 fn daemon_state_files(context: &Context) -> Result<[PathBuf; 7], Failure> {
     let socket = socket_of(context, &context.load_config()?.config, NAME)?;
     let backups = state_directory(context)?.join("backups");

@@ -102,6 +102,7 @@ impl<'a> Session<'a> {
     fn check_nodes(&mut self) -> Vec<Check> {
         if self.run.plan.runs(StageName::Speed) {
             match speed::check_nodes(&self.run) {
+                // `check_nodes` returns whether the network between the hosts is fit for replication.
                 Ok(true) => {}
                 Ok(false) => (self.is_peer_usable, self.scratch) = (false, Scratch::Impossible),
                 Err(failure) => self.run.record(failed(STAGE, &failure)),
@@ -115,6 +116,7 @@ impl<'a> Session<'a> {
     fn remove_remains(&mut self) {
         self.owes_cleanup |=
             matches!(self.run.plan.site, Site::Found { has_remains, .. } if has_remains);
+        // `record_undo` notes in the task's durable record that the daemon must clean up if this process dies.
         if self.owes_cleanup && self.is_peer_usable && cleanup::record_undo(self.run.task).is_ok() {
             self.run.step("removing what an earlier run has left");
             let timeout = budget(StageName::Cleanup);
@@ -203,6 +205,7 @@ impl<'a> Session<'a> {
             true => format!("removing {NAME}; a second Ctrl-C leaves that to the daemon"),
             false => format!("removing {NAME}"),
         });
+        // Do not wait for an unusable peer. The daemon keeps retrying the cleanup after this command has ended.
         let timeout = match self.is_peer_usable {
             true => budget(StageName::Cleanup),
             false => Duration::ZERO,

@@ -67,7 +67,7 @@ enum Kept {
     HasSnapshots,
 }
 
-/// Why nothing is deleted. Each has the name of a domain.
+/// Why nothing is deleted. Each variant holds the name of the libvirt domain that is in the way.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum DeletionBlocker<'a> {
     #[error("{0} runs")]
@@ -101,6 +101,7 @@ pub(crate) fn delete_part(
         return Ok(part_report(0, Vec::new()));
     };
     let libvirt = Libvirt::of(config.node(node));
+    // `Xml::Next` is a domain's definition for its next start, and `Xml::Live` the one with which it runs now.
     let all = definitions(&libvirt, &[Xml::Next, Xml::Live])?;
     let own =
         guest_among(&all, name, domain).map_err(|obstacle| obstacle.report(domain, resource))?;
@@ -135,8 +136,8 @@ pub(crate) fn delete_part(
     Ok(part_report(0, lines.collect()))
 }
 
-/// Whether the guest writes to this disk through a socket of `resource`. Another server may have an export of that
-/// name.
+/// Whether the guest writes to this disk through a socket of `resource`. The socket's name is checked too, since
+/// another NBD server may have an export of the same name. An export that ends in `/ro` is read-only.
 pub(super) fn writes_to(disk: &WritableDisk, resource: &str) -> bool {
     let source = disk.source.as_ref();
     let export = source
@@ -147,8 +148,8 @@ pub(super) fn writes_to(disk: &WritableDisk, resource: &str) -> bool {
     })
 }
 
-/// Whether an overlay of the guest has a volume of `resource` as its backing file. Only the image says so while it is
-/// off.
+/// Whether an overlay image of `guest` has a volume of `resource` as its backing file. The image's header is read,
+/// since the definition of a guest that is off does not show its backing files.
 fn lies_on_export(libvirt: &Libvirt, guest: &Defined, resource: &str) -> Result<bool, ErrorReport> {
     let images = libvirt.images_of(&sources(&guest.xml).unwrap_or_default())?;
     let mut names = images
@@ -243,7 +244,7 @@ impl Host<'_> {
         };
         let paths = data_disks(self.resource, self.node);
         let mut disks = Vec::from_iter(paths.map(|disk| (disk.clone(), is_recorded(disk))));
-        // Internal metadata are on the first disk.
+        // Internal metadata are on the first disk, so reversing the list has them deleted last.
         disks.reverse();
         disks.extend((!meta.is_internal()).then_some((meta.path, own.is_some())));
         disks

@@ -155,7 +155,8 @@ pub(crate) fn delete_guest(context: &Context, arguments: &GuestDelete) -> Result
 pub(in crate::tasks) fn delete_partial(hosts: &Hosts<'_>, name: &str) -> Result<(), Failure> {
     let deletion = Deletion {
         hosts,
-        // libvirt allows no slash in a name, so no domain is deleted.
+        // This name is only for messages. libvirt allows no slash in a name, so it matches no domain, and none is
+        // deleted.
         domain: &format!("the partial copy {name}/0"),
         name,
         found: &survey(hosts, name)?,
@@ -179,7 +180,8 @@ fn survey<'a>(hosts: &'a Hosts<'_>, name: &str) -> Result<Vec<(&'a str, NodeAnsw
     Ok(found)
 }
 
-/// The resource whose table names the guest, or that an interrupted command was deleting, or that has all its disks.
+/// Finds the guest's resource: the one whose configuration names the guest, or else the one that an interrupted
+/// deletion was working on, or else an unmanaged one that has all writable disks of the guest.
 fn resource_of(hosts: &Hosts<'_>, domain: &str) -> Result<String, ErrorReport> {
     let all = || hosts.config.resources.iter();
     let is_named = |resource: &&ResourceConfig| {
@@ -241,10 +243,12 @@ impl<'a> Deletion<'a> {
                 steps.push((Step::Demote(node), format!("{node}: stop serving {name}")));
             }
         }
-        // If only one host still knows the resource, an interrupted run is past these steps already.
+        // `found` has one entry for each host that knows the resource. With only one, an interrupted run is past these
+        // steps already.
         if found.len() == 2 {
             let configured = hosts.config.resource(name);
             if let Some(table) = configured.and_then(|own| own.guest.as_ref()) {
+                // These are the other resources whose `after` or `apart-from` rules name the guest.
                 for other in guest_rules::naming(&hosts.config, &[&table.domain]) {
                     check_resource(hosts.context, &other.name)?;
                     let text = format!(
@@ -285,6 +289,7 @@ impl<'a> Deletion<'a> {
         newest(self.found).map_or(0, |(view, _)| view)
     }
 
+    /// The resource has ended if no host knows a view of it any more, and each has it down or knows it to be removed.
     fn stage(&self) -> Stage {
         if statuses(self.found)
             .all(|(_, status)| status.view.is_none() && (status.removed || !status.up))
@@ -335,6 +340,7 @@ impl<'a> Deletion<'a> {
         Ok(task.set_data(CONSENT, &Consent { view, losses })?)
     }
 
+    /// Has `node` delete the guest's domain, files and disks, or only list them with `dry_run`.
     fn delete_on(&self, node: &str, dry_run: bool) -> Result<Vec<Item>, ErrorReport> {
         let part = GuestPart::Delete {
             domain: self.domain.to_owned(),

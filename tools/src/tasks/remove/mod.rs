@@ -222,8 +222,8 @@ fn not_loaded_error(name: &str, here: &str) -> ErrorReport {
 }
 
 /// Ends a resource that is in no file any more, but that the voters may still remember. The voters need proof that no
-/// node serves it, which only its last Primary can give, or an operator's hold in the view. The last Primary is unknown
-/// here, so each node is tried.
+/// node serves it. Only its last Primary can give that, unless the view records that an operator has stopped the
+/// resource (a "hold"). The last Primary is unknown here, so each node is tried.
 fn end_forgotten(
     context: &Context,
     task: &Task,
@@ -272,7 +272,8 @@ fn absent_node_error(name: &str, away: &str) -> ErrorReport {
         ))
 }
 
-/// Refuses `--left-over` if a resource has this name. Each node's own voter is asked again before anything is erased.
+/// Refuses `--left-over` if any node knows a view for this name, which then belongs to a live resource. Each node
+/// checks its own stored votes again before it erases anything.
 fn check_left_over(name: &str, found: &Survey<'_>) -> Result<(), ErrorReport> {
     let mut known = statuses(found);
     let Some((node, view)) = known.find_map(|(node, status)| Some((node, status.view?))) else {
@@ -418,8 +419,9 @@ fn kept_disk_messages(
     old.chain(best).collect()
 }
 
-/// Ends the resource through the node that served it last: only that node, or a hold, can prove that no node serves
-/// it.
+/// Asks the resource's last Primary to have the voters record its end, since only that node can prove that the resource
+/// is not served. If it does not answer, another node is asked, which succeeds if the view records that an operator has
+/// stopped the resource.
 fn end(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), Failure> {
     let served =
         statuses(found).find(|(node, status)| status.view_primary.as_deref() == Some(node));
@@ -427,7 +429,7 @@ fn end(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), Failure>
     node.map_or(Ok(()), |(node, _)| end_on(context, node, name))
 }
 
-/// A dry run only asks whether `node` would do it.
+/// Sends the request to end the resource to `node`. A dry run only asks whether `node` would accept it.
 fn end_on(context: &Context, node: &str, name: &str) -> Result<(), Failure> {
     let resource = name.to_owned();
     let (there, verb) = (context.at(node), Verb::End { resource });

@@ -40,7 +40,7 @@ pub(crate) struct NewOwner<'a> {
 pub(crate) struct RecordedDisks(RefCell<BTreeMap<ResourceId, Vec<DeviceIdentity>>>);
 
 impl RecordedDisks {
-    /// Has the metadata of `resource` read again, since the command has written them.
+    /// Drops the cached entry of `resource`, whose metadata the command has just rewritten.
     pub(crate) fn forget(&self, resource: &ResourceConfig) {
         self.0.borrow_mut().remove(&resource.id());
     }
@@ -82,6 +82,7 @@ pub(crate) fn check(
     }
     judge(facts, disk, order)?;
     let what = format!("{} is not overwritten with {}", disk.display(), order.with);
+    // Whatever the user has typed, refuse a disk that the kernel knows to be in use.
     disk_guard::opener_of(&[disk.to_owned()]).map_or(Ok(()), |found| Err(found.refusal(&what)))
 }
 
@@ -129,6 +130,8 @@ impl NewOwner<'_> {
         let name = self.resource.map_or("", |own| &own.name);
         let device = disk_identity::at(disk);
         let all = self.config.resources.iter();
+        // The cache narrows the search to the resources whose metadata name this device. Only those are then examined
+        // in full.
         let suspects = all.filter(|other| self.recorded.has(other, self.node, &device));
         let suspects = neighbours(suspects, self.node, name);
         owner_among(&suspects, disk, &device).map(str::to_owned)

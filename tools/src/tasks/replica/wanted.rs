@@ -15,16 +15,18 @@ use crate::client::local;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Wanted {
-    /// The id that new metadata get.
+    /// The resource id that new metadata get. With several volumes it depends on their layout as well as on the
+    /// resource's name, so that metadata for another layout are refused.
     pub(crate) resource: ResourceId,
-    /// That id, and those that the resource had with other volumes.
+    /// All resource ids that existing metadata of this replica may hold. There are several because adding a volume
+    /// changes the id, and the configuration may list volumes that the metadata do not have yet, or the reverse.
     pub(crate) names: Vec<ResourceId>,
     pub(crate) resource_name: String,
     /// `RES/VOL`, or `RES` where there are several volumes.
     pub(crate) label: String,
     /// Number of the first volume.
     pub(crate) volume: VolumeId,
-    /// Only volumes other than the first were selected.
+    /// The command line has named only volumes other than the first, although the metadata cover all of them.
     pub(crate) further: bool,
     pub(crate) node: NodeId,
     pub(crate) node_name: String,
@@ -67,7 +69,7 @@ impl Wanted {
         }
     }
 
-    /// The name for messages.
+    /// The replica's name in messages.
     pub(crate) fn label(&self) -> String {
         self.label.clone()
     }

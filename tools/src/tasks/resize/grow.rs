@@ -42,6 +42,7 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
         .map_or(name.to_owned(), |number| format!("{name}/{number}"));
     let intent = Intent::new(TaskKind::Resize, name).subject(selector.volume.unwrap_or(0));
     task::run(context, intent, |task| {
+        // `Mirrored` is the resource as both daemons have it. Reading it refuses unless both nodes are in sync.
         let mirrored = Mirrored::read(context, name, &format!("{label} is not enlarged"))?;
         let growth = Growth::new(&mirrored, selector.volume, size)?;
         let mut is_guest_notified = false;
@@ -138,6 +139,7 @@ impl<'a> Growth<'a> {
     fn file(&self) -> Result<ConfigFile, ErrorReport> {
         let mirrored = self.mirrored;
         let mut file = mirrored.file()?;
+        // The address space as the voters have committed it, without a segment that is only in the files so far.
         let row = mirrored.resource.row().up_to(mirrored.total);
         if self.has_to_grow() {
             let table = Table::Volume(mirrored.name(), self.volume.0);
@@ -165,6 +167,8 @@ impl<'a> Growth<'a> {
                 GrowStep::WriteFiles => {
                     apply::check_resource(context, name)?;
                     let file = self.file()?;
+                    // A step with an empty description still runs, but is not listed. Here the file has the size
+                    // already.
                     match file.check()?.resource(name) == Some(resource) {
                         true => String::new(),
                         false => format!(

@@ -23,7 +23,7 @@ use crate::tasks::task::{self, Intent, Task};
 /// volume.
 ///
 /// # Errors
-/// As [`give`], or if this is not confirmed.
+/// If the removal is not confirmed, or a daemon refuses it or cannot be reached.
 pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Result<u8, Failure> {
     let selector = &arguments.volume;
     let name = selector.resource.as_deref().unwrap_or_default();
@@ -46,6 +46,7 @@ pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Resul
         });
     }
     let selectors = std::slice::from_ref(selector);
+    // No tombstone is needed, so the daemon does everything. `give` sends it the request, and prints the answer.
     let removal = |resource, _: &_| removal_request(resource, volume.0);
     let order = || give(context, selectors, removal);
     // The daemon records this request as a task of its own. A task is begun here only to close the record of an
@@ -70,8 +71,10 @@ fn remove_by_tombstone(
     volume: VolumeId,
 ) -> Result<u8, Failure> {
     let label = format!("{name}/{}", volume.0);
+    // `Mirrored` is the resource as both daemons have it. Reading it refuses unless both nodes are in sync.
     let mirrored = Mirrored::read(context, name, &format!("{label} is not removed"))?;
     let is_in_view = mirrored.size_of(volume) > 0;
+    // After an interrupted run, the volume may have left the view while the configuration files still name it.
     let is_named = mirrored.resource.volumes.iter().any(|own| own.id == volume);
     let row = mirrored.resource.row();
     // Neither in the view nor tombstoned: the volume is only in the files, waiting to be added.

@@ -10,16 +10,18 @@ pub(super) enum Step {
     /// Locks the metadata, and deactivates the volumes.
     Prepare,
     MarkInconsistent,
-    /// All merges begin before one is awaited: no volume stays inactive, and no merge is postponed.
+    /// Begins the merge of every volume, and activates it again. All merges begin before any is awaited, so that an
+    /// interruption during the long wait leaves no volume inactive, and no merge pending until a later activation.
     BeginMerges,
     AwaitMerges,
     MarkOutdated,
-    /// Removes the volumes' tags, and unlocks the metadata.
+    /// Removes the LVM tags by which a repeated command recognizes merged volumes, and unlocks the metadata.
     Release,
     Up,
 }
 
-/// `is_restored`: an interrupted command has got past [`Step::MarkOutdated`].
+/// The steps in order. `is_restored` means that an interrupted command has got past [`Step::MarkOutdated`], so only the
+/// last two are left.
 pub(super) fn plan(is_restored: bool) -> Vec<Step> {
     let restore = [
         Step::Down,

@@ -39,7 +39,8 @@ pub(crate) fn undo_resync(context: &Context, arguments: &cli::UndoResync) -> Res
     let intent = Intent::new(TaskKind::UndoResync, &arguments.resource);
     task::run(context, intent, |task| {
         let receipt = Receipt::of(context, &TaskKind::UndoResync, &arguments.resource)?;
-        // The confirmation has the time of the snapshots, so it names one resync.
+        // The receipt is a file with the `--yes-lose` value of the last successful run. That value contains the time of
+        // the snapshots, so an equal one means that this very resync was undone before.
         let confirmation = arguments.yes_lose.as_deref();
         if task.previous().is_none() && confirmation.is_some_and(|word| receipt.names(word)) {
             return context.unchanged("that resync is undone already");
@@ -283,6 +284,7 @@ fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, Er
         let why = "no snapshot was taken before a resync";
         return Err(not_restored_error(name, why));
     };
+    // `taken` is the time of the snapshots, and `why` is the reason if they cannot be used.
     let fault = match (&kept.taken, &kept.why) {
         (Some(taken), None) => return Ok(taken.clone()),
         (_, Some(why)) => why.as_str(),
@@ -295,6 +297,7 @@ fn usable_snapshot_time(known: &ResourceStatus, here: &str) -> Result<String, Er
 /// The snapshots that are still there after `primary --force` of a replica whose resync had not ended. Pure.
 fn snapshots_after_forced_primary(known: &ResourceStatus, here: &str) -> Option<String> {
     let kept = known.resync_snapshot.as_ref()?;
+    // `forced`: the current view comes from `primary --force`. If it lists this node, this is the promoted replica.
     let counts = known.in_sync.iter().any(|node| node == here);
     let disks = known
         .volumes

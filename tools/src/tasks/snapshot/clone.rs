@@ -37,7 +37,8 @@ use crate::tasks::task::{self, Intent, Task};
 /// Key in the task's record: the id of the snapshot for which the resource is being created.
 const CREATED_FOR: &str = "clone";
 
-/// Keys of a resource or volume that say where its data lie, or who uses them. `prefer` could move it during the copy.
+/// The configuration keys that a clone does not inherit: those that say where the data lie, or who uses them. `prefer`,
+/// the preferred host, could move the clone during the copy.
 const NOT_INHERITED: [&str; 10] = [
     "volume", "layout", "guest", "service", "backup", "prefer", "id", "size", "disk", "meta",
 ];
@@ -94,6 +95,7 @@ pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result
         let listing = list_on(context, resource, &nodes.names)?;
         let info = listing.usable(resource, name)?;
         context.note(json!({ "resource": new }));
+        // A finished clone looks like any resource. A receipt file records it, so that a repetition changes nothing.
         let receipt = Receipt::of(context, &TaskKind::Clone, new)?;
         if receipt_text(context, info, arguments)?.is_some_and(|text| receipt.names(&text)) {
             let config = context.load_config()?.config;
@@ -158,6 +160,7 @@ pub(crate) fn check_no_unfinished_clone(
     snapshot: &SnapshotName,
 ) -> Result<(), ErrorReport> {
     let SnapshotName { resource, name } = snapshot;
+    // The task on the new resource has the kind `Restore`. `incomplete` lists its half-written volumes.
     let needs_it = |record: &TaskRecord| {
         let has_begun =
             record.step.is_some() || !record.data.is_empty() || !record.incomplete.is_empty();
@@ -320,6 +323,8 @@ impl Cloning<'_> {
             self.task.data::<String>(CREATED_FOR)?.as_ref() == Some(&self.info.id);
         let has_volumes =
             status.volumes.len() == self.info.volumes.len() && status.waiting_volume().is_none();
+        // While a copy into a resource is unfinished, the daemon keeps it locked as half written. The lock's `origin`
+        // is the command that would finish it.
         let lock = show(self.context, self.new)?.replacement;
         if was_created_by_task && lock.is_none() && primary.is_some() && !self.context.dry_run {
             self.check_unused(&Reservation::take(self.context, self.new)?)?;
@@ -425,7 +430,7 @@ impl Cloning<'_> {
             self.check_unused(target.reservation()?)?;
         }
         let mut facts = target.facts(info)?;
-        // The new resource has no gaps in its numbers.
+        // Map the saved volumes, whose numbers may have gaps, to the clone's volumes 0, 1, 2 and so on.
         facts.chosen = info
             .volumes
             .iter()

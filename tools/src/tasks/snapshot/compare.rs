@@ -92,7 +92,8 @@ impl<'a> NodeVolume<'a> {
         Ok(query(self.context, Some(self.node), self.resource, asked)?.extents)
     }
 
-    /// A digest for the chunk at each offset, or `None` for an unreadable chunk. `None` if the node does not answer.
+    /// Asks the node for the digest of the chunk at each offset. An inner `None` is an unreadable chunk; the outer
+    /// `None` means that the node has given no usable answer.
     pub(super) fn digests(self, offsets: Vec<u64>) -> Option<Vec<Option<String>>> {
         let (snapshot, volume, count) =
             (self.snapshot.map(str::to_owned), self.volume, offsets.len());
@@ -106,7 +107,9 @@ impl<'a> NodeVolume<'a> {
     }
 }
 
-/// Visits the chunks in order. `other` reads ahead meanwhile, so it has read each chunk before its visit.
+/// Calls `visit` with the offset of each chunk, in order, and with that chunk's digest in `other`. A thread fetches the
+/// digests ahead, so the other node has read a chunk before `visit` may overwrite it. Without `other`, or once its node
+/// fails to answer, `visit` gets [`Remote::Unknown`].
 pub(super) fn each_chunk<E>(
     chunks: &Chunks,
     other: Option<NodeVolume<'_>>,

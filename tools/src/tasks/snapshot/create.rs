@@ -35,6 +35,7 @@ pub(crate) fn create(
         will_be_checked: true,
         ..new.clone()
     };
+    // With only one replica in sync there will be no second copy to compare, so read it through its checksums first.
     if let Some(node) = nodes.sole_replica() {
         scrub::check_sole_replica(context, resource, &nodes, node)?;
     }
@@ -104,8 +105,10 @@ fn check(
         false => ScrubOutcome::Unknown,
     };
     if verdict == ScrubOutcome::Unknown {
-        // The check reads the replica, and may repair a block there that stays corrupt in the snapshot. Only this
-        // host's repairs are counted, so a lone copy on the peer cannot be checked while both replicas are in sync.
+        // There is no second copy to compare, so the single copy is checked against the served volume. That read may
+        // repair a block in the replica which stays corrupt in the snapshot, and only a rise in `corrupt_blocks` shows
+        // it. That count covers this host alone, so a lone copy on the peer cannot be checked while both replicas are
+        // in sync.
         if !is_local && ReplicaPair::of(context, resource)?.is_mirrored() {
             let why = format!("only {node} could take one");
             let next = "check that this host's thin pool or filesystem is not nearly full";

@@ -122,6 +122,8 @@ impl ClonedGuest {
             has_overlays: false,
             capabilities: libvirt.capabilities()?,
         };
+        // `locate` tells `Isolation` which disks are volumes, and their numbers in the clone. The file name stays
+        // empty, since each disk's source is replaced below.
         let locate = |source: &Source| Some((new_number(source, resource, info)?, String::new()));
         let copy = isolation.apply(&state.definition, &locate);
         let copy =
@@ -130,6 +132,7 @@ impl ClonedGuest {
             return Err(unfit("its disks are no plain raw volumes".to_owned()));
         }
         let socket = socket_of(context, config, new)?;
+        // Point each disk at the clone's NBD export, exclude it from libvirt's own snapshots, and keep its cache mode.
         let mut disks = copy.disks.iter();
         let definition = disks.try_fold(copy.definition, |xml, (target, volume)| {
             let export = export_name(new, *volume);

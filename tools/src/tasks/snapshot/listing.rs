@@ -39,8 +39,8 @@ impl Listing {
             .find(|(node, copy)| *node != self.here && copy.id == info.id && copy.state.is_usable())
     }
 
-    /// The hosts' copies of a name, if they are different snapshots: a host that is away cannot keep a name from being
-    /// used again. Nothing tells which is the later one, since a clock may have been wrong.
+    /// Both hosts' copies of `name`, if they are different snapshots. That happens when the name is used again while
+    /// one host is away. Nothing tells which is the later one, since a clock may have been wrong.
     pub(super) fn namesakes(&self, name: &str) -> Option<[&(String, SnapshotInfo); 2]> {
         // A damaged record has no id.
         let mut copies = self.named(name).filter(|(_, copy)| !copy.id.is_empty());
@@ -79,7 +79,8 @@ impl Listing {
             .next(look))
     }
 
-    /// Whether only the other copy has the guest's state.
+    /// Whether the copy `info` lacks the guest's saved definition, UEFI variables and TPM state, while the other host's
+    /// copy of the same snapshot has them.
     pub(super) fn lacks_guest_state(&self, info: &SnapshotInfo) -> bool {
         let mut copies = self.named(&info.name).map(|(_, copy)| copy);
         !info.has_guest_state && copies.any(|copy| copy.id == info.id && copy.has_guest_state)

@@ -101,6 +101,7 @@ pub(crate) fn remove(
     let nodes = ReplicaPair::of(context, resource)?.names;
     for (nr, node) in nodes.into_iter().enumerate() {
         match remove_on(context, resource, name, &node) {
+            // The first node is this host. Only the peer may be away.
             Err(report) if nr > 0 && is_away(&report) => away.push(node),
             removed => removed?,
         }

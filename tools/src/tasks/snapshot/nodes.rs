@@ -22,6 +22,7 @@ pub(crate) struct ReplicaPair {
 
 impl ReplicaPair {
     pub(super) fn of(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
+        // `orders::snapshot` fetches the daemon's status; it has nothing to do with disk snapshots.
         let status = orders::snapshot(&context.here(), Some(resource))?;
         let known = only_resource(&status)?;
         let primary_peer = known.peers.iter().find(|peer| peer.role == Role::Primary);

@@ -49,7 +49,8 @@ impl Reservation {
             let mut sector = [0; SECTOR_LEN];
             let read = self.open(*volume)?.try_read_at(0, &mut sector);
             let read = read.map_err(|error| self.failed(error))?;
-            // A restore must be able to overwrite a bad sector, so then the record decides.
+            // An unreadable sector is no error, since a restore must be able to overwrite it. The resource then counts
+            // as half written if an unfinished task has it locked.
             if read.map_or(self.origin().is_some(), |()| has_marker(&sector)) {
                 return Ok(true);
             }
@@ -80,7 +81,7 @@ impl Reservation {
         self.is_half_written
     }
 
-    /// Where the task that has locked the resource takes its content from.
+    /// The snapshot or backup that an unfinished rollback or restore was writing; `None` if there is no such task.
     pub(super) fn origin(&self) -> Option<&ContentOrigin> {
         self.report.replacement.as_ref().map(|lock| &lock.origin)
     }
@@ -106,6 +107,7 @@ impl Drop for Reservation {
     /// Waits for the end of the reservation, since the next command may start the guest.
     fn drop(&mut self) {
         self.connection = None;
+        // `writer` is the id of the process that the daemon has reserved the resource for.
         let is_own =
             |report: SnapshotReport| report.writer.is_some() && report.writer == self.report.writer;
         Wait::new(Timeout::Thread).until(|| !show(&self.context, &self.resource).is_ok_and(is_own));

@@ -41,6 +41,8 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
     let origin = ContentOrigin::Snapshot {
         name: name.to_owned(),
     };
+    // The daemon reports a lock if an earlier rollback or restore was interrupted. If that was a rollback to the same
+    // name, this run resumes it, and must use the very same snapshot, whose id is in the task's record.
     let lock = show(context, resource)?.replacement;
     // The space check is skipped for a half-written resource, which is unusable until some rollback finishes.
     let is_locked = lock.is_some();
@@ -61,6 +63,7 @@ fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u
     };
     let mut loss = replacement.summary(loss_of(resource, info, &listing));
     let has_checksums = target.nodes.has_checksums();
+    // A snapshot can be checked for corruption only against the peer's copy (its twin), or against recorded digests.
     if has_checksums && listing.twin(info).is_none() && scrub::recorded_digests(info).is_none() {
         loss += "; without a second copy, corruption since it was taken goes unnoticed";
     }
@@ -96,6 +99,7 @@ pub(crate) fn recover(context: &Context, record: &TaskRecord) -> Result<u8, Fail
     task::run(context, Intent::recovery(record), |task| {
         let target = Target::survey(context, task, resource)?;
         let reservation = target.reservation()?;
+        // `origin` is the source of the interrupted task; `None` if the resource is not locked any more.
         match reservation.origin() {
             Some(_) if !reservation.is_half_written() => {
                 unlock(&target)?;
@@ -183,6 +187,7 @@ fn check_space(resource: &str, info: &SnapshotInfo, listing: &Listing) -> Result
         let full = copy.volumes.iter().find(|volume| match volume.kind {
             SnapshotKind::Reflink => copy.state == SnapshotState::Filling,
             SnapshotKind::Thin => volume.used_percent >= Some(FULL_PERCENT),
+            // A thick snapshot is extended later, just before the copy.
             SnapshotKind::Thick => false,
         });
         if let Some(full) = full {

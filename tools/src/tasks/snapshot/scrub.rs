@@ -23,7 +23,7 @@ use crate::context::progress::CopyProgress;
 /// The result of checking a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ScrubOutcome {
-    /// With the [`VolumeDigest`] of each volume.
+    /// No corruption was found. The strings are the [`VolumeDigest`] of each volume.
     Good(Vec<String>),
     Differs {
         volume: u16,
@@ -328,6 +328,7 @@ pub(super) fn repair_replicas(
     let mut progress = CopyProgress::new(context);
     let mut wait = Wait::new(Timeout::Guest);
     let ended = loop {
+        // Poll the Primary's status (which `orders::snapshot` fetches) until the verify has ended.
         let resources = orders::snapshot(&primary, Some(resource))?.resources;
         let peers = resources.into_iter().flat_map(|status| status.peers);
         // The first volume has the figures of all.

@@ -129,6 +129,8 @@ fn take(
         freeze: !arguments.no_freeze,
         will_be_checked: false,
     };
+    // `orders::snapshot` fetches the daemon's status. `Coverage` says whether the guest has disks outside the resource,
+    // which the snapshot will lack.
     let status = orders::snapshot(context, Some(resource))?;
     let coverage = Coverage::ask(context, &status);
     let listing = super::create(context, resource, new)?;
@@ -157,6 +159,8 @@ fn list_all(context: &Context) -> Result<u8, Failure> {
         if nodes.is_empty() {
             nodes = ReplicaPair::of(context, &resource.name)?.names;
         }
+        // If the resource was removed while this host was away, the peer's snapshots under that name belong to another
+        // one.
         let is_local = resource.removed || !away.is_empty();
         let asked = if is_local { &nodes[..1] } else { &nodes[..] };
         let mut listing = list_on(context, &resource.name, asked)?;

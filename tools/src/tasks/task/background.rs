@@ -5,6 +5,9 @@
 //! checks the line, and executes it ([`exec`]). The command itself records how it has ended ([`note_result`]). If it
 //! begins an operation, which is the durable record of a long command, that gets the background task's id, so that both
 //! are listed as one.
+//!
+//! The file also has the clients' other requests to such workers, for a command's output and about backup storage, and
+//! merges background tasks into the list of operations.
 
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;

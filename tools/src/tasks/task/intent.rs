@@ -20,6 +20,8 @@ impl Intent {
     /// A task that the command line of this process resumes.
     pub(crate) fn new(kind: TaskKind, resource: &str) -> Self {
         let mut record = TaskRecord::new(kind, resource);
+        // This is the process's command line with guest names resolved to resources, since a guest may be renamed
+        // before the task is resumed.
         let arguments = RESOLVED_LINE.get().into_iter().flatten().skip(1);
         record.command = portable(arguments.map(|word| word.to_string_lossy().into_owned()));
         let directory = std::env::current_dir().ok();
@@ -30,7 +32,8 @@ impl Intent {
         }
     }
 
-    /// The worker's continuation of `interrupted`. It leaves no record unless it changes something.
+    /// The task in which a worker process of the daemon finishes or undoes `interrupted`. It leaves no record of its
+    /// own unless it changes something.
     pub(crate) fn recovery(interrupted: &TaskRecord) -> Self {
         let mut record = TaskRecord::new(interrupted.kind.clone(), &interrupted.resource);
         record.is_recovery = true;
@@ -44,7 +47,7 @@ impl Intent {
         }
     }
 
-    /// See [`TaskRecord::subject`].
+    /// Sets what distinguishes this task from others of its kind on the same resource, such as a snapshot's name.
     pub(crate) fn subject(mut self, subject: impl ToString) -> Self {
         self.record.subject = subject.to_string();
         self

@@ -9,6 +9,11 @@
 //! What a survey cannot see goes into the record before it happens: [`Task::set_data`], [`Task::set_undo`],
 //! [`Task::set_incomplete`]. With its first change, the new task takes over the record of the interrupted one, and
 //! inherits its data.
+//!
+//! A *survey* reads the current state of the cluster. An *undo* is an action that the daemon performs if the process
+//! dies, such as resuming a paused guest. A *recovery* is a task that the daemon starts for that, or to deal with
+//! half-written volumes. The file also has the helpers that describe a plan's steps, and reports the progress of
+//! copies.
 
 pub(crate) mod background;
 #[cfg(test)]
@@ -110,6 +115,7 @@ pub(crate) fn run<T>(
         let context = context.clone();
         return work(&Task { context, shared });
     }
+    // Withdraw the provisional record, which a command gets if it hangs before it begins its task.
     preamble::end();
     let task = Task::begin(context, &intent)?;
     locked(&RUNNING).push(task.clone());

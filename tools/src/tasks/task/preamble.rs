@@ -37,6 +37,7 @@ pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnO
     };
     let (sender, ended) = channel();
     let record = move || {
+        // Try every `DELAY` until the sender is dropped. Once a record exists, keep it until then, and discard it.
         while Wait::new(DELAY).recv(&ended).is_timeout() {
             if let Ok((record, _)) = Record::begin(&context, &intent.record) {
                 ended.recv().ok();
@@ -45,6 +46,8 @@ pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnO
                     return;
                 }
             }
+            // If the daemon runs this command as a background task, the attempt has taken that task's id. Free it for
+            // the real task.
             background::release_task_id();
         }
     };

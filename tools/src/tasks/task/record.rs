@@ -27,7 +27,8 @@ pub(crate) const WRITING: &str = "writing";
 pub(super) enum Record {
     /// The daemon keeps the record.
     Kept { context: Context, lock: LockFile },
-    /// A dry run, or an arbitrator.
+    /// Nothing is recorded, and updates succeed without effect: this is a dry run, or the daemon keeps no task records,
+    /// as on an arbitrator.
     Unsupported,
     /// No daemon could be asked. The verb still checks its input, but nothing can be recorded.
     Unavailable(ErrorReport),
@@ -40,6 +41,7 @@ impl Record {
         new: &TaskRecord,
     ) -> Result<(Self, Vec<TaskRecord>), ErrorReport> {
         let locks = context.run_dir.join(OPERATION_LOCKS);
+        // A daemon that records tasks creates this directory. Without it, either no daemon runs, or it records none.
         if !locks.is_dir() {
             let record = match client::check_socket(&context.run_dir) {
                 Err(report) => Self::Unavailable(report),
@@ -70,7 +72,7 @@ impl Record {
         self.send(changes, fixed::CONNECT, None)
     }
 
-    /// Does not wait for a daemon that is down.
+    /// Reports the progress of a copy. It ignores errors, and does not wait for a daemon that is down.
     pub(super) fn note_progress(&self, progress: TaskProgress) {
         let (changes, no_wait) = (vec![TaskChange::Progress(progress)], Duration::ZERO);
         self.send(changes, no_wait, Some(no_wait)).ok();
@@ -137,7 +139,7 @@ pub(crate) fn unfinished(context: &Context) -> Result<Vec<TaskRecord>, ErrorRepo
     Ok(operations)
 }
 
-/// Empty if the daemon records no tasks.
+/// Lists the tasks of both hosts. The list is empty if the local daemon records no tasks.
 pub(crate) fn of_both_hosts(context: &Context) -> Result<TaskList, ErrorReport> {
     if !context.run_dir.join(OPERATION_LOCKS).is_dir() {
         return Ok(TaskList::default());

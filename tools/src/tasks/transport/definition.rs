@@ -9,7 +9,7 @@ use crate::tasks::guest::defined::local_export;
 use crate::tasks::guest::vhost_user::{Unfit, check_disk};
 use crate::tasks::guest::{EXPORT_TUNING, Endpoint, with_storage};
 
-/// A disk that is a volume on a Unix socket.
+/// A guest's disk that is a twinblk volume, reached through a Unix socket. `target` is its libvirt name, such as `vda`.
 pub(super) struct VolumeDisk {
     pub(super) target: String,
     /// Its index among the configured volumes of its resource.
@@ -34,6 +34,7 @@ pub(super) fn volumes_in(definition: &str, resource: &ResourceConfig) -> Vec<Vol
 /// other devices may need it.
 pub(super) fn switched(definition: &str, target: &str, to: &Endpoint) -> Result<String, Unfit> {
     let old = VhostUse::of(disk_with(definition, target).ok_or(Unfit::Unreadable)?);
+    // Whether the disk uses the requested transport already. `old` describes its present use of vhost-user.
     let is_there = match to {
         Endpoint::Nbd { .. } => !old.is_used(),
         Endpoint::VhostUser(_) => {

@@ -3,6 +3,8 @@
 //!
 //! Invariant: at each step both hosts can run the old definition and the new one. So the resource's key `vhost-user`,
 //! which gives QEMU's group access to the vhost-user sockets, is set first, and is never removed here.
+//!
+//! The file also gives newly added disks the transport of the guest's other disks ([`with_transport_of_other_disks`]).
 
 mod definition;
 
@@ -147,7 +149,8 @@ impl Switch<'_> {
         Ok(new)
     }
 
-    /// Reads the guest's present definition, switches its disks, and fits them by `policy`.
+    /// Reads the guest's present definition, switches its disks to the requested transport, and "fits" them: sets the
+    /// queue length and cache mode that `policy` has chosen.
     fn new_definition(&self, policy: &DiskPolicy) -> Result<NewDefinition, ErrorReport> {
         self.check_host()?;
         let defined = self.hosts.domain(self.domain).xml(Xml::Editable)?;
@@ -261,6 +264,8 @@ impl Switch<'_> {
             let nodes = [&self.hosts.here, &self.hosts.peer];
             let status = |node: &str| self.hosts.status_on(node, name);
             let statuses = [status(nodes[0])?, status(nodes[1])?];
+            // If the guest changes over to vhost-user now (`is_defined` says whether it has that already), it may lose
+            // its live backups.
             if new.switches
                 && !is_defined(&self.hosts.libvirt, self.resource)?
                 && !can_snapshot(&statuses[0])

@@ -38,7 +38,7 @@ pub(super) struct AfterBoot {
     pub(super) replica: Replica,
     /// How many of the missing records had only FUA to make them durable.
     pub(super) missing_after_last_flush: Option<u64>,
-    /// The cut came while confirmed records had nothing but FUA.
+    /// At the cut, the newest confirmed records had been written with FUA, and no flush had followed them.
     pub(super) was_cut_during_fua: bool,
     /// The newest vote in the host's voter store after the boot, or why that cannot be read.
     pub(super) vote: Result<Option<Vote>, String>,
@@ -67,7 +67,7 @@ enum Cut {
     Orderly,
     /// The host was connected again before its disk was read.
     Resynced,
-    /// The metadata that would tell is lost.
+    /// The replica's metadata are lost, so it is unknown whether it was closed.
     Unknown,
 }
 
@@ -76,7 +76,7 @@ enum Cut {
 enum RecordsFinding<'a> {
     Kept,
     Lost(u64),
-    /// All records before the last flush are there.
+    /// Only records that were written with FUA after the last flush are lost, so the disk ignores FUA.
     FuaLost(u64),
     Unreadable(&'a str),
     MetadataLost(&'a str),
@@ -133,7 +133,8 @@ impl AfterBoot {
         match found.filter(|vote| vote.round >= confirmed.round && vote.view >= confirmed.view) {
             None => VotesFinding::Lost { confirmed, found },
             Some(_) if self.cut() != Cut::Abrupt => VotesFinding::Unproven,
-            // A vote for a view without this host was cast after the cut, so it proves nothing about earlier ones.
+            // A view is the voters' agreed list of in-sync replicas. A vote for one without this host was cast after
+            // the cut, so it proves nothing about earlier votes.
             Some(vote) if !vote.is_in_sync => VotesFinding::Overwritten,
             Some(_) => VotesFinding::Kept {
                 view: confirmed.view,

@@ -5,6 +5,9 @@
 //! consensus votes, until the administrator pulls the plug of the other host (`load.rs`). It then stays disconnected,
 //! to prevent the resync. After its boot, the other host reads its own disk and its voter store, the file in which it
 //! keeps its votes (`witness.rs`). `judge.rs` compares both with what that host had confirmed.
+//!
+//! The test resource is called the *scratch* resource. A *view* is the voters' agreed list of its in-sync replicas; the
+//! cut is noticed when a new view drops the other host.
 
 mod judge;
 mod load;
@@ -174,6 +177,8 @@ fn examine(
     let missing_after_last_flush = read(records.after_last_flush())?.missing_records.ok();
     // Asked last, so that it covers the whole time in which the disk was read.
     let peers = scratch_status(run, host)?.map_or_else(Vec::new, |status| status.peers);
+    // `disconnected_seconds` is set only once a connection has ended, so both fields are unset only if the host has
+    // never been connected since its boot.
     let was_connected = peers
         .iter()
         .any(|peer| peer.role != Role::Unknown || peer.disconnected_seconds.is_some());

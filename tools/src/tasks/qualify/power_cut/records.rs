@@ -48,8 +48,9 @@ pub(in super::super) struct Records {
 }
 
 impl Records {
-    /// The first `confirmed` records, without those whose place one of the first `submitted` has taken. Such a later
-    /// write may have arrived, or been torn, although it was never confirmed.
+    /// The records that the disk must still hold, after `submitted` were sent and the first `confirmed` were
+    /// acknowledged as durable. A record is left out if a later one was sent to its slot of the ring: that write may
+    /// have arrived, or been torn, although it was never confirmed.
     pub(super) fn surviving(seed: u64, confirmed: u64, submitted: u64) -> Self {
         Self {
             seed,
@@ -57,7 +58,7 @@ impl Records {
         }
     }
 
-    /// The last of them, which no confirmed flush covers: only FUA has made these durable.
+    /// The records after the last confirmed flush. Only FUA has made them durable.
     pub(super) fn after_last_flush(&self) -> Self {
         let Range { start, end } = self.numbers;
         let round = end.saturating_sub(1) / ROUND_WRITES * ROUND_WRITES;
@@ -67,7 +68,8 @@ impl Records {
         }
     }
 
-    /// Whether they end amid writes with FUA. After a whole round, a flush or a vote may have emptied the disk's cache.
+    /// Whether the last record lies within the FUA part of a round, and is not its final write. After a whole round,
+    /// the next flush, or one for a consensus vote, may have emptied the disk's cache.
     pub(super) fn end_amid_fua(&self) -> bool {
         self.numbers.end % ROUND_WRITES > FLUSHED_WRITES
     }

@@ -12,7 +12,7 @@ use crate::context::Failure;
 
 #[derive(Debug, PartialEq, Eq)]
 enum PowerCutBlocker {
-    /// It is the host that runs the command, and remembers which writes were confirmed.
+    /// The named host runs this command, and so must survive to remember which writes were confirmed.
     ThisHost,
     Arbitrator,
     NotDrained,
@@ -22,7 +22,7 @@ enum PowerCutBlocker {
     OnlyCopy(String),
 }
 
-/// Changes nothing, and needs no scratch resource.
+/// Refuses unless the power of `host` can be cut without harm to any guest. It only reads the status of both hosts.
 pub(in super::super) fn check(hosts: &ClusterUnderTest, host: &str) -> Result<(), Failure> {
     let here = hosts.status(&hosts.node)?;
     let there = hosts.status(host)?;
@@ -32,6 +32,7 @@ pub(in super::super) fn check(hosts: &ClusterUnderTest, host: &str) -> Result<()
     }
 }
 
+/// The first reason against the power cut. `here` is this host's status, and `there` that of the node to lose power.
 fn obstacle(here: &Status, there: &Status) -> Option<PowerCutBlocker> {
     if here.node == there.node {
         return Some(PowerCutBlocker::ThisHost);
@@ -43,13 +44,17 @@ fn obstacle(here: &Status, there: &Status) -> Option<PowerCutBlocker> {
         return Some(PowerCutBlocker::Arbitrator);
     }
     let serves = |resource: &ResourceStatus| resource.role == Some(Role::Primary);
+    // `standby` is set by `node drain`: the host takes nothing over automatically.
     if !there.cluster.standby || there.resources.iter().any(serves) {
         return Some(PowerCutBlocker::NotDrained);
     }
+    // `without_vote` lists the nodes that have lost their stored votes. Only the node to lose power may be among them.
     let lacks_vote = |it: &ResourceStatus| it.without_vote.iter().any(|node| *node != there.node);
     if !arbitrator.seen || here.resources.iter().any(lacks_vote) {
         return Some(PowerCutBlocker::NoArbitrator);
     }
+    // A resource depends on that node if its replica there is in sync, while this host's is not, or while the Primary
+    // serves it without an up-to-date disk of its own.
     let needs_host = |resource: &&ResourceStatus| {
         let mut disks = resource.volumes.iter().map(|volume| volume.disk);
         let lacks_disk = serves(resource) && disks.any(|disk| disk != Some(DiskState::UpToDate));

@@ -24,12 +24,14 @@ use crate::context::{Context, Failure};
 use crate::tasks::provision::answering;
 use crate::tasks::replica::metadata::area::{Area, boot_id};
 
+/// A request from the host that runs the test to the host whose plug is pulled. It concerns the scratch resource, the
+/// temporary resource that holds the test records.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(in super::super) enum Probe {
-    /// Answered by [`Store`].
+    /// Asks for the id of the current boot and the newest durable vote. The reply is a [`Store`].
     Store,
-    /// Answered by [`Replica`].
+    /// Asks how many of these records the disk lacks, and how the replica was closed. The reply is a [`Replica`].
     Replica(Records),
 }
 
@@ -38,7 +40,7 @@ pub(in super::super) enum Probe {
 pub(super) struct Store {
     /// Half of the random id of the host's boot.
     pub(super) boot: u64,
-    /// The store's disk has acknowledged a sync since it got this vote.
+    /// The newest vote, read and then synced to disk. `Ok(None)` if the host has accepted no view of the resource.
     pub(super) vote: Result<Option<Vote>, String>,
 }
 
@@ -46,7 +48,8 @@ pub(super) struct Store {
 pub(super) struct Vote {
     /// The round of the newest promise.
     pub(super) round: u32,
-    /// The number of the view that was accepted last.
+    /// The number of the view that was accepted last. A view is the value that is voted on: the resource's Primary and
+    /// its in-sync replicas.
     pub(super) view: u64,
     /// Whether that view lists the voter's own replica.
     pub(super) is_in_sync: bool,
@@ -56,11 +59,12 @@ pub(super) struct Vote {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Replica {
     pub(super) missing_records: Result<u64, String>,
-    /// The error names the metadata's disk, which may be another one.
+    /// Whether the replica was closed cleanly. An error names the metadata's disk, which may not be the data disk.
     pub(super) closing: Result<Closing, String>,
 }
 
-/// How the earlier boot left the replica. Its superblock keeps that until a resync has made up for it.
+/// Whether the previous boot left the replica open, as a power cut does, or closed it. The superblock keeps this
+/// evidence until the replica has been resynced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Closing {
@@ -129,9 +133,11 @@ fn closing(resource: &ResourceConfig, node: NodeId, boot: u128) -> Result<Closin
     let superblock = contents
         .ok_or_else(|| format!("{place} has no intact superblock"))?
         .superblock;
+    // The daemon sets `put_back` if the metadata are older than its own record of them. Here that means lost writes.
     if superblock.put_back {
         return Err(format!("{place} has gone back to an earlier state"));
     }
+    // An `open` flag from the current boot only means that the daemon has the replica attached now.
     Ok(match superblock.open && superblock.boot_id != boot {
         true => Closing::LeftOpen,
         false => Closing::Closed,

@@ -15,14 +15,14 @@ const ID: &str = "bottleneck";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parts {
     pub(super) link: Option<Link>,
-    /// Of this host, then of its peer.
+    /// The disk of this host, and then that of its peer.
     pub(super) disks: [Option<Speed>; 2],
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Limit {
     Link,
-    /// By its index in [`Parts::disks`].
+    /// The disk with this index in [`Parts::disks`].
     Disk(usize),
     /// Each part alone is much faster than the volume: their times add up, or the processors are busy.
     NoPart,
@@ -46,7 +46,8 @@ impl Parts {
         )
     }
 
-    /// The functions give the volume's rate as a share of the part's.
+    /// Finds the part that limits the volume. `of_link` and `of_disk` return a part's *share*: the volume's rate
+    /// divided by the rate of that part alone. The part with the highest share is the limit, if that share is near 1.
     fn limit(&self, of_link: impl Fn(Link) -> f64, of_disk: impl Fn(Speed) -> f64) -> Limit {
         let disk = |index: usize| self.disks[index].map(|disk| (Limit::Disk(index), of_disk(disk)));
         let shares = [

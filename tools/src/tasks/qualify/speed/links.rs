@@ -16,16 +16,18 @@ const TIME_MS: u64 = 2000;
 /// One path in one direction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
-    /// Of 4 KiB and its acknowledgement, in seconds.
+    /// The median time to send 4 KiB and receive its acknowledgement, in seconds.
     pub(super) round_trip: f64,
     /// In bytes a second.
     pub(super) throughput: f64,
 }
 
-/// Returns the link that carries this host's writes, if it was measured.
+/// Measures each path in both directions, and records a check for each. Returns the measurement of the path that
+/// carries this host's writes to the peer, if it was measured.
 pub(super) fn check(run: &Run) -> Result<Option<Link>, Failure> {
     let mut used = None;
     for (from, to) in [(&run.node, &run.peer), (&run.peer, &run.node)] {
+        // The status of the test resource lists the paths, and marks the one that carries its data as `used`.
         let status = run.scratch(from)?;
         let paths = status.peers.iter().flat_map(|peer| &peer.paths);
         for (index, path) in paths.enumerate() {

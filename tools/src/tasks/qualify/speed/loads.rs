@@ -32,12 +32,13 @@ const IN_FLIGHT_SECONDS: f64 = 0.1;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(in crate::tasks::qualify) struct Loads {
     block_len: u32,
-    /// They stay within this many bytes at the beginning of the volume.
+    /// The loads write only within this many bytes at the beginning of the volume.
     pub(super) region_len: u64,
 }
 
 impl Loads {
-    /// For a link of this many bytes a second; `None`: it may be of any speed.
+    /// Chooses the longest writes for which a link of `throughput` bytes a second stays within [`IN_FLIGHT_SECONDS`].
+    /// If the link was not measured (`None`), it may be slow, so the shortest writes are used.
     pub(super) fn for_link(throughput: Option<f64>) -> Self {
         let fitting = throughput.unwrap_or(0.0) * IN_FLIGHT_SECONDS / STREAM_DEPTH as f64;
         let mut lens = BLOCK_LENS.into_iter();
@@ -50,7 +51,8 @@ impl Loads {
         }
     }
 
-    /// Whether [`Self::for_link`] can have made these, and they stay within a volume of `volume_len` bytes.
+    /// Validates sizes that came from another host: they must be possible results of [`Self::for_link`], and stay
+    /// within a volume of `volume_len` bytes.
     pub(super) fn fit(self, volume_len: u64) -> bool {
         let lens = u64::from(self.block_len)..=REGION_LEN.min(volume_len);
         BLOCK_LENS.contains(&self.block_len) && lens.contains(&self.region_len)
@@ -69,7 +71,7 @@ impl Loads {
         self,
         mut run: impl FnMut(&Job, Duration) -> io::Result<Measured>,
     ) -> io::Result<Speed> {
-        // A single commit first takes what happens only once, such as a change of the view.
+        // Warm up with a single commit, which absorbs one-time delays such as a consensus vote.
         run(&COMMIT, Duration::ZERO)?;
         let commits = run(&COMMIT, TIME)?;
         Ok(self.speed(&commits, &run(&self.stream(), TIME)?))

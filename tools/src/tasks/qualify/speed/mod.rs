@@ -40,17 +40,20 @@ const STEP_TIME: Duration = Duration::from_secs(10);
 /// How many guests are tried for vhost-user. Each costs some calls of libvirt.
 const GUESTS_MAX: usize = 3;
 
-/// What is measured on a host itself.
+/// A request from the process that runs the test to a host, for a measurement that must be made locally.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Probe {
-    /// The disk of its replica.
+    /// Run these loads on the raw disk under the host's replica of the scratch resource.
     Disk(Loads),
 }
 
-/// Checks the paths and the voter stores. Returns whether the hosts can replicate.
+/// Checks the network paths, and how fast each node stores a consensus vote, and suggests slower timing if needed.
+/// Returns whether the hosts can replicate.
 pub(super) fn check_nodes(run: &Run) -> Result<bool, Failure> {
     let can_replicate = paths::check(run)?;
     let votes = voters::check(run)?;
+    // Each host's daemon also suggests a timing profile, from how late its peer has answered the heartbeats that renew
+    // leases.
     let hosts = run.both().into_iter().filter(|_| can_replicate);
     let leases = hosts.filter_map(|host| run.status(host).ok()?.cluster.leases);
     let leases = Vec::from_iter(leases.filter_map(|leases| leases.suggested));
@@ -93,7 +96,8 @@ pub(super) fn run(run: &Run) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The guests of this host that are defined with NBD. A guest is switched on its own host.
+/// The libvirt guests that this host serves and that are defined with NBD disks: the candidates for vhost-user. The
+/// peer's guests are left out, since `guest transport` must run on the guest's own host.
 fn nbd_guests(run: &Run) -> Result<Vec<String>, Failure> {
     let resources = run.status(&run.node)?.resources.into_iter();
     let config = run.context.load_config()?.config;
@@ -111,6 +115,7 @@ fn is_possible(run: &Run, change: &Change) -> bool {
     let Change::VhostUser { .. } = change else {
         return true;
     };
+    // A dry run exits with `PENDING` if the command is accepted and would change something.
     let words = [vec!["--dry-run"], change.words()].concat();
     let is_pending = || {
         let printed = run.twinadm_output(&words);
@@ -129,8 +134,8 @@ fn has_time(run: &Run, id: &str) -> Result<bool, Failure> {
     Ok(fits)
 }
 
-/// The check for a measurement of `node` that ended with `failure`. One that could not begin says nothing about the
-/// hardware, and a node that is away has failed the check of its paths.
+/// The check for a measurement of `node` that ended with `failure`. It is skipped, not failed, if the node is too old
+/// or busy, which says nothing about its hardware, or unreachable, which the check of its paths reports already.
 fn unmeasured(id: &str, node: &str, failure: &Failure) -> Check {
     if has_id(failure, &[Code::BadRequest]) {
         Check::skipped(

@@ -17,7 +17,7 @@ const ID: &str = "path";
 
 const SAME_MTU: &str = "lower the MTU of both nodes on that path, or raise that of every switch and tunnel between them";
 
-/// The two ends of a direction.
+/// Which kinds of node a packet travels between. The arbitrator is the third voter, and holds no data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ends {
     Hosts,
@@ -31,7 +31,8 @@ pub(super) fn check(run: &Run) -> Result<bool, Failure> {
     let arbitrator = run.arbitrator.as_deref();
     let nodes = Vec::from_iter(run.both().into_iter().chain(arbitrator));
     let (mut unreachable, mut can_replicate) = (Vec::new(), true);
-    // This host comes first, and asks no node whose path has failed: that request could hang.
+    // Each node's daemon probes its own paths. This host comes first, so that no request is sent to a node that it has
+    // failed to reach: such a request could hang.
     for &from in &nodes {
         run.check_in()?;
         let probed = match unreachable.contains(&from) {
@@ -118,7 +119,7 @@ fn judge(direction: &str, ends: Ends, paths: &[&PathProbe]) -> Vec<Check> {
             numbers.join(" and ")
         );
         let check = Check::passed(ID, message).about(direction);
-        // The links between the hosts get a better measurement.
+        // The round trip between the hosts is left out, since a later check measures it more precisely.
         checks.push(match ends {
             Ends::ToArbitrator => check.with(Figure::seconds("round trip", round_trip)),
             Ends::Hosts | Ends::FromArbitrator => check,

@@ -104,13 +104,14 @@ impl<'a> Volume<'a> {
         }
         let subject = format!("without {}", run.peer);
         run.step(&format!("measuring the volume {subject}"));
-        // The daemon connects again when this is dropped, or this process dies.
+        // `reserve` with `true` disconnects the peer. The daemon reconnects when `reserved` is dropped, or this process
+        // dies.
         let reserved = reserve(run.context, NAME, true)?;
         let speed = self
             .open()
             .and_then(|mut export| self.loads.measure(|job, time| export.run(job, time)));
         run.record(speed.map_err(failed)?.check(ID).about(subject));
-        // The resync then sends zeroes, which do not load the link.
+        // Zero the region before reconnecting, so that the resync has only zeroes to send, which do not load the link.
         self.write_zeroes().map_err(failed)?;
         drop(reserved);
         run.step(&format!("waiting for the resync of {}", run.peer));

@@ -79,12 +79,12 @@ pub(crate) fn replace_disk(
 struct Replacement<'a> {
     hosts: Hosts<'a>,
     arguments: &'a cli::ReplaceDiskArgs,
-    /// The volume that the command names.
+    /// The volume that the command names; `None` for all volumes of the resource.
     number: Option<u16>,
     /// The resource as the files had it when the command began.
     listed: ResourceConfig,
     old: OldReplica,
-    /// Names the replica that the last replacement has made.
+    /// A file that names the replica which the last `replace-disk` has created, so that a repetition is recognized.
     receipt: Receipt,
 }
 
@@ -152,10 +152,13 @@ impl<'a> Replacement<'a> {
         let (context, config, name) = (self.hosts.context, &self.hosts.config, &self.listed.name);
         let replica = (wanted, self.hosts.node);
         self.check_files(wanted, new)?;
+        // "Forgetting" a replica means overwriting its metadata.
         let may_forget = self.check_may_give_up()?;
         let known = status_of(context, name)?;
         check_sizes(&self.listed, &replica_order_for(&known))?;
         self.check_encryption(&known, wanted)?;
+        // Run the checks of `create-md` before the old disk is taken out of use. `typed` is the command line and its
+        // `--yes-overwrite` paths, and `held` are the disks that the daemon has open.
         let typed = (self.old.command.as_str(), &self.arguments.yes_overwrite[..]);
         let held = Vec::from_iter(disk_paths(&known).filter(|_| known.up).map(PathBuf::from));
         create_md::precheck(context, config, replica, may_forget, &held, typed)?;
@@ -257,7 +260,8 @@ impl<'a> Replacement<'a> {
         let (Hosts { here, peer, .. }, name) = (&self.hosts, &self.listed.name);
         let known = self.hosts.status_on(here, name)?;
         if known.view.is_none() || known.peers.is_empty() {
-            // Nothing here says what the old replica is worth, so only one that never held data may go.
+            // This node does not know which replicas are in sync, so only metadata that never held data may be
+            // overwritten.
             return Ok(Forget::Blank);
         }
         // The view, the voters' agreed list of in-sync replicas, may still list a dead peer. So ask the peer itself.
@@ -299,6 +303,7 @@ fn is_sound(status: &ResourceStatus, problems: &[Problem]) -> bool {
             && problem.resource.as_ref() == Some(&status.name)
     };
     let works = |volume: &VolumeStatus| match volume.disk {
+        // An inconsistent disk is still being filled by the resync.
         Some(DiskState::Inconsistent) => true,
         Some(DiskState::UpToDate) => volume
             .statistics
@@ -370,8 +375,8 @@ struct OldReplica {
     command: String,
 }
 
-/// Whether both replicas were served separately: the peer then has all of its own history, but may never have had
-/// this one's.
+/// Whether there is a split brain: the replicas were served separately, so the old one may hold writes that the peer
+/// never had. Either node may report it, or the ids of their data histories (`data_generation`) differ.
 fn have_diverged(
     known: &ResourceStatus,
     theirs: Option<&ResourceStatus>,

@@ -32,7 +32,7 @@ impl Step {
     }
 }
 
-/// `serves`: the resource is Primary here, and stays it.
+/// The steps in order. `serves` means that this node is Primary, and stays Primary throughout.
 pub(super) fn plan(serves: bool) -> [Step; 3] {
     match serves {
         true => [Step::Detach, Step::CreateMetadata, Step::Attach],

@@ -56,6 +56,8 @@ fn replace(
     if replacement.is_done(task)? && has_moved(&replacement, &target.place)? {
         return replacement.tell_unchanged();
     }
+    // This refuses if the peer lacks data. `Forget::Blank` means that it could not tell, since this node does not know
+    // which replicas are in sync.
     if replacement.check_may_give_up()? == Forget::Blank {
         check_without_view(hosts, name, &replacement.old)?;
     }
@@ -63,6 +65,7 @@ fn replace(
     let known = status_of(context, name)?;
     let mut order = replica_order_for(&known);
     (order.thin_pool, order.overcommits) = (pool.thin_pool(), context.yes);
+    // For one attempt: the resource with its new paths, the list of those paths, and the disks to create there.
     let candidate = |attempt| {
         let new = pool.relocated(resource, number, attempt);
         let paths = pool.paths(&new, number);
@@ -70,7 +73,8 @@ fn replace(
             .only(|path| paths.iter().any(|own| own == path));
         Ok::<_, ErrorReport>((new, paths, disks))
     };
-    // Prefer the saved attempt: once its disks exist, their names look taken.
+    // Prefer the saved attempt: once its disks exist, their names look taken. It is stored under the command line
+    // `again`, so a run with another pool does not use it.
     let attempt = match task.data(&again)? {
         Some(attempt) => attempt,
         None => first_free(name, |attempt| candidate(attempt)?.2.are_free())?,

@@ -64,7 +64,8 @@ impl Switch<'_> {
         Wait::new(Timeout::Thread).until(|| !ask().is_ok_and(is_listed));
     }
 
-    /// Writes the new paths into the files if they are not there yet, and has the local daemon load them.
+    /// Writes the new paths into the files if they are not there yet, and has the local daemon load them. Returns which
+    /// existing metadata `create-md` may overwrite (`Forget`).
     fn apply_new_paths(&self) -> Result<Forget, ErrorReport> {
         let Replacement { hosts, listed, .. } = self.replacement;
         if self.wanted != listed {
@@ -96,7 +97,8 @@ impl Switch<'_> {
             return self.with_unused_replica_advice(refusal);
         }
         let refusal = self.bring_old_replica_up(refusal);
-        // Last, since it may wait for the peer. One that is away gets the file when it returns.
+        // Send the restored file to the peer. This comes last, since it may wait; a peer that is away gets the file
+        // when it returns.
         apply_resource(self.context(), &self.wanted.name).ok();
         refusal
     }
@@ -114,7 +116,8 @@ impl Switch<'_> {
         if !may_return || send_order(self.context(), name, up).is_err() {
             return self.with_unused_replica_advice(refusal);
         }
-        // The advice depends on the role, which may have changed again.
+        // Check again, since the roles may have changed. If the old replica is now the only up-to-date copy, that
+        // refusal has better advice than the original one.
         let present = self.replacement.check_may_give_up().err();
         let has_taken_over = present.filter(|now| now.id == Code::OnlyCopyMissing);
         has_taken_over.unwrap_or(refusal).next(format!(

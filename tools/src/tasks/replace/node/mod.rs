@@ -37,6 +37,8 @@ pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> R
     let nodes = NodeRoles::new(context, &config, &here, &arguments.which)?;
     let pool_of = |pool| NodePool::new(&config, nodes.new_id, pool);
     let pool = arguments.pool.as_ref().map(pool_of).transpose()?;
+    // Here and in `between_moves`, an empty resource name stands for all resources. `between_moves` runs its step while
+    // the resources are not moving between the hosts, and repeats it if a move interferes.
     let intent = Intent::new(TaskKind::ReplaceNode, "").subject(nodes.new);
     task::run(context, intent, |task| {
         Replacement {
@@ -91,6 +93,7 @@ impl Replacement<'_> {
             self.execute(&facts, vec![Step::Join], &mut Vec::new())?;
             facts = self.facts()?;
         }
+        // A replica is left out if the remaining host does not serve its resource from an up-to-date disk.
         let mut failed = Vec::new();
         for replica in facts
             .replicas
@@ -205,6 +208,7 @@ impl Replacement<'_> {
         let nodes = &self.nodes;
         match step {
             Step::Join => Invitation::survey(nodes)?.carry_out(nodes, self.task)?,
+            // `apply` on the remaining host sends its configuration files to the other nodes.
             Step::SendFiles => _ = nodes.ask(nodes.remaining, rpc::apply(None, false, false))?,
             Step::CreateReplica(name) => {
                 for line in self.provide(name)? {
@@ -214,7 +218,8 @@ impl Replacement<'_> {
                 nodes.ask(nodes.new, rpc::verb(Verb::Up { resource }))?;
             }
             Step::Readmit => {
-                // Each host decides for the resources that it serves.
+                // A resource's Primary readmits a voter for it. When the arbitrator is replaced, both hosts may serve
+                // resources, so both are asked.
                 let other_host = nodes.third.filter(|_| !nodes.new_id.is_data());
                 for host in [nodes.remaining].into_iter().chain(other_host) {
                     let voter = nodes.new.to_owned();

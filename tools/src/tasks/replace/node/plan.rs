@@ -23,7 +23,8 @@ pub(super) struct Facts {
 pub(super) struct Replica {
     pub(super) name: String,
     pub(super) stage: Stage,
-    /// The remaining host serves it from its own disk. Otherwise the new host's disks may hold the only good copy.
+    /// The remaining host serves the resource from its own disk, and so can be the source of a resync. Otherwise the
+    /// new host's disks may hold the only good copy.
     pub(super) has_source: bool,
     pub(super) has_guest: bool,
 }
@@ -115,7 +116,8 @@ pub(super) fn plan(facts: &Facts) -> Vec<Step> {
     for replica in replicas().filter(|replica| replica.stage < Stage::Up) {
         steps.push(Step::CreateReplica(replica.name.clone()));
     }
-    // This is planned even with `has_vote`: a node that has just started still passes for the voter that it replaces.
+    // This is planned even with `has_vote`: just after the new node has started, the others have not yet noticed that
+    // it lacks the old machine's stored votes, so the status may be wrong.
     steps.push(Step::Readmit);
     for replica in replicas().filter(|replica| replica.has_guest) {
         steps.push(Step::PrepareGuest(replica.name.clone()));

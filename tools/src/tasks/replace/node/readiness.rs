@@ -12,16 +12,20 @@ use crate::tasks::resource::{find, is_primary};
 use twinblk_host::rpc;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
-/// A remedy can bring up the next one, as the copy of an image does for its backing file.
+/// The most rounds of remedies. Applying one can reveal the need for another, as a copied image does for its backing
+/// file.
 const ROUNDS_MAX: usize = 16;
 
 /// Gives the new host the networks, read-only files, definition, UEFI variables and TPM state of a libvirt guest.
 pub(super) fn prepare_guest(nodes: &NodeRoles<'_>, name: &str) -> Result<(), Failure> {
     let config = nodes.context.load_config()?.config;
     let guest = config.resource(name).and_then(|own| own.guest.as_ref());
+    // A guest with a `qemu` command line runs without libvirt, and has nothing of this.
     let Some(guest) = guest.filter(|guest| guest.qemu.is_none()) else {
         return Ok(());
     };
+    // In each round, the new host applies the remedies in `agreed`, and offers those that are still needed. An
+    // unchanged offer means that they have had no effect.
     let mut agreed = Vec::new();
     for _ in 0..ROUNDS_MAX {
         let request = rpc::prepare_host(&guest.domain, nodes.remaining, agreed.clone());
@@ -36,13 +40,14 @@ pub(super) fn prepare_guest(nodes: &NodeRoles<'_>, name: &str) -> Result<(), Fai
         let domain = guest.domain.clone();
         let serves = find(&nodes.status(nodes.new)?, name).is_some_and(is_primary);
         let describe = rpc::describe_guest(&domain);
-        // Without `replicate-state` a host keeps its own definition.
+        // Have the remaining host send the guest's definition and state, unless the new host is Primary already.
+        // Without the setting `replicate-state`, a new host that has a definition of its own keeps it.
         if serves || !guest.replicate_state && nodes.ask(nodes.new, describe).is_ok() {
             return Ok(());
         }
         let send = rpc::guest_state_step(name, GuestStateStep::Send { domain });
         match nodes.ask(nodes.remaining, send) {
-            // A transfer is refused if the view changes meanwhile.
+            // Retry, since a transfer is refused if the resource's Primary or in-sync replicas change meanwhile.
             Err(_) if wait.pause().is_ok() => {}
             sent => return Ok(sent.map(drop)?),
         }
@@ -82,6 +87,7 @@ fn status_gaps(remaining: &Status, new: &Status, replicas: &[Replica]) -> Vec<Pr
         let next = format!("for the reason: twinadm status {name} --node {node}");
         gap(format!("{name} is not in sync on {node}"), next);
     }
+    // A new arbitrator has no replicas, but must vote on every resource.
     let concerns = |name: &String| !is_host || replicas.iter().any(|replica| replica.name == *name);
     for resource in remaining.resources.iter().filter(|own| concerns(&own.name)) {
         let name = &resource.name;
@@ -100,6 +106,7 @@ fn status_gaps(remaining: &Status, new: &Status, replicas: &[Replica]) -> Vec<Pr
         let next = format!("twinadm init --token {other}; then, on {other}: twinadm join TOKEN");
         gap(format!("{other} lacks the new keys"), next);
     }
+    // These are the `pre-promote` and `fence` hooks, which can forbid a takeover. Both hosts need them.
     for hook in &remaining.cluster.veto_hooks {
         if is_host && !new.cluster.veto_hooks.contains(hook) {
             let next = format!("copy it from {}, and adapt it", remaining.node);

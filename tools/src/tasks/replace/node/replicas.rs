@@ -30,6 +30,7 @@ use crate::tasks::resource::{data_disks, find};
 /// Refuses if the remaining host's files have unapplied edits, which sending them to the new host would put in force.
 pub(super) fn check_files(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
     let remaining = nodes.remaining;
+    // A dry run of `adjust` lists how the files differ from the running configuration.
     let changes = nodes.ask(remaining, rpc::adjust(None, true))?;
     let Some(change) = changes.into_iter().find(is_immediate) else {
         return Ok(());
@@ -103,6 +104,8 @@ fn create_in_pool(
     let config = context.load_config()?.config;
     let old = local::resource(&config, name)?;
     let listed = pool.paths(old, None);
+    // Each `attempt`, counted from 1, gives other disk names. Paths that the files name already, or that the user
+    // allows to be overwritten, need not be free.
     let is_free = |attempt| {
         let mut paths = pool.paths(&pool.gathered(old, attempt), None);
         paths.retain(|path| !listed.contains(path) && !order.yes_overwrite.contains(path));
@@ -172,7 +175,7 @@ fn progress_of(source: &ResourceStatus) -> (u64, u64) {
 /// Waits until each replica is in sync, or needs an operator.
 pub(super) fn wait_for_resync(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> {
     let mut wait = Wait::new(nodes.context.timeout.unwrap_or(FOREVER)).slow();
-    // Stop waiting if no resync has run, or was about to be retried, for this long.
+    // Stop waiting once no resync has run, and no peer was about to count as in sync, for this long.
     let mut stall = Deadline::after(Timeout::Change);
     // Mark this command as waiting, not hung: the resync may be paused or queued, and a hung one is reported elsewhere.
     let _waiting = Waiting::begin("the resync");
@@ -191,6 +194,8 @@ pub(super) fn wait_for_resync(nodes: &NodeRoles<'_>) -> Result<(), ErrorReport> 
             progress.show(done, total);
         }
         let mut peers = all().flat_map(|status| &status.peers);
+        // `hold_off_seconds` is set while a peer that was lost repeatedly must stay connected for some time before it
+        // counts as in sync again.
         let will_retry = peers.any(|peer| peer.hold_off_seconds.is_some());
         if will_retry || all().flat_map(resyncs).next().is_some() {
             stall = Deadline::after(Timeout::Change);

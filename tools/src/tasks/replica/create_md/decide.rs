@@ -25,7 +25,7 @@ use twinblk_api::text::size;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DiskFacts {
     pub(super) len: ByteLen,
-    /// Every byte is known to read as zero.
+    /// Every byte of the disk is known to read as zero.
     pub(super) zero: bool,
     /// What DRBD's metadata at its end say, if there are any.
     pub(super) drbd: Option<DrbdFacts>,
@@ -100,7 +100,7 @@ impl Content {
     }
 }
 
-/// Which existing metadata may be lost.
+/// Which existing metadata in the area may be overwritten. To "forget" a replica is to overwrite its metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Forget {
     /// None.
@@ -146,6 +146,8 @@ pub(super) struct Sizes {
 
 /// Sizes of all volumes together and of their metadata, with one disk for each volume; or why a disk cannot be used.
 pub(super) fn sizes(wanted: &Wanted, disks: &[DiskFacts]) -> Result<Sizes, ErrorReport> {
+    // The metadata cover one address space (`row`) with all volumes. Removed volumes leave holes in it, which count,
+    // too.
     let mut volumes = wanted.row.hole_blocks();
     for (volume, disk) in wanted.volumes.iter().zip(disks) {
         let own = volume_size(wanted, volume, disk)?;
@@ -169,7 +171,8 @@ pub(super) fn check_founded(
     founded: Option<ByteLen>,
 ) -> Result<(), ErrorReport> {
     let has = BlockCount(sizes.volumes.0 - wanted.row.hole_blocks().0).bytes();
-    // Volumes that wait to join are in the files and not in the view, so with several the files may have more.
+    // With several volumes, the files may list more than the voters have recorded, since a volume can be configured
+    // before it is added. With a single volume, the sizes must be equal.
     let is_other_size =
         |agreed: &ByteLen| *agreed > has || *agreed < has && wanted.volumes.len() == 1;
     if let Some(present) =

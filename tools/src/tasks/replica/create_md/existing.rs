@@ -26,7 +26,8 @@ pub(super) fn find(wanted: &Wanted) -> Option<Superblock> {
     Some(inspection.contents.filter(|_| is_sound)?.superblock)
 }
 
-/// Reports the metadata that are `found`, unless they differ from what was `typed`.
+/// Keeps the existing metadata `found` of the replica `to`, and says so. Refuses if they do not match its disks, or the
+/// command's arguments `typed`.
 pub(super) fn keep(
     context: &Context,
     to: &ReplicaToCreate<'_>,
@@ -35,7 +36,7 @@ pub(super) fn keep(
 ) -> Result<u8, Failure> {
     let wanted = &to.wanted;
     check_disks(wanted, typed, found)?;
-    // Once a replica has data, its size belongs to `resize`.
+    // A blank replica has never held data. Once it has, `resize` may have changed its size, so that is not compared.
     if found.state == ReplicaState::Blank {
         check_blank(context, to, typed, found)?;
     } else if typed.assume_clean || !typed.yes_overwrite.is_empty() {

@@ -24,6 +24,7 @@ pub(super) fn of_disks(wanted: &Wanted, disks: &[Disk]) -> Result<ReplicaId, Err
     let mut hasher = blake3::Hasher::new();
     for (volume, disk) in wanted.volumes.iter().zip(disks) {
         let facts = disk.facts();
+        // `apart` is the reason, if DRBD's metadata on this disk say that the other node's data may differ.
         if let Some(apart) = facts.drbd.and_then(|drbd| drbd.apart) {
             let (path, node) = (volume.disk.display(), &wanted.node_name);
             let what = format!("{path} on {node} may differ from the other node's");
@@ -56,6 +57,7 @@ pub(super) fn of_disks(wanted: &Wanted, disks: &[Disk]) -> Result<ReplicaId, Err
     }
     let mut id = [0; 16];
     id.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    // The fingerprint is stored in the place of a replica id, which is never 0.
     Ok(ReplicaId(u128::from_le_bytes(id).max(1)))
 }
 

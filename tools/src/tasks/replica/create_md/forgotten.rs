@@ -30,6 +30,7 @@ impl<'c> Forgotten<'c> {
     /// The replica whose metadata were `found` in the area of `to`.
     pub(super) fn of(to: &ReplicaToCreate<'c>, found: &MetaFacts) -> Self {
         let (config, wanted, node) = (to.config, to.resource, to.wanted.node);
+        // Unreadable metadata name no replica, so they are taken for those of the replica that is being created.
         let Content::Ours {
             resource,
             node: made_for,
@@ -62,9 +63,12 @@ impl<'c> Forgotten<'c> {
         arguments: &cli::CreateMd,
     ) -> Result<(), ErrorReport> {
         let (config, wanted, node) = (to.config, &to.resource.name, to.wanted.node);
+        // The voters can be asked only about this node's replica of a configured resource. For any other, `--force`
+        // suffices.
         let Some(resource) = self.resource.filter(|_| self.is_here) else {
             return Ok(());
         };
+        // The "standing" is what the voters last recorded about the replica: whether it is in sync, and the only one.
         let state_dir = &arguments.state_dir.state_dir;
         let verdict = KnownStanding::of(context, state_dir, config, (resource, node));
         let again = format!("twinadm create-md {wanted} --force");

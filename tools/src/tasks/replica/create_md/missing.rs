@@ -26,12 +26,14 @@ impl Missing {
         let mut volumes =
             Vec::from_iter(wanted.volumes.iter().map(|volume| &volume.disk).zip(sizes));
         let meta_len = metadata_len(wanted.configured_bytes(), wanted.options);
+        // Internal metadata lie at the end of the first disk, which must be larger by their length.
         match volumes.first_mut().filter(|_| wanted.place.is_internal()) {
             Some((_, len)) => *len = Some(wanted.place.origin.0 + meta_len),
             None => volumes.push((&wanted.place.path, Some(meta_len))),
         }
         for (path, len) in volumes.into_iter().filter(|(path, _)| !exists(path)) {
-            // `create-md` makes a file for metadata itself.
+            // Only a data image gets `truncate`. `lvcreate` returns `None` for a path that is no logical volume, so a
+            // metadata file is not reported: `create-md` creates it itself.
             let is_image =
                 !is_device(path) && wanted.volumes.iter().any(|volume| volume.disk == *path);
             let command = match is_image {

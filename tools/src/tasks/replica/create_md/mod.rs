@@ -145,6 +145,7 @@ fn make_all(
             }
             done => done?,
         };
+        // `recorded` caches which disks each resource's metadata name. This resource's entry may be stale now.
         recorded.forget(replica.resource);
         code = first_failure(code, this);
     }
@@ -152,8 +153,8 @@ fn make_all(
 }
 
 /// Refuses what [`make`] would refuse, and disks that others may need; changes nothing. The old replica may still be
-/// attached: `held` are the disks that this node's daemon has open for it. `typed` is the command, and the disks that
-/// it may overwrite.
+/// attached: `held` are the disks that this node's daemon has open for it. `typed` has the caller's command line, for
+/// advice, and the paths in its `--yes-overwrite`. `may_forget` says which existing metadata may be overwritten.
 ///
 /// # Errors
 /// What would be refused.

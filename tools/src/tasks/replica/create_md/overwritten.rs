@@ -43,7 +43,8 @@ enum Ownership {
 /// accepted: it was this replica's. If the system cannot identify a disk that probably was, it is refused only if
 /// another owner is known.
 ///
-/// `held`: for a command that may name a new disk, the disks that this node's daemon has open for the replica.
+/// `again` is the command line, for advice. `held` is `None` for `create-md` itself. A command that may name a new
+/// disk, such as `replace-disk`, passes the disks that this node's daemon has open for the replica.
 pub(super) fn check_disks(
     to: &ReplicaToCreate<'_>,
     fate: Fate,
@@ -66,6 +67,8 @@ pub(super) fn check_disks(
     for (place, disk) in wanted.disks() {
         match (ownership(wanted, own.as_ref(), place, disk, held), fate) {
             (Ownership::Own, _) => {}
+            // Data that are kept only must not be another resource's. Before an overwrite, `check_owner` also refuses a
+            // guest's disk, and `check` any disk that holds data.
             (_, Fate::Kept) => check_resources(new_owner, disk)?,
             (Ownership::LikelyOwn, Fate::Overwritten) => check_owner(new_owner, disk, order)?,
             (Ownership::Unknown, Fate::Overwritten) => {
@@ -139,7 +142,7 @@ pub(super) fn holds_data(
             Content::Nothing | Content::Unknown => "data",
         };
         holds |= !(is_named && force);
-        // Behind the device of DRBD are its metadata.
+        // On a DRBD disk, the bytes beyond the volume's size are known to be DRBD's metadata.
         let is_known = is_named || disk.facts().drbd.is_some();
         let Some(size) = volume.size.filter(|_| !is_known) else {
             continue;

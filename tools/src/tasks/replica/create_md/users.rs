@@ -16,8 +16,8 @@ pub(crate) fn check_no_writer(disk: &Path, daemon: Option<i32>) -> Result<(), Er
     }
 }
 
-/// Like [`check_no_writer`], but also refuses a disk that is only read. The disk beneath a guest's snapshot
-/// is, and one write to it would corrupt the guest's data.
+/// Like [`check_no_writer`], but also refuses a disk that is open only for reading. QEMU opens the backing file of an
+/// overlay that way, and one write to it would corrupt the guest's data.
 pub(crate) fn check_no_user(disk: &Path, daemon: Option<i32>) -> Result<(), ErrorReport> {
     check_no_writer(disk, daemon)?;
     match reader(&[disk.to_owned()], daemon) {

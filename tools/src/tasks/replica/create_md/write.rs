@@ -58,6 +58,8 @@ fn superblock(wanted: &Wanted, recipe: &Recipe, replica: ReplicaId) -> Superbloc
         options: recipe.options,
         zero_proven: recipe.zero_proven,
     });
+    // The superblock also records how the disks' present data are treated: as equal to the peer's (`--assume-clean`),
+    // as protected from a resync until an operator decides, or as free to be overwritten.
     match recipe.same {
         Some(content) => new.assumed_to_hold(content),
         None if recipe.protects => new.protected(),

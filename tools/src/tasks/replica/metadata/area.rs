@@ -74,7 +74,8 @@ impl Area {
         let Ok(again) = self.area.file().try_clone() else {
             return false;
         };
-        // A replica has only the shared lock of a block device.
+        // An attached replica holds an exclusive lock on a file, but only a shared one on a block device. So test with
+        // the weakest lock that conflicts with it.
         let kind = match again.metadata().is_ok_and(|found| found.is_file()) {
             true => FlockArg::LockSharedNonblock,
             false => FlockArg::LockExclusiveNonblock,

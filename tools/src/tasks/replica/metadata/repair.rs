@@ -159,8 +159,9 @@ fn is_disk(path: &Path) -> bool {
         .is_ok_and(|found| found.is_file() || found.file_type().is_block_device())
 }
 
-/// Accepts disks that the administrator says hold the same data. If the peer has the data too, the replicas are then
-/// compared: that costs only reads if the claim is true, and repairs the disks if it is false.
+/// Accepts disks that the administrator says hold the same data. If the peer has the data too, every block is marked
+/// dirty, so that the replicas are compared: that costs only reads if the claim is true, and repairs the disks if it is
+/// false.
 fn accept_other_disks(superblock: &mut Superblock, is_only_copy: bool) {
     // The next attach records the new disks.
     superblock.devices.clear();
@@ -207,9 +208,9 @@ fn steps(inspection: &Inspection) -> Vec<String> {
     steps
 }
 
-/// Repairs the area. Marks are durable before what they replace is overwritten, and a superblock copy is overwritten
-/// only while the other one is whole: a crash at any moment leaves metadata that can be opened, with the same marks.
-/// `is_only_copy`: the newest view counts on no other replica.
+/// Repairs the area. New dirty bits ("marks") are durable before the activity log that they replace is overwritten, and
+/// a superblock copy is overwritten only while the other one is whole: a crash at any moment leaves metadata that can
+/// be opened, with the same marks. `is_only_copy` means that the voters list no other replica as in sync.
 pub(crate) fn repair(
     file: &MetaArea,
     wanted: &Wanted,
@@ -226,6 +227,8 @@ pub(crate) fn repair(
         file.sync_all()?;
     }
     let mut opened = open(file, inspection)?;
+    // Lost bitmap pages are detected by counting the written ones. If some are lost, first record that all were
+    // written; otherwise the writes below could make up the count, and hide the loss after a crash.
     if let Some(page) = opened.record_all_pages_written(|_| {}) {
         write(file, &page)?;
         file.sync_all()?;

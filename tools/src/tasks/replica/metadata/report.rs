@@ -54,6 +54,8 @@ pub(crate) struct CopyReport {
 }
 
 /// The content of the chosen superblock. `ours` means that it belongs to the configured resource, volume and node.
+/// `data_generation` is the id of the data's history, and `bitmap_base` the replica that the bitmap is relative to.
+/// `in_sync_from` is the view from which a finished resync counts, provided that the voters have committed it.
 #[derive(Debug, Serialize)]
 pub(crate) struct Replica {
     pub(crate) id: String,
@@ -85,7 +87,15 @@ pub(crate) struct Disk {
     pub(crate) identity: Option<String>,
 }
 
-/// The superblock's flags, under the names that they have in [`Superblock`].
+/// The superblock's flags, under the names that they have in [`Superblock`]:
+///
+/// - `open`: the replica is attached, or was when its node crashed.
+/// - `full_sync_needed`: the bitmap is not trusted, and every block counts as dirty.
+/// - `bits_coarse`: some dirty bits are guesses, as after a crash, so their blocks may be equal.
+/// - `zero_proven`: the disks were all zeroes at `create-md`, and the bitmap is still relative to that.
+/// - `unwritten_bits_set`: bitmap pages that were never written count as all dirty.
+/// - `may_be_ahead`, `may_be_behind`: under protocol A, acknowledged writes may be missing on the peer, or here.
+/// - `put_back`: the metadata are older than the node's record of them, as after a restore from a backup.
 #[derive(Debug, Serialize)]
 pub(crate) struct Flags {
     pub(crate) open: bool,

@@ -32,9 +32,11 @@ pub(crate) fn lost<'s>(
     };
     let own = &contents.superblock;
     let is_new = wanted.fits(own) && own.is_new();
+    // `counts` means that the view lists this node's replica as in sync, and `alone` that it lists no other.
     let is_lost = is_new && now.counts && now.replica != own.replica;
     // A disk that was all zeroes at `create-md` cannot be the old one.
     let can_be_rebuilt = is_lost && !own.zero_proven;
+    // Metadata that were restored from a backup (`put_back`) may also be from before a resize.
     if (can_be_rebuilt || !is_new && own.put_back) && now.size_blocks > Some(own.size.0) {
         return Err(smaller_volume_error(wanted, now, own.size.0));
     }
@@ -139,6 +141,7 @@ fn rebuilt_superblock(new: &Superblock, lost: &Standing) -> Superblock {
         // Left open without a boot id: unflushed writes count as lost.
         open: true,
         boot_id: 0,
+        // The dirty bits are only a guess, so the blocks that they mark may well be equal.
         bits_coarse: true,
         row: new.row.clone(),
         devices: new.devices.clone(),

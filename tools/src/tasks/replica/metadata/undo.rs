@@ -140,8 +140,9 @@ fn refused(why: &str) -> ErrorReport {
 
 fn restore_state(contents: &Contents) -> RestoreState {
     let superblock = &contents.superblock;
-    // Before its first block, a resync durably clears `full_sync_needed`, and names its base unless it copies
-    // everything.
+    // `Undo` sets `full_sync_needed` and clears `bitmap_base` (the replica that the dirty bitmap is relative to). A
+    // resync durably clears `full_sync_needed` before its first block, and sets the base unless it copies everything.
+    // So `untouched` means that no resync has written since `Undo` did.
     let untouched = superblock.full_sync_needed && superblock.bitmap_base.is_none();
     let marked = contents.all_marked || contents.bitmap.marked.0 > 0;
     match superblock.state {
@@ -152,6 +153,7 @@ fn restore_state(contents: &Contents) -> RestoreState {
         ReplicaState::SyncTarget if superblock.in_sync_from.is_some() => {
             RestoreState::ResyncComplete
         }
+        // No block is dirty relative to the source, so everything was copied, although the end is not recorded yet.
         ReplicaState::SyncTarget if superblock.bitmap_base.is_some() && !marked => {
             RestoreState::ResyncComplete
         }

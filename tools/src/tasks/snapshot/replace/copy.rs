@@ -32,7 +32,7 @@ pub(super) struct Tally {
     pub(super) diverged: u64,
     /// Whether some chunk could not be compared with the Secondary.
     pub(super) is_peer_unchecked: bool,
-    /// The guest has got its whole saved state.
+    /// The guest's definition, UEFI variables and TPM state were all restored, too.
     pub(super) has_guest_state: bool,
 }
 
@@ -121,7 +121,8 @@ impl<'a> VolumeCopy<'a> {
             if (self.pair, offset) == (self.replacement.plan.pairs[0], 0) {
                 new[..SECTOR_LEN].copy_from_slice(&marker());
             }
-            // An unreadable chunk becomes `None`, and is then written whole, which repairs it.
+            // The outer error is a lost connection. The inner one is an unreadable chunk, which becomes `None`, and is
+            // then written whole, which repairs it.
             let was_read = nbd.try_read_at(offset, old).map_err(CopyError::Export)?;
             let old = was_read.ok().map(|()| &*old);
             let mut runs = differing(old, new);
@@ -148,6 +149,7 @@ impl<'a> VolumeCopy<'a> {
     fn chunks(&self, nbd: &mut Nbd) -> Result<(Chunks, Option<NodeVolume<'_>>), CopyError> {
         let Replacement { target, source, .. } = self.replacement;
         let mut extents = source.extents(self.pair.index).map_err(CopyError::Source)?;
+        // The first replica is this host's, the Primary's. The Secondary's follows if it is connected.
         let replicas = target.replicas(self.pair.target);
         // Prefer the extents of the local disk, since an export with checksums shows no holes. A diskless Primary has
         // only its export.

@@ -85,6 +85,7 @@ impl Replacement<'_> {
         if !context.dry_run {
             self.check_source()?;
             self.target.reservation()?;
+            // Make sure that the writes fill neither a thin pool or filesystem, nor a thick LVM snapshot.
             space::check(self)?;
             thick::make_room(self)?;
         }
@@ -158,7 +159,8 @@ impl Replacement<'_> {
     /// Records the `volumes` as incomplete on both hosts, and tells the daemon that the replacement begins.
     fn lock(&self, volumes: &[u16], guest: Option<&GuestStateReport>) -> Result<(), ErrorReport> {
         let reservation = self.target.reservation()?;
-        // An interrupted predecessor may have written other content.
+        // The `WRITING` flag in the task's record tells a recovery that the copy had begun. One that is inherited from
+        // an interrupted task may refer to other content, so clear it.
         clear_writing_flag(self.target.task)?;
         if let (ContentOrigin::Snapshot { .. }, Some(id)) =
             (&self.origin, self.source.snapshot_id())

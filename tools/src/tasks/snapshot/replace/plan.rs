@@ -13,13 +13,17 @@ use crate::tasks::snapshot::SavedVolume;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Facts {
     pub(crate) saved: Vec<SavedVolume>,
-    /// The operator's pairs of a saved and a present number. Without any, each volume goes into itself.
+    /// The chosen pairs of a saved and a present volume number. If there are none, each saved volume goes into the
+    /// present one with the same number.
     pub(crate) chosen: Vec<(u16, u16)>,
     /// The size of each present volume.
     pub(crate) present: BTreeMap<u16, u64>,
-    /// Tells a present volume from an earlier, removed one that had the same number.
+    /// For each volume number, the time at which such a volume was last removed. If that is later than a saved volume's
+    /// `generation`, the present volume with that number is a different one.
     pub(crate) generations: Generations,
-    /// From this number on, a saved volume that the resource lacks must be added first. Below it, it is left out.
+    /// The lowest number that a new volume could get. If the resource lacks a saved volume with this number or a higher
+    /// one, the plan is refused until it is added; one with a lower number was removed, and is left out. With `None`,
+    /// as for a rollback, every missing volume is left out.
     pub(crate) addable_from: Option<u16>,
     /// The volumes that an earlier task has left half written.
     pub(crate) incomplete: Vec<u16>,
@@ -50,7 +54,7 @@ pub(crate) enum ReplaceRefusal {
     NotSaved(u16),
     /// Two saved volumes were chosen for this present one.
     TargetTwice(u16),
-    /// Their targets are missing or too small.
+    /// The target volumes of these pairs are missing or too small.
     NoRoom(Vec<Pair>),
     /// This volume is half written, and would not be overwritten.
     StaysIncomplete(u16),
@@ -93,6 +97,7 @@ pub(crate) fn plan(facts: &Facts) -> Result<Plan, ReplaceRefusal> {
             return Err(ReplaceRefusal::TargetTwice(target));
         }
     }
+    // A missing target is `None`, which compares as less than any size.
     let lacks_room = |pair: &Pair| facts.present.get(&pair.target) < Some(&pair.saved.size);
     let unfit: Vec<_> = pairs.values().copied().filter(lacks_room).collect();
     let mut untouched = Vec::from_iter(facts.present.keys().copied());
@@ -113,7 +118,8 @@ pub(crate) fn plan(facts: &Facts) -> Result<Plan, ReplaceRefusal> {
 }
 
 impl Plan {
-    /// A volume that is written already stays incomplete to the end: its data fit only the new data of the others.
+    /// The steps in order. All volumes stay locked until the last is written, since the new data of one are consistent
+    /// only with the new data of the others.
     pub(super) fn steps(&self) -> Vec<Step> {
         let (first, targets) = (self.pairs[0], self.pairs.iter().map(|pair| pair.target));
         let mut steps = vec![Step::Lock(targets.collect()), Step::Mark(first)];

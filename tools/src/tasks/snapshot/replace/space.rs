@@ -73,7 +73,8 @@ pub(super) fn check(replacement: &Replacement<'_>) -> Result<(), ErrorReport> {
 /// The disks of both hosts that will be written, each with the first estimate.
 fn survey<'a>(replacement: &'a Replacement<'_>) -> Result<Vec<Disk<'a>>, ErrorReport> {
     let Replacement { target, source, .. } = replacement;
-    // A block that has changed since a snapshot is shared with neither that nor an older one.
+    // A rollback writes only blocks that have changed since its snapshot, and these are shared with neither that
+    // snapshot nor an older one. So only snapshots newer than `since` count as sharers; with `None`, all do.
     let since = match &replacement.origin {
         ContentOrigin::Snapshot { name } => target
             .copies()

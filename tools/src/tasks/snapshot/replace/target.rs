@@ -61,7 +61,9 @@ impl<'a> Target<'a> {
             .is_some_and(|guest| guest.service)
     }
 
-    /// The facts for putting each volume of `source` into itself.
+    /// Collects the planner's input for copying each volume of `source` into the volume with the same number. Refuses
+    /// if writes are suspended, another program uses a replica's disk directly, or this host does not serve the
+    /// resource.
     pub(crate) fn facts(&self, source: &dyn Source) -> Result<Facts, ErrorReport> {
         let (name, status) = (self.name, self.status());
         let what = format!("the content of {name} is not replaced");
@@ -90,8 +92,9 @@ impl<'a> Target<'a> {
                     "run the command on the Primary; if there is none: twinadm primary {name}"
                 )));
         }
-        // A record without a process id was rebuilt, or imported from version 0.2.0.
-        // It names all volumes, also those that are newer than its source.
+        // An interrupted task's record that has no process id was rebuilt by the daemon, or imported from version
+        // 0.2.0. It lists all volumes as incomplete, even those added after the source was saved. The source cannot
+        // overwrite those, so they are dropped from the list; otherwise the plan would be refused.
         if self
             .task
             .previous()
@@ -125,7 +128,8 @@ impl<'a> Target<'a> {
 
     /// Refuses unless the resource is free, and the user names it: as `typed`, or at the terminal.
     pub(crate) fn confirm(&self, typed: Option<&str>, loss: &str) -> Result<(), ErrorReport> {
-        // A service runs on until the source is verified.
+        // Take the reservation now, so that a resource in use is refused before the question. That would stop a running
+        // service (a program on the host that twinblk manages), so then it waits until the source is verified.
         if !self.has_service() || self.status().role != Some(Role::Primary) {
             self.reservation()?;
         }

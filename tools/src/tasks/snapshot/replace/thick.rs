@@ -16,6 +16,7 @@ use super::Replacement;
 use super::copy::VolumeCopy;
 use crate::tasks::snapshot::query;
 
+/// Has each host extend its thick snapshots of the volumes that will be written. Refuses if one could still overflow.
 pub(super) fn make_room(replacement: &Replacement<'_>) -> Result<(), ErrorReport> {
     let Replacement { target, origin, .. } = replacement;
     let is_rollback = matches!(origin, ContentOrigin::Snapshot { .. });
@@ -26,6 +27,8 @@ pub(super) fn make_room(replacement: &Replacement<'_>) -> Result<(), ErrorReport
     let reservation = target.reservation()?;
     let resumes = reservation.is_half_written() && reservation.origin() == Some(origin);
     for &pair in &replacement.plan.pairs {
+        // The bytes that will be written to this volume. Counting them takes a full comparison, so it is done only
+        // once, and only if a snapshot needs it.
         let mut differing = None;
         for (node, info) in target.copies().filter(|(_, info)| info.state.is_usable()) {
             let mut volumes = info.volumes.iter();
@@ -45,7 +48,8 @@ pub(super) fn make_room(replacement: &Replacement<'_>) -> Result<(), ErrorReport
                     *differing.insert(bytes)
                 }
             };
-            // The margin is for the snapshot's own records, and for the marker.
+            // The margin is for the snapshot's exception table, and for the sector that marks the volume as half
+            // written.
             let bytes = written + written / 128 + CHUNK_LEN as u64;
             let request = ContentQuery::GrowSnapshot {
                 snapshot: info.name.clone(),
@@ -67,9 +71,10 @@ pub(super) fn make_room(replacement: &Replacement<'_>) -> Result<(), ErrorReport
     Ok(())
 }
 
-/// A rollback to `source` writes only blocks that have changed since, which that snapshot and all older ones have
-/// saved. Only sequence numbers are compared, since a clock may have been wrong. Snapshots of older versions all have
-/// number 0.
+/// Whether the snapshot `info` already holds the old content of every block that will be written, and so needs no more
+/// space. A rollback to `source` writes only blocks that have changed since, which that snapshot and all older ones
+/// have saved. Only sequence numbers are compared, since a clock may have been wrong. Snapshots of older versions all
+/// have number 0.
 fn has_saved_the_changes(info: &SnapshotInfo, source: Option<&SnapshotInfo>) -> bool {
     source.is_some_and(|source| {
         info.id == source.id || snapshot_order(info).0 < snapshot_order(source).0
